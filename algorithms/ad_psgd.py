@@ -25,11 +25,11 @@ from typing_extensions import override
 
 from algorithms.base import Preflight
 from algorithms.parts.mixing.matrices import Mixing
-from algorithms.parts.mixing.pairs import preflight_of_pairs, sides
+from algorithms.parts.mixing.pairs import assign_sides, preflight_of_pairs
 from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Constant, Schedule
 from algorithms.parts.replica.outer import OuterAlgorithm
-from algorithms.parts.servers.correspondence import read
+from algorithms.parts.servers.correspondence import read_values
 from harness.core.contract.headers import announce
 from harness.core.worker import Worker
 from harness.environment.torch_private import unset_fake_temporarily
@@ -116,7 +116,7 @@ class Averager:
 
     def _find_neighbours(self, mixing: Mixing, ranks: range) -> None:
         (matrix,) = mixing.matrices(len(ranks))
-        side = sides(matrix)
+        side = assign_sides(matrix)
         own = ranks.index(self._worker.rank)
         others = [int(node) for node in np.flatnonzero(matrix[own]) if side[node] != side[own]]
         if side[own] == 0:
@@ -158,7 +158,11 @@ class Averager:
         present = set(self._asking)
         while present:
             source = self._worker.asynchronous.receive(request, tag=REQUEST)
-            if (request[-1] == 0) if self._worker.sees_values else read(self._worker, request[-1:], request) == [0]:
+            if (
+                (request[-1] == 0)
+                if self._worker.sees_values
+                else read_values(self._worker, request[-1:], request) == [0]
+            ):
                 present.remove(source)
                 continue
             with self._worker.asynchronous.turn():

@@ -20,9 +20,9 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.flat import flat_parameters
-from algorithms.parts.compression.bits import joined
-from algorithms.parts.compression.compressor import messages
-from algorithms.parts.sums import round_into_, widened
+from algorithms.parts.compression.bits import join_bytes
+from algorithms.parts.compression.compressor import require_compressor
+from algorithms.parts.sums import round_into_, upcast_for_sum
 from harness.rules import BelowOne
 from twinclock import (
     Compression,
@@ -75,7 +75,7 @@ class AsyncDiLoCo(OuterAlgorithm):
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         replica = self.replica(worker, problem)
-        compressor = messages(self.compression, "async_diloco")
+        compressor = require_compressor(self.compression, "async_diloco")
         buffers = replica.sent_buffers()
         common = replica.gather(replica.weights.read()).clone()
         sender = compressor.sender(worker.generator)
@@ -91,7 +91,7 @@ class AsyncDiLoCo(OuterAlgorithm):
             header = torch.tensor([samples, leaves], device=worker.device)
             # Gloo sends only after the receiver has posted its receive.
             answer = dist.irecv(common, server) if samples else None
-            message = buffers.attach(joined(header, payload))
+            message = buffers.attach(join_bytes(header, payload))
             dist.send(announce(message, samples, leaves), server)
             if answer is not None:
                 answer.wait()
@@ -119,11 +119,11 @@ class AsyncDiLoCo(OuterAlgorithm):
         leaders = self.leaders(worker.num_workers)
         common = flat_parameters(model)
         buffers = self.buffers_at_server(model, worker.num_workers)
-        total = widened(common)  # float32 at least, since each replica's update is small
+        total = upcast_for_sum(common)  # float32 at least, since each replica's update is small
         momentum = torch.zeros_like(total)
         mean = torch.zeros_like(total)
         size = self.buffer_size or len(leaders)
-        compressor = messages(self.compression, "async_diloco")
+        compressor = require_compressor(self.compression, "async_diloco")
         done = {"updates": 0}
         pulled = dict.fromkeys(leaders, 0)  # the number of updates in the x that each replica has
         num_bytes = HEADER_BYTES + compressor.num_bytes(common) + buffers.nbytes
@@ -160,5 +160,5 @@ class AsyncDiLoCo(OuterAlgorithm):
 
     @override
     def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        messages(self.compression, "async_diloco")
+        require_compressor(self.compression, "async_diloco")
         return Preflight(period=self.period)

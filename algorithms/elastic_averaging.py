@@ -26,9 +26,9 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.flat import flat_parameters
-from algorithms.parts.compression.bits import joined
-from algorithms.parts.compression.differences import known
-from algorithms.parts.sums import round_into_, wide, widened
+from algorithms.parts.compression.bits import join_bytes
+from algorithms.parts.compression.differences import make_estimate
+from algorithms.parts.sums import find_sum_dtype, round_into_, upcast_for_sum
 from twinclock import (
     Compression,
     Correspondence,
@@ -90,7 +90,7 @@ class ElasticAveraging(OuterAlgorithm):
         buffers = replica.sent_buffers()
         done = {"steps": 0}
         compressor = self.compression.require_contraction("elastic_averaging")
-        sent = known(compressor, replica.gather(weights.read()))
+        sent = make_estimate(compressor, replica.gather(weights.read()))
         pull = torch.zeros_like(sent.vector)
         worker.state.track(known=sent, done=done)
 
@@ -98,8 +98,10 @@ class ElasticAveraging(OuterAlgorithm):
             whole = replica.gather(weights.read())
             if replica.is_leader:
                 payload = sent.encode(whole, worker.generator)
-                header = whole.new_tensor([samples, leaves], dtype=wide(whole.dtype))  # 16 bits would round `samples`
-                message = buffers.attach(joined(header, payload))
+                header = whole.new_tensor(
+                    [samples, leaves], dtype=find_sum_dtype(whole.dtype)
+                )  # 16 bits would round `samples`
+                message = buffers.attach(join_bytes(header, payload))
                 dist.send(announce(message, samples, leaves), centre)
 
         for _ in worker.state.intervals():
@@ -129,11 +131,11 @@ class ElasticAveraging(OuterAlgorithm):
         buffers = self.buffers_at_server(model, worker.num_workers)
         compressor = self.compression.require_contraction("elastic_averaging")
         alpha = self.elasticity / len(leaders)
-        received = {rank: known(compressor, centre) for rank in leaders}
-        header_bytes = 2 * wide(centre.dtype).itemsize
+        received = {rank: make_estimate(compressor, centre) for rank in leaders}
+        header_bytes = 2 * find_sum_dtype(centre.dtype).itemsize
         message_bytes = header_bytes + compressor.num_bytes(centre) + buffers.nbytes
         workers = Correspondence(worker, centre.new_empty(message_bytes, dtype=torch.uint8))
-        total = widened(centre)  # float32 at least, since each worker's update is small
+        total = upcast_for_sum(centre)  # float32 at least, since each worker's update is small
         worker.state.track(center=total, buffers=buffers, **{f"known{rank}": each for rank, each in received.items()})
         for _ in worker.state.intervals():
             round_into_(centre, total)
@@ -147,7 +149,7 @@ class ElasticAveraging(OuterAlgorithm):
                 pull = (received[source].vector - centre) * alpha
                 total += pull  # c <- c + alpha (x - c)
                 round_into_(centre, total)
-                samples, leaves = workers.read(message[:header_bytes].view(wide(centre.dtype)))
+                samples, leaves = workers.read(message[:header_bytes].view(find_sum_dtype(centre.dtype)))
                 worker.observe(centre, int(samples))
                 if not leaves:
                     received[source].pulled(pull)

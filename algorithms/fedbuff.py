@@ -22,11 +22,11 @@ from torch import nn
 from typing_extensions import override
 
 from algorithms.flat import flat_parameters
-from algorithms.parts.federation.availability import contained
+from algorithms.parts.federation.availability import find_contained
 from algorithms.parts.federation.clients import Clients, ClientTrainer, WithClients
-from algorithms.parts.federation.tasks import GOODBYE, Task, message
+from algorithms.parts.federation.tasks import GOODBYE, Task, make_message
 from algorithms.parts.replica.buffers import SentBuffers
-from algorithms.parts.sums import round_into_, widened
+from algorithms.parts.sums import round_into_, upcast_for_sum
 from harness.core.contract.preflight import Rounds
 from harness.state.parameters import layout_of
 from harness.state.stateful import Stateful
@@ -102,7 +102,7 @@ class Server(Stateful):
         self._weights = weights
         self._clients = clients
         self._mean = torch.zeros_like(weights)
-        self._buffer = widened(self._mean)
+        self._buffer = upcast_for_sum(self._mean)
         self._buffered = 0
         self._model_buffers = SentBuffers(nn.Module() if module is None else module)
         layout = None if module is None else layout_of(module)
@@ -145,7 +145,7 @@ class Server(Stateful):
     def _assign_client(self, rank: int) -> bool:
         """Send a worker a client and the model, or tell it to stop. Return False if no client is available."""
         if not self._left or self._worker.state.is_due():
-            self._workers.send(rank, message(self._model_buffers.attach(self._weights), GOODBYE))
+            self._workers.send(rank, make_message(self._model_buffers.attach(self._weights), GOODBYE))
             return True
         clients = self._find_free_clients()
         if not len(clients):
@@ -156,7 +156,7 @@ class Server(Stateful):
         self._left -= task.samples
         self._number += 1
         self._training[rank] = task, self._version
-        self._workers.send(rank, message(self._model_buffers.attach(self._weights), task))
+        self._workers.send(rank, make_message(self._model_buffers.attach(self._weights), task))
         self._workers.expect()
         return True
 
@@ -165,7 +165,7 @@ class Server(Stateful):
         busy = [task.client for task, _ in self._training.values()]
         clients = self._clients.owners
         timetable = self._clients.timetable
-        clients = clients[~contained(clients, busy)]
+        clients = clients[~find_contained(clients, busy)]
         return clients if timetable is None else timetable.among(clients, self._worker.timing.read_clock())
 
     def _add_change(self, payload: torch.Tensor, task: Task, version: int) -> None:

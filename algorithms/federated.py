@@ -28,12 +28,12 @@ import torch
 from typing_extensions import override
 
 from algorithms.flat import flat_parameters
-from algorithms.parts.compression.bits import joined, split
+from algorithms.parts.compression.bits import join_bytes, split_bytes
 from algorithms.parts.federation.client_states import ClientStates
 from algorithms.parts.federation.clients import Clients, ClientTrainer, WithClients
-from algorithms.parts.federation.tasks import Task, answers, assign_tasks, dismiss
+from algorithms.parts.federation.tasks import Task, assign_tasks, collect_answers, dismiss_workers
 from algorithms.parts.replica.buffers import SentBuffers
-from algorithms.parts.sums import round_into_, widened
+from algorithms.parts.sums import round_into_, upcast_for_sum
 from harness.core.contract.preflight import Rounds
 from harness.rules import BelowOne
 from harness.state.parameters import layout_of
@@ -117,7 +117,7 @@ class Federated(WithClients):
             # with a learning rate of 0 a client has not moved, so its gradient cannot be estimated
             correction = (common - trainer.weights) / distance - control if distance else torch.zeros_like(control)
             controls.put(task.client, own + correction)
-            return joined(change, correction)
+            return join_bytes(change, correction)
 
         worker.state.track(controls=controls)
         trainer.serve_tasks(trainer.weights.repeat(1 + self.control_variates), train_client)
@@ -133,7 +133,7 @@ class Federated(WithClients):
                 server.run_round(tasks)
                 done["rounds"] += 1
                 done["samples"] += sum(task.samples for task in tasks)
-            dismiss(worker, server.message())
+            dismiss_workers(worker, server.message())
 
 
 class Server(Stateful):
@@ -156,8 +156,8 @@ class Server(Stateful):
         self.model = weights.new_zeros(1 + algorithm.control_variates, len(weights))
         self.model[0] = weights
         self._means = torch.zeros_like(self.model)  # row 0 has the updates, row 1 the corrections
-        self._sums = widened(self._means)
-        self._control = widened(self.model[1:])
+        self._sums = upcast_for_sum(self._means)
+        self._control = upcast_for_sum(self.model[1:])
         self._flat_optimizer = FlatOptimizer(
             algorithm.server, self.model[0], self._means[0], algorithm.server_learning_rate, layout
         )
@@ -222,7 +222,7 @@ class Server(Stateful):
         received = self._send_tasks(tasks, change_bytes + corrections.nbytes + self._buffers.nbytes)
         running_mean_weights = (sizes / sizes.cumsum()).tolist()
         for answer, weight in zip(received, running_mean_weights, strict=True):
-            change, correction = split(self._buffers.blend(answer, weight), change_bytes)
+            change, correction = split_bytes(self._buffers.blend(answer, weight), change_bytes)
             yield compressor.decode(change, like), correction.view(like.dtype).view_as(corrections)
 
     def _send_tasks(self, tasks: Sequence[Task], answer_bytes: int) -> list[torch.Tensor]:
@@ -233,6 +233,6 @@ class Server(Stateful):
         ranks = assign_tasks(costs, num_workers, first_rank=tasks[0].number)
         if not self._worker.memory.shares_values:  # on such hardware a client's state cannot follow it
             ranks = {index: task.client % self._worker.num_workers for index, task in enumerate(tasks)}
-        received = answers(self.message(), [tasks[index] for index in ranks], [*ranks.values()], answer_bytes)
+        received = collect_answers(self.message(), [tasks[index] for index in ranks], [*ranks.values()], answer_bytes)
         by_index = dict(zip(ranks, received, strict=True))
         return [by_index[index] for index in range(len(tasks))]

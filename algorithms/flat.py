@@ -9,7 +9,7 @@ import torch
 from torch import nn
 from torch.utils.weak import WeakTensorKeyDictionary
 
-from algorithms.parts.step.guard import guard_, new_gradient, release_
+from algorithms.parts.step.guard import guard_parameters_, new_gradient, release_parameters_
 from harness.state.parameters import Slot, flat_parameters, layout_of, trainable
 
 __all__ = ["flat_parameters", "flatten_", "layout_behind"]
@@ -46,13 +46,14 @@ def flatten_(
     if gradient is None:
         gradient = new_gradient(weights) if guard else torch.zeros_like(weights)
     _layouts[gradient] = layout = layout_of(model, len(weights)) if layout is None else layout
-    release_(parameters := [*trainable(model).values()])
+    parameters = [*trainable(model).values()]
+    release_parameters_(parameters)
     for slot, parameter in zip(layout, parameters, strict=True):
         parameter.data = weights[slot.start : slot.stop].view_as(parameter)
         # `.data` gives each gradient its own version counter, which shows whether a backward pass has written to it.
         parameter.grad = gradient[slot.start : slot.stop].view_as(parameter).data
     if guard:
-        guard_(model, parameters, gradient, layout)
+        guard_parameters_(model, parameters, gradient, layout)
     return weights, gradient
 
 

@@ -19,6 +19,9 @@ keep fewer rows or none. A single worker sends nothing. `parts/fsdp/blocks.py` c
 `fsdp_plain` is the same without torch's FSDP.
 """
 
+# mypy does not see that `optional` settings are keyword-only, so that required ones may follow them.
+# mypy: disable-error-code="misc"
+
 from dataclasses import dataclass
 from typing import Literal
 
@@ -66,8 +69,8 @@ class FSDPSettings(SplitSettings, Float8Settings):
     prefetch: Natural
     checkpointing: bool | str
     checkpoint_early_stop: bool = optional(True)
-    param_dtype: Dtype | None  # type: ignore[misc]  # an optional setting is keyword-only, so others may follow it
-    reduce_dtype: Dtype | None  # type: ignore[misc]
+    param_dtype: Dtype | None
+    reduce_dtype: Dtype | None
     shard_frozen: bool = optional(False)
 
     def __post_init__(self) -> None:

@@ -19,7 +19,7 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.base import Axis, Preflight
-from algorithms.parts.fsdp.plain_layers import LayerShard, ShardedModel, Weighted, allocated
+from algorithms.parts.fsdp.plain_layers import LayerShard, ShardedModel, Weighted, allocate_vector
 from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
 from algorithms.parts.pipeline.chain_checks import why_no_chain
@@ -119,9 +119,9 @@ class Layer(LayerShard):
     def gather(self, with_gradient: bool = False) -> None:
         """All-gather the layer, and allocate its unsharded gradient if `with_gradient`."""
         if not self.is_frozen:
-            dist.all_gather_single(allocated(self.whole), self.shard)
+            dist.all_gather_single(allocate_vector(self.whole), self.shard)
             if with_gradient:
-                allocated(self.whole_gradient).zero_()
+                allocate_vector(self.whole_gradient).zero_()
 
     def reduce(self) -> None:
         """Reduce-scatter the gradient, and free the unsharded layer."""

@@ -6,6 +6,9 @@ runs FSDP inside each group of 8 workers, and DiLoCo across the groups (Jaghouar
 is the same as if each replica were one worker that trains on the replica's whole batch.
 """
 
+# mypy does not see that `optional` settings are keyword-only, so that required ones may follow them.
+# mypy: disable-error-code="misc"
+
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import ClassVar, TypeVar

@@ -13,6 +13,9 @@ Among the workers of a stage, groups of `mesh.expert` workers divide the experts
 (`parts/experts/dispatch.py`). `parts/parallelize/parallelize.py` applies these techniques one after the other.
 """
 
+# mypy does not see that `optional` settings are keyword-only, so that required ones may follow them.
+# mypy: disable-error-code="misc"
+
 from dataclasses import dataclass
 from typing import Literal
 
@@ -69,16 +72,16 @@ class MeshSettings(SplitSettings, Float8Settings):
     mesh: Mesh
     sequence_parallel: bool | str
     tensor_overlap: Literal["none", "backward", "all"] = optional("none")
-    shard_data: bool  # type: ignore[misc]  # an optional setting is keyword-only, so others may follow it
-    checkpointing: bool | str  # type: ignore[misc]
+    shard_data: bool
+    checkpointing: bool | str
     checkpoint_early_stop: bool = optional(True)
     distributed_optimizer: bool = optional(False)
     master_weights: bool = optional(False)
     float32_gradients: bool = optional(False)
     fused: bool | str = optional(False)
-    micro_batches: Count  # type: ignore[misc]
-    balance: Balance  # type: ignore[misc]
-    pipeline_schedule: PipelineSchedule  # type: ignore[misc]
+    micro_batches: Count
+    balance: Balance
+    pipeline_schedule: PipelineSchedule
     shard_frozen: bool = optional(False)
     shard_size: Natural = optional(0)
     prefetch: Natural = optional(0)

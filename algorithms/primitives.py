@@ -166,8 +166,8 @@ class Primitives(Algorithm):
             buffers = Buffers(worker, size)
             key = f"primitives/{primitive.__name__}/{size}_bytes"
             for _ in range(UNTIMED):
-                timed(worker, primitive, buffers)
-            times = [timed(worker, primitive, buffers) for _ in range(self.repetitions)]
+                time_primitive(worker, primitive, buffers)
+            times = [time_primitive(worker, primitive, buffers) for _ in range(self.repetitions)]
             for name in times[0]:
                 worker.measure(f"{key}/{name}", median(each[name] for each in times))
             worker.progress.publish()
@@ -179,7 +179,7 @@ class Primitives(Algorithm):
                 yield from ((size, primitive) for size in self.sizes_bytes)
 
 
-def timed(worker: Worker, primitive: Primitive, buffers: Buffers) -> dict[str, float]:
+def time_primitive(worker: Worker, primitive: Primitive, buffers: Buffers) -> dict[str, float]:
     """Return the seconds of one blocking call, and of the start and the wait of one asynchronous call."""
     begin_s = _read_clock_after_barrier(worker)
     primitive(worker.rank, buffers, True)

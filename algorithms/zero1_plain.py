@@ -18,7 +18,7 @@ from typing_extensions import override
 
 from algorithms.parts.optimizers.coupling import takes_whole_model
 from algorithms.parts.replica.data_parallel import ShardedOptimizerState
-from algorithms.parts.replica.optimizer_shard import OptimizerShard, padded
+from algorithms.parts.replica.optimizer_shard import OptimizerShard, pad_weights
 from harness.state.watched_parameters import Kind
 from twinclock import Axis, FlatModel, Preflight, Problem, Worker
 
@@ -47,7 +47,7 @@ class PlainZero1(ShardedOptimizerState):
         if takes_whole_model(self.optimizer, worker):
             return self.train_unsharded(worker, problem)
         module = problem.build_model(worker.device, worker.seed)
-        weights, layout = padded(module, self.optimizer, worker.num_workers)
+        weights, layout = pad_weights(module, self.optimizer, worker.num_workers)
         model = FlatModel(self, problem, module, weights, layout, worker=worker, guard=False)
         own = OptimizerShard(self, model, worker)
         learning_rate = self.scaled_learning_rate(worker)

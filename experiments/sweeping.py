@@ -26,9 +26,10 @@ from experiments.pictures import save
 from harness.commands.run.hydra_main import MISTAKES, sentence
 from harness.commands.sweeps.pool import in_parallel
 from harness.errors import Diverged, UserError
-from harness.runner.check import check
-from harness.runner.setup import compose, run_info
-from harness.runner.trial import execute
+from harness.runner.check import check_setup
+from harness.runner.identity import describe_run
+from harness.runner.setup import build_setup
+from harness.runner.trial import execute_setup
 from harness.settings.composing import composed
 from harness.terminal.progress import Progress
 
@@ -98,8 +99,8 @@ class Case:
             TwinclockError: if the run fails in another way.
         """
         torch.set_num_threads(1)
-        setup, _ = check(compose(composed([*FIXED, *self.overrides, *overrides], as_hydra=True)))
-        outcome = execute(setup, run_info(setup, {}, None), "", Progress(Console(quiet=True)))
+        setup, _ = check_setup(build_setup(composed([*FIXED, *self.overrides, *overrides], as_hydra=True)))
+        outcome = execute_setup(setup, describe_run(setup, {}, None), "", Progress(Console(quiet=True)))
         foreseen = isinstance(outcome.failure, Diverged) or "predicted/peak_memory_bytes_max" in outcome.summary
         if outcome.failure is not None and not foreseen:
             raise outcome.failure

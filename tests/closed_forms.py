@@ -16,8 +16,8 @@ from algorithms.local_sgd import LocalSGD
 from algorithms.model_parallel import ModelParallel
 from algorithms.parallel_3d import Parallel3D
 from algorithms.parameter_server import ParameterServer
-from algorithms.parts.compression.compressor import messages
-from algorithms.parts.federation.tasks import GOODBYE, message
+from algorithms.parts.compression.compressor import require_compressor
+from algorithms.parts.federation.tasks import GOODBYE, make_message
 from algorithms.parts.replica.data_parallel import DataParallel
 from algorithms.pipedream import PipeDream
 from algorithms.pipeline import Pipeline
@@ -106,7 +106,7 @@ def _(algorithm: ElasticAveraging, problem, weights, workers):
 
 @bytes_per_update.register
 def _(algorithm: FedBuff, problem, weights, workers):
-    return algorithm.buffer_size * (len(message(weights, GOODBYE)) + algorithm.compressor.num_bytes(weights))
+    return algorithm.buffer_size * (len(make_message(weights, GOODBYE)) + algorithm.compressor.num_bytes(weights))
 
 
 @bytes_per_update.register
@@ -114,7 +114,7 @@ def _(algorithm: Federated, problem, weights, workers):
     timetable = algorithm.availability.timetable(algorithm.num_clients, seed=0)
     if not isinstance(algorithm.partition, IID) or timetable is not None:
         return None
-    sent = len(message(weights, GOODBYE)) + algorithm.compressor.num_bytes(weights)
+    sent = len(make_message(weights, GOODBYE)) + algorithm.compressor.num_bytes(weights)
     mean_clients = algorithm.sampled * (1 - algorithm.dropout) + algorithm.dropout**algorithm.sampled
     return mean_clients * (sent + 2 * algorithm.control_variates * weights.nbytes)
 
@@ -124,7 +124,7 @@ def _(algorithm: ParameterServer, problem, weights, workers):
     """A push, with one number for every server, and a pull; in synchronous rounds those of every worker."""
     if algorithm.consistency == "backup_workers":  # late pushes are no updates
         return None
-    compressor = messages(algorithm.compression, "parameter_server")
+    compressor = require_compressor(algorithm.compression, "parameter_server")
     pushes = sum(compressor.num_bytes(weights[part]) for part in algorithm._cut_evenly(len(weights)))
     exchange = pushes + algorithm.num_servers * weights.element_size() + weights.nbytes
     return exchange * workers if algorithm.synchronous else exchange

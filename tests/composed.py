@@ -26,17 +26,17 @@ def setup(*overrides):
 
 def typed_setup(*overrides):
     """The same, composed slowly by Hydra itself, so that a typed value which equals a default does not give way."""
-    return harness_check.check(harness_setup.compose(composing.composed(overrides, as_hydra=True)))[0]
+    return harness_check.check_setup(harness_setup.build_setup(composing.composed(overrides, as_hydra=True)))[0]
 
 
 def checked(*overrides):
     """The same, and what it would notice."""
-    return harness_check.check(unchecked(*overrides))
+    return harness_check.check_setup(unchecked(*overrides))
 
 
 def unchecked(*overrides):
     """The same, whether or not it can be run here."""
-    return harness_setup.compose(config(*overrides))
+    return harness_setup.build_setup(config(*overrides))
 
 
 def config(*overrides):

@@ -9,9 +9,9 @@ from rich.console import Console
 from harness.records.manifest import manifest
 from harness.records.record import Record
 from harness.runner.curves import Curves
-from harness.runner.resuming import identity_entries, resumed
-from harness.runner.setup import run_info
-from harness.runner.trial import execute
+from harness.runner.identity import describe_run
+from harness.runner.resuming import describe_identity, prepare_resume
+from harness.runner.trial import execute_setup
 from harness.settings.build import class_path
 from harness.terminal.progress import Progress
 
@@ -32,13 +32,13 @@ def admitted(setup, folder):
     """Return the identity of a run in a folder. A run that continues another one is checked as `resume=` checks it."""
     folder.mkdir(exist_ok=True)
     if not setup.settings.checkpoint.is_on:
-        return run_info(setup, {}, None)
+        return describe_run(setup, {}, None)
     algorithm = {"_target_": class_path(setup.algorithm), **asdict(setup.algorithm)}
     config = asdict(setup.settings) | {"algorithm": algorithm, "data": asdict(setup.data)}
-    info, record = run_info(setup, config, None), Record(folder)
+    info, record = describe_run(setup, config, None), Record(folder)
     if (folder / "manifest.json").exists():
-        info = resumed(setup, info, record)[0]
-        record.amend(identity_entries(info, setup, record.manifest()) | {"config": config})
+        info = prepare_resume(setup, info, record)[0]
+        record.amend(describe_identity(info, setup, record.manifest()) | {"config": config})
         return info
     record.start(
         manifest(info, []) | {"num_samples": setup.problem.num_samples, "arguments": setup.invocation.arguments}
@@ -49,7 +49,7 @@ def admitted(setup, folder):
 def outcome_of(setup, folder, curves=None, console=None):
     """Execute a run in a folder, from its checkpoint if it has one."""
     progress = Progress(Console(file=console or io.StringIO(), width=200))
-    return execute(setup, admitted(setup, folder), "run", progress, curves or Curves(Record(folder)))
+    return execute_setup(setup, admitted(setup, folder), "run", progress, curves or Curves(Record(folder)))
 
 
 def weights_of(outcome, folder):

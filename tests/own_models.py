@@ -13,8 +13,8 @@ from torch import nn
 from torch.nn.functional import cross_entropy
 
 from harness.problems.layered import Layered
-from harness.runner.check import check
-from harness.runner.evaluation import averaged, restored_models
+from harness.runner.check import check_setup
+from harness.runner.evaluation import average_snapshots, restore_models
 
 GLOBAL_BATCH, STEPS, LEARNING_RATE, CLASSES = 12, 5, 0.015, 4
 ADAMW = ["algorithm/optimizer=adamw", "algorithm.optimizer.weight_decay=0.1"]
@@ -119,7 +119,7 @@ def checked(problem, *overrides, workers=2, replicas=None):
     sizes = [f"hardware.num_workers={workers}", f"algorithm.batch_size={GLOBAL_BATCH // (replicas or workers)}"]
     usual = ["data.order=storage", "budget.epochs=1", "budget.observations=1", "tracking=none"]
     setup = unchecked(*hardware, *sizes, *usual, f"algorithm.learning_rate={LEARNING_RATE}", *overrides)
-    return check(replace(setup, problem=problem))
+    return check_setup(replace(setup, problem=problem))
 
 
 def executed(problem, *overrides, **sizes):
@@ -127,7 +127,9 @@ def executed(problem, *overrides, **sizes):
     setup, _ = checked(problem, *overrides, **sizes)
     execution = setup.machine.execute(setup.program(), lambda samples: None)
     assert execution.failure is None, (execution.failure, getattr(execution.failure, "details", ""))
-    return execution, next(restored_models(problem, 0, averaged(execution.observations, setup.num_workers)[0][-1:]))
+    return execution, next(
+        restore_models(problem, 0, average_snapshots(execution.observations, setup.num_workers)[0][-1:])
+    )
 
 
 def by_twinclock(problem, *overrides, **sizes):

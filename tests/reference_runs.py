@@ -1,6 +1,6 @@
 """Short simulated runs of every algorithm, and the figures that a change of structure must keep.
 
-`python tests/reference_runs.py NAME...` stores the figures of new runs, or of runs whose result was corrected.
+`PYTHONPATH=. python tests/reference_runs.py NAME...` stores the figures of new runs, or of corrected ones.
 """
 
 import json
@@ -12,7 +12,7 @@ from composed import options, setup
 from small_runs import COMMON, NATIVE, UNTRAINED, briefly, settings
 from split_models import SPLITS
 
-from harness.runner.evaluation import averaged
+from harness.runner.evaluation import average_snapshots
 
 STORED = Path(__file__).with_suffix(".json")
 MLP = "problem=digits_mlp problem.hidden_sizes=[12,12,12] budget.epochs=0.1 algorithm.batch_size=10"
@@ -66,7 +66,7 @@ def measure_run(composed):
     """Return three projections of the final weights, the bytes that each rank has sent, and the virtual time."""
     execution = composed.machine.execute(composed.program(), lambda samples: None)
     assert execution.failure is None, execution.failure
-    observations, _ = averaged(execution.observations, composed.num_workers)
+    observations, _ = average_snapshots(execution.observations, composed.num_workers)
     weights = observations[-1].parameters.flatten()
     positions = torch.arange(len(weights), dtype=torch.float64)
     return {

@@ -1,6 +1,6 @@
 """Checks today's code against `old_versions/names.txt`: every call that fitted a release must still fit.
 
-`python tests/released.py [WORD ...]` prints what is broken, in the modules whose old or new name has one of the words.
+`PYTHONPATH=. python tests/released.py [WORD ...]` prints what is broken, in the modules with such a word in their name.
 """
 
 import dataclasses

@@ -9,7 +9,7 @@ from composed import options
 from small_runs import NATIVE, SENDING, SILENT, UNTRAINED, briefly, run, settings
 
 from hardware.simulated.place import SimulatedPlace
-from harness.runner.trial import averaged
+from harness.runner.trial import average_snapshots
 
 TWO_SERVERS = "algorithm.num_servers=2"
 CONSISTENCIES = ("synchronous", "backup_workers", "asynchronous", "bounded_staleness")
@@ -82,7 +82,7 @@ def test_bytes_per_update_are_as_declared(variant, hardware, workers):
     algorithm, *extra = variant
     composed, _, execution = run(algorithm, hardware, workers, *extra, *budget(variant))
     observations = execution.observations
-    last = (averaged(observations, workers)[0] if composed.algorithm.splits_model else observations)[-1]
+    last = (average_snapshots(observations, workers)[0] if composed.algorithm.splits_model else observations)[-1]
     declared = bytes_per_update(composed.algorithm, composed.problem, last.parameters, workers)
     assert (declared is None) == (variant in UNDECLARED)
     if declared is None:

@@ -9,7 +9,7 @@ from composed import options, setup
 from small_runs import ALIKE, COMMON, NATIVE, SENDING, UNTRAINED, briefly, run, settings
 from watching import Watching
 
-from harness.runner.trial import averaged, evaluate
+from harness.runner.trial import average_snapshots, evaluate_snapshots
 
 DISTINCT = ("cpu", "sim_numa2", "sim_ethernet", "sim_dgx")  # other hardware differs from these in numbers alone
 
@@ -37,8 +37,8 @@ PAIRS = [each for each in PAIRS if each.values[1] != "netns4" or each.values[0] 
 
 
 def losses(composed, execution):
-    observations, _ = averaged(execution.observations, composed.num_workers)
-    return [values["train/loss"] for values in evaluate(composed.problem, 0, observations)]
+    observations, _ = average_snapshots(execution.observations, composed.num_workers)
+    return [values["train/loss"] for values in evaluate_snapshots(composed.problem, 0, observations)]
 
 
 def crowd(algorithm, hardware, workers, marks=()):

@@ -22,7 +22,7 @@ from harness.core.worker.index_sampler import IndexSampler
 from harness.environment.processes import has_ended
 from harness.errors import UserError
 from harness.records.metrics import _fractions
-from harness.runner.loader_check import data_advice
+from harness.runner.loader_check import advise_on_loading
 from harness.terminal.summary import time_fractions
 
 SMALL = ["hardware.num_workers=2", "budget.steps=9", "budget.observations=1", "tracking=none"]
@@ -207,7 +207,7 @@ def test_waiting_for_data_is_reported_separately(tmp_path):
     shares = _fractions(execution.workers, execution.run_s)
     assert sum(shares.values()) == pytest.approx(1) and shares["perf/idle_frac"] == pytest.approx(0)
     assert shares["perf/data_frac"] > 0 and "waiting for data" in time_fractions({"perf/data_frac": 0.5})
-    assert "loader.num_workers=2" in data_advice(setup(*SMALL, *words), {"perf/data_frac": 0.5})["data/advice"]
+    assert "loader.num_workers=2" in advise_on_loading(setup(*SMALL, *words), {"perf/data_frac": 0.5})["data/advice"]
 
 
 @pytest.mark.parametrize(

@@ -27,7 +27,7 @@ from released import accepts_calls_of, list_faults, parse_parameters
 from harness.deprecated.moved import MOVED
 from harness.deprecated.old_names import OldNameFinder
 from harness.errors import UserError
-from harness.runner.setup import run_info
+from harness.runner.identity import describe_run
 from harness.settings.build import build
 
 OLD = Path(__file__).with_name("old_versions")
@@ -271,7 +271,7 @@ def test_a_run_with_old_targets_resumes_and_pairs_with_new_runs(tmp_path):
     """Commit b369b6d2 wrote the run, and ended at this loss without the fault."""
     run = shutil.copytree(OLD / "interrupted_run", tmp_path / "run")
     manifest = json.loads((run / "manifest.json").read_text())
-    assert run_info(composed.unchecked(*manifest["arguments"]), {}, None).pair_id == manifest["pair_id"]
+    assert describe_run(composed.unchecked(*manifest["arguments"]), {}, None).pair_id == manifest["pair_id"]
     done = command(f"resume={run}", "faults.times_s=[]", cwd=tmp_path)
     assert done.returncode == 0 and "resuming from epoch 0.401" in done.stdout, done.stderr
     assert "_target_" not in done.stdout

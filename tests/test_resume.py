@@ -18,7 +18,7 @@ from harness.core.checkpoints.attempt import Attempt, Checkpointing
 from harness.core.checkpoints.export import export
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError
-from harness.runner.evaluation import averaged, restored_models
+from harness.runner.evaluation import average_snapshots, restore_models
 
 RANDOM_CHAIN = replace(RANDOM, norm="LayerNorm")
 CLIENTS = (
@@ -98,7 +98,7 @@ def end_of(setup, attempt):
     """The last snapshot of an execution, with all its workers' shards joined."""
     execution = setup.machine.execute(replace(setup.program(), attempt=attempt), lambda samples: None)
     assert execution.failure is None, (execution.failure, getattr(execution.failure, "details", ""))
-    return averaged(execution.observations, setup.num_workers)[0][-1]
+    return average_snapshots(execution.observations, setup.num_workers)[0][-1]
 
 
 def saved_and_resumed(setup, tmp_path):
@@ -162,7 +162,7 @@ def test_a_kept_checkpoint_has_the_final_model_and_the_run_can_go_on(case, tmp_p
     admitted(short, tmp_path)
     end = end_of(short, Attempt(short.settings.checkpoint, folder))
     export(folder.of(folder.latest().number), tmp_path / "exported.safetensors")
-    expected = next(restored_models(setup.problem, 0, [end]))[0].state_dict()
+    expected = next(restore_models(setup.problem, 0, [end]))[0].state_dict()
     torch.testing.assert_close(load_file(tmp_path / "exported.safetensors"), expected)
     if setup.algorithm.plans_by_budget:
         with pytest.raises(UserError, match="cannot change the plan"):

@@ -71,6 +71,7 @@ def test_a_test_that_hangs_fails_with_the_stacks_of_all_threads(tmp_path):
     assert "in test_hangs" in done.stderr and "in wait_in_a_thread" in done.stderr
 
 
+@pytest.mark.linux("the signal that prints stacks")
 def test_a_command_that_hangs_fails_with_the_stacks_of_all_threads():
     with pytest.raises(AssertionError, match=r"(?s)line 3 in wait_in_a_thread.*line 6 in test_hangs"):
         python("-c", f"{HANGS}test_hangs()", timeout_s=3)

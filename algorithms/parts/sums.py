@@ -5,12 +5,12 @@ import torch
 FEW = 2  # with at most this many neighbours, as in a ring, vectors are summed in their own dtype
 
 
-def wide(dtype: torch.dtype) -> torch.dtype:
+def find_sum_dtype(dtype: torch.dtype) -> torch.dtype:
     """Return the dtype in which values are summed: float32 for half precision, else their own."""
     return torch.float32 if dtype.itemsize < 4 else dtype
 
 
-def widened(tensor: torch.Tensor) -> torch.Tensor:
+def upcast_for_sum(tensor: torch.Tensor) -> torch.Tensor:
     """Return a float32 copy of a half-precision tensor to accumulate into, or any other tensor itself."""
     return tensor.float() if tensor.is_floating_point() and tensor.itemsize < 4 else tensor
 

@@ -26,8 +26,8 @@ import torch
 from omegaconf import DictConfig, OmegaConf
 
 from experiments.benchmarks import references
-from harness.runner.check import check
-from harness.runner.setup import compose
+from harness.runner.check import check_setup
+from harness.runner.setup import build_setup
 from harness.settings.composing import composed
 from harness.settings.folders import CONF
 
@@ -95,9 +95,9 @@ def harness_s(name: str, settings: tuple[str, ...], workers: int, hardware: str,
     overrides = [f"algorithm={name}", *settings, "problem=digits_mlp", f"hardware={hardware}", "tracking=none"]
     overrides += [f"hardware.num_workers={workers}", f"algorithm.batch_size={references.BATCH}"]
     config = composed([*overrides, "budget.observations=1"], as_hydra=True)
-    epochs = steps * references.BATCH * workers / check(compose(config))[0].problem.num_samples
+    epochs = steps * references.BATCH * workers / check_setup(build_setup(config))[0].problem.num_samples
     config.budget.epochs = epochs
-    setup, _ = check(compose(config))
+    setup, _ = check_setup(build_setup(config))
     program, begin_s = setup.program(), time.perf_counter()
     execution = setup.machine.execute(program, lambda samples: None)
     if execution.failure is not None:

@@ -15,8 +15,8 @@ import torch
 from torch import nn
 from torch.utils.data import DataLoader, Dataset
 
-from harness.runner.check import check
-from harness.runner.setup import compose
+from harness.runner.check import check_setup
+from harness.runner.setup import build_setup
 from harness.settings.composing import composed
 
 BATCH, SIDE, DECODED_BYTES, PARTS = 32, 64, 150_000, 5
@@ -70,7 +70,7 @@ def twinclock(num_workers: int, steps: int, on_gpu: bool) -> tuple[float, float]
     words += ["algorithm=sgd", f"algorithm.batch_size={BATCH}", "algorithm.learning_rate=0.01", "tracking=none"]
     words += [f"hardware={'gpus' if on_gpu else 'cpu'}", "hardware.num_workers=1", f"loader.num_workers={num_workers}"]
     words += [f"budget.steps={steps}", f"budget.observations={PARTS}", "problem.counting=never"]
-    setup, _ = check(compose(composed(words, as_hydra=True)))
+    setup, _ = check_setup(build_setup(composed(words, as_hydra=True)))
     execution = setup.machine.execute(setup.program(), lambda samples: None)
     if execution.failure is not None:
         raise execution.failure

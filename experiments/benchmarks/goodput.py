@@ -18,10 +18,11 @@ from rich.console import Console
 
 from experiments.lectures.goodput import exact_goodput
 from harness.records.record import Record
-from harness.runner.check import check
+from harness.runner.check import check_setup
 from harness.runner.curves import Curves
-from harness.runner.setup import Setup, compose, run_info
-from harness.runner.trial import execute
+from harness.runner.identity import describe_run
+from harness.runner.setup import Setup, build_setup
+from harness.runner.trial import execute_setup
 from harness.settings.composing import composed
 from harness.terminal.progress import Progress
 
@@ -44,11 +45,11 @@ def compared(setup: Setup, case: tuple[float, float, float, float], seeds: int) 
     """Return the goodput of all seeds together, the exact one, and their difference in standard errors."""
     work_s, _, restart_s, mtbf_s = case
     expected_s = (STEPS - 1) * work_s / exact_goodput(*case) + work_s / exact_goodput(work_s, 0, restart_s, mtbf_s)
-    times_s, info = [], run_info(setup, {}, None)
+    times_s, info = [], describe_run(setup, {}, None)
     for seed in range(seeds):
         own = replace(setup, settings=replace(setup.settings, seed=seed))
         with tempfile.TemporaryDirectory() as folder:
-            outcome = execute(own, info, "", Progress(Console(file=io.StringIO())), Curves(Record(Path(folder))))
+            outcome = execute_setup(own, info, "", Progress(Console(file=io.StringIO())), Curves(Record(Path(folder))))
         if outcome.failure is not None:
             raise outcome.failure
         times_s.append(outcome.summary["time/run_s"])
@@ -61,7 +62,7 @@ def main(seeds: int) -> None:
     """Print one JSON line."""
     found = {}
     for case in CASES:
-        setup = check(compose(composed(overrides(*case), as_hydra=True)))[0]
+        setup = check_setup(build_setup(composed(overrides(*case), as_hydra=True)))[0]
         name = "T={},C={},R={},M={}".format(*case)
         found[name] = {key: round(value, 4) for key, value in compared(setup, case, seeds).items()}
     print(json.dumps({"benchmark": "goodput", "seeds": seeds, **found}))

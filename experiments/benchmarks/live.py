@@ -16,10 +16,11 @@ from collections.abc import Sequence
 from rich.console import Console
 
 from harness.records.metrics import Row
-from harness.runner.check import check
+from harness.runner.check import check_setup
 from harness.runner.curves import Curves
-from harness.runner.setup import compose, run_info
-from harness.runner.trial import execute
+from harness.runner.identity import describe_run
+from harness.runner.setup import build_setup
+from harness.runner.trial import execute_setup
 from harness.settings.composing import composed
 from harness.terminal.progress import Progress
 
@@ -46,9 +47,9 @@ class _Counted(Curves):
 def measured(overrides: Sequence[str], points: int) -> tuple[float, int]:
     """Return the seconds of an epoch, and the rows that came during the run."""
     own = [f"budget.observations={points}", *(["target.resolution=null"] if points == 2 else [])]
-    setup = check(compose(composed([*COMMON, *overrides, *own], as_hydra=True)))[0]
+    setup = check_setup(build_setup(composed([*COMMON, *overrides, *own], as_hydra=True)))[0]
     curves = _Counted()
-    outcome = execute(setup, run_info(setup, {}, None), "", Progress(Console(file=io.StringIO())), curves)
+    outcome = execute_setup(setup, describe_run(setup, {}, None), "", Progress(Console(file=io.StringIO())), curves)
     if outcome.failure is not None:
         raise outcome.failure
     return outcome.summary["perf/time_per_epoch_s"], curves.rows

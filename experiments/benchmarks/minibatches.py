@@ -14,8 +14,8 @@ import sys
 
 import torch
 
-from harness.runner.check import check
-from harness.runner.setup import Setup, compose
+from harness.runner.check import check_setup
+from harness.runner.setup import Setup, build_setup
 from harness.settings.composing import composed
 
 PROBLEMS = {"logistic_regression": 10, "svm": 10, "least_squares": 100, "matrix_completion": 3}  # with their epochs
@@ -27,7 +27,7 @@ def set_up_run(problem: str, hardware: str, overrides: list[str]) -> Setup:
     """Return the checked setup of a run on one worker."""
     common = [f"problem={problem}", f"hardware={hardware}", "hardware.num_workers=1", "tracking=none"]
     budget = [f"budget.epochs={PROBLEMS[problem]}", "budget.observations=1", "target.loss=null"]
-    return check(compose(composed([*common, *budget, *overrides], as_hydra=True)))[0]
+    return check_setup(build_setup(composed([*common, *budget, *overrides], as_hydra=True)))[0]
 
 
 def time_sample_s(setup: Setup) -> float:

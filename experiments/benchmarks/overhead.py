@@ -25,8 +25,8 @@ from experiments.benchmarks import overhead_script
 from experiments.benchmarks.overhead_script import BATCH, CASES, PARTS, SIZES, WORKERS
 from harness.core.worker.program import Program
 from harness.environment.parent import die_with_parent
-from harness.runner.check import check
-from harness.runner.setup import Setup, compose
+from harness.runner.check import check_setup
+from harness.runner.setup import Setup, build_setup
 from harness.settings.composing import composed
 
 PAIRS = 7
@@ -50,8 +50,8 @@ def setup(algorithm: str, hidden_sizes: list[int], steps: int) -> Setup:
     sizes = f"problem.hidden_sizes=[{','.join(map(str, hidden_sizes))}]"
     settings = [sizes, "problem.test_fraction=0.2", f"algorithm.batch_size={BATCH}", f"budget.observations={PARTS}"]
     epochs = steps * BATCH * WORKERS / (len(load_digits().target) * 4 // 5)
-    found = compose(composed([*options, *settings, f"budget.epochs={epochs!r}", "tracking=none"], as_hydra=True))
-    return check(found)[0]
+    found = build_setup(composed([*options, *settings, f"budget.epochs={epochs!r}", "tracking=none"], as_hydra=True))
+    return check_setup(found)[0]
 
 
 def program(algorithm: str, hidden_sizes: list[int], steps: int) -> Program:

@@ -13,8 +13,8 @@ import sys
 import time
 from importlib import import_module
 
-from harness.runner.check import check
-from harness.runner.setup import Setup, compose
+from harness.runner.check import check_setup
+from harness.runner.setup import Setup, build_setup
 from harness.settings.composing import composed
 
 SHARDED = ("algorithm=fsdp", "algorithm.checkpointing=true", "algorithm/optimizer=adamw", "problem=transformer_8b")
@@ -44,7 +44,7 @@ CASES: dict[str, tuple[str, ...]] = {
 
 def setup_of(overrides: tuple[str, ...]) -> Setup:
     """Return the setup of a run, composed and checked as `run.py` does."""
-    return check(compose(composed(["hardware=sim_dgx", "tracking=none", *overrides], as_hydra=True)))[0]
+    return check_setup(build_setup(composed(["hardware=sim_dgx", "tracking=none", *overrides], as_hydra=True)))[0]
 
 
 def predicted(setup: Setup) -> dict[str, object]:

@@ -20,8 +20,8 @@ from harness.calibration import probes
 from harness.calibration.memory import cache_size
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
 from harness.problems.synthetic import sparse_rows
-from harness.runner.check import check
-from harness.runner.setup import compose
+from harness.runner.check import check_setup
+from harness.runner.setup import build_setup
 from harness.settings.composing import composed
 
 FEATURES, NONZEROS, ROW_BYTES = 47_236, 75.0, 612  # ROW_BYTES: 75 nonzeros of 8 bytes, and the row's beginning
@@ -76,7 +76,7 @@ def simulated(size: int, constants: dict[str, float]) -> float:
     for epochs in (2, 3):
         budget = [f"budget.epochs={epochs}", "budget.observations=1"]
         config = composed(["algorithm=sgd", "hardware=sim_cpu", *problem, *budget, *settings], as_hydra=True)
-        setup, _ = check(compose(config))
+        setup, _ = check_setup(build_setup(config))
         run_s.append(setup.machine.execute(setup.program(), lambda samples: None).run_s)
     kernel = setup.problem.kernel
     assert kernel is not None

@@ -35,7 +35,7 @@ from harness.core.worker import Worker
 from harness.core.worker.program import Program
 from harness.problems.base import Problem
 from harness.records.metrics import history, to_target
-from harness.runner.trial import evaluate
+from harness.runner.trial import evaluate_snapshots
 from harness.settings.build import build
 from harness.settings.composing import composed
 
@@ -185,12 +185,14 @@ def whole_run() -> Figures:
     }
     weights = parameters_to_vector(problem.build_model(torch.device("cpu"), 0).parameters()).detach()
     start = Observation(0.0, 0.0, 0, 0, weights)
-    initial = evaluate(problem, 0, [start])
+    initial = evaluate_snapshots(problem, 0, [start])
     found: dict[str, list[tuple[float, float, float]]] = {name: [] for name in cases}
     for _ in range(2 * TRIALS + 1):  # runs are short, and the machine changes meanwhile
         for name, case in cases.items():
             done = case.run()
-            rows = history([start, *done.observations], initial + evaluate(problem, 0, done.observations), 1, 0.0)
+            rows = history(
+                [start, *done.observations], initial + evaluate_snapshots(problem, 0, done.observations), 1, 0.0
+            )
             to_target_s = to_target(rows, problem.target_loss).get("target/time_s", math.nan)
             found[name].append((done.run_s, to_target_s, rows[-1]["train/loss"]))
     ratios = [

@@ -24,9 +24,10 @@ from torch import nn
 
 from harness.core.worker.program import Program
 from harness.problems.layered import Layered
-from harness.runner.check import check
-from harness.runner.setup import compose, run_info
-from harness.runner.trial import execute
+from harness.runner.check import check_setup
+from harness.runner.identity import describe_run
+from harness.runner.setup import build_setup
+from harness.runner.trial import execute_setup
 from harness.settings.composing import composed
 from harness.terminal.progress import Progress
 
@@ -72,11 +73,11 @@ def train(algorithm: str, width: int, points: int) -> None:
     """Do one run, or with 0 points only its training."""
     chosen = [f"algorithm={algorithm}", f"hardware={CASES[algorithm]}", f"hardware.num_workers={WORKERS}"]
     chosen += ["algorithm.batch_size=1", "budget.epochs=1", f"budget.observations={points or 1}", "tracking=none"]
-    setup = compose(composed([*chosen, "target.loss=null", "algorithm.learning_rate=0.001"], as_hydra=True))
-    setup = check(replace(setup, problem=Wide("float32", 0.01, 1, 0.01, None, width)))[0]
+    setup = build_setup(composed([*chosen, "target.loss=null", "algorithm.learning_rate=0.001"], as_hydra=True))
+    setup = check_setup(replace(setup, problem=Wide("float32", 0.01, 1, 0.01, None, width)))[0]
     print("checked", flush=True)
     if points:
-        outcome = execute(setup, run_info(setup, {}, None), "", Progress(Console(file=io.StringIO())))
+        outcome = execute_setup(setup, describe_run(setup, {}, None), "", Progress(Console(file=io.StringIO())))
         failure = outcome.failure
     else:
         failure = setup.machine.execute(Unobserved(**vars(setup.program())), lambda samples: None).failure

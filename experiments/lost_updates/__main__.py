@@ -26,10 +26,10 @@ def main(arguments: Sequence[str]) -> int:
     try:
         config = composed(["algorithm=hogwild", "tracking=none", *given.overrides], given.config_dir, as_hydra=True)
         from experiments.lost_updates.counting import count  # noqa: PLC0415 - --help must not wait for torch
-        from harness.runner.check import check  # noqa: PLC0415
-        from harness.runner.setup import compose  # noqa: PLC0415
+        from harness.runner.check import check_setup  # noqa: PLC0415
+        from harness.runner.setup import build_setup  # noqa: PLC0415
 
-        setup, _ = check(compose(config))
+        setup, _ = check_setup(build_setup(config))
         found = count(setup)
     except KeyboardInterrupt:
         print("interrupted: nothing was counted", file=sys.stderr)

@@ -11,7 +11,7 @@ from torch import nn
 
 from harness.core.checkpoints.export import checkpoint_at, export, is_of_format_1
 from harness.errors import UserError
-from harness.runner.checkpoint_weights import model_of_format_1
+from harness.runner.checkpoint_weights import load_format_1
 from harness.settings.build import build
 from harness.settings.from_environment import read_again
 from harness.state.random_streams import forked_generators
@@ -30,7 +30,7 @@ def trained_model(folder: Path, config: Mapping[str, Any]) -> nn.Module:
     with forked_generators():
         problem = build(OmegaConf.create(read_again(config, "problem")), "problem")
         if checkpoint is not None and is_of_format_1(checkpoint):
-            model = model_of_format_1(problem, checkpoint)
+            model = load_format_1(problem, checkpoint)
         else:
             model = problem.build_model(torch.device("cpu"), config["seed"])
     if checkpoint is None:

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import torch
 import torch.distributed as dist
 
-from algorithms.parts.federation.tasks import wait
+from algorithms.parts.federation.tasks import wait_for_messages
 from algorithms.parts.mixing.matrices import begin_messages
 from harness.calibration.loops import Bench, Loop, Turn
 
@@ -30,24 +30,24 @@ class Exchanges:
     def swap(self) -> None:
         """Compute, then let each pair of workers swap a message."""
         self._compute()
-        wait(self._begin_swap())
+        wait_for_messages(self._begin_swap())
 
     def swap_beside(self) -> None:
         """Let each pair of workers swap a message while they compute."""
         works = self._begin_swap()
         self._compute()
-        wait(works)
+        wait_for_messages(works)
 
     def push(self) -> None:
         """Compute, then send a message in one direction."""
         self._compute()
-        wait([(dist.isend if self._is_first else dist.irecv)(self._own, self._peer)])
+        wait_for_messages([(dist.isend if self._is_first else dist.irecv)(self._own, self._peer)])
 
     def ask(self, from_anyone: bool = False) -> None:
         """Let one worker compute and send a request, and the other one reply."""
         if self._is_first:
             self._compute()
-            wait([dist.irecv(self._other, self._peer), dist.isend(self._own, self._peer)])
+            wait_for_messages([dist.irecv(self._other, self._peer), dist.isend(self._own, self._peer)])
         else:
             dist.recv(self._other, None if from_anyone else self._peer)
             dist.send(self._own, self._peer)
@@ -65,7 +65,7 @@ class Exchanges:
         """Overlap an all-reduce with computing."""
         work = dist.all_reduce(self._own, async_op=True)
         self._compute()
-        wait([work])
+        wait_for_messages([work])
 
     def all_gather(self) -> None:
         """Compute, then all-gather a tensor."""

@@ -75,9 +75,13 @@ def phases(
         passes: see `loops.fitted`.
     """
 
+    known: dict[str, float] = {}  # the steps of a later library include earlier phases, such as the optimizer's
+
     def simulated(kinds: Kinds, costs: Mapping[str, float]) -> Seconds:
-        return loops.seconds(twins.changed(twin, costs), cases(kinds))
+        return loops.seconds(twins.changed(twin, {**known, **costs}), cases(kinds))
 
     for kinds, names in (PHASES[library] for library in libraries):
         guess = dict.fromkeys(names, 1e-4)
-        yield from loops.fitted(rounds, partial(simulated, kinds), guess, passes=passes).described()
+        found = loops.fitted(rounds, partial(simulated, kinds), guess, passes=passes)
+        yield from found.described()
+        known.update(found.constants)

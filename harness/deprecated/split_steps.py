@@ -16,7 +16,7 @@ from algorithms.model_parallel import ModelParallel
 from algorithms.parallel_3d import MeshSettings, Parallel3D
 from algorithms.parts.context.split import ContextSplit
 from algorithms.parts.experts.split import ExpertSplit
-from algorithms.parts.fsdp.checkpointing import checkpoint_
+from algorithms.parts.fsdp.checkpointing import checkpoint_blocks_
 from algorithms.parts.fsdp.wrapping import Sharding, cast_around_
 from algorithms.parts.optimizers.schedules import Constant
 from algorithms.parts.parallelize.checks import check_techniques, notes_of_idle_settings
@@ -24,7 +24,7 @@ from algorithms.parts.parallelize.settings import Parallelism, optimizer_of
 from algorithms.parts.pipeline.held_stages import CutModel, HeldStages
 from algorithms.parts.pipeline.micro_batches import micro_batch_sizes
 from algorithms.parts.pipeline.schedules import GPipe
-from algorithms.parts.pipeline.stages import units
+from algorithms.parts.pipeline.stages import find_units
 from algorithms.parts.split_models.local_parameters import observed_part
 from algorithms.parts.split_models.mesh import Mesh
 from algorithms.parts.split_models.setting_names import INNER_NAMES
@@ -67,14 +67,14 @@ def shards(self: FSDP, num_workers: int) -> int:
 
 def sharded(self: FSDP, model: nn.Sequential, worker: Worker) -> nn.Module:
     """Return an `nn.Sequential` with its layers sharded, for a custom training loop."""
-    grouped = nn.Sequential(*units(model))
+    grouped = nn.Sequential(*find_units(model))
     mesh = WorkerMesh(axes(self, worker.num_workers), worker.rank)
     names = ("replicate", "shard") if mesh.size("replicate") > 1 else ("shard",)
     dtypes = {"param_dtype": self.param_dtype, "reduce_dtype": self.reduce_dtype}
     if self.param_dtype:
         cast_around_(grouped, getattr(torch, self.param_dtype), next(model.parameters()).dtype)
     if self.checkpointing:
-        checkpoint_([*grouped], Trace(), self.checkpointing, self.checkpoint_early_stop)
+        checkpoint_blocks_([*grouped], Trace(), self.checkpointing, self.checkpoint_early_stop)
     sharding = Sharding(
         mesh.device_mesh(worker.device, *names),
         reshard=self.reshard_after_forward,

@@ -13,9 +13,9 @@ from torch.distributed.tensor import DTensor
 from algorithms.flat import flatten_
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
 from algorithms.parts.optimizers.coupling import is_seen_to_couple
-from algorithms.parts.pipeline.micro_batches import sizes
+from algorithms.parts.pipeline.micro_batches import compute_sizes
 from algorithms.parts.pipeline.schedules import Loss
-from algorithms.parts.pipeline.stages import units
+from algorithms.parts.pipeline.stages import find_units
 from harness.errors import UserError
 from harness.problems.batch import Samples
 from harness.problems.layered import Layered
@@ -67,7 +67,7 @@ def sharded(layers: nn.Sequential, mesh: DeviceMesh, reshard: bool) -> nn.Sequen
         reshard: whether a layer is freed after its forward pass. A pipeline keeps layers until the batch is over; a
             `Chain` gathers them twice for each micro-batch.
     """
-    parts = units(layers)
+    parts = find_units(layers)
     for part in parts:
         split = fully_shard(part, mesh=mesh, reshard_after_forward=reshard)
         split.set_force_sum_reduction_for_comms(True)  # gloo has no averages
@@ -149,7 +149,10 @@ class Chain:
     def run(self, batch: Samples) -> None:
         """Add the gradient of the mean loss over a batch to that of the stages."""
         device = next(self._stages[0].parameters()).device
-        rows = [each.to(device).split(sizes(len(batch), self._micro_batches)) for each in self._problem.rows_of(batch)]
+        rows = [
+            each.to(device).split(compute_sizes(len(batch), self._micro_batches))
+            for each in self._problem.rows_of(batch)
+        ]
         for outputs, targets in zip(*rows, strict=True):
             if len(targets):
                 for stage in self._stages:

@@ -22,9 +22,15 @@ from torch.distributed.tensor import Replicate
 
 from algorithms.parts.compression.power_sgd import PowerSGD
 from algorithms.parts.pipeline.stage_shapes import StageShapes
-from algorithms.parts.pipeline.stages import counted, split, units
+from algorithms.parts.pipeline.stages import count_costs, find_units, split_into_stages
 from algorithms.parts.split_models.mesh import MeshSizes
-from algorithms.parts.tensor_parallel.plan import COLUMN, ROW, partial_parameters, placement, sequence_parallel_layers
+from algorithms.parts.tensor_parallel.plan import (
+    COLUMN,
+    ROW,
+    find_placement,
+    partial_parameters,
+    sequence_parallel_layers,
+)
 from harness.deprecated.splitting import ends_open
 from harness.problems.base import Problem
 from harness.problems.layered import Layered
@@ -77,7 +83,7 @@ def bytes_handed_on(problem: Layered, balance: str, holders: Sequence[int], samp
     if balance == "measured":
         return None
     model = shapes_of(problem)
-    stages = split(model, len(holders), counted(units(model), balance, problem, samples))
+    stages = split_into_stages(model, len(holders), count_costs(find_units(model), balance, problem, samples))
     given = StageShapes(problem, [len(stage) for stage in stages])(samples)[1:-1]
     crosses = [before != after for before, after in pairwise(holders)]
     return float(sum(2 * each.nbytes for each, across in zip(given, crosses, strict=True) if across))
@@ -110,7 +116,7 @@ def bytes_of_gradients(problem: Layered, shape: MeshSizes) -> float:
         return 0.0
     model = shapes_of(problem)
     plan = problem.tensor_plan()
-    copies = {name: isinstance(placement(model, plan, name), Replicate) for name, _ in model.named_parameters()}
+    copies = {name: isinstance(find_placement(model, plan, name), Replicate) for name, _ in model.named_parameters()}
     sizes = {
         name: parameter.nbytes * (shape.tensor if copies[name] else 1) for name, parameter in model.named_parameters()
     }

@@ -86,10 +86,10 @@ def read_rows(problem: "Problem", samples: torch.Tensor) -> tuple[torch.Tensor, 
         return rows
     if not getattr(samples, "is_cuda", False) or problem.loss_reads or problem.is_fake:
         return problem.gather(samples)
-    return tree_map(partial(moved, device=samples.device, pinned=False), problem.gather(samples.cpu()))
+    return tree_map(partial(move_to_device, device=samples.device, pinned=False), problem.gather(samples.cpu()))
 
 
-def moved(value: Any, device: torch.device, pinned: bool = True) -> Any:
+def move_to_device(value: Any, device: torch.device, pinned: bool = True) -> Any:
     """Move a tensor to a device, and return other values unchanged. Copies from pinned memory do not block."""
     if not isinstance(value, torch.Tensor):
         return value

@@ -22,7 +22,7 @@ STEADY = 0.8  # the loss falls steadily if a fit explains this fraction of the v
 HUGE = 99.0  # a cap on log(epochs), far beyond any budget
 
 
-def advised(summary: Summary, rows: Sequence[Row], algorithm: Algorithm) -> Summary:
+def summarize_advice(summary: Summary, rows: Sequence[Row], algorithm: Algorithm) -> Summary:
     """Return the summary entry `target/advice`: why a finished run missed its target, and what would reach it.
 
     The result is empty if the run reached its target or has none, if its loss rose (`run/warning` reports that), or if
@@ -32,15 +32,17 @@ def advised(summary: Summary, rows: Sequence[Row], algorithm: Algorithm) -> Summ
         return {}
     target = Target.of(summary)
     if target.metric != LOSS:
-        return {"target/advice": f"{_best(rows, target)}: set budget.until_target=true, or another {target.setting}"}
+        return {
+            "target/advice": f"{_describe_best_value(rows, target)}: set budget.until_target=true, or another {target.setting}"
+        }
     if "search/trials" in summary:
-        found = search_advice(rows, summary["target/value"], summary["search/trials"])
+        found = advise_on_search(rows, summary["target/value"], summary["search/trials"])
     else:
-        found = advice(rows, summary["target/value"], algorithm, summary["run/num_workers"])
+        found = advise_on_curve(rows, summary["target/value"], algorithm, summary["run/num_workers"])
     return {"target/advice": found} if found else {}
 
 
-def advice(rows: Sequence[Row], target_loss: float, algorithm: Algorithm, num_workers: int) -> str:
+def advise_on_curve(rows: Sequence[Row], target_loss: float, algorithm: Algorithm, num_workers: int) -> str:
     """Return why a curve ends above its target and which settings would reach it; "" if the curve does not show it.
 
     Args:
@@ -57,7 +59,7 @@ def advice(rows: Sequence[Row], target_loss: float, algorithm: Algorithm, num_wo
         return ""
     if len(half) < FEWEST or not rows[-2]["progress/update"] or min(target_loss, *(loss for _, loss in half)) <= 0:
         return ""
-    needed = epochs_to(half, target_loss)
+    needed = extrapolate_epochs(half, target_loss)
     if needed is None:
         ways = ", or ".join(algorithm.suggest_steadier_settings())
         return f"train/loss did not fall steadily in the second half of the run: try {ways}"
@@ -65,34 +67,34 @@ def advice(rows: Sequence[Row], target_loss: float, algorithm: Algorithm, num_wo
     updates = f"{rows[-1]['progress/update']:,} updates of {batch:.0f} samples"
     ran = f"{epochs:.3g} epoch{'' if epochs == 1 else 's'}"
     fell = f"train/loss was still falling after {ran}, which {'is' if epochs == 1 else 'are'} {updates}"
-    size = batch_size_for(needed / epochs, batch, algorithm, num_workers)
+    size = suggest_batch_size(needed / epochs, batch, algorithm, num_workers)
     smaller = f" or algorithm.batch_size={size}" if size else ""
     if needed == math.inf:
         return f"{fell}, but too slowly to say when it meets the target: try a larger algorithm.learning_rate{smaller}"
-    return f"{fell}: judging by its curve, budget.epochs={rounded_up(needed)}{smaller} reaches the target"
+    return f"{fell}: judging by its curve, budget.epochs={format_epochs(needed)}{smaller} reaches the target"
 
 
-def _best(rows: Sequence[Row], target: Target) -> str:
+def _describe_best_value(rows: Sequence[Row], target: Target) -> str:
     best = min(rows, key=target.gap)
     value = best.get(target.metric, math.nan)
     epochs = best["progress/epoch"]
     return f"{target.metric} was {value:.4g} at best, after {epochs:.3g} epochs"
 
 
-def baseline_advice(rows: Sequence[Row], target_loss: Target | float) -> str:
+def advise_on_baseline(rows: Sequence[Row], target_loss: Target | float) -> str:
     """Return a sentence that says that the baseline missed the target, and which settings would fix that."""
     target = target_loss
     if isinstance(target, Target):
         if target.metric != LOSS:
-            return f"the baseline missed the target: its {_best(rows, target)}: raise the budget, or set baseline=tuned"
+            return f"the baseline missed the target: its {_describe_best_value(rows, target)}: raise the budget, or set baseline=tuned"
         assert target.level is not None
         target_loss = target.level
     assert not isinstance(target_loss, Target)
     curve = [(row["progress/epoch"], row["train/loss"]) for row in rows if "train/loss" in row]
     lowest = min(loss for _, loss in curve)
     half = [point for point in curve if point[0] >= curve[-1][0] / 2]
-    needed = epochs_to(half, target_loss) if len(half) >= FEWEST and target_loss > 0 else None
-    fixes = [f"set budget.epochs={rounded_up(needed)}" if needed and needed < math.inf else "raise budget.epochs"]
+    needed = extrapolate_epochs(half, target_loss) if len(half) >= FEWEST and target_loss > 0 else None
+    fixes = [f"set budget.epochs={format_epochs(needed)}" if needed and needed < math.inf else "raise budget.epochs"]
     reached = float(Context(3, ROUND_CEILING).create_decimal(str(lowest)))
     if reached < curve[0][1]:
         fixes.append(f"set target.loss={reached:g}")
@@ -100,14 +102,14 @@ def baseline_advice(rows: Sequence[Row], target_loss: Target | float) -> str:
     return f"the baseline missed the target, with a train/loss of {lowest:.4g} at best: {', '.join(fixes)}"
 
 
-def search_advice(rows: Sequence[Row], target_loss: float, trials: int) -> str:
+def advise_on_search(rows: Sequence[Row], target_loss: float, trials: int) -> str:
     """Return advice on the `budget.epochs` that a search needs to reach the target; "" if it cannot be estimated.
 
     Trials share the epochs and each starts afresh, so the rows of a search do not form one curve. The estimate assumes
     that the best model's loss has decayed exponentially from the initial loss.
 
     >>> rows = [{"progress/epoch": 0.0, "train/loss": 1.0}, {"progress/epoch": 10.0, "train/loss": 0.5}]
-    >>> search_advice(rows, target_loss=0.25, trials=16)
+    >>> advise_on_search(rows, target_loss=0.25, trials=16)
     '16 trials shared 10 epochs, too few for the best of them: judging by its loss, budget.epochs=60 reaches the target'
     """
     first = rows[0]["train/loss"]
@@ -120,10 +122,10 @@ def search_advice(rows: Sequence[Row], target_loss: float, trials: int) -> str:
     shared = f"{trials} trials shared {epochs:.3g} epochs, too few for the best of them"
     if needed > epochs * FURTHEST:
         return f"{shared}: try a larger budget.epochs"
-    return f"{shared}: judging by its loss, budget.epochs={rounded_up(needed)} reaches the target"
+    return f"{shared}: judging by its loss, budget.epochs={format_epochs(needed)} reaches the target"
 
 
-def batch_size_for(times: float, batch: float, algorithm: Algorithm, num_workers: int) -> int | None:
+def suggest_batch_size(times: float, batch: float, algorithm: Algorithm, num_workers: int) -> int | None:
     """Return the `algorithm.batch_size` that makes `times` as many updates in the same epochs.
 
     The loss falls with the number of updates, whatever their batch size, unless the gradients become too noisy. So an
@@ -143,17 +145,17 @@ def batch_size_for(times: float, batch: float, algorithm: Algorithm, num_workers
     return size if enough and algorithm.least_batch <= size < own and algorithm.takes != "own" else None
 
 
-def rounded_up(epochs: float) -> str:
+def format_epochs(epochs: float) -> str:
     """Format a number of epochs, rounded up to two significant digits.
 
-    >>> rounded_up(30.02), rounded_up(101.0), rounded_up(0.123)
+    >>> format_epochs(30.02), format_epochs(101.0), format_epochs(0.123)
     ('31', '110', '0.13')
     """
     digit = 10.0 ** (math.floor(math.log10(epochs)) - 1)
     return f"{math.ceil(epochs / digit) * digit:.3g}"
 
 
-def epochs_to(curve: Sequence[tuple[float, float]], target_loss: float) -> float | None:
+def extrapolate_epochs(curve: Sequence[tuple[float, float]], target_loss: float) -> float | None:
     """Return the epochs needed to reach the target if the loss keeps its trend, including a safety factor.
 
     Args:
@@ -163,9 +165,9 @@ def epochs_to(curve: Sequence[tuple[float, float]], target_loss: float) -> float
         infinity if the loss falls too slowly to extrapolate; None if it does not fall steadily.
 
     >>> halved = [(epoch, 2.0**-epoch) for epoch in range(4, 9)]  # the loss, in every epoch
-    >>> epochs_to(halved, target_loss=2.0**-10), epochs_to(halved, target_loss=2.0**-100)
+    >>> extrapolate_epochs(halved, target_loss=2.0**-10), extrapolate_epochs(halved, target_loss=2.0**-100)
     (15.0, inf)
-    >>> epochs_to([(4, 0.5), (5, 0.6), (6, 0.5)], target_loss=0.1)
+    >>> extrapolate_epochs([(4, 0.5), (5, 0.6), (6, 0.5)], target_loss=0.1)
     """
     losses = [math.log(loss) for _, loss in curve]
     last = curve[-1][0]

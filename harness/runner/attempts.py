@@ -14,8 +14,8 @@ from harness.core.checkpoints.spent import PARTS, Spent
 from harness.core.worker.program import Program
 from harness.errors import TooManyFaults, UserError, unwritable
 from harness.records.metrics import Summary
-from harness.runner.carried import add_counts_, with_counts
 from harness.runner.live import Live
+from harness.runner.resumed_counts import add_counts_, restore_counts
 from harness.runner.setup import Setup
 
 
@@ -50,7 +50,7 @@ class Attempts:
         """
         with self._saving_on_sigterm(live):
             while True:
-                self.attempt = with_counts(self.attempt, program, self._setup.machine.workers_offered)
+                self.attempt = restore_counts(self.attempt, program, self._setup.machine.workers_offered)
                 live.begin(self.attempt)
                 program = replace(program, attempt=self.attempt, knows_initial_metrics=live.knows_initial_metrics)
                 execution = self._setup.machine.execute(program, live)

@@ -23,13 +23,14 @@ from harness.records.metrics import compare, retarget
 from harness.records.record import Record
 from harness.runner import baseline_size as size
 from harness.runner.baseline_setups import CONSTANT as CONSTANT
-from harness.runner.baseline_setups import alone, in_sequence, sequential
+from harness.runner.baseline_setups import keep_one_worker, make_baseline, make_sequential
 from harness.runner.budget import Budget
 from harness.runner.budget_check import why_length_matters
+from harness.runner.identity import describe_run
 from harness.runner.kept_baselines import KeptBaselines
 from harness.runner.references import ROLES, Reference, References
-from harness.runner.setup import Setup, run_info
-from harness.runner.trial import Outcome, execute
+from harness.runner.setup import Setup
+from harness.runner.trial import Outcome, execute_setup
 from harness.settings.build import class_path, setting_names
 from harness.target import Target, in_order
 from harness.terminal.numbers import written
@@ -64,7 +65,7 @@ class Origin:
         _measured_here.add(record.manifest()["id"])
 
 
-def as_long_as(setup: Setup, outcome: Outcome) -> Setup:
+def match_run_length(setup: Setup, outcome: Outcome) -> Setup:
     """Return the setup with a budget in epochs for the baselines of a run that could end early. They run after it.
 
     The budget is a multiple of the epochs that the run took, rounded up to a power of two so that other runs can reuse
@@ -110,7 +111,7 @@ def find_references(
     if reason := kept.why_incomparable:
         return References(Reference.left_out(reason), Reference([], {}))
     if asked not in (*FOUND, "tuned") and kept.get("baseline") is None:
-        kept.keep("baseline", replace(_given(asked, setup, index), is_reused=False))
+        kept.keep("baseline", replace(_load_named_baseline(asked, setup, index), is_reused=False))
     return _Search(setup, index, progress, kept, ended, is_fresh=asked == "fresh").find_both(tuned)
 
 
@@ -132,8 +133,8 @@ class _Search:
     def find_both(self, tuned: Setup | None = None) -> References:
         """Return both references: the sequential baseline, and the run with one worker."""
         setup = self.setup
-        best = tuned or (in_sequence(setup) if setup.algorithm.compared_with == "itself" else sequential(setup))
-        return References(self._find_once("baseline", best), self._find_once("alone", alone(setup)))
+        best = tuned or (make_sequential(setup) if setup.algorithm.compared_with == "itself" else make_baseline(setup))
+        return References(self._find_once("baseline", best), self._find_once("alone", keep_one_worker(setup)))
 
     def _find_once(self, role: str, wanted: Setup) -> Reference | None:
         found = self.kept.get(role)
@@ -155,9 +156,9 @@ class _Search:
         # The ranks that a launcher has started can run only one program.
         if run_key(wanted) == run_key(self.setup) or needs_all_ranks:
             return None
-        if kept.predates and (found := _of_earlier_version(wanted, self.index)):
+        if kept.predates and (found := _find_by_name(wanted, self.index)):
             return found
-        if role == "alone" and (first_steps := size.for_throughput(wanted)):
+        if role == "alone" and (first_steps := size.keep_first_steps(wanted)):
             found = self._find_or_measure(role, first_steps)
             return found if found.limit else found.extrapolated_to(wanted.epochs * wanted.problem.num_samples)
         return self._find_or_measure(role, wanted)
@@ -174,25 +175,25 @@ class _Search:
         kept.begin(role)
         may_shorten = size.may_be_shortened(self.setup)
         samples = wanted.epochs * wanted.problem.num_samples
-        if may_shorten and wanted.problem.is_large and (short := size.shortened(wanted)):
+        if may_shorten and wanted.problem.is_large and (short := size.shorten_run(wanted)):
             return self._measure_briefly(short, f"the model is large ({ASK})")
-        if kept.were_cut and (short := size.shortened(wanted, size.CUT_FRACTION * samples)):
+        if kept.were_cut and (short := size.shorten_run(wanted, size.CUT_FRACTION * samples)):
             return self._measure_briefly(short, "an earlier job ended during a baseline")
         ended = self.ended.summary if self.ended else {}
         pace = size.Pace(min(samples, ended.get("progress/sample", samples)), ended.get("time/run_s", 0.0))
         try:
-            can_be_shorter = may_shorten and size.shortened(wanted) is not None
-            return _run(wanted, self.index, self.progress, role == "alone", pace if can_be_shorter else None)
+            can_be_shorter = may_shorten and size.shorten_run(wanted) is not None
+            return _run_reference(wanted, self.index, self.progress, role == "alone", pace if can_be_shorter else None)
         except size.TooLong as long:
-            short = size.shortened(wanted, long.samples_per_s * size.PILOT_S) or wanted
+            short = size.shorten_run(wanted, long.samples_per_s * size.PILOT_S) or wanted
             return self._measure_briefly(short, f"it would take {written(long.total_s / 60)} minutes ({ASK})")
 
     def _find_in_index(self, wanted: Setup) -> Reference | None:
-        return None if self.is_fresh else _recorded(wanted, self.index, self.progress)
+        return None if self.is_fresh else _find_recorded(wanted, self.index, self.progress)
 
     def _measure_briefly(self, short: Setup, reason: str) -> Reference:
         try:
-            found = self._find_in_index(short) or _run(short, self.index, self.progress, False)
+            found = self._find_in_index(short) or _run_reference(short, self.index, self.progress, False)
         except TwinclockError as error:
             return Reference.left_out(f"{reason}, and its first steps cannot be measured: {error}")
         if not found.rows:
@@ -201,7 +202,7 @@ class _Search:
         return replace(found, limit=f"was measured over {steps:,} steps only, since {reason}")
 
 
-def confirmed(
+def confirm_references(
     found: References | None,
     outcome: Outcome,
     setup: Setup,
@@ -234,53 +235,53 @@ def run_key(setup: Setup) -> str:
         {
             "components": [[class_path(component), asdict(component)] for component in components],
             "data": [setup.problem.data_version(), *setup.settings.weights.version()],
-            "settings": [setup.settings.seed, _budget_of(setup), setup.settings.replay],
+            "settings": [setup.settings.seed, _describe_budget(setup), setup.settings.replay],
             "stop_epochs": setup.stop_epochs,
             # the target decides where the run takes its probes
             "target": [target.metric, target.level, target.rises, target.resolution],
             "lasting": [asdict(setup.settings.checkpoint), asdict(setup.settings.faults)],
             "loader": asdict(setup.settings.loader),
-            "code": _own_code(),
+            "code": _hash_own_code(),
             "versions": [versions(), installed_packages()],
             "host": host() if setup.hardware.kind == "real" else None,
         }
     )
 
 
-def _budget_of(setup: Setup) -> dict[str, Any]:
+def _describe_budget(setup: Setup) -> dict[str, Any]:
     return asdict(replace(setup.settings.budget, epochs=setup.epochs, steps=None, tokens=None))
 
 
-def _recorded(wanted: Setup, index: RunIndex, progress: Progress) -> Reference | None:
+def _find_recorded(wanted: Setup, index: RunIndex, progress: Progress) -> Reference | None:
     origin = Origin(wanted)
     found = index.find(origin.key)
     if found and (changed := origin.dependencies.changed(found)):
         progress.say(f"note: {found.summary()['run/name']} is measured again, since {changed[0]} may have changed")
         found = None
-    usable = _unspoilt(found, wanted.settings.target) if found else None
+    usable = _read_if_intact(found, wanted.settings.target) if found else None
     if usable and is_disturbed(usable.summary) and usable.summary["run/id"] not in _measured_here:
         progress.say(f"note: {usable.summary['run/name']} is measured again, since other programs disturbed it")
         usable = None
     return usable
 
 
-def _of_earlier_version(wanted: Setup, index: RunIndex) -> Reference | None:
+def _find_by_name(wanted: Setup, index: RunIndex) -> Reference | None:
     """Return the baseline of a run of an earlier version: the last run with the same name, settings and length."""
-    info = run_info(wanted, {}, None)
+    info = describe_run(wanted, {}, None)
     for entry in reversed(index.entries()):
         if entry.name == info.name and entry.status == "finished" and (record := index.get(entry.id)):
             with suppress(UserError, KeyError):
                 stored = record.manifest()
                 is_same = (stored["pair_id"], stored["problem_id"]) == (info.pair_id, info.problem_id)
                 if is_same and stored["config"]["settings"]["budget"]["epochs"] == wanted.epochs:
-                    return _unspoilt(record, wanted.settings.target)
+                    return _read_if_intact(record, wanted.settings.target)
     return None
 
 
-def _unspoilt(record: Record, target: Target) -> Reference | None:
+def _read_if_intact(record: Record, target: Target) -> Reference | None:
     """Return a recorded run as a reference, or None if its files were edited and can no longer be compared."""
     try:
-        reference = _reference(record)
+        reference = _read_reference(record)
         summary = retarget(reference.summary, reference.rows, target)
         compare(summary, summary)
     except (ArithmeticError, AttributeError, LookupError, TypeError, ValueError):
@@ -288,18 +289,18 @@ def _unspoilt(record: Record, target: Target) -> Reference | None:
     return reference
 
 
-def measured(
+def measure_baseline(
     setup: Setup, index: RunIndex, progress: Progress, watch: Callable[[int], None] | None = None
 ) -> tuple[Outcome, Record | None]:
     """Run a baseline, and return its outcome and its record; the record is None if no files are written.
 
     Args:
-        watch: a callback for the baseline's progress; see `execute`.
+        watch: a callback for the baseline's progress; see `execute_setup`.
     """
-    info = run_info(setup, _described(setup), None)
+    info = describe_run(setup, _describe_config(setup), None)
     origin = Origin(setup)
     label = f"running the baseline{'' if setup.settings.budget.until_target else ' first'}: {info.name}"
-    outcome = execute(setup, info, label, progress, watch=watch)
+    outcome = execute_setup(setup, info, label, progress, watch=watch)
     if isinstance(outcome.failure, size.TooLong):
         raise outcome.failure
     if not setup.tracking.writes_files:
@@ -311,11 +312,11 @@ def measured(
     return outcome, record
 
 
-def _run(
+def _run_reference(
     setup: Setup, index: RunIndex, progress: Progress, may_diverge: bool, watch: Callable[[int], None] | None = None
 ) -> Reference:
     try:
-        outcome, _ = measured(setup, index, progress, watch)
+        outcome, _ = measure_baseline(setup, index, progress, watch)
     except Exception as error:
         if not size.is_out_of_memory(error):
             raise
@@ -335,21 +336,21 @@ def _run(
     return Reference.of(outcome)
 
 
-def _given(run_id: str, setup: Setup, index: RunIndex) -> Reference:
+def _load_named_baseline(run_id: str, setup: Setup, index: RunIndex) -> Reference:
     record = index.get(run_id)
     if record is None:
         rule = "there is no such run in"
         raise UserError(
             f"baseline={run_id}: {rule} {index.path}; use baseline=auto, fresh, full, tuned, none or an id of it"
         )
-    reference = _reference(record)
+    reference = _read_reference(record)
     manifest = record.manifest()
-    info = run_info(setup, {}, None)
+    info = describe_run(setup, {}, None)
     field = f"baseline={run_id}"
     status = reference.summary["run/status"]
     require(status == "finished", field, "must name a run that finished: use baseline=auto", status)
     require(manifest["kind"] == info.kind, field, f"must name a {info.kind} run: use baseline=auto", manifest["kind"])
-    usable = _unspoilt(record, setup.settings.target) is not None
+    usable = _read_if_intact(record, setup.settings.target) is not None
     require(usable, field, "must name a run whose files nobody has changed: use baseline=auto", run_id)
     rule = "must name a run whose settings never changed: use baseline=auto"
     require(not manifest.get("changes"), field, rule, manifest["name"])
@@ -360,26 +361,26 @@ def _given(run_id: str, setup: Setup, index: RunIndex) -> Reference:
     return reference
 
 
-def _described(setup: Setup) -> dict[str, Any]:
+def _describe_config(setup: Setup) -> dict[str, Any]:
     """Return the config of a baseline, built from its components since it has no command line."""
     components = ["algorithm", "hardware", "problem", "data", "settings"]
     if setup.timed_as is not None:
         components.append("timed_as")
     given_up = {"stop_epochs": setup.stop_epochs} if setup.stop_epochs < math.inf else {}
-    return {name: _as_in_yaml(getattr(setup, name)) for name in components} | given_up
+    return {name: _describe_component(getattr(setup, name)) for name in components} | given_up
 
 
-def _as_in_yaml(component: Any) -> dict[str, Any]:
+def _describe_component(component: Any) -> dict[str, Any]:
     values = asdict(component)
     names = setting_names(type(component))
     return {"_target_": class_path(component)} | {setting: values[name] for setting, name in names.items()}
 
 
-def _reference(record: Record) -> Reference:
+def _read_reference(record: Record) -> Reference:
     return Reference(in_order(record.rows(), record.probes()), record.summary(), is_reused=True)
 
 
 @cache
-def _own_code() -> str:
+def _hash_own_code() -> str:
     """Return a hash of this project's code. It is cached, since a process keeps the code that it has loaded."""
     return code_digest(Path(__file__).parents[2] / package for package in PACKAGES)

@@ -8,20 +8,20 @@ from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.sgd import SGD
 from harness.core.checkpoints.attempt import Checkpointing
 from harness.runner.faults import Faults
-from harness.runner.schedule_check import scheduled_by_samples
+from harness.runner.schedule_check import schedule_by_samples
 from harness.runner.setup import Setup
 
 CONSTANT = Constant(warmup_epochs=0.0, warmup_start=0.1)  # the constant schedule, with the values of its YAML file
 
 
-def sequential(setup: Setup) -> Setup:
+def make_baseline(setup: Setup) -> Setup:
     """Return the baseline's setup: the fastest sequential code, on one worker with one thread of the same hardware.
 
     The baseline is per-sample SGD if the problem has a native kernel that the hardware can run, otherwise SGD with the
     run's learning rate and batches, good or bad: `baseline=<run id>` names a better one. The kernel takes the problem's
     learning rate, unless the run is per-sample SGD itself. Data servers are left out, since one worker has all rows.
     """
-    own = alone(setup).algorithm
+    own = keep_one_worker(setup).algorithm
     problem = setup.problem
     if problem.kernel is not None and setup.hardware.runs_kernels and (own.batch_size != 1 or not own.is_sgd):
         best = SGD(problem.learning_rate, batch_size=1, accumulate=1, optimizer=PlainSGD(0.0), schedule=CONSTANT)
@@ -30,14 +30,20 @@ def sequential(setup: Setup) -> Setup:
     else:
         optimizer = own.known_settings.optimizer or PlainSGD(0.0)
         schedule = own.known_settings.schedule or CONSTANT
-        best = SGD(own.learning_rate, own.batch_size, accumulate=_passes(setup), optimizer=optimizer, schedule=schedule)
+        best = SGD(
+            own.learning_rate,
+            own.batch_size,
+            accumulate=_count_micro_batches(setup),
+            optimizer=optimizer,
+            schedule=schedule,
+        )
         if isinstance(own, GradientAlgorithm):
             best = replace(best, max_grad_norm=own.max_grad_norm, autocast=own.autocast)
     # Equal baselines have one name, whichever defaults of their runs have given way.
-    return replace(in_sequence(setup), algorithm=best, choices=setup.choices | {"algorithm": "sgd"}, suited={})
+    return replace(make_sequential(setup), algorithm=best, choices=setup.choices | {"algorithm": "sgd"}, suited={})
 
 
-def _passes(setup: Setup) -> int:
+def _count_micro_batches(setup: Setup) -> int:
     """Return the number of micro-batches for the sequential baseline: the run's if memory may need them, else 1."""
     known = setup.algorithm.known_settings
     if setup.problem.is_large:
@@ -45,16 +51,18 @@ def _passes(setup: Setup) -> int:
     return known.accumulate if setup.hardware.kind == "real" else 1
 
 
-def in_sequence(setup: Setup) -> Setup:
+def make_sequential(setup: Setup) -> Setup:
     """Return the setup of the same algorithm on one worker, without parallelism or data servers."""
-    return replace(alone(setup), hardware=setup.hardware.without_stragglers().sequential(), data=setup.data.at_hand())
+    return replace(
+        keep_one_worker(setup), hardware=setup.hardware.without_stragglers().sequential(), data=setup.data.at_hand()
+    )
 
 
-def alone(setup: Setup) -> Setup:
+def keep_one_worker(setup: Setup) -> Setup:
     """Return the setup of the same algorithm with one healthy worker, without checkpoints and faults."""
     # The baseline gets the same number of samples as the run.
     budget = replace(setup.settings.budget, epochs=setup.epochs, steps=None, tokens=None)
     settings = replace(setup.settings, budget=budget, replay=None, weights=replace(setup.settings.weights, save=False))
     settings = replace(settings, checkpoint=Checkpointing(), faults=Faults(), evaluate_replicas=False)
     healthy = replace(setup, hardware=setup.hardware.without_stragglers())
-    return replace(healthy.with_workers(1), algorithm=scheduled_by_samples(setup), settings=settings)
+    return replace(healthy.with_workers(1), algorithm=schedule_by_samples(setup), settings=settings)

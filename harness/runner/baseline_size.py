@@ -46,7 +46,7 @@ def why_no_room(wanted: Setup) -> str:
         return ""
     facts = wanted.problem.model_facts
     optimizer = wanted.algorithm.known_settings.optimizer
-    trains = facts.total_bytes + facts.trained_bytes * (1 + (_states(optimizer) if optimizer else 0))
+    trains = facts.total_bytes + facts.trained_bytes * (1 + (_count_state_tensors(optimizer) if optimizer else 0))
     devices = cuda.devices() if wanted.hardware.kind == "real" and wanted.hardware.has_gpus else []
     if devices and trains > (size := devices[0].memory_bytes):
         needs = f"weights, gradients and optimizer state take {trains / 1e9:.3g} GB"
@@ -58,7 +58,7 @@ def why_no_room(wanted: Setup) -> str:
     return ""
 
 
-def _states(optimizer: Optimizer) -> int:
+def _count_state_tensors(optimizer: Optimizer) -> int:
     """Return how many parameter-sized state tensors an optimizer keeps, measured by a step on a small matrix."""
     with forked_generators(0):
         matrix = nn.Parameter(torch.randn(4, 4))
@@ -83,7 +83,7 @@ def may_be_shortened(setup: Setup) -> bool:
     return setup.settings.baseline in ("auto", "fresh") and setup.hardware.kind == "real" and is_ahead
 
 
-def shortened(wanted: Setup, samples: float = 0.0) -> Setup | None:
+def shorten_run(wanted: Setup, samples: float = 0.0) -> Setup | None:
     """Return the setup cut to about `samples` samples, but at least `FEW_STEPS` steps; None if that is no shorter."""
     steps = max(FEW_STEPS, math.ceil(samples / wanted.stride))
     epochs = steps * wanted.stride / wanted.problem.num_samples
@@ -93,7 +93,7 @@ def shortened(wanted: Setup, samples: float = 0.0) -> Setup | None:
     return replace(wanted, settings=settings, stop_epochs=math.inf)
 
 
-def for_throughput(alone: Setup) -> Setup | None:
+def keep_first_steps(alone: Setup) -> Setup | None:
     """Return the first steps of a run with one worker, which suffice for its throughput; None if it must run whole.
 
     An algorithm runs whole if its steps depend on the budget. So does a native kernel, whose first steps are too short
@@ -103,7 +103,7 @@ def for_throughput(alone: Setup) -> Setup | None:
     if is_whole or alone.settings.baseline == "full" or why_length_matters(alone):
         return None
     samples = max(TIMED_STEPS * alone.stride, TIMED_FRACTION * alone.epochs * alone.problem.num_samples)
-    short = shortened(alone, samples)
+    short = shorten_run(alone, samples)
     if short is None:
         return None
     return replace(short, settings=replace(short.settings, budget=Budget(short.epochs, 2)))

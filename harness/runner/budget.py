@@ -81,15 +81,18 @@ class Budget(Component):
         ([250, 500, 750, 1000], [10, 20, 40, 80, 100])
         """
         if self.may_end_early:
-            return [*growing(step_samples, 2 ** min(PER_DOUBLING / self.observations, 4) - 1, samples - 1), samples]
+            return [
+                *space_geometrically(step_samples, 2 ** min(PER_DOUBLING / self.observations, 4) - 1, samples - 1),
+                samples,
+            ]
         count = min(self.observations, samples)
         return sorted({round(samples * (i + 1) / count) for i in range(count)})
 
 
-def growing(unit: int, fraction: float, most: int) -> list[int]:
+def space_geometrically(unit: int, fraction: float, most: int) -> list[int]:
     """Return increasing multiples of `unit` up to `most`. Each grows by one unit, or by up to `fraction` if more.
 
-    >>> growing(10, 0.5, 150)
+    >>> space_geometrically(10, 0.5, 150)
     [10, 20, 30, 40, 60, 90, 130]
     """
     found = []

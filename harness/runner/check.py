@@ -16,13 +16,14 @@ from harness.records.canonical import first_difference, plain
 from harness.records.record import Record
 from harness.runner.budget_check import check_budget
 from harness.runner.float8_check import check_float8
+from harness.runner.identity import describe_run
 from harness.runner.kernel_check import name_kernel_obstacle
-from harness.runner.layers_check import with_workers_for_layers
+from harness.runner.layers_check import fit_workers_to_layers
 from harness.runner.loader_check import check_loader
-from harness.runner.model_check import check_model, with_embeddings_named
-from harness.runner.resuming import check_lasting
-from harness.runner.room_check import check_room, notices_of_building
-from harness.runner.schedule_check import with_scheduler_tried
+from harness.runner.model_check import check_model, name_embeddings
+from harness.runner.resuming import check_checkpoint_settings
+from harness.runner.room_check import check_room, warn_about_building
+from harness.runner.schedule_check import try_scheduler
 from harness.runner.setting_notes import (
     KERNELS,
     warn_about_kernels,
@@ -33,17 +34,17 @@ from harness.runner.setting_notes import (
     warn_about_tasks,
     warn_about_workers,
 )
-from harness.runner.setup import Setup, run_info
+from harness.runner.setup import Setup
 from harness.runner.size_check import check_ranks, check_steps
 from harness.runner.stream_check import check_stream
-from harness.runner.timed_as import checked_large
+from harness.runner.timed_as import check_large_model
 from harness.sampling.local_policies import LocalData
 from harness.settings.build import class_path
 from harness.settings.options import names_of
 from harness.terminal.commands import typed
 
 
-def check(setup: Setup) -> tuple[Setup, list[str]]:
+def check_setup(setup: Setup) -> tuple[Setup, list[str]]:
     """Refuse a run that cannot work, and leave out workers that the algorithm cannot use.
 
     Returns:
@@ -54,7 +55,7 @@ def check(setup: Setup) -> tuple[Setup, list[str]]:
     """
     torch_private.require("training")
     check_ranks(setup)
-    setup, large_model_notes = checked_large(setup, check)
+    setup, large_model_notes = check_large_model(setup, check_setup)
     _check_options(setup)
 
     setup = replace(setup, problem=setup.problem.for_workers_on(setup.hardware.device_for_trials()))
@@ -64,15 +65,15 @@ def check(setup: Setup) -> tuple[Setup, list[str]]:
     notes += warn_about_kernels(setup)
     notes += warn_about_workers(setup)
     notes += check_room(setup, free_bytes())
-    notes += notices_of_building(setup)
+    notes += warn_about_building(setup)
     notes += check_stream(setup)
 
-    setup = replace(setup, algorithm=with_embeddings_named(setup.algorithm, setup.problem))
-    setup, worker_notes = with_workers_for_layers(setup)
+    setup = replace(setup, algorithm=name_embeddings(setup.algorithm, setup.problem))
+    setup, worker_notes = fit_workers_to_layers(setup)
     _ask_algorithm(setup)
     check_budget(setup)
     check_steps(setup)
-    setup, scheduler_notes = with_scheduler_tried(setup)
+    setup, scheduler_notes = try_scheduler(setup)
     if _needs_autograd(setup):
         setup = replace(setup, problem=setup.problem.without_kernel())
         _ask_algorithm(setup)  # ask again, since some settings need the kernel
@@ -96,7 +97,7 @@ def _check_final_setup(setup: Setup) -> list[str]:
     """Run the checks that need the workers and the problem as they will run, and return their warnings."""
     _check_compute(setup)
     setup.evaluates_on_workers  # noqa: B018 - this refuses `evaluate_on=workers` where it cannot be
-    notes = [*check_lasting(setup)]
+    notes = [*check_checkpoint_settings(setup)]
     _check_replay(setup)
     setup.data.parts(setup.problem, setup.num_workers, setup.settings.seed)
     notes += setup.problem.notices()
@@ -124,13 +125,13 @@ def _ask_algorithm(setup: Setup) -> None:
         assert setup.preflight
     except Unfit as reason:
         pair = f"algorithm={setup.choices['algorithm']} cannot do problem={setup.choices['problem']}"
-        able = names_of("problem", lambda problem: _fits(setup, problem))
+        able = names_of("problem", lambda problem: _can_train(setup, problem))
         raise UserError(f"{pair}: {reason}: use problem={able}") from reason
     except UserError as error:
         raise UserError(setup.hardware.in_its_words(str(error))) from error
 
 
-def _fits(setup: Setup, problem: Problem) -> bool:
+def _can_train(setup: Setup, problem: Problem) -> bool:
     """Return whether the algorithm can train a problem here, perhaps with other settings."""
     for num_workers in (setup.num_workers, 1):
         try:
@@ -228,7 +229,7 @@ def _check_replay(setup: Setup) -> None:
     directory = Path(setup.settings.replay)
     read(directory / FILE)
     other = Record(directory).manifest()
-    own = run_info(setup, {}, None)
+    own = describe_run(setup, {}, None)
     workers = {"num_workers": other.get("num_workers")}
     config = other.get("config", {})
     config = {**config.get("settings", {}), **config}  # a baseline's manifest has these keys under `settings`
@@ -251,19 +252,19 @@ def _check_kernel(setup: Setup) -> None:
         hardware = setup.choices["hardware"]
         raise UserError(
             f"algorithm={algorithm} with algorithm.batch_size=1 runs the problem's native kernel, which "
-            f"hardware={hardware}{_instructions(setup)} does not run: set algorithm.batch_size above 1, or use "
-            f"{_with_kernels(setup)}"
+            f"hardware={hardware}{_describe_simd(setup)} does not run: set algorithm.batch_size above 1, or use "
+            f"{_suggest_kernel_hardware(setup)}"
         )
 
 
-def _instructions(setup: Setup) -> str:
+def _describe_simd(setup: Setup) -> str:
     level = setup.hardware.known_settings.simd
     return "" if level is None else f" with hardware.simd={level}"
 
 
-def _with_kernels(setup: Setup) -> str:
+def _suggest_kernel_hardware(setup: Setup) -> str:
     return (
-        "hardware.simd=null" if _instructions(setup) else f"hardware={names_of('hardware', lambda h: h.runs_kernels)}"
+        "hardware.simd=null" if _describe_simd(setup) else f"hardware={names_of('hardware', lambda h: h.runs_kernels)}"
     )
 
 

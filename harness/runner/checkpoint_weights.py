@@ -25,7 +25,7 @@ from harness.state.weights import file_in
 COPIES = "weights"  # the folder of the copies, in `runs_dir`
 
 
-def copied_weights(path: Path, problem: Problem, runs_dir: Path) -> Path | None:
+def copy_weights(path: Path, problem: Problem, runs_dir: Path) -> Path | None:
     """Return a file with the weights of the checkpoint at an absolute path; None if the path is no checkpoint.
 
     Raises:
@@ -46,8 +46,8 @@ def copied_weights(path: Path, problem: Problem, runs_dir: Path) -> Path | None:
 
 def export_format_1(checkpoint: Path, file: Path, problem: Problem | None = None) -> None:
     """Export the model of a checkpoint of format 1. Without `problem`, the problem of its run is built."""
-    problem = problem or build(OmegaConf.create(read_again(_config_of(checkpoint), "problem")), "problem")
-    state = model_of_format_1(problem, checkpoint).state_dict()
+    problem = problem or build(OmegaConf.create(read_again(_read_config(checkpoint), "problem")), "problem")
+    state = load_format_1(problem, checkpoint).state_dict()
     with writable(file):
         file.parent.mkdir(parents=True, exist_ok=True)
         aside = file.with_suffix(".unfinished")
@@ -55,9 +55,9 @@ def export_format_1(checkpoint: Path, file: Path, problem: Problem | None = None
         aside.replace(file)
 
 
-def model_of_format_1(problem: Problem, checkpoint: Path) -> nn.Module:
+def load_format_1(problem: Problem, checkpoint: Path) -> nn.Module:
     """Return the model of a checkpoint of format 1. Frozen parameters get the values that they had in its run."""
-    config = _config_of(checkpoint)
+    config = _read_config(checkpoint)
     if first := config.get("weights", {}).get("load"):
         path = Path(first).expanduser()
         problem = problem.starting_from(file_in(path) if path.is_dir() else path)
@@ -66,5 +66,5 @@ def model_of_format_1(problem: Problem, checkpoint: Path) -> nn.Module:
     return model
 
 
-def _config_of(checkpoint: Path) -> dict[str, Any]:
+def _read_config(checkpoint: Path) -> dict[str, Any]:
     return Record(checkpoint.absolute().parent.parent).manifest()["config"]

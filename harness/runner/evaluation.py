@@ -66,26 +66,26 @@ class Evaluator:
 
     def metrics(self, seen: Observation) -> dict[str, float]:
         """Return the metrics of a snapshot, and free the model's parameters afterwards."""
-        finish = self._begun.pop(_identify(seen), None)
+        finish = self._begun.pop(_identify_point(seen), None)
         if finish is not None:
-            with _one_thread(), self._cancellable():
+            with _use_one_thread(), self._cancellable():
                 return finish()
         return self._evaluate_models(self.models(seen)) if seen.metrics is None else dict(seen.metrics)
 
     def look_ahead(self, coming: Sequence[Point]) -> None:
         """Begin to evaluate the next point and those after it, if the problem can do that in one pass over its data."""
         coming = coming[: self._problem.models_per_pass]
-        if len(coming) < FEWEST_AHEAD or _identify(stamp_of(coming[0])) in self._begun:
+        if len(coming) < FEWEST_AHEAD or _identify_point(stamp_point(coming[0])) in self._begun:
             return
         if any(seen.metrics is not None or seen.parameters.dim() > 1 for point in coming for seen in point):
             return  # the workers have evaluated these models, or they are ensembles
         flat = (sum(shape.numel() for shape in self._problem.traits.shapes.values()),)
         dtype = getattr(torch, self._problem.dtype)
-        with _one_thread(), self._cancellable():
-            models = [joined(point)[0] for point in coming]
+        with _use_one_thread(), self._cancellable():
+            models = [join_snapshots(point)[0] for point in coming]
             if all(seen.parameters.shape == flat and seen.parameters.dtype == dtype for seen in models):
                 begun = self._problem.begin_evaluations([seen.parameters for seen in models])
-                self._begun = dict(zip(map(_identify, models), begun, strict=True))
+                self._begun = dict(zip(map(_identify_point, models), begun, strict=True))
 
     def initial_metrics(self, seeds: Sequence[int]) -> dict[str, float]:
         """Return the metrics of the initial model. With several seeds, the models form an ensemble."""
@@ -111,32 +111,32 @@ class Evaluator:
             torch.no_grad(),
             eager(),
             forked_generators(self._seed),
-            nullcontext() if problem.kernel is None else _one_thread(),
+            nullcontext() if problem.kernel is None else _use_one_thread(),
             self._cancellable(),  # entered last, so that cancelling never interrupts the other contexts' exits
         ):
-            values = problem.evaluate(models[0]) if len(models) == 1 else _together(problem, models)
+            values = problem.evaluate(models[0]) if len(models) == 1 else _evaluate_ensemble(problem, models)
         for parameter in (each for model in models for each in trainable(model).values()):
             parameter.data = parameter.new_zeros(()).expand(parameter.shape)
         return values
 
 
-def _identify(seen: Observation) -> tuple:
+def _identify_point(seen: Observation) -> tuple:
     """Return a key that is equal for the stamp of a point and its joined model, and differs between points."""
     return seen.is_probe, seen.milestone, seen.samples, seen.host_s
 
 
-def restored_models(problem: Problem, seed: int, observations: Sequence[Observation]) -> Iterator[list[nn.Module]]:
+def restore_models(problem: Problem, seed: int, observations: Sequence[Observation]) -> Iterator[list[nn.Module]]:
     """Yield the result of `Evaluator.models` for each snapshot."""
     return map(Evaluator(problem, seed).models, observations)
 
 
-def evaluate(problem: Problem, seed: int, observations: Sequence[Observation]) -> list[dict[str, float]]:
+def evaluate_snapshots(problem: Problem, seed: int, observations: Sequence[Observation]) -> list[dict[str, float]]:
     """Return the metrics of every snapshot. An ensemble is evaluated by its mean prediction."""
     return [*map(Evaluator(problem, seed).metrics, observations)]
 
 
 @contextmanager
-def _one_thread() -> Iterator[None]:
+def _use_one_thread() -> Iterator[None]:
     """Run a block with one torch thread.
 
     With a native kernel, further threads have little to do. On a busy machine each operation would wait far longer for
@@ -150,7 +150,7 @@ def _one_thread() -> Iterator[None]:
         torch.set_num_threads(threads)
 
 
-def _together(problem: Problem, models: Sequence[nn.Module]) -> dict[str, float]:
+def _evaluate_ensemble(problem: Problem, models: Sequence[nn.Module]) -> dict[str, float]:
     """Return the metrics of the mean prediction, and the means of the members' own metrics."""
     if len(models) <= problem.models_per_pass:
         begun = problem.begin_evaluations([flat_parameters(model).cpu() for model in models])
@@ -161,7 +161,9 @@ def _together(problem: Problem, models: Sequence[nn.Module]) -> dict[str, float]
     return problem.evaluate_ensemble(models) | own
 
 
-def averaged(observations: Sequence[Observation], num_workers: int) -> tuple[list[Observation], list[dict[str, float]]]:
+def average_snapshots(
+    observations: Sequence[Observation], num_workers: int
+) -> tuple[list[Observation], list[dict[str, float]]]:
     """Return the snapshots of the run's model, and the consensus distance of the workers' models at each.
 
     If every worker observes its own model, the run's model is their average at each milestone. If every worker observes
@@ -174,11 +176,11 @@ def averaged(observations: Sequence[Observation], num_workers: int) -> tuple[lis
         the consensus distance, 1/P sum_i |w_i - average|^2 (Koloskova et al., ICML 2020, section 3). Milestones that
         some worker did not reach before it died are left out.
     """
-    found = [joined(point) for point in points(observations, num_workers)]
+    found = [join_snapshots(point) for point in group_by_point(observations, num_workers)]
     return [model for model, _ in found], [spread for _, spread in found]
 
 
-def points(observations: Sequence[Observation], num_workers: int) -> list[Point]:
+def group_by_point(observations: Sequence[Observation], num_workers: int) -> list[Point]:
     """Group snapshots by their evaluation point. Points that lack the snapshot of some worker are left out."""
     members: dict[int, Point] = {}
     for seen in observations:
@@ -188,7 +190,7 @@ def points(observations: Sequence[Observation], num_workers: int) -> list[Point]
     return [[seen] for seen in observations if seen.member is None] + complete
 
 
-def stamp_of(point: Point) -> Observation:
+def stamp_point(point: Point) -> Observation:
     """Return one snapshot of a point, with the counts and times of the last worker."""
     last = max(point, key=lambda seen: (seen.samples, -(seen.member or 0)))
     time_s = max(seen.time_s for seen in point)
@@ -196,23 +198,23 @@ def stamp_of(point: Point) -> Observation:
     return replace(last, time_s=time_s, host_s=host_s, member=None, part=None)
 
 
-def joined(point: Point) -> tuple[Observation, dict[str, float]]:
-    """Return the run's model at an evaluation point, and its consensus distance; see `averaged`."""
+def join_snapshots(point: Point) -> tuple[Observation, dict[str, float]]:
+    """Return the run's model at an evaluation point, and its consensus distance; see `average_snapshots`."""
     if point[0].member is None:
         return point[0], {}
-    own = sorted(point, key=_rank)
-    parameters, spread = _of_all(own)
-    return replace(stamp_of(own), parameters=parameters, buffers=_buffers_of_all(own)), spread
+    own = sorted(point, key=_get_rank)
+    parameters, spread = _combine_models(own)
+    return replace(stamp_point(own), parameters=parameters, buffers=_combine_buffers(own)), spread
 
 
-def _joined(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]:
+def _join_shards(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]:
     """Return the flat parameters joined from shards. With replicas, return their mean and consensus distance."""
     parts = [(seen.part, seen.parameters) for seen in own if seen.part is not None and len(seen.part)]
     chunks = [pair for part, values in parts for pair in zip(part.split(CHUNK), values.split(CHUNK), strict=True)]
-    length = 1 + max(int(_read(part).max()) for part, _ in chunks)
+    length = 1 + max(int(_read_chunk(part).max()) for part, _ in chunks)
     whole = parts[0][1].new_full((length,), torch.nan)
     for part, values in chunks:
-        whole[_read(part)] = _read(values)
+        whole[_read_chunk(part)] = _read_chunk(values)
     if not own[0].of_replica:
         return whole, {}
     # Differences from one replica are summed, so that the mean of equal replicas is exact, also in 16 bits.
@@ -220,34 +222,34 @@ def _joined(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]
     shift = torch.zeros(length, dtype=torch.promote_types(whole.dtype, torch.float32))
     squares = 0.0
     for part, values in chunks:
-        indices = _read(part)
-        shift[indices] += _read(values).to(shift.dtype) - whole[indices]
+        indices = _read_chunk(part)
+        shift[indices] += _read_chunk(values).to(shift.dtype) - whole[indices]
         counts[indices] += 1
     mean = shift.div_(counts).add_(whole)
     for part, values in chunks:
-        indices = _read(part)
-        squares += float(((_read(values) - mean[indices]).abs().double().square() / counts[indices]).sum())
+        indices = _read_chunk(part)
+        squares += float(((_read_chunk(values) - mean[indices]).abs().double().square() / counts[indices]).sum())
     return mean.to(whole.dtype), {"stat/consensus_distance": squares}
 
 
-def _read(chunk: torch.Tensor) -> torch.Tensor:
+def _read_chunk(chunk: torch.Tensor) -> torch.Tensor:
     """Return a copy of a chunk, and release its memory pages if it is mapped from a file."""
     copy = chunk.clone()
     release_pages(chunk)
     return copy
 
 
-def _of_all(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]:
+def _combine_models(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]:
     """Return the joined shards, the whole ensemble, or the average model with its consensus distance."""
     if own[0].part is not None:
-        return _joined(own)
+        return _join_shards(own)
     if own[0].parameters.dim() == 2:
         return torch.cat([seen.parameters for seen in own]), {}
     average = torch.empty_like(own[0].parameters)
     distances = torch.zeros(len(own), dtype=torch.float64)
     step = max(1, CHUNK // len(own))
     for start in range(0, len(average), step):
-        models = torch.stack([_read(seen.parameters[start : start + step]) for seen in own])
+        models = torch.stack([_read_chunk(seen.parameters[start : start + step]) for seen in own])
         mean = average[start : start + step] = models.mean(dim=0)
         distances += (models - mean).double().square().sum(dim=1)
     rounding = ROUNDINGS * min(torch.finfo(average.dtype).eps, torch.finfo(torch.float32).eps) * float(average.norm())
@@ -255,7 +257,7 @@ def _of_all(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]
     return average, {"stat/consensus_distance": 0.0 if distance**0.5 <= rounding < math.inf else distance}
 
 
-def _buffers_of_all(own: Sequence[Observation]) -> dict[int, Buffers]:
+def _combine_buffers(own: Sequence[Observation]) -> dict[int, Buffers]:
     """Return the workers' mean buffers by seed; for a split model, each from the lowest rank that changed it."""
     by_seed: dict[int, list[Buffers]] = {}
     for seen in own:
@@ -268,6 +270,6 @@ def _buffers_of_all(own: Sequence[Observation]) -> dict[int, Buffers]:
     return {seed: mean_buffers(ranks) for seed, ranks in by_seed.items()}
 
 
-def _rank(seen: Observation) -> int:
+def _get_rank(seen: Observation) -> int:
     assert seen.member is not None
     return seen.member

@@ -34,7 +34,7 @@ def is_on_workers(
     gains = algorithm.splits_model or problem.evaluates_on_device  # otherwise one CPU evaluates the whole model anyway
     if wanted == "auto" and not ((gains and problem.is_large) or problem.trial_device.type != "cpu"):
         return False
-    reason = _why_not(algorithm, problem, data, choices)
+    reason = _why_not_on_workers(algorithm, problem, data, choices)
     if reason and wanted == "workers":
         raise UserError(f"evaluate_on=workers is not possible, as {reason}: set evaluate_on=main")
     return not reason
@@ -49,7 +49,7 @@ def check_own_models(wanted: EvaluateOn, algorithm: Algorithm) -> None:
         raise UserError(f"{needs}, and algorithm.evaluate=outer takes none: set algorithm.evaluate=mean")
 
 
-def _why_not(algorithm: Algorithm, problem: Problem, data: DataPolicy, choices: Mapping[str, str]) -> str:
+def _why_not_on_workers(algorithm: Algorithm, problem: Problem, data: DataPolicy, choices: Mapping[str, str]) -> str:
     if not algorithm.observes_together:
         return f"the workers of algorithm={choices['algorithm']} do not stop after the same step"
     if algorithm.releases_gil(problem):

@@ -27,7 +27,7 @@ def find_missing_metric(setup: Setup, rows: Sequence[Row], target: Target) -> Wo
     return WorkerFailed(f"{lacks} to compare with {target.setting}={target.level:g}: return it from `evaluate`")
 
 
-def missing(observations: Sequence[Observation], num_workers: int) -> WorkerFailed | None:
+def find_missing_model(observations: Sequence[Observation], num_workers: int) -> WorkerFailed | None:
     """Return an error if the final model of some worker is missing, as when the worker died and no other noticed."""
     # Probes are numbered separately, and a worker that finishes early does not take the last ones.
     snapshots = [seen for seen in observations if not seen.is_probe]

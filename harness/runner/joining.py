@@ -21,11 +21,11 @@ from harness.inspection.traits import Traits
 from harness.problems.on_meta import ModelFacts
 from harness.problems.outline import Outline
 from harness.problems.trial_model import TrialWay
-from harness.runner.model_check import with_embeddings_named
+from harness.runner.model_check import name_embeddings
 from harness.runner.restarting import Earlier
-from harness.runner.schedule_check import with_scheduler_tried
+from harness.runner.schedule_check import try_scheduler
 from harness.runner.setup import Setup
-from harness.runner.stored_settings import as_it_was
+from harness.runner.stored_settings import restore_settings
 from harness.state.parameters import Slot
 
 TRIAL_RESULTS = Decoder(
@@ -33,7 +33,7 @@ TRIAL_RESULTS = Decoder(
 )
 
 
-def as_recorded(config: DictConfig, setup: Setup, job: Job) -> Setup:
+def apply_recorded_settings(config: DictConfig, setup: Setup, job: Job) -> Setup:
     """Return a rank's setup with the settings that a resume has kept or derived, such as the batch of a new layout.
 
     Rank 0 has written these settings into the run's manifest. A manifest names code, so it is read only from a folder
@@ -46,18 +46,18 @@ def as_recorded(config: DictConfig, setup: Setup, job: Job) -> Setup:
     if not any(map(run.resolve().is_relative_to, named)):
         return setup
     settings = cast(dict[str, Any], OmegaConf.to_container(config, resolve=True))
-    return as_it_was(config, setup, Earlier(run, setup, settings))[0]
+    return restore_settings(config, setup, Earlier(run, setup, settings))[0]
 
 
-def joined_program(setup: Setup, job: Job, rank: int) -> Program:
+def build_rank_program(setup: Setup, job: Job, rank: int) -> Program:
     """Return a rank's program, whose components get the same changes that `check` has made on rank 0.
 
     Raises:
         UserError: if the rank's settings or data differ from rank 0's.
     """
     setup = replace(setup, problem=job.informed(setup.problem, TRIAL_RESULTS))
-    setup = replace(setup, algorithm=with_embeddings_named(setup.algorithm, setup.problem))
-    setup, _ = with_scheduler_tried(setup.with_workers(setup.num_workers))
+    setup = replace(setup, algorithm=name_embeddings(setup.algorithm, setup.problem))
+    setup, _ = try_scheduler(setup.with_workers(setup.num_workers))
     program = job.program(rank, **{name: getattr(setup, name) for name in COMPONENTS})
     runs_dir = Path(setup.settings.runs_dir)
     saved = program.attempt.folder

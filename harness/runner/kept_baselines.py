@@ -38,12 +38,12 @@ class KeptBaselines:
     def __init__(self, setup: Setup, folder: Path | None = None) -> None:
         self._setup = setup
         self._folder = folder if setup.settings.baseline != "none" else None
-        found = _read(self._folder / FILE) if self._folder else {}
+        found = _read_baselines(self._folder / FILE) if self._folder else {}
         trained = bool(self._folder and CheckpointFolder(self._folder).latest())
         self.is_resumed = bool(found) or trained
         self.predates = trained and not found
         asked = setup.settings.baseline
-        now = _settings(setup) if self._folder else {}
+        now = _hash_settings(setup) if self._folder else {}
         self._content = found or {"asked": asked, "settings": now, "changed": [], "begun": {}, "runs": {}}
         before = self._content["settings"]
         changed = self._content["changed"]
@@ -106,7 +106,7 @@ class KeptBaselines:
             Record(self._folder).attach(FILE, lambda path: path.write_text(text, encoding="utf-8"))
 
 
-def _read(path: Path) -> dict[str, Any]:
+def _read_baselines(path: Path) -> dict[str, Any]:
     """Return the content of `baselines.json`; {} if the file is missing or damaged."""
     with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
         found = json.loads(path.read_text(encoding="utf-8"))
@@ -115,16 +115,18 @@ def _read(path: Path) -> dict[str, Any]:
     return {}
 
 
-def _settings(setup: Setup) -> dict[str, str]:
+def _hash_settings(setup: Setup) -> dict[str, str]:
     """Return hashes of the settings on which a comparison with baselines depends, and that a resume may change."""
     parts = {"algorithm": asdict(setup.algorithm), "hardware": asdict(setup.hardware.sequential())}
     parts["loader"] = {"num_workers": setup.settings.loader.num_workers}
-    found = {key: value for key, value in _flat(parts, "") if not key.startswith(_NO_SPEED)}
+    found = {key: value for key, value in _flatten_settings(parts, "") if not key.startswith(_NO_SPEED)}
     found |= {"hardware.num_workers": setup.num_workers, "budget": [setup.epochs, setup.settings.budget.seconds]}
     found |= {"algorithm": class_path(setup.algorithm), "hardware": class_path(setup.hardware)}
     return {key: digest(value) for key, value in found.items()}
 
 
-def _flat(settings: dict[Any, Any], prefix: str) -> Iterator[tuple[str, Any]]:
+def _flatten_settings(settings: dict[Any, Any], prefix: str) -> Iterator[tuple[str, Any]]:
     for key, value in settings.items():
-        yield from _flat(value, f"{prefix}{key}.") if isinstance(value, dict) else [(f"{prefix}{key}", value)]
+        yield from (
+            _flatten_settings(value, f"{prefix}{key}.") if isinstance(value, dict) else [(f"{prefix}{key}", value)]
+        )

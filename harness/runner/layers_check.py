@@ -5,7 +5,7 @@ from harness.runner.default_workers import WORKERS
 from harness.runner.setup import Setup
 
 
-def with_workers_for_layers(setup: Setup) -> tuple[Setup, list[str]]:
+def fit_workers_to_layers(setup: Setup) -> tuple[Setup, list[str]]:
     """Return the setup with the most workers that can split its model, and a note if these are fewer than offered."""
     offered = setup.num_workers
     whole = setup.with_workers(offered)

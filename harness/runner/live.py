@@ -19,7 +19,7 @@ from harness.errors import TwinclockError, Unexpected
 from harness.records.metrics import Row, SteadyRates, first_divergence, next_row
 from harness.runner.cancelling import Cancelled, Cancelling
 from harness.runner.curves import Curves
-from harness.runner.evaluation import CPU, Evaluator, Point, joined, points, stamp_of
+from harness.runner.evaluation import CPU, Evaluator, Point, group_by_point, join_snapshots, stamp_point
 from harness.runner.probes import Probes
 from harness.runner.replicas import evaluate_replicas
 from harness.runner.setup import Setup
@@ -130,10 +130,10 @@ class Live(Monitor):
         self._first_samples = attempt.start.samples if attempt.start else 0
         if not self.rows and (recorded := self._curves.recorded()):
             self.probes.restart(self._curves.recorded_probes())
-            self._keep_rows([row for row in recorded if _metrics_in(row)], self._first_samples)
+            self._keep_rows([row for row in recorded if _get_metrics(row)], self._first_samples)
             self._start_host_s -= self.rows[-1]["time/wall_s"] if self.rows else 0.0
         if self.rows and not self.knows_initial_metrics and self.trains:
-            self._initial_metrics = _metrics_in(self.rows[0])
+            self._initial_metrics = _get_metrics(self.rows[0])
         self._open: dict[int, Point] = {}  # the points that some worker has not reached yet, by milestone
         self._waiting: list[Point] = [] if self.rows else [self._initial]
         self._metrics: dict[_Key, dict[str, float]] = {}
@@ -184,7 +184,7 @@ class Live(Monitor):
             if observation.member is None or len(point) == self._setup.num_workers:
                 self._open.pop(observation.milestone, None)
                 self._waiting.append(point)
-                if not self.last or _key(point)[:2] >= _key(self.last)[:2]:
+                if not self.last or _make_key(point)[:2] >= _make_key(self.last)[:2]:
                     self.last = point
 
     @override
@@ -199,7 +199,7 @@ class Live(Monitor):
     @override
     def evaluate(self) -> None:
         with self._lock:
-            self._waiting.sort(key=_key)
+            self._waiting.sort(key=_make_key)
             count = len(self._waiting)
         try:
             for _ in range(count):
@@ -239,7 +239,7 @@ class Live(Monitor):
     def rewind(self, observations: Sequence[Observation], samples: int) -> BaseException | None:
         """Finish an execution's rows up to the checkpoint that the run restarts from. Return any error, or None."""
         kept = [seen for seen in observations if seen.samples <= samples]
-        self._waiting = [point for point in self._waiting if _key(point)[0] <= samples]
+        self._waiting = [point for point in self._waiting if _make_key(point)[0] <= samples]
         failure = self.conclude(kept, None)[1]
         self._keep_rows(self.rows, samples)
         return failure
@@ -263,20 +263,20 @@ class Live(Monitor):
         if self._probing is not None:
             self._probing.shutdown(wait=False)
             self._probing = None
-        self._waiting.sort(key=_key)
+        self._waiting.sort(key=_make_key)
         has_rest = self.trains and self._can_evaluate and (self._waiting or self.probes.are_waiting)
         failure = self._evaluate_rest(label) if has_rest else None
         self.probes.conclude([seen for seen in observations if seen.is_probe])
         observations = [seen for seen in observations if not seen.is_probe]
         self._rates = self._new_rates()
-        found = [*([] if self.rows else [self._initial]), *points(observations, self._setup.num_workers)]
+        found = [*([] if self.rows else [self._initial]), *group_by_point(observations, self._setup.num_workers)]
         with deferred() as heard:  # defer Ctrl-C until the rows are built
             for point in found:
-                self.rows.append(self._make_row(self.rows[-1] if self.rows else None, stamp_of(point)))
+                self.rows.append(self._make_row(self.rows[-1] if self.rows else None, stamp_point(point)))
         failure = failure or (KeyboardInterrupt() if heard else None)
         self._waiting = []
         self._open = {}
-        return sum(_key(point) not in self._metrics for point in found) if self.trains else 0, failure
+        return sum(_make_key(point) not in self._metrics for point in found) if self.trains else 0, failure
 
     def _keep_rows(self, rows: Sequence[Row], samples: int) -> None:
         """Discard the rows and probes after a checkpoint's sample count."""
@@ -309,23 +309,23 @@ class Live(Monitor):
             values = self.initial_metrics()
         else:
             self.evaluator.look_ahead([each for each in self._waiting if each is not self._initial])
-            model, spread = joined(point)
+            model, spread = join_snapshots(point)
             are_own = self._setup.algorithm.known_settings.evaluate != "outer"
             values = self.evaluator.metrics(model) | (spread if are_own else {})
             if spread and self._setup.settings.evaluate_replicas:
                 values |= evaluate_replicas(self._setup, point, self.evaluator.metrics)
-        self._metrics[_key(point)] = values
+        self._metrics[_make_key(point)] = values
         del self._waiting[0]
-        return stamp_of(point)
+        return stamp_point(point)
 
     def _make_row(self, before: Row | None, stamp: Observation) -> Row:
-        values = self._metrics.get(_key([stamp]), {})
+        values = self._metrics.get(_make_key([stamp]), {})
         if before is not None:
             stamp = replace(stamp, time_s=self._attempt.before(self.began_host_s).total_s + stamp.time_s)
         row = next_row(before, stamp, values, self._setup.problem.num_samples, self._start_host_s)
         self.diverged = self.diverged or first_divergence([stamp], [values])
         if not self._setup.algorithm.synchronous:
-            row |= self._rates.until(_with_in_flight(stamp))
+            row |= self._rates.until(_add_samples_in_flight(stamp))
         if stamp.samples and stamp.time_s > 0 and not self._setup.settings.budget.until_target:
             left_s = stamp.time_s * max(0, self._budget - stamp.samples) / stamp.samples
             row["time/left_s"] = min(left_s, max(0.0, (self._setup.settings.budget.seconds or math.inf) - stamp.time_s))
@@ -333,23 +333,25 @@ class Live(Monitor):
 
     def _probe_row(self, stamp: Observation, values: Mapping[str, float]) -> Row:
         stamp = replace(stamp, time_s=self._attempt.before(self.began_host_s).total_s + stamp.time_s)
-        return next_row(None, _with_in_flight(stamp), values, self._setup.problem.num_samples, self._start_host_s)
+        return next_row(
+            None, _add_samples_in_flight(stamp), values, self._setup.problem.num_samples, self._start_host_s
+        )
 
     def _new_rates(self) -> SteadyRates:
         return SteadyRates([(row["time/run_s"], row["progress/sample"], row["progress/update"]) for row in self.rows])
 
 
-def _with_in_flight(stamp: Observation) -> Observation:
+def _add_samples_in_flight(stamp: Observation) -> Observation:
     """Return a snapshot whose counts include the samples that other workers have processed and not yet counted."""
     updates = stamp.updates + round(stamp.in_flight * stamp.updates / max(1, stamp.samples))
     return replace(stamp, samples=stamp.samples + stamp.in_flight, updates=updates, in_flight=0)
 
 
-def _metrics_in(row: Row) -> dict[str, float]:
+def _get_metrics(row: Row) -> dict[str, float]:
     """Return the metrics that `Problem.evaluate` has put into a row; {} if the row was never evaluated."""
     return {key: value for key, value in row.items() if not key.startswith(("progress/", "time/", "perf/"))}
 
 
-def _key(point: Point) -> _Key:
-    stamp = stamp_of(point)
+def _make_key(point: Point) -> _Key:
+    stamp = stamp_point(point)
     return stamp.samples, stamp.milestone, stamp.updates

@@ -17,19 +17,19 @@ def check_loader(setup: Setup) -> list[str]:
     return [f"loader.num_workers={loader.num_workers} has no effect, since {reason}"] if reason else []
 
 
-def data_advice(setup: Setup, summary: Summary) -> Summary:
+def advise_on_loading(setup: Setup, summary: Summary) -> Summary:
     """Return `data/advice` if the workers of a run have waited long for their batches."""
     if summary.get("perf/data_frac", 0.0) < STARVED:
         return {}
     if reason := why_no_loaders(setup):
         return {"data/advice": f"workers waited for data, which loader.num_workers cannot read ahead, since {reason}"}
-    fix = f"if there are cores to spare, set {more_loaders(setup)}"
+    fix = f"if there are cores to spare, set {suggest_more_loaders(setup)}"
     if setup.settings.loader.num_workers and setup.problem.training_stream is not None:
         fix = "each loader reads the whole stream: move slow work to problem.collate_fn, and raise loader.num_workers"
     return {"data/advice": f"workers waited for data: {fix}"}
 
 
-def more_loaders(setup: Setup) -> str:
+def suggest_more_loaders(setup: Setup) -> str:
     """Return the override that doubles the loader processes, to at least two."""
     return f"loader.num_workers={max(2, 2 * setup.settings.loader.num_workers)}"
 

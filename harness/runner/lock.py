@@ -33,7 +33,7 @@ class _Holder(NamedTuple):
 
 
 @contextmanager
-def alone_in(directory: Path, what: str = "run") -> Iterator[None]:
+def lock_folder(directory: Path, what: str = "run") -> Iterator[None]:
     """Lock a folder for this block, so that no other process resumes the run, sweep or tuning in it.
 
     Raises:
@@ -42,11 +42,11 @@ def alone_in(directory: Path, what: str = "run") -> Iterator[None]:
     descriptor = os.open(directory, os.O_RDONLY)
     try:
         is_locked = _is_locked(descriptor)
-        holder = _holder(directory)
+        holder = _describe_holder(directory)
         if _is_alive(holder, is_locked, directory) if holder else is_locked:
             where = f" (process {holder.pid} on {holder.host})" if holder else ""
             raise UserError(f"the {what} in {shown(directory)} is still running{where}: end it before it is resumed")
-        with _named_in(directory.absolute() / FILE):
+        with _read_holder(directory.absolute() / FILE):
             yield
     finally:
         os.close(descriptor)
@@ -61,7 +61,7 @@ def _is_locked(descriptor: int) -> bool | None:
     return False
 
 
-def _holder(directory: Path) -> _Holder | None:
+def _describe_holder(directory: Path) -> _Holder | None:
     try:
         with (directory / FILE).open(encoding="utf-8") as file:  # NFS refreshes a file's times on open
             host, pid = file.read().split()
@@ -83,13 +83,13 @@ def _is_alive(holder: _Holder, is_locked: bool | None, directory: Path) -> bool:
         f"note: waiting up to {SILENCE_S:g} s for a sign of life of process {holder.pid} on {holder.host}", flush=True
     )
     deadline_s = time.monotonic() + SILENCE_S
-    while (now := _holder(directory)) == holder and time.monotonic() < deadline_s:
+    while (now := _describe_holder(directory)) == holder and time.monotonic() < deadline_s:
         time.sleep(BEAT_S / 10)
     return now not in (holder, None)
 
 
 @contextmanager
-def _named_in(path: Path) -> Iterator[None]:
+def _read_holder(path: Path) -> Iterator[None]:
     over = threading.Event()
 
     def beat() -> None:

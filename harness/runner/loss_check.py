@@ -16,7 +16,7 @@ def check_loss(setup: Setup) -> list[str]:
     terms = setup.problem.loss_terms
     known = setup.algorithm.known_settings
     batch_size = algorithm.batch_size or setup.problem.num_samples
-    ranks = _averaging_ranks(setup)
+    ranks = _count_averaging_ranks(setup)
     passes = min(batch_size, known.accumulate * known.micro_batches)
     if ranks * passes == 1:
         return []
@@ -49,7 +49,7 @@ def check_loss(setup: Setup) -> list[str]:
     return notes
 
 
-def _averaging_ranks(setup: Setup) -> int:
+def _count_averaging_ranks(setup: Setup) -> int:
     """Return the number of ranks whose gradients, from different batches, are averaged in one step."""
     has_one_model = setup.algorithm.synchronous and not setup.algorithm.decentralised
     axes = setup.preflight.axes

@@ -23,7 +23,7 @@ from harness.runner.setup import Setup
 from twinclock_imports.users_modules import is_ours
 
 
-def with_embeddings_named(algorithm: Algorithm, problem: Problem) -> Algorithm:
+def name_embeddings(algorithm: Algorithm, problem: Problem) -> Algorithm:
     """Return the algorithm with the model's embeddings added to Muon's `adamw_names`. Muon sees no modules."""
     changed: dict[str, Any] = {}
     for field, muon in vars(algorithm).items():
@@ -50,7 +50,7 @@ def check_model(setup: Setup) -> list[str]:
     if problem.is_fake or algorithm.releases_gil(problem):
         return notes
     traits = problem.traits
-    notes += [*_check_parameters(traits), *_notes_of_generators(problem)]
+    notes += [*_check_parameters(traits), *_warn_about_generators(problem)]
     _check_sync_batch_norm(setup)
     notes += check_loss(setup)
     if traits.batch_norm is not None:
@@ -86,7 +86,7 @@ def _check_sync_batch_norm(setup: Setup) -> None:
             raise UserError(f"the SyncBatchNorm layer {name} needs {needs}: use BatchNorm, or ddp on hardware=gpus")
 
 
-def _notes_of_generators(problem: Problem) -> list[str]:
+def _warn_about_generators(problem: Problem) -> list[str]:
     """Warn if a user's problem has its own random generator, which simulated ranks share and real ones copy."""
 
     def forward() -> None:
@@ -113,7 +113,7 @@ def _check_parameters(traits: Traits) -> list[str]:
 
 def _check_optimizer(field: str, optimizer: Optimizer, shapes: Mapping[str, torch.Size]) -> list[str]:
     """Refuse an optimizer that cannot take these parameters, and return a warning for each group that is empty."""
-    made = _tried(field, optimizer, shapes)
+    made = _try_optimizer(field, optimizer, shapes)
     for each in made:
         closure = inspect.signature(each.step).parameters.get("closure")
         if isinstance(each, torch.optim.SparseAdam) or (closure is not None and closure.default is closure.empty):
@@ -131,7 +131,7 @@ def _check_optimizer(field: str, optimizer: Optimizer, shapes: Mapping[str, torc
     return notes
 
 
-def _tried(field: str, optimizer: Optimizer, shapes: Mapping[str, torch.Size]) -> list[torch.optim.Optimizer]:
+def _try_optimizer(field: str, optimizer: Optimizer, shapes: Mapping[str, torch.Size]) -> list[torch.optim.Optimizer]:
     """Build torch's optimizers over placeholder parameters of these shapes, which take no memory."""
     parameters = stand_ins(shapes)
 

@@ -19,20 +19,20 @@ NEEDS_TARGET = (  # keys that exist only if the run and its baseline reached the
 )
 
 
-def objective(summary: Summary, key: str) -> float:
+def read_objective(summary: Summary, key: str) -> float:
     """Return a number of the run's summary, or the worst possible one if the run missed or lost its target.
 
     Raises:
         UserError: if the summary has no such number; the message names similar ones.
     """
     if key in NEEDS_TARGET and summary.get("target/lost"):
-        return worst()
+        return get_worst_objective()
     value = summary.get(key)
     if isinstance(value, Real) and math.isfinite(value):
         return float(value)
     if value is None and key in NEEDS_TARGET:
         if summary.get("target/reached") is False or Invocation.current().direction is None:
-            return worst()
+            return get_worst_objective()
         needs = "a baseline that reaches the target" if "target/reached" in summary else "a target.loss"
         raise UserError(f"objective={key} needs {needs}, and this run has none: set one, or use objective=train/loss")
     numbers = [name for name, each in summary.items() if isinstance(each, Real)]
@@ -41,6 +41,6 @@ def objective(summary: Summary, key: str) -> float:
     raise UserError(f"objective={key} {what}: use {', '.join(near)}")
 
 
-def worst() -> float:
+def get_worst_objective() -> float:
     """Return the worst objective: infinity, or minus infinity for a sweeper that maximises."""
     return -math.inf if "maximize" in str(Invocation.current().direction) else math.inf

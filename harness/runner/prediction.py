@@ -15,7 +15,7 @@ ASYNCHRONOUS_STEPS = 4  # the fewest steps of an asynchronous worker to measure,
 FEDERATED_PERIODS = 6  # periods of a server's rounds to simulate; the first and the last are not measured
 
 
-def most_samples(setup: "Setup", budget_samples: int) -> int:
+def find_sample_limit(setup: "Setup", budget_samples: int) -> int:
     """Return the most samples that a prediction may use. The default budget is ignored, since periods may be longer."""
     budget = setup.settings.budget
     return (
@@ -23,7 +23,7 @@ def most_samples(setup: "Setup", budget_samples: int) -> int:
     )
 
 
-def first_samples(setup: "Setup") -> int:
+def estimate_needed_samples(setup: "Setup") -> int:
     """Return the number of samples that should suffice for a prediction. The simulator uses more if needed."""
     algorithm = setup.algorithm
     preflight = setup.preflight
@@ -40,7 +40,7 @@ def first_samples(setup: "Setup") -> int:
     return steps * algorithm.batch_size * preflight.batch_of(0, setup.num_workers)[1]
 
 
-def with_predicted_rates(summary: Summary, num_samples: int) -> Summary:
+def add_predicted_rates(summary: Summary, num_samples: int) -> Summary:
     """Return a prediction's summary with rates over whole periods, or with no rates if the prediction failed.
 
     Args:

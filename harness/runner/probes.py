@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from harness.core.contract.place import Observation
 from harness.records.metrics import Row
-from harness.runner.evaluation import Point, joined, stamp_of
+from harness.runner.evaluation import Point, join_snapshots, stamp_point
 from harness.target import Target
 
 # After n samples, a convex curve that has the fraction f of its gap to the target left needs at least f * n more.
@@ -93,9 +93,9 @@ class Probes:
             if self._grid[number] >= self.wanted_from:
                 self._initial()  # first, so that cancelling leaves nothing half done
                 self._look_ahead([self._waiting[each] for each in sorted(self._waiting) if each >= number])
-                model, spread = joined(point)
+                model, spread = join_snapshots(point)
                 values = self._evaluated[number] = {**self._evaluate(model), **spread}
-                self.rows.append(self._row_of(stamp_of(point), values))
+                self.rows.append(self._row_of(stamp_point(point), values))
                 self.wanted_from = self._next_after(self._grid[number])
             del self._waiting[number]
         for number in [each for each in [*self._open] if self._grid[each] < self.wanted_from]:
@@ -107,7 +107,9 @@ class Probes:
         for each in snapshots:
             points.setdefault(each.milestone, []).append(replace(each, part=None))
         own = [
-            self._row_of(stamp_of(points[each]), values) for each, values in self._evaluated.items() if each in points
+            self._row_of(stamp_point(points[each]), values)
+            for each, values in self._evaluated.items()
+            if each in points
         ]
         self.restart([*self.rows[: self._earlier], *own])
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 from harness.core.worker.chunks import FIRST_CHUNKS
 from harness.core.worker.index_sampler import chunk_size
 from harness.core.worker.program import Program
-from harness.runner.budget import USUAL_EPOCHS, USUAL_OBSERVATIONS, growing
+from harness.runner.budget import USUAL_EPOCHS, USUAL_OBSERVATIONS, space_geometrically
 
 # The chunks of all workers together have at most this fraction of the samples so far. Smaller chunks would slow real
 # workers down: each call of a kernel costs as much time as some 300 updates.
@@ -13,24 +13,24 @@ PIECE = 1 / 8
 FIRST_PIECES = 2 * FIRST_CHUNKS  # a native kernel has up to this many probes per epoch at first
 
 
-def usual_chunk(num_samples: int, num_workers: int) -> int:
+def find_usual_chunk(num_samples: int, num_workers: int) -> int:
     """Return the chunk size of a native kernel in a run with the default budget."""
     samples = USUAL_EPOCHS * num_samples
     return chunk_size(samples, num_workers, round(samples / USUAL_OBSERVATIONS))
 
 
-def with_probes(program: Program, step_samples: int, resolution: float) -> Program:
+def add_probes(program: Program, step_samples: int, resolution: float) -> Program:
     """Return a program that probes every step at first, and later whenever the samples grow by `resolution`."""
-    return replace(program, probes=growing(step_samples, resolution, program.budget_samples))
+    return replace(program, probes=space_geometrically(step_samples, resolution, program.budget_samples))
 
 
-def with_kernel_probes(program: Program, num_workers: int, resolution: float) -> Program:
+def add_kernel_probes(program: Program, num_workers: int, resolution: float) -> Program:
     """Return a program with probes for a native kernel, whose model can be observed only between its calls.
 
     Chunks grow with the samples so far. So the workers finish theirs in turn, about one chunk apart.
     """
     num_samples = program.problem.num_samples
-    chunk = usual_chunk(num_samples, num_workers)
+    chunk = find_usual_chunk(num_samples, num_workers)
     growth = min(max(resolution, 1 / USUAL_OBSERVATIONS), PIECE / num_workers)
-    probes = growing(max(1, min(chunk, num_samples // FIRST_PIECES)), resolution, program.budget_samples)
+    probes = space_geometrically(max(1, min(chunk, num_samples // FIRST_PIECES)), resolution, program.budget_samples)
     return replace(program, probes=probes, chunk=chunk, chunk_growth=growth)

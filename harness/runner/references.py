@@ -14,7 +14,7 @@ from harness.records.metrics import (
     time_to_best,
 )
 from harness.records.outcome import Outcome
-from harness.runner.advice import baseline_advice
+from harness.runner.advice import advise_on_baseline
 from harness.target import Target, in_order
 
 # Keyed by the fields of `References`.
@@ -94,8 +94,12 @@ class References:
         own = Reference.of(outcome)
         baseline = self.baseline or own
         alone = self.alone or own
-        found = _against(own, baseline, target_loss)
-        itself = _against(own, alone, target_loss) if "target/value" in alone.summary else _by_throughput(own, alone)
+        found = _compare_at_target(own, baseline, target_loss)
+        itself = (
+            _compare_at_target(own, alone, target_loss)
+            if "target/value" in alone.summary
+            else _compare_throughput(own, alone)
+        )
         if "speedup/throughput" in itself:
             found |= {"speedup/self": itself["speedup/throughput"]}
             found |= {"speedup/self_over": itself["speedup/throughput_over"]}
@@ -108,7 +112,7 @@ class References:
         if baseline.extent == "full" and self.baseline and own.summary.get("target/reached"):
             at_target = retarget(baseline.summary, baseline.rows, target_loss)
             if not at_target["target/reached"]:
-                found["speedup/advice"] = baseline_advice(baseline.rows, Target.of(at_target))
+                found["speedup/advice"] = advise_on_baseline(baseline.rows, Target.of(at_target))
         return found | self._describe_limits()
 
     def _describe_limits(self) -> Summary:
@@ -121,13 +125,13 @@ class References:
         return found
 
 
-def _against(own: Reference, other: Reference, target: Target | float | None) -> Summary:
+def _compare_at_target(own: Reference, other: Reference, target: Target | float | None) -> Summary:
     if other.extent != "full":
-        return _by_throughput(own, other)
+        return _compare_throughput(own, other)
     return compare(own.summary, retarget(other.summary, other.rows, target))
 
 
-def _by_throughput(own: Reference, other: Reference) -> Summary:
+def _compare_throughput(own: Reference, other: Reference) -> Summary:
     if other.extent == "none":
         return {}
     return compare(retarget(own.summary, own.rows, None), retarget(other.summary, other.rows, None))

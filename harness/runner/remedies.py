@@ -17,9 +17,10 @@ from algorithms.hogwild import Hogwild
 from algorithms.local_sgd import LocalSGD
 from harness.errors import UserError
 from harness.records.metrics import Summary
-from harness.runner.baseline import FOUND, sequential
-from harness.runner.loader_check import more_loaders, why_no_loaders
-from harness.runner.setup import Setup, changed
+from harness.runner.baseline import FOUND, make_baseline
+from harness.runner.identity import find_changed_settings
+from harness.runner.loader_check import suggest_more_loaders, why_no_loaders
+from harness.runner.setup import Setup
 from harness.settings.arguments import of_hydra
 from harness.settings.build import class_path
 from harness.settings.folders import shown
@@ -54,7 +55,7 @@ REPLICATED = ("algorithms.all_reduce.AllReduce", "algorithms.ddp.DDP")
 SHARDED = ("algorithms.fsdp", "algorithms.zero1")
 
 
-def remedy(
+def suggest_remedy(
     kind: Kind, setup: Setup, reached: bool, is_faster_alone: bool, cost: float = 1.0, run: Summary | None = None
 ) -> list[str]:
     """Return the overrides that address a cause of slowness; [] if nothing is known to be faster.
@@ -67,40 +68,40 @@ def remedy(
     """
     if kind == "disturbance":
         return []
-    found = _remove_delay(kind, setup) or (reached and _in_parallel(kind, setup, cost, run or {}))
-    return found or _sequentially(setup, is_faster_alone)
+    found = _remove_delay(kind, setup) or (reached and _suggest_parallel_run(kind, setup, cost, run or {}))
+    return found or _suggest_sequential_run(setup, is_faster_alone)
 
 
-def overrides(before: Sequence[str], settings: Sequence[str]) -> list[str]:
+def merge_overrides(before: Sequence[str], settings: Sequence[str]) -> list[str]:
     """Return a run's overrides with new settings. A new algorithm drops the settings of the old one.
 
     The result starts a new run, so it lacks what only replays or resumes the earlier one.
 
-    >>> overrides(["algorithm=fsdp", "+algorithm.prefetch=1", "seed=1", "replay=runs/a"], ["algorithm=ddp"])
+    >>> merge_overrides(["algorithm=fsdp", "+algorithm.prefetch=1", "seed=1", "replay=runs/a"], ["algorithm=ddp"])
     ['seed=1', 'algorithm=ddp']
     """
     keys = "|".join([*EARLIER_RUN, *(re.escape(each.partition("=")[0]).replace("/", "[/.]") for each in settings)])
     return [*(each for each in before if not of_hydra(each) and not re.match(rf"[+~]*({keys})\b", each)), *settings]
 
 
-def command(setup: Setup, settings: Sequence[str]) -> str:
+def format_command(setup: Setup, settings: Sequence[str]) -> str:
     """Return the command line of this run with new settings, quoted for a shell."""
     folders = [shown(Path(each)) for each in setup.invocation.config_dirs]
-    arguments = [*(f"--config-dir={each}" for each in folders), *overrides(setup.invocation.overrides, settings)]
+    arguments = [*(f"--config-dir={each}" for each in folders), *merge_overrides(setup.invocation.overrides, settings)]
     program = "the same launcher with" if setup.choices["hardware"] == "torchrun" else typed("run")
     return f"{program} {shlex.join(arguments)}"
 
 
-def _sequentially(setup: Setup, is_faster_alone: bool) -> list[str]:
+def _suggest_sequential_run(setup: Setup, is_faster_alone: bool) -> list[str]:
     """Return the overrides that repeat the baseline, or else the run with one worker if that was faster."""
-    one_worker = _one_worker(setup)
+    one_worker = _suggest_one_worker(setup)
     is_usual = setup.settings.baseline in FOUND and setup.algorithm.compared_with == "sgd"
-    if one_worker and is_usual and (sgd := _switched(sequential(setup), "sgd")):
+    if one_worker and is_usual and (sgd := _switch_algorithm(make_baseline(setup), "sgd")):
         return sgd + one_worker + (["data=partitioned"] if setup.data.servers() else [])
     return one_worker if is_faster_alone else []
 
 
-def _one_worker(setup: Setup) -> list[str]:
+def _suggest_one_worker(setup: Setup) -> list[str]:
     """Return the overrides for one healthy worker; [] if the hardware refuses them."""
     try:
         replace(setup.hardware.without_stragglers(), num_workers=1).check()
@@ -124,7 +125,7 @@ def _remove_delay(kind: Kind, setup: Setup) -> list[str]:
     if kind == "devices":
         return ["algorithm/devices=equal"]
     if kind == "data" and not why_no_loaders(setup):
-        return [more_loaders(setup)]
+        return [suggest_more_loaders(setup)]
     if kind == "faults" and setup.settings.faults.is_on:
         return ["faults.times_s=[]", "faults.mtbf_s=null"]
     if kind == "checkpoints":  # a run with faults might never end without checkpoints
@@ -133,7 +134,7 @@ def _remove_delay(kind: Kind, setup: Setup) -> list[str]:
     return []
 
 
-def _in_parallel(kind: Kind, setup: Setup, cost: float, run: Summary) -> list[str]:
+def _suggest_parallel_run(kind: Kind, setup: Setup, cost: float, run: Summary) -> list[str]:
     """Return overrides that raise the throughput of several workers.
 
     No override is known for a run that needs more epochs: linear scaling helps `digits_mlp`, but makes `cnn` miss its
@@ -142,17 +143,17 @@ def _in_parallel(kind: Kind, setup: Setup, cost: float, run: Summary) -> list[st
     algorithm = setup.algorithm
     path = class_path(setup.algorithm)
     if isinstance(algorithm, Hogwild):
-        return _replicas(setup, algorithm) if kind in ("contention", "waiting") else []
-    if sequential(setup).algorithm.batch_size != algorithm.batch_size:  # the baseline is a native kernel
+        return _suggest_replicas(setup, algorithm) if kind in ("contention", "waiting") else []
+    if make_baseline(setup).algorithm.batch_size != algorithm.batch_size:  # the baseline is a native kernel
         return []
     if kind == "communication" and path.startswith(SHARDED):
-        return _switched(setup, "all_reduce") if cost <= SHARDING_COST else []
+        return _switch_algorithm(setup, "all_reduce") if cost <= SHARDING_COST else []
     if kind == "communication":
         return _average_less_often(setup, cost, run.get("stat/steps_to_target") or run.get("progress/update", math.inf))
     if kind == "waiting" and "pipeline/bubble_frac" in run:
         return _add_micro_batches(setup, run)
     if kind == "overhead" and algorithm.known_settings.micro_batches > setup.num_workers:
-        return _with(setup, micro_batches=setup.num_workers)
+        return _change_settings(setup, micro_batches=setup.num_workers)
     return []
 
 
@@ -163,11 +164,11 @@ def _average_less_often(setup: Setup, cost: float, steps: float) -> list[str]:
     if AVERAGES * period > steps:
         return []
     if type(algorithm) is LocalSGD:
-        return _with(setup, period=period)
+        return _change_settings(setup, period=period)
     if class_path(algorithm) not in REPLICATED or algorithm.known_settings.linear_scaling:
         return []
-    switched = _switched(setup, "local_sgd")
-    return switched and [*switched, _override("period", period)]
+    switched = _switch_algorithm(setup, "local_sgd")
+    return switched and [*switched, _format_override("period", period)]
 
 
 def _add_micro_batches(setup: Setup, run: Summary) -> list[str]:
@@ -177,21 +178,21 @@ def _add_micro_batches(setup: Setup, run: Summary) -> list[str]:
     compute_s = samples * setup.num_workers * run["perf/compute_frac"] / run["perf/samples_per_s"]
     most = min(4 * setup.num_workers, samples // MICRO_BATCH_SAMPLES, int(compute_s / MICRO_BATCH_S))
     count = max((each for each in range(2 * known.micro_batches, most + 1) if samples % each == 0), default=0)
-    return _with(setup, micro_batches=count) if count else []
+    return _change_settings(setup, micro_batches=count) if count else []
 
 
-def _replicas(setup: Setup, algorithm: Hogwild) -> list[str]:
+def _suggest_replicas(setup: Setup, algorithm: Hogwild) -> list[str]:
     """Return overrides for replicas; [] for a small model, whose replicas converge between merges and overshoot."""
     kernel = setup.problem.kernel
     parameters = kernel.num_coordinates * kernel.block if kernel and algorithm.releases_gil(setup.problem) else 0
     if parameters < algorithm.merge_every:
         return []
     merge_every = max(algorithm.merge_every, parameters // MERGED)
-    found = _with(setup, sharing="replica_per_worker", locking="none", merge_every=merge_every)
+    found = _change_settings(setup, sharing="replica_per_worker", locking="none", merge_every=merge_every)
     return found and found + ([f"hardware.num_workers={REPLICAS}"] if setup.num_workers > REPLICAS else [])
 
 
-def _with(setup: Setup, **settings: Any) -> list[str]:
+def _change_settings(setup: Setup, **settings: Any) -> list[str]:
     """Return overrides for these algorithm settings; [] if it lacks them, has them already or refuses them."""
     if not settings.keys() <= {field.name for field in fields(setup.algorithm)}:
         return []
@@ -199,23 +200,23 @@ def _with(setup: Setup, **settings: Any) -> list[str]:
         replace(setup, algorithm=replace(setup.algorithm, **settings)).preflight  # noqa: B018 - raises a refusal
     except UserError:
         return []
-    return [_override(key, value) for key, value in settings.items() if getattr(setup.algorithm, key) != value]
+    return [_format_override(key, value) for key, value in settings.items() if getattr(setup.algorithm, key) != value]
 
 
-def _switched(setup: Setup, option: str) -> list[str]:
+def _switch_algorithm(setup: Setup, option: str) -> list[str]:
     """Return the overrides for another algorithm with the same learning rate, optimizer and so on."""
     if setup.invocation.choices.get("experiment"):  # an experiment may set fields that the other algorithm lacks
         return []
     (file,) = (each for each in option_files(setup.invocation.sources, "algorithm") if each.stem == option)
     known = with_parts(file, "algorithm").keys()
     found = [f"algorithm={option}"]
-    for key, value in changed(replace(setup, choices=setup.choices | {"algorithm": option})).items():
+    for key, value in find_changed_settings(replace(setup, choices=setup.choices | {"algorithm": option})).items():
         if key.partition(".")[0] in known:
             is_group = is_dataclass(getattr(setup.algorithm, key, None))
-            found.append(f"algorithm/{key}={value}" if is_group else _override(key, value))
+            found.append(f"algorithm/{key}={value}" if is_group else _format_override(key, value))
     return found
 
 
-def _override(key: str, value: Any) -> str:
+def _format_override(key: str, value: Any) -> str:
     is_word = isinstance(value, str) and value.isidentifier()
     return f"algorithm.{key}={value if is_word else json.dumps(value, separators=(',', ':'))}"

@@ -8,7 +8,7 @@ from hardware.base import Execution
 from harness.core.contract.place import Observation
 from harness.core.worker.program import Program
 from harness.records.metrics import Row
-from harness.runner.evaluation import Point, joined
+from harness.runner.evaluation import Point, join_snapshots
 from harness.runner.setup import Setup
 from harness.target import EXCHANGE, Target
 
@@ -18,7 +18,7 @@ def evaluate_replicas(setup: Setup, point: Point, evaluate: Callable[[Observatio
     size = setup.preflight.replica_size
     target = setup.settings.target
     ordered = sorted(point, key=lambda seen: seen.member or 0)
-    replicas = [evaluate(joined(ordered[first : first + size])[0]) for first in range(0, len(ordered), size)]
+    replicas = [evaluate(join_snapshots(ordered[first : first + size])[0]) for first in range(0, len(ordered), size)]
     found = {}
     for key in replicas[0]:
         values = [each[key] for each in replicas]

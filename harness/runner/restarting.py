@@ -22,9 +22,9 @@ from harness.records.jobs import AUTO, Command, Job, jobs_of
 from harness.records.mentions import texts_in
 from harness.records.places import MOST_FILES, Places, places_entry
 from harness.records.record import Record
-from harness.runner.run_folder import leave_nothing
+from harness.runner.run_folder import delete_run_folder
 from harness.runner.setup import Setup
-from harness.runner.stored_settings import derived_settings
+from harness.runner.stored_settings import list_derived_settings
 from harness.settings.build import setting_names
 from harness.settings.folders import folders, shown
 from harness.settings.from_environment import Key, dotted, is_hidden, stands_for
@@ -35,7 +35,7 @@ from harness.terminal.commands import typed
 NAMING = ("algorithm", "hardware", "problem", "data")
 
 
-def command_of(config: DictConfig, setup: Setup) -> Command:
+def identify_command(config: DictConfig, setup: Setup) -> Command:
     """Return a run's command with the launcher jobs that may repeat it. It has no jobs if its folder is fixed.
 
     Raises:
@@ -50,22 +50,24 @@ def command_of(config: DictConfig, setup: Setup) -> Command:
         return Command(Path(), None, [])
     runs_dir = Path(invocation.hydra.runtime.cwd, setup.settings.runs_dir)
     identity = {
-        "overrides": sorted(_without_resume(invocation.overrides)),
+        "overrides": sorted(_drop_resume(invocation.overrides)),
         "options": [invocation.choices[group] for group in NAMING],
-        "folders": [os.path.relpath(each, runs_dir) for each in (invocation.hydra.runtime.cwd, *_own(invocation))],
+        "folders": [
+            os.path.relpath(each, runs_dir) for each in (invocation.hydra.runtime.cwd, *_list_users_folders(invocation))
+        ],
         "environment": {dotted(each.key): each.value for each in setup.from_environment},
     }
     return Command(runs_dir, identity, jobs)
 
 
-def go_back(command: Command) -> bool:
+def reenter_earlier_folder(command: Command) -> bool:
     """Switch the current run to the folder of the command's earlier start. Return whether there is such a folder."""
     earlier = command.earlier_folder()
     if earlier is None:
         return False
     if Invocation.current().hydra.job.chdir:
         os.chdir(earlier)
-    leave_nothing()
+    delete_run_folder()
     Invocation.current().move_to(earlier)
     command.remember(earlier)
     return True
@@ -100,13 +102,13 @@ class Earlier(Record):
     def has_same_settings(self) -> bool:
         """Return whether the stored and current settings are equal, ignoring `tracking` and fields added since."""
         manifest, others = self._compare_environment()
-        derived = derived_settings(self.setup, manifest)
-        if sorted(manifest.get("arguments", ())) == sorted(_without_resume(self.setup.invocation.arguments)):
+        derived = list_derived_settings(self.setup, manifest)
+        if sorted(manifest.get("arguments", ())) == sorted(_drop_resume(self.setup.invocation.arguments)):
             derived += self.setup.suited  # the same command may have had other defaults in an earlier version
         if self.setup.settings.checkpoint.resume_from is None:
             derived.append("checkpoint.resume_from")
         found = (key for key, _, _ in differences(manifest["config"], plain(self.config)) if key not in derived)
-        known = (key for key in found if _has(manifest["config"], key) or _is_argument(self.setup, key))
+        known = (key for key in found if _has_setting(manifest["config"], key) or _is_argument(self.setup, key))
         return not others and all(key.startswith("tracking") for key in known)
 
     def notes(self) -> list[str]:
@@ -140,7 +142,7 @@ class Earlier(Record):
         return manifest | {"config": updated(manifest.get("config", {}), plain(self.config), ())}, others
 
 
-def what_to_do(earlier: Earlier, is_asked: bool, is_restart: bool) -> Literal["start", "resume", "done"]:
+def choose_action(earlier: Earlier, is_asked: bool, is_restart: bool) -> Literal["start", "resume", "done"]:
     """Return whether a command starts, resumes or skips the run in its folder. A restarted sweep job clears it.
 
     Args:
@@ -175,7 +177,7 @@ def what_to_do(earlier: Earlier, is_asked: bool, is_restart: bool) -> Literal["s
     return "done" if status in ("finished", "diverged") and is_same and is_repeated else "resume"
 
 
-def resumable_entries(setup: Setup, config: Mapping[str, Any], directory: Path, earlier: Any = None) -> dict[str, Any]:
+def describe_resumable(setup: Setup, config: Mapping[str, Any], directory: Path, earlier: Any = None) -> dict[str, Any]:
     """Return the manifest entries that `resume=` needs.
 
     Args:
@@ -185,11 +187,11 @@ def resumable_entries(setup: Setup, config: Mapping[str, Any], directory: Path, 
     opened = (entry.partition(":")[2] for entry in reads.first_stamps())
     own = islice((path for path in opened if not path.startswith(reads.LIBRARIES)), MOST_FILES)
     settings = texts_in({key: config.get(key) for key in ("problem", "algorithm", "weights")})
-    places = places_entry(directory, _own(setup.invocation), settings, own)
-    return {"arguments": _without_resume(setup.invocation.arguments), "code": users_code.hashes(earlier)} | places
+    places = places_entry(directory, _list_users_folders(setup.invocation), settings, own)
+    return {"arguments": _drop_resume(setup.invocation.arguments), "code": users_code.hashes(earlier)} | places
 
 
-def how_to_resume(setup: Setup, directory: Path, failure: BaseException | None = None) -> str:
+def explain_resuming(setup: Setup, directory: Path, failure: BaseException | None = None) -> str:
     """Return a sentence with the command that continues a run after this failure; "" if it has no checkpoint."""
     if not setup.settings.checkpoint.is_on or (latest := CheckpointFolder(directory).latest()) is None:
         return ""
@@ -205,11 +207,11 @@ def how_to_resume(setup: Setup, directory: Path, failure: BaseException | None =
     return f"to continue from epoch {epoch:.3g}: {command} {shlex.join(words)}"
 
 
-def _own(invocation: Invocation) -> list[Path]:
+def _list_users_folders(invocation: Invocation) -> list[Path]:
     return folders(invocation.arguments)[1:]
 
 
-def _without_resume(arguments: Sequence[str]) -> list[str]:
+def _drop_resume(arguments: Sequence[str]) -> list[str]:
     return [each for each in arguments if not each.lstrip("+").startswith(("resume=", "checkpoint.resume_from="))]
 
 
@@ -224,7 +226,7 @@ def _is_argument(setup: Setup, key: str) -> bool:
     return False
 
 
-def _has(config: Any, key: str) -> bool:
+def _has_setting(config: Any, key: str) -> bool:
     """Return whether a stored configuration has a setting, given its dotted name from `differences`."""
     name, _, rest = key.partition(".")
-    return key in config or (bool(rest) and isinstance(config.get(name), dict) and _has(config[name], rest))
+    return key in config or (bool(rest) and isinstance(config.get(name), dict) and _has_setting(config[name], rest))

@@ -58,7 +58,7 @@ class Resume:
         is_other = any(differences(classes[0], classes[1]))
 
         def counts(key: str, old: Any, new: Any) -> bool:
-            if _has(manifest["config"], key) and _has(config, key):
+            if _has_setting(manifest["config"], key) and _has_setting(config, key):
                 return True
             if is_other and key.startswith("algorithm."):  # only one of the two algorithms has this setting
                 return key.split(".")[1] not in LAYOUT and not (_is_off(old) and _is_off(new))
@@ -71,7 +71,7 @@ class Resume:
     @cached_property
     def moving(self) -> list[Change]:
         """The changed settings that decide which rank computes what."""
-        return [each for each in self.changes if each[0] in MOVING or _of_algorithm(each[0]) in LAYOUT]
+        return [each for each in self.changes if each[0] in MOVING or _find_algorithm_field(each[0]) in LAYOUT]
 
     @cached_property
     def steering(self) -> list[Change]:
@@ -79,7 +79,7 @@ class Resume:
 
         A new learning rate that only compensates for `linear_scaling` does not count.
         """
-        found = [each for each in self.changes if _of_algorithm(each[0]) in STEERING[1:]]
+        found = [each for each in self.changes if _find_algorithm_field(each[0]) in STEERING[1:]]
         if not has_other_rate(self.setup, self.manifest):
             return found
         own = [each for each in self.changes if each[0] in ("algorithm.learning_rate", "algorithm.linear_scaling")]
@@ -139,7 +139,7 @@ class Resume:
         for key, old, new in self.changes:
             is_fixed = key.partition(".")[0] in KEPT or key == "weights.load"
             is_fixed |= key == "loader.seed_by" and old is not None
-            is_free = (key, old, new) in free or _of_algorithm(key) in STEERING or key == "budget.observations"
+            is_free = (key, old, new) in free or _find_algorithm_field(key) in STEERING or key == "budget.observations"
             if is_fixed and not is_free:
                 raise self._make_refusal((key, old, new), "how the run trains")
         if self.setup.algorithm.plans_by_budget and (planned := [*self.limits, *self.steering]):
@@ -194,7 +194,7 @@ class Resume:
             raise self._make_refusal(first, "the learning rates in a checkpoint that an earlier version wrote", fix)
         options = getattr(algorithm.known_settings.schedule, "options", {})
         fixed = [key for key in ("max_lr", "base_lr") if options.get(key) is not None]
-        if fixed and not any(_of_algorithm(key) == "schedule" for key, _, _ in self.steering):
+        if fixed and not any(_find_algorithm_field(key) == "schedule" for key, _, _ in self.steering):
             raise self._make_refusal(
                 first, f"a learning rate that {fixed[0]} of algorithm.schedule sets", f"change {fixed[0]}"
             )
@@ -206,7 +206,7 @@ class Resume:
         )
 
 
-def how_to_go_back(setup: Setup, folder: CheckpointFolder, diverged_at: float = math.inf) -> str:
+def explain_rollback(setup: Setup, folder: CheckpointFolder, diverged_at: float = math.inf) -> str:
     """Return advice on resuming a diverged run from an earlier checkpoint; "" if it has none.
 
     Args:
@@ -228,19 +228,19 @@ def how_to_go_back(setup: Setup, folder: CheckpointFolder, diverged_at: float = 
     return f"to go back to epoch {start.samples / setup.problem.num_samples:.3g}, run with {command}{earlier}"
 
 
-def said(changes: Sequence[Change]) -> str:
+def format_changes(changes: Sequence[Change]) -> str:
     """Format changed settings for a message."""
     return ", ".join(dict.fromkeys(f"{key} from {old!r} to {new!r}" for key, old, new in changes))
 
 
-def _of_algorithm(key: str) -> str:
+def _find_algorithm_field(key: str) -> str:
     """Return the algorithm's field that a setting belongs to; "" for a setting outside `algorithm`."""
     return key.split(".")[1] if key.startswith("algorithm.") else ""
 
 
-def _has(config: Any, key: str) -> bool:
+def _has_setting(config: Any, key: str) -> bool:
     name, _, rest = key.partition(".")
-    return key in config or (bool(rest) and isinstance(config.get(name), dict) and _has(config[name], rest))
+    return key in config or (bool(rest) and isinstance(config.get(name), dict) and _has_setting(config[name], rest))
 
 
 def _is_off(value: Any) -> bool:

@@ -8,13 +8,13 @@ from harness.errors import UserError, require
 from harness.records.canonical import digest
 from harness.records.manifest import RunInfo
 from harness.records.record import Record
-from harness.runner.resume_rules import Resume, said
+from harness.runner.resume_rules import Resume, format_changes
 from harness.runner.setup import Setup
 
 CHANGED = "changed"  # the tag of a run whose settings changed at a resume
 
 
-def check_lasting(setup: Setup) -> list[str]:
+def check_checkpoint_settings(setup: Setup) -> list[str]:
     """Refuse checkpoints and faults that cannot work, and return warnings of one line each.
 
     Raises:
@@ -60,7 +60,7 @@ def _why_no_checkpoints(setup: Setup) -> str:
     return ""
 
 
-def resumed(setup: Setup, info: RunInfo, record: Record) -> tuple[RunInfo, list[str]]:
+def prepare_resume(setup: Setup, info: RunInfo, record: Record) -> tuple[RunInfo, list[str]]:
     """Make the checkpoint to resume from the latest in the run's folder. Return the run's identity, and notes.
 
     Args:
@@ -86,18 +86,18 @@ def resumed(setup: Setup, info: RunInfo, record: Record) -> tuple[RunInfo, list[
         notes.append("the files of the data or of the initial model were changed or copied since the run began")
     if later := [str(each.number) for each in folder.kept() if each.number > (start.number if start else 0)]:
         notes.append(f"the checkpoints after it are deleted: {', '.join(later)}")
-    notes += _notes_of_change(resume)
+    notes += _describe_changes(resume)
     folder.go_back(start)
     # Drop later rows, so that the tracker gets new ones.
     if resume.status == "diverged" or resume.steering or resume.asked:
         Record(record.directory).rewrite([row for row in record.rows() if row["progress/sample"] <= resume.samples])
-    identity = _identity(resume)
+    identity = _identify_run(resume)
     if identity.changes and setup.settings.baseline != "none":
         notes.append("there is no speedup, since a resume has changed the run's settings")
     return identity, notes
 
 
-def _notes_of_change(resume: Resume) -> list[str]:
+def _describe_changes(resume: Resume) -> list[str]:
     setup = resume.setup
     notes = []
     if resume.start is None:
@@ -117,13 +117,13 @@ def _bends_schedule(resume: Resume) -> bool:
     return bool(resume.limits and schedule is not None and schedule.follows_budget)
 
 
-def _identity(resume: Resume) -> RunInfo:
+def _identify_run(resume: Resume) -> RunInfo:
     """Return the run's identity. After a change of settings it describes the last part, and the run has no twin."""
     manifest = resume.manifest
     info = resume.info
     new = [*resume.moving, *resume.steering, *(resume.limits if _bends_schedule(resume) else ())]
     epoch = resume.samples / resume.setup.problem.num_samples
-    changes = [*manifest.get("changes", ()), *([f"at epoch {epoch:.3g}, {said(new)}"] if new else [])]
+    changes = [*manifest.get("changes", ()), *([f"at epoch {epoch:.3g}, {format_changes(new)}"] if new else [])]
     changes = changes if resume.start else []
     kept = {key: manifest[key] for key in ("id", "group", "problem_id", "varied")}
     if not new and changes == manifest.get("changes", []):
@@ -135,8 +135,8 @@ def _identity(resume: Resume) -> RunInfo:
     return replace(info, **kept, tags=tags, changes=changes, mixes_clocks=mixes_clocks)
 
 
-def identity_entries(info: RunInfo, setup: Setup, manifest: dict[str, Any]) -> dict[str, Any]:
-    """Return the manifest entries that describe a resumed run's identity, given the result of `resumed`."""
+def describe_identity(info: RunInfo, setup: Setup, manifest: dict[str, Any]) -> dict[str, Any]:
+    """Return the manifest entries that describe a resumed run's identity, given the result of `prepare_resume`."""
     found = {"name": info.name, "kind": info.kind, "clock": info.clock_kind, "pair_id": info.pair_id}
     tags = [*dict.fromkeys([*info.tags, *(each for each in manifest["tags"][3:] if each != CHANGED)])]
     changed: dict[str, Any] = {}

@@ -17,8 +17,8 @@ from harness.core.contract.monitor import Monitor
 from harness.core.contract.place import Observation
 from harness.records.metrics import TIMING_FACTOR, Summary, baseline_entries, compare, retarget
 from harness.runner.baseline import FOUND
-from harness.runner.baseline_setups import sequential
-from harness.runner.evaluation import points, stamp_of
+from harness.runner.baseline_setups import make_baseline
+from harness.runner.evaluation import group_by_point, stamp_point
 from harness.runner.references import Reference
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
@@ -100,13 +100,15 @@ class _Span:
         if execution.failure is not None:
             raise execution.failure
         snapshots = [each for each in execution.observations if not each.is_probe]
-        stamps = [*map(stamp_of, points(snapshots, setup.num_workers))]
+        stamps = [*map(stamp_point, group_by_point(snapshots, setup.num_workers))]
         samples = [0, *(each.samples + each.in_flight for each in stamps)]
         seconds = float(np.interp(self.samples, samples, [0.0, *(each.time_s for each in stamps)]))
         return (seconds + self.exchange_s) / self.seconds
 
 
-def time_again(setup: Setup, summary: Summary, baseline: Reference, tuned: Setup | None, progress: Progress) -> Summary:
+def repeat_timings(
+    setup: Setup, summary: Summary, baseline: Reference, tuned: Setup | None, progress: Progress
+) -> Summary:
     """Return the summary entries of repeated timings; {} if both runs are long, or cannot be repeated.
 
     Args:
@@ -123,7 +125,7 @@ def time_again(setup: Setup, summary: Summary, baseline: Reference, tuned: Setup
     if "speedup/throughput" not in first:
         return {}
     own = _Span.of(setup, summary, first["speedup/throughput_over"])
-    other = _Span.of(tuned or sequential(setup), recorded, first["speedup/throughput_over"])
+    other = _Span.of(tuned or make_baseline(setup), recorded, first["speedup/throughput_over"])
     if not (own.is_short or other.is_short):
         return {}
     factors = _time_pairs(own, other, progress)

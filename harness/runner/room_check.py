@@ -11,12 +11,14 @@ def check_room(setup: Setup, free_bytes: float) -> list[str]:
     """Refuse models that do not fit into the free memory, and return a warning if they are large."""
     problem = setup.problem
     if problem.is_large:
-        needed, takes = _of_large_model(setup)
+        needed, takes = _estimate_large_model(setup)
     elif (known := problem.model_size()) is None:
         return []
     else:
         size, what = known
-        models = _EVALUATED + _copies(setup) * (1 if _is_on_gpus(setup) else 2)  # on CPUs: the model and its gradient
+        models = _EVALUATED + _count_model_copies(setup) * (
+            1 if _is_on_gpus(setup) else 2
+        )  # on CPUs: the model and its gradient
         needed = models * size
         takes = f"{models} copies of a model of {what} take"
     takes = f"{takes} {needed / 1e9:.3g} GB of memory"
@@ -28,7 +30,7 @@ def check_room(setup: Setup, free_bytes: float) -> list[str]:
     return [takes] if needed > LARGE_BYTES else []
 
 
-def notices_of_building(setup: Setup) -> list[str]:
+def warn_about_building(setup: Setup) -> list[str]:
     """Return a warning if a large model cannot be built shard by shard."""
     if not (setup.problem.is_large and setup.algorithm.splits_model and setup.problem.model_facts.why_whole):
         return []
@@ -37,10 +39,10 @@ def notices_of_building(setup: Setup) -> list[str]:
     return [f"the whole model of {facts.total_bytes / 1e9:.3g} GB is built {who}: {facts.why_whole}"]
 
 
-def _of_large_model(setup: Setup) -> tuple[float, str]:
+def _estimate_large_model(setup: Setup) -> tuple[float, str]:
     """Return the bytes of weights and gradients on this host, assuming even shards, and a phrase for messages."""
     facts = setup.problem.model_facts
-    here = _copies(setup)
+    here = _count_model_copies(setup)
     model = f"a model of {facts.total_bytes / 1e9:.3g} GB"
     workers = f"{here} worker{'s' if here > 1 else ''} on this host"
     if not setup.algorithm.splits_model:
@@ -51,7 +53,7 @@ def _of_large_model(setup: Setup) -> tuple[float, str]:
     return whole + here * (shards + facts.largest_bytes), f"the shards of {model} for {workers} take"
 
 
-def _copies(setup: Setup) -> int:
+def _count_model_copies(setup: Setup) -> int:
     """Return the number of workers on this host that have models of their own."""
     return 1 if setup.algorithm.needs_shared_memory else min(setup.num_workers, setup.machine.ranks_on_this_host)
 

@@ -21,31 +21,37 @@ from harness.records.metrics import Summary
 from harness.records.outcome import Outcome
 from harness.records.record import Record
 from harness.records.tracker import reporting_errors
-from harness.runner.baseline import Origin, References, as_long_as, confirmed, find_references
+from harness.runner.baseline import Origin, References, confirm_references, find_references, match_run_length
 from harness.runner.calibrating import restore_calibration_
-from harness.runner.check import check
+from harness.runner.check import check_setup
 from harness.runner.curves import Curves
+from harness.runner.identity import describe_run
 from harness.runner.kept_baselines import KeptBaselines
-from harness.runner.loader_check import data_advice
-from harness.runner.lock import alone_in
+from harness.runner.loader_check import advise_on_loading
+from harness.runner.lock import lock_folder
 from harness.runner.restarting import (
     Earlier,
-    command_of,
-    go_back,
+    choose_action,
+    describe_resumable,
     has_run,
-    resumable_entries,
-    what_to_do,
+    identify_command,
+    reenter_earlier_folder,
 )
-from harness.runner.resuming import identity_entries, resumed
-from harness.runner.retiming import time_again
-from harness.runner.run_folder import leave_nothing
-from harness.runner.setup import Setup, compose, compose_again, run_info
-from harness.runner.slowdown import explained
-from harness.runner.stored_settings import as_it_was, first_weights_entry, keep_earlier_values_, split_as_saved
+from harness.runner.resuming import describe_identity, prepare_resume
+from harness.runner.retiming import repeat_timings
+from harness.runner.run_folder import delete_run_folder
+from harness.runner.setup import Setup, build_setup, rebuild_setup
+from harness.runner.slowdown import explain_slowdown
+from harness.runner.stored_settings import (
+    describe_first_weights,
+    keep_earlier_values_,
+    restore_settings,
+    split_as_saved,
+)
 from harness.runner.timed_as import why_untimed
-from harness.runner.trial import execute, failed
-from harness.runner.tuned import tuned_once, tuning_entries
-from harness.runner.twin_command import twin_entries
+from harness.runner.trial import execute_setup, make_failed_outcome
+from harness.runner.tuned import summarize_tuning, tune_baseline_once
+from harness.runner.twin_command import summarize_twin
 from harness.runner.unfinished import describe_interrupt, raise_if_unfinished
 from harness.settings.folders import shown
 from harness.settings.from_environment import recorded_config, settings_from_environment, with_types
@@ -56,7 +62,7 @@ from harness.terminal.progress import Progress
 from harness.terminal.summary import show
 
 
-def run(config: DictConfig, screen: Console | None = None, resumes: bool = False) -> Summary:
+def run_config(config: DictConfig, screen: Console | None = None, resumes: bool = False) -> Summary:
     """Do one run, with its baselines, and leave its record in Hydra's output directory.
 
     Args:
@@ -72,26 +78,26 @@ def run(config: DictConfig, screen: Console | None = None, resumes: bool = False
     """
     with as_hydra_run(config), ExitStack() as lock:
         is_asked = resumes or config.get("resume") not in (None, False, AUTO)
-        with _refusals(config):
+        with _record_refusal(config):
             restore_calibration_(config)
-            setup = compose(config)
-            command = command_of(config, setup)
-        is_restart = go_back(command)
+            setup = build_setup(config)
+            command = identify_command(config, setup)
+        is_restart = reenter_earlier_folder(command)
         if is_restart and restore_calibration_(config):
-            setup = compose_again(config, setup)
+            setup = rebuild_setup(config, setup)
         directory = setup.invocation.directory
         if setup.tracking.writes_files and (is_asked or setup.invocation.is_job or setup.settings.checkpoint.is_on):
             directory.mkdir(parents=True, exist_ok=True)
-            lock.enter_context(alone_in(directory))
-        earlier = Earlier(directory, setup, _plain(config))
-        way = what_to_do(earlier, is_asked, is_restart or config.get("resume") == AUTO)
+            lock.enter_context(lock_folder(directory))
+        earlier = Earlier(directory, setup, _resolve_settings(config))
+        way = choose_action(earlier, is_asked, is_restart or config.get("resume") == AUTO)
         if way == "done":
-            return _shown_again(earlier)
-        return _run(config, setup, screen, way == "resume", command)
+            return _show_earlier_summary(earlier)
+        return _run_setup(config, setup, screen, way == "resume", command)
 
 
 @contextmanager
-def _refusals(config: DictConfig, setup: Setup | None = None) -> Iterator[None]:
+def _record_refusal(config: DictConfig, setup: Setup | None = None) -> Iterator[None]:
     """If the block refuses the run, record the reason or delete the folder. An existing run is left untouched."""
     try:
         yield
@@ -101,13 +107,13 @@ def _refusals(config: DictConfig, setup: Setup | None = None) -> Iterator[None]:
         if has_run(invocation.directory):
             pass
         elif isinstance(error, UserError) and not invocation.is_job:
-            leave_nothing()
+            delete_run_folder()
         elif invocation.choices["tracking"] != "none":
-            Record(invocation.directory).refuse(recorded_config(_plain(config), read), str(error))
+            Record(invocation.directory).refuse(recorded_config(_resolve_settings(config), read), str(error))
         raise error if isinstance(error, UserError) else Unexpected.of(error) from error
 
 
-def _shown_again(earlier: Earlier) -> Summary:
+def _show_earlier_summary(earlier: Earlier) -> Summary:
     """Print and return the summary of a run that has ended, or raise `Diverged` if it diverged."""
     console = Terminal()
     summary = earlier.summary()
@@ -120,24 +126,26 @@ def _shown_again(earlier: Earlier) -> Summary:
     return summary
 
 
-def _run(config: DictConfig, composed: Setup, screen: Console | None, resumes: bool, command: Command) -> Summary:
+def _run_setup(config: DictConfig, composed: Setup, screen: Console | None, resumes: bool, command: Command) -> Summary:
     console = Terminal()
     invocation = composed.invocation
     directory = invocation.directory
-    with _refusals(config, composed):
+    with _record_refusal(config, composed):
         stays: list[str] = []
         if resumes:
-            composed, stays = as_it_was(config, composed, Earlier(directory, composed, _plain(config)))
+            composed, stays = restore_settings(
+                config, composed, Earlier(directory, composed, _resolve_settings(config))
+            )
         elif (number := composed.settings.checkpoint.resume_from) is not None:
             raise UserError(f"checkpoint.resume_from={number} names a checkpoint of a run: add resume=RUN_FOLDER")
-        setup, notices = check(composed)
+        setup, notices = check_setup(composed)
         if resumes and keep_earlier_values_(config, setup, Record(directory)):
-            setup, notices = check(split_as_saved(compose_again(config, composed), Record(directory)))
-    settings = _plain(config)
-    info = run_info(setup, settings, directory.parent.name if invocation.is_job else None)
+            setup, notices = check_setup(split_as_saved(rebuild_setup(config, composed), Record(directory)))
+    settings = _resolve_settings(config)
+    info = describe_run(setup, settings, directory.parent.name if invocation.is_job else None)
     if resumes:
         earlier = Earlier(directory, setup, settings)
-        kept, notes = resumed(setup, replace(info, config=settings), earlier)
+        kept, notes = prepare_resume(setup, replace(info, config=settings), earlier)
         info = replace(kept, config=info.config)
         notices = [*notices, *stays, *notes, *earlier.notes()]
     elif command.is_repeated:
@@ -149,7 +157,7 @@ def _run(config: DictConfig, composed: Setup, screen: Console | None, resumes: b
     record = None if place is None else Record(place)
     with setup.tracking.open(info) as tracker, reporting_errors(tracker, record, info.id):
         curves = Curves(record, tracker)
-        outcome = recorded(setup, info, notices, directory, Progress(console, screen=screen), curves, resumes)
+        outcome = execute_and_record(setup, info, notices, directory, Progress(console, screen=screen), curves, resumes)
         try:
             curves.track(outcome.rows)
             outcome.report(tracker, record)
@@ -160,7 +168,7 @@ def _run(config: DictConfig, composed: Setup, screen: Console | None, resumes: b
     return outcome.summary
 
 
-def recorded(
+def execute_and_record(
     setup: Setup,
     info: RunInfo,
     notices: list[str],
@@ -171,21 +179,21 @@ def recorded(
 ) -> Outcome:
     """Execute a checked setup with its baselines, and record it. A failure is returned in the outcome."""
     if not setup.tracking.writes_files:
-        return _compared(setup, info, progress, curves or Curves())
+        return _execute_and_compare(setup, info, progress, curves or Curves())
     record = Record(directory)
     origin = Origin(setup)
     saves = setup.settings.checkpoint.is_on
     if resumes:
-        record.reopen(_changes(record, setup, info, notices))
+        record.reopen(_describe_resume(record, setup, info, notices))
     else:
         sizes = {"num_samples": setup.problem.num_samples, "step_samples": setup.update_samples} if saves else {}
-        resumable = resumable_entries(setup, info.config, directory) if saves else {}
-        record.start(manifest(info, notices) | resumable | sizes | first_weights_entry(setup))
-    outcome = _compared(setup, info, progress, curves or Curves(record))
+        resumable = describe_resumable(setup, info.config, directory) if saves else {}
+        record.start(manifest(info, notices) | resumable | sizes | describe_first_weights(setup))
+    outcome = _execute_and_compare(setup, info, progress, curves or Curves(record))
     try:
         with deferred() as heard:
             outcome.keep(record)
-            origin.add(_index(setup), record)
+            origin.add(_open_index(setup), record)
             if saves:  # workers may have imported more of the user's modules
                 record.amend({"code": users_code.hashes() | record.manifest()["code"]})
             if saves and outcome.failure is None:
@@ -199,13 +207,13 @@ def recorded(
     return outcome
 
 
-def _changes(record: Record, setup: Setup, info: RunInfo, notices: list[str]) -> dict[str, Any]:
+def _describe_resume(record: Record, setup: Setup, info: RunInfo, notices: list[str]) -> dict[str, Any]:
     """Return the manifest entries that a resume replaces. The earlier settings stay in the notices."""
     earlier = record.manifest()
-    resumable = resumable_entries(setup, info.config, record.directory, earlier.get("code"))
+    resumable = describe_resumable(setup, info.config, record.directory, earlier.get("code"))
     return (
         resumable
-        | identity_entries(info, setup, earlier)
+        | describe_identity(info, setup, earlier)
         | {
             "config": info.config,
             "notices": list(dict.fromkeys([*earlier["notices"], *map(scrubbed, notices)])),
@@ -213,49 +221,49 @@ def _changes(record: Record, setup: Setup, info: RunInfo, notices: list[str]) ->
     )
 
 
-def _compared(setup: Setup, info: RunInfo, progress: Progress, curves: Curves) -> Outcome:
+def _execute_and_compare(setup: Setup, info: RunInfo, progress: Progress, curves: Curves) -> Outcome:
     if info.changes:
         setup = replace(setup, settings=replace(setup.settings, baseline="none"))
     try:
-        outcome, references = _with_references(setup, info, progress, curves)
+        outcome, references = _execute_with_baselines(setup, info, progress, curves)
     except (TwinclockError, KeyboardInterrupt) as failure:
-        return failed(info, failure)
+        return make_failed_outcome(info, failure)
     except Exception as error:
-        return failed(info, Unexpected.of(error))
+        return make_failed_outcome(info, Unexpected.of(error))
     if info.kind == "simulated" and "perf/time_per_epoch_s" in outcome.summary and setup.timed_as is None:
         algorithm, hardware, problem, *_ = info.tags
         outcome.summary["sim/accuracy"] = accuracy.sentence(hardware, algorithm, problem, info.num_workers)
-    outcome.summary.update(twin_entries(setup))
-    outcome.summary.update(data_advice(setup, outcome.summary))
+    outcome.summary.update(summarize_twin(setup))
+    outcome.summary.update(advise_on_loading(setup, outcome.summary))
     if references is not None and outcome.failure is None:
         outcome.summary.update(references.compare(outcome, setup.settings.target))
         if references.baseline is None or not references.baseline.limit:
-            outcome.summary.update(tuning_entries(setup))
-        outcome.summary.update(explained(setup, outcome.summary, references))
+            outcome.summary.update(summarize_tuning(setup))
+        outcome.summary.update(explain_slowdown(setup, outcome.summary, references))
     return outcome
 
 
-def _with_references(
+def _execute_with_baselines(
     setup: Setup, info: RunInfo, progress: Progress, curves: Curves
 ) -> tuple[Outcome, References | None]:
     """Execute a run and its baselines. They run first, unless their length depends on when the run ends."""
     if refusal := why_untimed(setup):
         raise refusal
-    index = _index(setup)
+    index = _open_index(setup)
     kept = KeptBaselines(setup, curves.folder if setup.settings.checkpoint.is_on else None)
-    tuned = tuned_once(setup, index, progress, kept) if setup.settings.baseline == "tuned" else None
+    tuned = tune_baseline_once(setup, index, progress, kept) if setup.settings.baseline == "tuned" else None
     if not setup.settings.budget.may_end_early:
         references = find_references(setup, index, progress, tuned, kept)
-        outcome = execute(setup, info, info.name, progress, curves)
-        references = confirmed(references, outcome, setup, index, progress, kept)
+        outcome = execute_setup(setup, info, info.name, progress, curves)
+        references = confirm_references(references, outcome, setup, index, progress, kept)
         return _add_timings(outcome, setup, references, tuned, progress), references
-    outcome = execute(setup, info, info.name, progress, curves)
+    outcome = execute_setup(setup, info, info.name, progress, curves)
     if outcome.failure is not None:
         return outcome, None
-    setup = as_long_as(setup, outcome)
+    setup = match_run_length(setup, outcome)
     try:
         references = find_references(setup, index, progress, tuned, kept, outcome)
-        references = confirmed(references, outcome, setup, index, progress, kept)
+        references = confirm_references(references, outcome, setup, index, progress, kept)
         return _add_timings(outcome, setup, references, tuned, progress), references
     except WorkerFailed as failure:
         progress.say(f"note: there is no speedup, since {failure}")
@@ -270,7 +278,7 @@ def _add_timings(
     """Return the outcome with repeated timings of the run and its baseline. Its results outlast any failure of them."""
     if outcome.failure is None and references is not None and references.baseline is not None:
         try:
-            outcome.summary.update(time_again(setup, outcome.summary, references.baseline, tuned, progress))
+            outcome.summary.update(repeat_timings(setup, outcome.summary, references.baseline, tuned, progress))
         except KeyboardInterrupt:
             return replace(outcome, was_told_to_stop=True)
         except Exception as error:
@@ -278,10 +286,10 @@ def _add_timings(
     return outcome
 
 
-def _index(setup: Setup) -> RunIndex:
+def _open_index(setup: Setup) -> RunIndex:
     return RunIndex(Path(setup.settings.runs_dir))
 
 
-def _plain(config: DictConfig) -> dict[str, Any]:
+def _resolve_settings(config: DictConfig) -> dict[str, Any]:
     settings = cast(dict[str, Any], OmegaConf.to_container(config, resolve=True))
     return {key: value for key, value in settings.items() if key != "resume"}

@@ -7,7 +7,7 @@ from harness.runner import lock
 from harness.settings.invocation import Invocation
 
 
-def leave_nothing() -> None:
+def delete_run_folder() -> None:
     """Delete the folder of a run that was refused or never began. Jobs of a sweep keep theirs."""
     invocation = Invocation.current()
     if not invocation.has_own_directory:

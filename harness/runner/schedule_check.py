@@ -15,7 +15,7 @@ _FEW = 100  # a chunk of fewer samples takes less time than the Python code betw
 TRIED_STEPS = 5_000  # steps to test; a scheduler that fails later ends the run with the same message
 
 
-def with_scheduler_tried(setup: Setup) -> tuple[Setup, list[str]]:
+def try_scheduler(setup: Setup) -> tuple[Setup, list[str]]:
     """Test the scheduler, and return the setup that will run and warnings of one line each.
 
     `OneCycleLR` sets a momentum, for which `PlainSGD` has no state. The optimizer is then replaced by `Momentum`.
@@ -41,7 +41,7 @@ def with_scheduler_tried(setup: Setup) -> tuple[Setup, list[str]]:
         raise UserError(f"{sets}, and algorithm={setup.choices['algorithm']} has no optimizer: {fix}")
     if changed and type(optimizer) is PlainSGD:
         with_state = Momentum(optimizer.weight_decay, momentum=0.0, nesterov=False, groups=optimizer.groups)
-        setup = replace(setup, algorithm=_with_part(algorithm, optimizer, with_state))
+        setup = replace(setup, algorithm=_replace_part(algorithm, optimizer, with_state))
     chunk = min(scheduler.interval, schedule.chunk_size(CHUNK, problem.num_samples))
     slow = (
         f"algorithm.schedule.interval={schedule.interval} calls the native kernel every {chunk} samples, which is slow"
@@ -50,13 +50,13 @@ def with_scheduler_tried(setup: Setup) -> tuple[Setup, list[str]]:
     return setup, ([f"{slow}: {fix}"] if chunk < _FEW and setup.algorithm.releases_gil(problem) else [])
 
 
-def scheduled_by_samples(setup: Setup) -> Algorithm:
+def schedule_by_samples(setup: Setup) -> Algorithm:
     """Return the algorithm for a baseline, whose scheduler steps at the same sample counts as this run's."""
     schedule = setup.algorithm.known_settings.schedule
     if not isinstance(schedule, TorchSchedule) or schedule.interval != "step":
         return setup.algorithm
-    return _with_part(setup.algorithm, schedule, replace(schedule, interval=setup.update_samples))
+    return _replace_part(setup.algorithm, schedule, replace(schedule, interval=setup.update_samples))
 
 
-def _with_part(algorithm: Algorithm, old: object, new: Any) -> Algorithm:
+def _replace_part(algorithm: Algorithm, old: object, new: Any) -> Algorithm:
     return replace(algorithm, **{name: new for name, part in vars(algorithm).items() if part is old})

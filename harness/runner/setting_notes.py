@@ -6,8 +6,9 @@ from dataclasses import replace
 from algorithms.parts.optimizers.built_in import Adam
 from hardware.real.world.world import find_world
 from harness.errors import UserError
+from harness.runner.identity import find_changed_settings
 from harness.runner.kernel_check import name_kernel_obstacle
-from harness.runner.setup import Setup, changed
+from harness.runner.setup import Setup
 from harness.settings.folders import CONF
 
 KERNELS = ("rows", "samples")  # the values of `Algorithm.takes` for algorithms with native kernels
@@ -51,7 +52,7 @@ def warn_about_tasks(setup: Setup) -> list[str]:
 def warn_about_settings(setup: Setup) -> list[str]:
     """Return a warning for each setting that has no effect, and for a batch larger than the training set."""
     reasons = setup.preflight.unused
-    given = changed(setup)
+    given = find_changed_settings(setup)
     notices = [f"algorithm.{key}={given[key]} has no effect with {reasons[key]}" for key in given if key in reasons]
     size = setup.algorithm.batch_size
     num_samples = setup.problem.num_samples

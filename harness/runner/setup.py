@@ -22,29 +22,24 @@ from harness.errors import UserError, require
 from harness.problems.base import Problem
 from harness.problems.experts.modules import experts_in
 from harness.problems.outline import model_to_look_at
-from harness.records.canonical import digest
-from harness.records.manifest import RunInfo, new_run_id, pair_id, run_name
 from harness.records.tracking import Tracking
-from harness.rules import given_settings
 from harness.runner.budget import USUAL_EPOCHS, Budget
 from harness.runner.calibrating import describe_calibration, is_calibrated, open_calibration, prepare_calibration
-from harness.runner.checkpoint_weights import copied_weights
+from harness.runner.checkpoint_weights import copy_weights
 from harness.runner.default_workers import WORKERS, suit_workers_
 from harness.runner.evaluation_place import check_own_models, is_on_workers
 from harness.runner.faults import Faults
-from harness.runner.prediction import first_samples, most_samples
-from harness.runner.probing import usual_chunk, with_kernel_probes, with_probes
+from harness.runner.prediction import estimate_needed_samples, find_sample_limit
+from harness.runner.probing import add_kernel_probes, add_probes, find_usual_chunk
 from harness.runner.settings import Settings, Weights
 from harness.runner.stable_rate import suit_rate_to_data_
 from harness.runner.suiting import BATCH, EPOCHS, RATE, suit_options_, suit_training_
 from harness.sampling.policies import DataPolicy, Partitioned
 from harness.settings.build import build, instantiate
-from harness.settings.changed import changed_settings
 from harness.settings.defaults import Defaults
 from harness.settings.fake_problem import built_large_problem, built_problem
-from harness.settings.from_environment import FromEnvironment, recorded_config, settings_from_environment, with_types
+from harness.settings.from_environment import FromEnvironment, settings_from_environment, with_types
 from harness.settings.invocation import Invocation
-from harness.settings.varied import for_name
 from harness.target import Target
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
@@ -132,7 +127,7 @@ class Setup:
     def stride(self) -> int:
         """The number of samples between two possible snapshots: one step, or one chunk of a native kernel."""
         is_native = not self.problem.is_fake and self.algorithm.releases_gil(self.problem)
-        return usual_chunk(self.problem.num_samples, self.num_workers) if is_native else self.step_samples
+        return find_usual_chunk(self.problem.num_samples, self.num_workers) if is_native else self.step_samples
 
     def _step_samples(self, preflight: Preflight) -> int:
         batches = preflight.batch_of(0, self.num_workers)[1] if self.algorithm.synchronous else 1
@@ -201,8 +196,8 @@ class Setup:
         target = self.settings.target
         budget = max(1, round(self.epochs * self.problem.num_samples))
         if self.problem.is_fake:
-            most = most_samples(self, budget)
-            budget = min(most, first_samples(self))
+            most = find_sample_limit(self, budget)
+            budget = min(most, estimate_needed_samples(self))
         milestones = limits.milestones(budget, self.stride)
         replay = self._read_replay() if self.settings.replay else ()
         parts = self.algorithm, self.problem, self.data
@@ -219,8 +214,8 @@ class Setup:
         if not probes or self.problem.is_fake or target.level is None or target.resolution is None:
             return program
         if self.algorithm.releases_gil(self.problem):
-            return with_kernel_probes(program, self.num_workers, target.resolution)
-        return with_probes(program, self.step_samples, target.resolution)
+            return add_kernel_probes(program, self.num_workers, target.resolution)
+        return add_probes(program, self.step_samples, target.resolution)
 
     def _read_replay(self) -> list[Interleaving]:
         """Return the timing decisions of the run to replay, by rank.
@@ -236,70 +231,12 @@ class Setup:
         return decided
 
 
-def run_info(setup: Setup, config: dict[str, Any], group: str | None) -> RunInfo:
-    """Return the identity of a run of `setup`, with a new id at every call.
-
-    Args:
-        config: the composed configuration, in plain types.
-        group: the sweep that the run belongs to, or None.
-    """
-    components = (setup.algorithm, setup.problem, setup.data, setup.data.at_hand())
-    algorithm, problem, data, at_hand = ([type(each).__qualname__, given_settings(each)] for each in components)
-    problem += setup.settings.weights.version()
-    cast(dict, algorithm[1]).pop("queue_clients", None)  # it only decides the number of workers, and twins differ in it
-    kind = setup.hardware.kind
-    choices = setup.choices
-    seed = setup.settings.seed
-    varied = setup.invocation.varied if group else {}
-    own, machine, more = _name_details(setup, varied)
-    timed = [] if setup.timed_as is None else [f"timed_as={choices['timed_as']}"]
-    if setup.timed_as is not None:
-        problem += [type(setup.timed_as).__qualname__, given_settings(setup.timed_as)]
-    details = own, machine, [*dict.fromkeys([*more, *timed])]
-    return RunInfo(
-        id=new_run_id(),
-        name=run_name(kind, choices["algorithm"], choices["hardware"], setup.num_workers, seed, *details),
-        kind=kind,
-        clock_kind=setup.hardware.clock_kind,
-        num_workers=setup.num_workers,
-        seed=seed,
-        pair_id=pair_id(algorithm, problem, data, setup.num_workers, seed),
-        problem_id=digest([problem, setup.problem.data_version(), at_hand, seed]),
-        group=group,
-        calibration=setup.calibration,
-        tags=[choices["algorithm"], choices["hardware"], choices["problem"], *timed],
-        config=recorded_config(config, setup.from_environment),
-        varied=varied,
-        suited=[*setup.suited],
-    )
-
-
-def _name_details(setup: Setup, varied: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any], list[str]]:
-    """Return the settings that a run's name shows: the algorithm's, the hardware's, and others.
-
-    The name shows the algorithm settings that differ from its YAML file and have an effect, and all settings that a
-    sweep varies.
-    """
-    unusual = {key: value for key, value in changed(setup).items() if key not in setup.preflight.unused}
-    workers = {"hardware.num_workers": setup.num_workers}  # the name always has the number of workers
-    own, machine, more = for_name({key: value for key, value in varied.items() if workers.get(key) != value})
-    own = {key: value for key, value in own.items() if not any(f"{each}.".startswith(f"{key}.") for each in unusual)}
-    own = recorded_config({"algorithm": unusual | own}, setup.from_environment)["algorithm"]
-    return own, machine, more
-
-
-def changed(setup: Setup) -> dict[str, Any]:
-    """Return the algorithm's settings that differ from its YAML file, except defaults that have given way."""
-    found = changed_settings(setup.algorithm, setup.problem, setup.choices["algorithm"], setup.invocation.sources)
-    return {key: value for key, value in found.items() if f"algorithm.{key}" not in setup.suited}
-
-
 GROUPS = {"algorithm": Algorithm, "hardware": Hardware, "problem": Problem, "data": DataPolicy, "tracking": Tracking}
 SECTIONS = {"budget": Budget, "target": Target, "weights": Weights, "checkpoint": Checkpointing, "faults": Faults}
 SECTIONS |= {"loader": Loader}
 
 
-def compose(config: DictConfig, kept: Collection[str] = ()) -> Setup:
+def build_setup(config: DictConfig, kept: Collection[str] = ()) -> Setup:
     """Build every component of the composed configuration. Their modules may lie in the folder given by --config-dir.
 
     Defaults that do not suit the chosen options are replaced in `config`, except the settings in `kept`.
@@ -310,20 +247,20 @@ def compose(config: DictConfig, kept: Collection[str] = ()) -> Setup:
     try:
         defaults = Defaults(config, Invocation.current(), kept)
         suit_options_(defaults)
-        setup = _composed(config)
+        setup = _build_components(config)
         hardware = suit_workers_(defaults, setup.algorithm, setup.hardware, setup.num_servers)
-        return _with_suited_training(replace(setup, hardware=hardware), defaults)
+        return _suit_training(replace(setup, hardware=hardware), defaults)
     except Exception:
         with_types(settings_from_environment(config), {})  # the error may quote a value from the environment
         raise
 
 
-def compose_again(config: DictConfig, earlier: Setup) -> Setup:
+def rebuild_setup(config: DictConfig, earlier: Setup) -> Setup:
     """Build the components after `config` has got the stored values of a resumed run. No value gives way."""
-    return replace(_composed(config), suited=earlier.suited, has_default_workers=earlier.has_default_workers)
+    return replace(_build_components(config), suited=earlier.suited, has_default_workers=earlier.has_default_workers)
 
 
-def _with_suited_training(setup: Setup, defaults: Defaults) -> Setup:
+def _suit_training(setup: Setup, defaults: Defaults) -> Setup:
     """Return the setup with a default batch size, learning rate and budget that suit its optimizer and hardware."""
     algorithm = setup.algorithm
     budget = setup.settings.budget
@@ -331,7 +268,7 @@ def _with_suited_training(setup: Setup, defaults: Defaults) -> Setup:
     suit_training_(defaults, algorithm, setup.hardware, lambda: setup.num_workers)
     suit_rate_to_data_(defaults, algorithm, setup.problem)
     if WORKERS in defaults.notes:
-        setup = replace(setup, hardware=_component(config, "hardware", Hardware))
+        setup = replace(setup, hardware=_build_component(config, "hardware", Hardware))
     if RATE in defaults.notes:
         algorithm = replace(algorithm, learning_rate=config.algorithm.learning_rate)
     if BATCH in defaults.notes:
@@ -343,21 +280,21 @@ def _with_suited_training(setup: Setup, defaults: Defaults) -> Setup:
     return replace(setup, has_default_workers=is_free)
 
 
-def _composed(config: DictConfig) -> Setup:
+def _build_components(config: DictConfig) -> Setup:
     invocation = Invocation.current()
     sys.path += [folder for folder in invocation.config_dirs if folder not in sys.path]
     if is_calibrated(config.hardware):
         open_calibration(Progress(Terminal()))
-    components = {group: _component(config, group, base) for group, base in GROUPS.items()}
+    components = {group: _build_component(config, group, base) for group, base in GROUPS.items()}
     top = {key: config[key] for key in ("seed", "baseline", "replay", "runs_dir")}
     # A user's copy of an earlier config.yaml may lack settings that were added later.
     top["evaluate_on"] = config.get("evaluate_on", "auto")
     top["evaluate_replicas"] = config.get("evaluate_replicas", False)
-    top |= {key: instantiate(cls, _plain(config, key), key) for key, cls in SECTIONS.items() if key in config}
+    top |= {key: instantiate(cls, _resolve_group(config, key), key) for key, cls in SECTIONS.items() if key in config}
     settings = instantiate(Settings, top, "")
     if settings.weights.load is not None and not components["problem"].is_fake:
         given = Path(settings.weights.load).expanduser().absolute(), components["problem"], Path(settings.runs_dir)
-        copy = copied_weights(*given)
+        copy = copy_weights(*given)
         if copy is not None:
             settings = replace(settings, weights=replace(settings.weights, load=str(copy)))
     if settings.weights.file is not None:
@@ -372,20 +309,20 @@ def _composed(config: DictConfig) -> Setup:
         components["timed_as"] = built_large_problem(config.timed_as)
     read = with_types(settings_from_environment(config), top | components | {"seed": settings.seed})
     setup = Setup(settings=settings, choices=choices, invocation=invocation, from_environment=read, **components)
-    return _with_calibration(setup, config) if is_calibrated(config.hardware) else setup
+    return _calibrate_hardware(setup, config) if is_calibrated(config.hardware) else setup
 
 
-def _with_calibration(setup: Setup, config: DictConfig) -> Setup:
+def _calibrate_hardware(setup: Setup, config: DictConfig) -> Setup:
     """Return the setup with hardware whose calibration is checked, and has all that the run needs."""
     needed = find_needed_parts(setup.algorithm, setup.problem, setup.hardware, setup.num_workers + setup.num_servers)
     if setup.settings.baseline == "tuned":  # it tries minibatches
         needed.add(STEPS)
     if prepare_calibration(needed, Progress(Terminal())):
-        setup = replace(setup, hardware=_component(config, "hardware", Hardware))
+        setup = replace(setup, hardware=_build_component(config, "hardware", Hardware))
     return replace(setup, calibration=describe_calibration(config.hardware))
 
 
-def _component(config: DictConfig, group: str, base: type) -> Any:
+def _build_component(config: DictConfig, group: str, base: type) -> Any:
     node = config[group]
     if not isinstance(node, DictConfig) or "_target_" not in node:
         other = ", or `defaults: [custom, _self_]` to name a model, a dataset and a loss" if group == "problem" else ""
@@ -397,5 +334,5 @@ def _component(config: DictConfig, group: str, base: type) -> Any:
     return component
 
 
-def _plain(config: DictConfig, key: str) -> dict[str, Any]:
+def _resolve_group(config: DictConfig, key: str) -> dict[str, Any]:
     return {str(k): v for k, v in cast(dict, OmegaConf.to_container(config[key], resolve=True)).items()}

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from algorithms.parts.federation.clients import WithClients
 from harness.records.metrics import TIMING_FACTOR, Summary, retarget
 from harness.runner.references import References
-from harness.runner.remedies import Kind, command, remedy
+from harness.runner.remedies import Kind, format_command, suggest_remedy
 from harness.runner.setup import Setup
 from harness.terminal.summary import written
 
@@ -48,7 +48,7 @@ class _Shares:
         return cls(comm, idle, data, work=1 - comm - idle - data)
 
 
-def explained(setup: Setup, summary: Summary, references: References) -> Summary:
+def explain_slowdown(setup: Setup, summary: Summary, references: References) -> Summary:
     """Return `speedup/cause` and `speedup/command` for a parallel run that was slower than its baseline."""
     if setup.num_workers == 1 or not references.baseline or not references.alone or not references.alone.rows:
         return {}
@@ -59,13 +59,13 @@ def explained(setup: Setup, summary: Summary, references: References) -> Summary
     has_lost = is_slower(summary, baseline, summary.get(TIMING_FACTOR, 1.0))
     if not has_lost or not all(each.get("perf/samples_per_s") for each in (summary, alone)):
         return {}
-    first, *others = causes(setup, summary, baseline, alone)
+    first, *others = find_causes(setup, summary, baseline, alone)
     named = [first, *(each for each in others if each.cost >= NOTABLE)]
     found = {"speedup/cause": "; ".join(each.sentence for each in named)}
     reached = "target/time_s" in summary or "target/time_s" not in baseline
     is_faster_alone = is_slower(summary, alone) or summary.get("speedup/self", 1) < 1
-    settings = remedy(first.kind, setup, reached, is_faster_alone, first.cost, summary)
-    return found | ({"speedup/command": command(setup, settings)} if settings else {})
+    settings = suggest_remedy(first.kind, setup, reached, is_faster_alone, first.cost, summary)
+    return found | ({"speedup/command": format_command(setup, settings)} if settings else {})
 
 
 def is_slower(run: Summary, other: Summary, factor: float = 1.0) -> bool:
@@ -80,18 +80,18 @@ def is_slower(run: Summary, other: Summary, factor: float = 1.0) -> bool:
     return not run.get("target/time_s") and rate < other.get("perf/samples_per_s", 0)
 
 
-def causes(setup: Setup, run: Summary, baseline: Summary, alone: Summary) -> list[Cause]:
+def find_causes(setup: Setup, run: Summary, baseline: Summary, alone: Summary) -> list[Cause]:
     """Return the causes of a slow run, the most costly first."""
     lost = run.get("perf/disturbed_frac", 0.0)
-    disturbance = Cause(_without(lost), "disturbance", f"other programs took {lost:.0%} of a worker's time")
+    disturbance = Cause(_estimate_gain(lost), "disturbance", f"other programs took {lost:.0%} of a worker's time")
     if lost >= SWAMPED:
-        return [disturbance, *_epochs(setup, run, baseline)]
-    found = [disturbance, *_epochs(setup, run, baseline), *_explain_time(setup, run, baseline, alone)]
+        return [disturbance, *_describe_epochs(setup, run, baseline)]
+    found = [disturbance, *_describe_epochs(setup, run, baseline), *_explain_time(setup, run, baseline, alone)]
     if run.get("target/exchange_s"):
         share = run["target/exchange_s"] / run["target/time_s"]
         found = [each._replace(cost=1 / (share + (1 - share) / each.cost)) for each in found if each.cost]
         sentence = f"averaging the workers' models at the end took {share:.0%} of the time to the target"
-        found.append(Cause(_without(share), "exchange", sentence))
+        found.append(Cause(_estimate_gain(share), "exchange", sentence))
     return sorted(found, reverse=True)
 
 
@@ -106,14 +106,16 @@ def _explain_time(setup: Setup, run: Summary, baseline: Summary, alone: Summary)
         excess = max(1.0, min(fmean(factors), contention))  # a slowdown may have lasted for only a part of the run
         contention /= excess
         share = _charge_slow_work_(shares, setup, factors, excess)
-        yield Cause(_without(share), "stragglers", f"stragglers cost {share:.0%} of the workers' time")
+        yield Cause(_estimate_gain(share), "stragglers", f"stragglers cost {share:.0%} of the workers' time")
     factors = _list_device_slowdowns(setup)
     if max(factors) > 1:
         excess = max(1.0, min(fmean(factors), contention * overhead))
         overhead *= contention / excess  # the short run with one worker has trained other clients
         contention = 1.0
         share = _charge_slow_work_(shares, setup, factors, excess)
-        yield Cause(_without(share), "devices", f"clients with slow devices cost {share:.0%} of the workers' time")
+        yield Cause(
+            _estimate_gain(share), "devices", f"clients with slow devices cost {share:.0%} of the workers' time"
+        )
     if "oversubscribed" in run["run/tags"] and setup.hardware.known_settings.network is None:
         # Waiting for a worker that has no core is measured as communication.
         yield Cause(setup.num_workers, "oversubscription", _FEW_CORES)
@@ -121,15 +123,15 @@ def _explain_time(setup: Setup, run: Summary, baseline: Summary, alone: Summary)
     # Idle workers wait for whatever the busy ones do, and one rank can hold up at most all the others.
     busy = max(shares.comm + shares.data + shares.work, 1e-9)
     weight = min(1 + shares.idle / busy, setup.num_workers + setup.num_servers)
-    yield Cause(_without(weight * shares.comm), "communication", _describe_communication(run))
+    yield Cause(_estimate_gain(weight * shares.comm), "communication", _describe_communication(run))
     waiting = "in pipeline bubbles" if "pipeline/bubble_frac" in run else "waiting"
-    yield Cause(_without(shares.idle), "waiting", f"workers spent {shares.idle:.0%} of their time {waiting}")
+    yield Cause(_estimate_gain(shares.idle), "waiting", f"workers spent {shares.idle:.0%} of their time {waiting}")
     if shares.data:
         sentence = f"workers spent {shares.data:.0%} of their time waiting for data"
-        yield Cause(_without(weight * shares.data), "data", sentence)
+        yield Cause(_estimate_gain(weight * shares.data), "data", sentence)
     slower = f"even one worker computes {written(overhead, 2)}x as long per sample as the baseline"
-    yield Cause(_without(weight * shares.work * (1 - 1 / overhead)), "overhead", slower)
-    cost = _without(weight * shares.work * (1 - 1 / contention))
+    yield Cause(_estimate_gain(weight * shares.work * (1 - 1 / overhead)), "overhead", slower)
+    cost = _estimate_gain(weight * shares.work * (1 - 1 / contention))
     if "oversubscribed" in run["run/tags"] or (setup.hardware.known_settings.cores or inf) < setup.num_workers:
         yield Cause(cost, "oversubscription", _FEW_CORES)
     else:
@@ -149,8 +151,8 @@ def _charge_interruptions_(shares: _Shares, run: Summary) -> list[Cause]:
     shares.idle = max(0.0, shares.idle * (1 - lost) - saving)
     shares.work = max(0.0, run["goodput/frac"] - shares.comm - shares.data - shares.idle)
     return [
-        Cause(_without(saving), "checkpoints", f"saving checkpoints took {saving:.0%} of the time"),
-        Cause(_without(lost), "faults", f"restarts and the work that they repeated took {lost:.0%} of the time"),
+        Cause(_estimate_gain(saving), "checkpoints", f"saving checkpoints took {saving:.0%} of the time"),
+        Cause(_estimate_gain(lost), "faults", f"restarts and the work that they repeated took {lost:.0%} of the time"),
     ]
 
 
@@ -194,7 +196,7 @@ def _describe_communication(run: Summary) -> str:
     return sentence
 
 
-def _epochs(setup: Setup, run: Summary, baseline: Summary) -> Iterator[Cause]:
+def _describe_epochs(setup: Setup, run: Summary, baseline: Summary) -> Iterator[Cause]:
     if needed := baseline.get("stat/epochs_to_target"):
         epochs = run.get("stat/epochs_to_target", run["progress/epoch"])
         took = f"{'' if run['target/reached'] else 'more than '}{epochs:.3g} epochs"
@@ -206,7 +208,9 @@ def _epochs(setup: Setup, run: Summary, baseline: Summary) -> Iterator[Cause]:
 
 def _compare_work(run: Summary, other: Summary) -> float:
     """Return a run's compute time per sample over another's; 1 if either has measured none."""
-    return _work_s(run) / _work_s(other) if min(_work_s(run), _work_s(other)) > 0 else 1.0
+    return (
+        _compute_work_s(run) / _compute_work_s(other) if min(_compute_work_s(run), _compute_work_s(other)) > 0 else 1.0
+    )
 
 
 def _why_longer(setup: Setup) -> str:
@@ -217,7 +221,7 @@ def _why_longer(setup: Setup) -> str:
     return ", summed over the workers that split the model" if algorithm.splits_model else ""
 
 
-def _work_s(run: Summary) -> float:
+def _compute_work_s(run: Summary) -> float:
     """Return the compute seconds per sample, summed over all workers."""
     shares = _Shares.of(run)
     _charge_interruptions_(shares, run)
@@ -225,6 +229,6 @@ def _work_s(run: Summary) -> float:
     return run["run/num_workers"] * working * (1 - run.get("perf/disturbed_frac", 0.0)) / run["perf/samples_per_s"]
 
 
-def _without(fraction: float) -> float:
+def _estimate_gain(fraction: float) -> float:
     """Return the speedup from removing this fraction of a run's time."""
     return 1 / max(1 - fraction, 1e-9)

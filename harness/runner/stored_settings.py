@@ -17,8 +17,9 @@ from harness.records.canonical import differences, plain
 from harness.records.record import Record
 from harness.runner.checkpoint_weights import COPIES
 from harness.runner.default_workers import WORKERS
-from harness.runner.layers_check import with_workers_for_layers
-from harness.runner.setup import Setup, compose_again, run_info
+from harness.runner.identity import describe_run
+from harness.runner.layers_check import fit_workers_to_layers
+from harness.runner.setup import Setup, rebuild_setup
 from harness.settings.arguments import is_override
 from harness.settings.build import setting_names
 from harness.settings.folders import shown
@@ -59,7 +60,7 @@ class Typed:
         )
 
 
-def as_it_was(config: DictConfig, setup: Setup, record: Record) -> tuple[Setup, list[str]]:
+def restore_settings(config: DictConfig, setup: Setup, record: Record) -> tuple[Setup, list[str]]:
     """Restore a resumed run's stored settings in `config`, in place. Return the unchecked setup, and notes.
 
     Raises:
@@ -71,20 +72,20 @@ def as_it_was(config: DictConfig, setup: Setup, record: Record) -> tuple[Setup, 
     stored = manifest["config"]
     if WORKERS in setup.suited:  # earlier versions added no workers for federated clients
         config.hardware.num_workers = manifest["num_workers"]
-        setup = compose_again(config, setup)
+        setup = rebuild_setup(config, setup)
     setup = replace(setup, suited=dict.fromkeys(manifest.get("suited", ()), ""))
     for group in (each for each in KEPT if each in stored and each in config):
         component = getattr(setup.settings if group in ("seed", "budget") else setup, group)
-        for key, old, new in [*_untyped(stored[group], config, group, component, typed)]:
+        for key, old, new in [*_find_untyped_changes(stored[group], config, group, component, typed)]:
             with open_dict(config):
                 OmegaConf.update(config, key, old, merge=False)
-            setup = compose_again(config, setup)
-            if key not in derived_settings(setup, manifest) and "algorithm" not in typed.keys:
+            setup = rebuild_setup(config, setup)
+            if key not in list_derived_settings(setup, manifest) and "algorithm" not in typed.keys:
                 notes.append(f"{key} stays {old!r} as in the run so far, though the files now say {new!r}")
-    if derived := _same_steps(with_workers_for_layers(setup)[0], record, typed):
+    if derived := _keep_global_batch(fit_workers_to_layers(setup)[0], record, typed):
         config.algorithm.update({key: value for key, (value, _) in derived.items()})
-        setup = compose_again(config, setup)
-    setup = split_as_saved(_with_first_weights(setup, record), record)
+        setup = rebuild_setup(config, setup)
+    setup = split_as_saved(_use_first_weights(setup, record), record)
     return setup, [*notes, *(note for _, note in derived.values())]
 
 
@@ -94,7 +95,7 @@ def split_as_saved(setup: Setup, record: Record) -> Setup:
     return replace(setup, problem=setup.problem.with_old_shards()) if start and start.format == 1 else setup
 
 
-def first_weights_entry(setup: Setup) -> dict[str, str]:
+def describe_first_weights(setup: Setup) -> dict[str, str]:
     """Return the manifest entry that names a new run's copy of its initial weights, if a checkpoint gave them."""
     file = setup.settings.weights.file
     runs_dir = Path(setup.settings.runs_dir).absolute()
@@ -102,7 +103,7 @@ def first_weights_entry(setup: Setup) -> dict[str, str]:
     return {"first_weights": str(file.relative_to(runs_dir))} if file and is_copy else {}
 
 
-def _with_first_weights(setup: Setup, record: Record) -> Setup:
+def _use_first_weights(setup: Setup, record: Record) -> Setup:
     """Return a setup that loads the run's own copy of its initial weights, since their source may have changed."""
     name = record.manifest().get("first_weights")
     settings = setup.settings
@@ -112,13 +113,15 @@ def _with_first_weights(setup: Setup, record: Record) -> Setup:
     return replace(setup, settings=settings, problem=setup.problem.starting_from(file))
 
 
-def derived_settings(setup: Setup, manifest: Mapping[str, Any]) -> list[str]:
+def list_derived_settings(setup: Setup, manifest: Mapping[str, Any]) -> list[str]:
     """Return the settings that were derived for a new layout, and so may differ from the command's."""
     keys = ("algorithm.batch_size", "algorithm.learning_rate") if manifest.get("was_resharded") else ()
     return [key for key in keys if key not in Typed(setup, manifest).keys]
 
 
-def _untyped(stored: Any, config: DictConfig, key: str, component: Any, typed: Typed) -> Iterator[tuple[str, Any, Any]]:
+def _find_untyped_changes(
+    stored: Any, config: DictConfig, key: str, component: Any, typed: Typed
+) -> Iterator[tuple[str, Any, Any]]:
     """Yield the settings under a key that differ from the stored ones although the user has not typed them."""
     node = OmegaConf.select(config, key)
     now = plain(OmegaConf.to_container(node, resolve=True) if OmegaConf.is_config(node) else node)
@@ -131,7 +134,9 @@ def _untyped(stored: Any, config: DictConfig, key: str, component: Any, typed: T
             is_same or (key == "algorithm" and "algorithm" in typed.keys)
         ):
             for name in (each for each in stored if each in names):
-                yield from _untyped(stored[name], config, f"{key}.{name}", getattr(component, names[name]), typed)
+                yield from _find_untyped_changes(
+                    stored[name], config, f"{key}.{name}", getattr(component, names[name]), typed
+                )
             return
     parent, _, name = key.rpartition(".")
     written = str(OmegaConf.to_container(OmegaConf.select(config, parent) if parent else config).get(name))  # type: ignore[union-attr]
@@ -141,7 +146,7 @@ def _untyped(stored: Any, config: DictConfig, key: str, component: Any, typed: T
         yield key, stored, now
 
 
-def _same_steps(setup: Setup, record: Record, typed: Typed) -> dict[str, tuple[Any, str]]:
+def _keep_global_batch(setup: Setup, record: Record, typed: Typed) -> dict[str, tuple[Any, str]]:
     """Return the batch size and learning rate that keep the steps the same in a new layout, each with a note."""
     manifest = record.manifest()
     algorithm = setup.algorithm
@@ -160,31 +165,33 @@ def _same_steps(setup: Setup, record: Record, typed: Typed) -> dict[str, tuple[A
             raise UserError(f"{keeps}, which {batches} data parallel workers cannot divide: use {fitting} of them")
         size = total // batches
         found["batch_size"] = size, f"algorithm.batch_size is {size}, so that the global batch stays {total}"
-    rate = applied_rate(then, manifest["num_workers"])
-    factor = applied_rate(_scaling(setup, 1.0), setup.num_workers)
+    rate = compute_applied_rate(then, manifest["num_workers"])
+    factor = compute_applied_rate(_describe_scaling(setup, 1.0), setup.num_workers)
     is_free = not any(key.endswith("learning_rate") for key in typed.keys)
-    if is_free and _scaling_of(then, manifest["num_workers"]) != factor:
+    if is_free and _find_scaling_factor(then, manifest["num_workers"]) != factor:
         note = f"algorithm.learning_rate is {rate / factor:g}, so that with linear_scaling the rate stays {rate:g}"
         found["learning_rate"] = rate / factor, note
     return found
 
 
-def applied_rate(algorithm: Mapping[str, Any], num_workers: int) -> float:
+def compute_applied_rate(algorithm: Mapping[str, Any], num_workers: int) -> float:
     """Return the base learning rate after `linear_scaling`, given the settings of an algorithm."""
-    return float(algorithm["learning_rate"]) * _scaling_of(algorithm, num_workers)
+    return float(algorithm["learning_rate"]) * _find_scaling_factor(algorithm, num_workers)
 
 
 def has_other_rate(setup: Setup, manifest: Mapping[str, Any]) -> bool:
     """Return whether a setup trains at another learning rate than a stored run."""
-    now = applied_rate(_scaling(setup, setup.algorithm.learning_rate), setup.num_workers)
-    return not math.isclose(now, applied_rate(manifest["config"]["algorithm"], manifest["num_workers"]), rel_tol=1e-12)
+    now = compute_applied_rate(_describe_scaling(setup, setup.algorithm.learning_rate), setup.num_workers)
+    return not math.isclose(
+        now, compute_applied_rate(manifest["config"]["algorithm"], manifest["num_workers"]), rel_tol=1e-12
+    )
 
 
-def _scaling(setup: Setup, learning_rate: float) -> dict[str, Any]:
+def _describe_scaling(setup: Setup, learning_rate: float) -> dict[str, Any]:
     return {"learning_rate": learning_rate, "linear_scaling": setup.algorithm.known_settings.linear_scaling}
 
 
-def _scaling_of(algorithm: Mapping[str, Any], num_workers: int) -> int:
+def _find_scaling_factor(algorithm: Mapping[str, Any], num_workers: int) -> int:
     return num_workers if algorithm.get("linear_scaling") else 1
 
 
@@ -200,7 +207,7 @@ def keep_earlier_values_(config: DictConfig, setup: Setup, record: Record) -> bo
         for key, value in earlier.items()
         if value is not MISSING and key not in manifest["config"]["problem"]
     }
-    if not lacking or manifest["problem_id"] == run_info(setup, manifest["config"], None).problem_id:
+    if not lacking or manifest["problem_id"] == describe_run(setup, manifest["config"], None).problem_id:
         return False
     with open_dict(config):
         config.problem.update(lacking)

@@ -14,7 +14,7 @@ def check_stream(setup: Setup) -> list[str]:
     Raises:
         UserError: naming the setting.
     """
-    stream = _stream_of(setup)
+    stream = _get_stream(setup)
     if stream is None:
         return []
     algorithm = f"algorithm={setup.choices['algorithm']}"
@@ -33,7 +33,7 @@ def check_stream(setup: Setup) -> list[str]:
     if stream.length is not None or setup.algorithm.compared_with == "nothing":
         return notes
     epochs = setup.settings.budget.epochs
-    if epochs is not None and for_epochs(setup):
+    if epochs is not None and suggest_stream_length(setup):
         length = f"={stream.pass_samples}" if stream.pass_samples else " to the samples of an epoch"
         raise UserError(
             f"budget.epochs={epochs:g} needs a length, and {what} without one: set budget.steps or budget.tokens in "
@@ -43,7 +43,7 @@ def check_stream(setup: Setup) -> list[str]:
     return [*notes, f"{what} without a length: {counts}, unless problem.epoch_samples is set"]
 
 
-def for_epochs(setup: Setup) -> list[str]:
+def suggest_stream_length(setup: Setup) -> list[str]:
     """Return the overrides that a stream needs for a budget in epochs; [] if the run ends at its target."""
     if lacks_length(setup) and not setup.settings.budget.until_target:
         return [f"problem.epoch_samples={USUAL_EPOCH}"]
@@ -52,13 +52,13 @@ def for_epochs(setup: Setup) -> list[str]:
 
 def lacks_length(setup: Setup) -> bool:
     """Return whether the training set is a stream without a length, for which the default budget is refused."""
-    stream = _stream_of(setup)
+    stream = _get_stream(setup)
     return stream is not None and stream.length is None
 
 
-def repeats(setup: Setup, summary: Summary) -> str:
+def warn_about_repeats(setup: Setup, summary: Summary) -> str:
     """Return a warning if the stream ended and was restarted at other than its declared length; else ""."""
-    stream = _stream_of(setup)
+    stream = _get_stream(setup)
     length = round(summary.get("data/stream_samples_max", 0))
     if stream is None or length == stream.length or not 0 < length < summary["progress/sample"]:
         return ""
@@ -66,5 +66,5 @@ def repeats(setup: Setup, summary: Summary) -> str:
     return f"{ended}, and began again: lower the budget, or set problem.epoch_samples={length} if that is meant"
 
 
-def _stream_of(setup: Setup) -> Stream | None:
+def _get_stream(setup: Setup) -> Stream | None:
     return None if setup.problem.is_fake else setup.problem.training_stream

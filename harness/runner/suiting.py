@@ -49,13 +49,13 @@ def suit_training_(defaults: Defaults, algorithm: Algorithm, hardware: Hardware,
         _add_workers_for_clients_(defaults, algorithm.wanted_workers, hardware)
     name = defaults.choices.get("algorithm")
     optimizer = algorithm.known_settings.optimizer
-    if name in _entry(defaults).get("on_gpus", ()) and hardware.has_gpus and not hardware.runs_kernels:
+    if name in _get_entry(defaults).get("on_gpus", ()) and hardware.has_gpus and not hardware.runs_kernels:
         _replace_measured_(defaults, "on_gpus", "GPUs run no native kernel for single samples")
     is_combining = any(name in names for names in table()["workers"].values())
-    if (is_combining or name in _entry(defaults).get("epochs", ())) and _measured(defaults):
+    if (is_combining or name in _get_entry(defaults).get("epochs", ())) and _get_valid_entry(defaults):
         _suit_steps_(defaults, algorithm, workers() if is_combining else 1)
     if optimizer is not None and RATE not in defaults.notes:
-        rate = _for_optimizer(defaults, algorithm, optimizer)
+        rate = _choose_learning_rate(defaults, algorithm, optimizer)
         if rate is not None and defaults.has(RATE):
             defaults.replace_(RATE, rate, "that suits the optimizer")
 
@@ -88,7 +88,7 @@ def _suit_steps_(defaults: Defaults, algorithm: Algorithm, num_workers: int) -> 
     """Choose the batch size, plain SGD's learning rate and the epochs on a problem for which they were measured."""
     if not defaults.has(RATE):
         return
-    entry = _entry(defaults)
+    entry = _get_entry(defaults)
     config = defaults.config
     name = defaults.choices["algorithm"]
     usual = config.problem.minibatch_size
@@ -108,17 +108,19 @@ def _suit_steps_(defaults: Defaults, algorithm: Algorithm, num_workers: int) -> 
         defaults.replace_(EPOCHS, epochs, "that suffices for the target")
 
 
-def _for_optimizer(defaults: Defaults, algorithm: Algorithm, optimizer: Optimizer) -> float | None:
+def _choose_learning_rate(defaults: Defaults, algorithm: Algorithm, optimizer: Optimizer) -> float | None:
     """Return the rate for an optimizer other than plain SGD; None if the default suits it."""
     name = type(optimizer).__name__
-    if rate := _measured(defaults).get("learning_rate", {}).get(name):
+    if rate := _get_valid_entry(defaults).get("learning_rate", {}).get(name):
         return rate
-    highest = _own_default(optimizer) if isinstance(optimizer, TorchOptimizer) else table()["learning_rate"].get(name)
+    highest = (
+        _find_default_rate(optimizer) if isinstance(optimizer, TorchOptimizer) else table()["learning_rate"].get(name)
+    )
     is_too_high = highest is not None and algorithm.learning_rate > highest
     return highest if is_too_high and _follows_problem(defaults) else None
 
 
-def _own_default(optimizer: TorchOptimizer) -> float | None:
+def _find_default_rate(optimizer: TorchOptimizer) -> float | None:
     """Return the default of the argument `lr` of an optimizer's class; None for SGD, or if there is none."""
     kind = optimizer_class(optimizer.name)
     default = getattr(inspect.signature(kind).parameters.get("lr"), "default", None)
@@ -138,11 +140,11 @@ def _follows_problem(defaults: Defaults) -> bool:
     )
 
 
-def _entry(defaults: Defaults) -> dict[str, Any]:
+def _get_entry(defaults: Defaults) -> dict[str, Any]:
     return table()["measured"].get(defaults.choices.get("problem"), {})
 
 
-def _measured(defaults: Defaults) -> dict[str, Any]:
+def _get_valid_entry(defaults: Defaults) -> dict[str, Any]:
     """Return the table's entry for the problem; {} if there is none, or if its data or model are not the default."""
     option = defaults.choices.get("problem")
     if option not in table()["measured"] or defaults.is_chosen(SGD_RATE):
@@ -154,8 +156,8 @@ def _measured(defaults: Defaults) -> dict[str, Any]:
 
 
 def _replace_measured_(defaults: Defaults, section: str, reason: str) -> None:
-    values = _entry(defaults).get(section, {}).get(defaults.choices.get("algorithm"))
-    if values and _measured(defaults):
+    values = _get_entry(defaults).get(section, {}).get(defaults.choices.get("algorithm"))
+    if values and _get_valid_entry(defaults):
         if not defaults.has_usual_optimizer():  # the rates were measured with the usual one
             values = {key: value for key, value in values.items() if not key.endswith(".learning_rate")}
         _replace_all_(defaults, values, reason)

@@ -17,42 +17,49 @@ from harness.kernels.compiling import announced
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary, rates, retarget, summarise
 from harness.records.outcome import Outcome
-from harness.runner.advice import advised
+from harness.runner.advice import summarize_advice
 from harness.runner.attempts import Attempts
-from harness.runner.carried import worker_batches
 from harness.runner.curves import Curves
-from harness.runner.evaluation import Evaluator, Point, averaged, evaluate, joined
+from harness.runner.evaluation import Evaluator, Point, average_snapshots, evaluate_snapshots, join_snapshots
 from harness.runner.failures import (
     find_diverged_search,
     find_divergence,
     find_missing_metric,
+    find_missing_model,
     find_missing_observations,
     find_missing_weights,
-    missing,
 )
 from harness.runner.live import Live
-from harness.runner.prediction import with_predicted_rates
+from harness.runner.prediction import add_predicted_rates
 from harness.runner.replicas import add_exchanges_
-from harness.runner.resume_rules import how_to_go_back
+from harness.runner.resume_rules import explain_rollback
+from harness.runner.resumed_counts import count_worker_batches
 from harness.runner.setup import Setup
-from harness.runner.stream_check import for_epochs
-from harness.runner.timed_as import entries, why_untimed
-from harness.runner.warning import warning
+from harness.runner.stream_check import suggest_stream_length
+from harness.runner.timed_as import summarize_timed_as, why_untimed
+from harness.runner.warning import find_warning
 from harness.state.weights import delete_weights
 from harness.target import Target
 from harness.terminal.progress import Progress
 
-__all__ = ["Outcome", "averaged", "evaluate", "execute", "failed", "missing"]
+__all__ = [
+    "Outcome",
+    "average_snapshots",
+    "evaluate_snapshots",
+    "execute_setup",
+    "find_missing_model",
+    "make_failed_outcome",
+]
 
 _TIMED = ("time/", "perf/", "goodput/", "target/time", "target/exchange", "target/advice")
 
 
-def failed(info: RunInfo, failure: BaseException) -> Outcome:
+def make_failed_outcome(info: RunInfo, failure: BaseException) -> Outcome:
     """Return the outcome of a run that failed before anything was observed."""
     return Outcome([], info.stamp([]), {}, [], failure)
 
 
-def execute(
+def execute_setup(
     setup: Setup,
     info: RunInfo,
     label: str,
@@ -68,7 +75,7 @@ def execute(
         watch: a callback for the number of samples processed. It may end the run by raising `KeyboardInterrupt`.
     """
     if refusal := why_untimed(setup):
-        return failed(info, refusal)
+        return make_failed_outcome(info, refusal)
     curves = curves or Curves()
     home = curves.folder if setup.settings.weights.save else None
     program = setup.program(probes=setup.algorithm.compared_with != "nothing")
@@ -80,15 +87,17 @@ def execute(
     rate = "samples/s (host)" if setup.hardware.clock_kind == "virtual" else "samples/s"
     total = program.budget_samples if program.ending is None else None
     with announced(progress.say), progress.phase(label, total, rate=rate) as show:
-        update = show if watch is None else partial(_both, show, watch)
+        update = show if watch is None else partial(_call_both, show, watch)
         live = Live(setup, program.budget_samples, curves, progress, update, program.probes)
         execution = attempts.execute(program, live, progress.say)
     execution.observations = live.take(execution.observations)
 
-    is_trained = live.trains and execution.failure is None and not missing(execution.observations, setup.num_workers)
+    is_trained = (
+        live.trains and execution.failure is None and not find_missing_model(execution.observations, setup.num_workers)
+    )
     has_weights = is_trained and setup.settings.weights.save and live.last and not program.evaluates_on_workers
-    write_weights = partial(_write, setup, live.last, home) if has_weights else None
-    saving_failure = _save(write_weights, home) if write_weights and home else None
+    write_weights = partial(_write_weights, setup, live.last, home) if has_weights else None
+    saving_failure = _save_weights(write_weights, home) if write_weights and home else None
 
     if execution.may_hold_locks:
         live.forgo_evaluations()
@@ -128,18 +137,18 @@ def _summarize_execution(
     add_exchanges_(setup, program, execution, live.rows, live.probes.rows)
     summary = summarise(execution, live.rows, num_samples, setup.num_workers, target, live.probes.rows)
     if execution.failure is None:
-        summary = _over_all_attempts(summary, attempts, num_samples)
+        summary = _summarize_attempts(summary, attempts, num_samples)
     if unevaluated and not summary.get("target/reached"):
         summary = retarget(summary, live.rows, None)  # the last losses are missing, so the target may have been reached
     if setup.num_servers:
         summary["run/num_servers"] = setup.num_servers
-    summary |= {**setup.preflight.metrics, **entries(setup, summary)}
+    summary |= {**setup.preflight.metrics, **summarize_timed_as(setup, summary)}
     is_whole = live.trains and execution.failure is None
     due_samples = program.budget_samples if program.ending is None else 0
-    if found := warning(setup, summary, live.rows, due_samples if is_whole else None):
+    if found := find_warning(setup, summary, live.rows, due_samples if is_whole else None):
         summary["run/warning"] = found
     if setup.problem.is_fake:
-        summary = with_predicted_rates(summary, num_samples) | setup.presumed()
+        summary = add_predicted_rates(summary, num_samples) | setup.presumed()
     return summary
 
 
@@ -152,7 +161,7 @@ def _find_failure(
         return divergence
     return (
         find_missing_observations(execution)
-        or missing(execution.observations, setup.num_workers)
+        or find_missing_model(execution.observations, setup.num_workers)
         or divergence
         or find_missing_metric(setup, live.rows, setup.settings.target)
         or find_missing_weights(home)
@@ -163,7 +172,7 @@ def _add_rollback_advice(failure: Diverged, setup: Setup, attempts: Attempts, li
     """Return the error with the command that resumes from before the divergence, if there is such a checkpoint."""
     folder = attempts.attempt.folder
     diverged_at = live.diverged.samples if live.diverged else math.inf
-    rollback = how_to_go_back(setup, folder, diverged_at) if folder else ""
+    rollback = explain_rollback(setup, folder, diverged_at) if folder else ""
     return Diverged(f"{failure}; {rollback}") if rollback else failure
 
 
@@ -174,7 +183,7 @@ def _finish_summary(
     if isinstance(failure, Diverged):  # the last finite losses are not the run's result
         summary = {key: value for key, value in summary.items() if not key.startswith(("train/", "eval/"))}
     if failure is None:
-        summary = summary | _without_other_limits(advised(summary, rows, setup.algorithm), setup)
+        summary = summary | _lift_other_limits(summarize_advice(summary, rows, setup.algorithm), setup)
     if info.mixes_clocks:  # virtual and wall seconds do not add up
         summary = {key: value for key, value in summary.items() if not key.startswith(_TIMED)}
     return summary
@@ -188,19 +197,21 @@ def _can_replay(setup: Setup, execution: Execution, attempts: Attempts) -> bool:
 
 def _summarize_batches(setup: Setup, execution: Execution, attempts: Attempts) -> Summary:
     """Return `async/worker_batches` if several workers have claimed their batches as they needed them."""
-    batches = worker_batches(attempts.attempt, [] if setup.algorithm.needs_shared_memory else execution.interleavings)
+    batches = count_worker_batches(
+        attempts.attempt, [] if setup.algorithm.needs_shared_memory else execution.interleavings
+    )
     if setup.num_workers == 1 or not any(batches):
         return {}
     size = setup.preflight.replica_size  # the first worker of a replica claims the batches of all its workers
     return {"async/worker_batches": [batches[rank - rank % size] for rank in range(setup.num_workers)]}
 
 
-def _both(first: Callable[[int], None], second: Callable[[int], None], samples: int) -> None:
+def _call_both(first: Callable[[int], None], second: Callable[[int], None], samples: int) -> None:
     first(samples)
     second(samples)
 
 
-def _over_all_attempts(summary: Summary, attempts: Attempts, num_samples: int) -> Summary:
+def _summarize_attempts(summary: Summary, attempts: Attempts, num_samples: int) -> Summary:
     """Return the summary of the last execution with the goodput, time and rates of the whole run."""
     start = attempts.attempt.start
     updates = summary["progress/update"]
@@ -214,22 +225,22 @@ def _over_all_attempts(summary: Summary, attempts: Attempts, num_samples: int) -
     return summary
 
 
-def _without_other_limits(advice: Summary, setup: Setup) -> Summary:
+def _lift_other_limits(advice: Summary, setup: Setup) -> Summary:
     """Return the advice with overrides that lift the run's other limits, which would cut `budget.epochs` short."""
     budget = setup.settings.budget
     others = {"steps": budget.steps, "tokens": budget.tokens, "seconds": budget.seconds}
     lifted = "".join(f"budget.{name}=null " for name, limit in others.items() if limit is not None)
-    lifted += "".join(f"{each} " for each in for_epochs(setup))
+    lifted += "".join(f"{each} " for each in suggest_stream_length(setup))
     return {key: text.replace("budget.epochs=", f"{lifted}budget.epochs=") for key, text in advice.items()}
 
 
-def _write(setup: Setup, last: Point, home: Path | None, folder: Path) -> None:
-    seen = joined(last)[0]
+def _write_weights(setup: Setup, last: Point, home: Path | None, folder: Path) -> None:
+    seen = join_snapshots(last)[0]
     models = Evaluator(setup.problem, setup.settings.seed).models(seen)
     write_models(setup.problem, models, {name for each in seen.buffers.values() for name in each}, home, folder)
 
 
-def _save(weights: Callable[[Path], None], folder: Path) -> BaseException | None:
+def _save_weights(weights: Callable[[Path], None], folder: Path) -> BaseException | None:
     """Write the final model before the last evaluations, which may be long. Return any error or interrupt."""
     try:
         with deferred() as heard:

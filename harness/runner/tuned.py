@@ -16,16 +16,17 @@ from harness.records.index import RunIndex, key
 from harness.records.metrics import Summary
 from harness.records.outcome import Outcome
 from harness.records.record import Record
-from harness.runner.baseline import FOUND, Origin, alone, measured, sequential
+from harness.runner.baseline import FOUND, Origin, keep_one_worker, make_baseline, measure_baseline
 from harness.runner.baseline_size import why_no_room
 from harness.runner.budget import USUAL_EPOCHS, Budget
 from harness.runner.budget_check import why_length_matters, why_no_early_end
+from harness.runner.identity import describe_run
 from harness.runner.kept_baselines import KeptBaselines
 from harness.runner.references import Reference
-from harness.runner.remedies import overrides
-from harness.runner.setup import Setup, run_info
+from harness.runner.remedies import merge_overrides
+from harness.runner.setup import Setup
 from harness.runner.stream_check import lacks_length
-from harness.runner.trial import execute
+from harness.runner.trial import execute_setup
 from harness.settings.folders import shown
 from harness.terminal.commands import typed
 from harness.terminal.progress import Progress
@@ -52,7 +53,7 @@ def why_not_tunable(setup: Setup) -> str:
     return next((reason for reason, holds in reasons.items() if holds), "")
 
 
-def until_target(setup: Setup, seed: int, stop_epochs: float, observations: int | None = None) -> Setup:
+def stop_at_target(setup: Setup, seed: int, stop_epochs: float, observations: int | None = None) -> Setup:
     """Return a setup that ends once it has held its target for a few probes, or after `stop_epochs`.
 
     One that cannot end early uses its budget. The default budget is ignored, unless the schedule needs a length.
@@ -72,13 +73,13 @@ def until_target(setup: Setup, seed: int, stop_epochs: float, observations: int 
     return replace(setup, settings=replace(setup.settings, budget=budget, seed=seed), stop_epochs=stop_epochs)
 
 
-def sequential_with(setup: Setup, settings: Settings) -> Setup:
+def make_baseline_with(setup: Setup, settings: Settings) -> Setup:
     """Return the sequential baseline of a run, with another learning rate and batch size.
 
     Raises:
         UserError: if the batch is larger than the training set.
     """
-    found = sequential(setup)
+    found = make_baseline(setup)
     values = dict(settings)
     size = int(values.get(BATCH, found.algorithm.batch_size))
     require(size <= setup.problem.num_samples, BATCH, "must be at most the size of the training set", size)
@@ -89,27 +90,27 @@ def sequential_with(setup: Setup, settings: Settings) -> Setup:
     return replace(found, algorithm=replace(found.algorithm, learning_rate=values[RATE], batch_size=size))
 
 
-def sequential_question(setup: Setup, case: object, cheap_case: object) -> Question:
+def pose_baseline_question(setup: Setup, case: object, cheap_case: object) -> Question:
     """Return the settings to tune for a run's baseline. With a native kernel the batch size is fixed at 1."""
-    found = sequential(setup)
+    found = make_baseline(setup)
     size = min(found.step_samples, setup.problem.num_samples)
     others = () if _runs_kernel(found) else ((BATCH, size),)
-    return Question(case, cheap_case, found.algorithm.learning_rate, others, step_epochs(found))
+    return Question(case, cheap_case, found.algorithm.learning_rate, others, compute_step_epochs(found))
 
 
-def step_epochs(setup: Setup) -> float:
+def compute_step_epochs(setup: Setup) -> float:
     """Return the epochs between two possible snapshots of the model."""
     return setup.stride / setup.problem.num_samples
 
 
-def tried(setup: Setup, seed: int, stop_epochs: float) -> Result:
+def try_setup(setup: Setup, seed: int, stop_epochs: float) -> Result:
     """Run one trial, without a record."""
-    setup = until_target(setup, seed, stop_epochs, TRIAL_OBSERVATIONS)
-    return result_of(setup, execute(setup, run_info(setup, {}, None), "", Progress(Console(quiet=True))))
+    setup = stop_at_target(setup, seed, stop_epochs, TRIAL_OBSERVATIONS)
+    return score_trial(setup, execute_setup(setup, describe_run(setup, {}, None), "", Progress(Console(quiet=True))))
 
 
-def result_of(setup: Setup, outcome: Outcome) -> Result:
-    """Return the result of a trial from `until_target`: its time to the target, or the gap that is left.
+def score_trial(setup: Setup, outcome: Outcome) -> Result:
+    """Return the result of a trial from `stop_at_target`: its time to the target, or the gap that is left.
 
     Raises:
         KeyboardInterrupt: if an interrupt has ended the trial.
@@ -152,7 +153,7 @@ def why_missed(found: Tuned, setup: Setup) -> str:
     return f"{tried}; {closest}: choose an easier target, or a larger budget.epochs"
 
 
-def tuned_baseline(setup: Setup, index: RunIndex, progress: Progress) -> Setup:
+def find_tuned_baseline(setup: Setup, index: RunIndex, progress: Progress) -> Setup:
     """Return the tuned baseline of a run, with the run's seed. It is tuned first if the index does not have it.
 
     Raises:
@@ -160,47 +161,47 @@ def tuned_baseline(setup: Setup, index: RunIndex, progress: Progress) -> Setup:
     """
     if reason := why_not_tunable(setup):
         raise UserError(f"baseline=tuned cannot be set, since {reason}")
-    setup, origin = _with_room(setup), _origin(setup)
+    setup, origin = _enlarge_budget(setup), _make_origin(setup)
     record = index.find(origin.key)
     if record is not None and not origin.dependencies.changed(record):
         config = record.manifest()["config"]
         settings = ((BATCH, config["algorithm"]["batch_size"]), (RATE, config["algorithm"]["learning_rate"]))
-        return final_baseline(setup, settings, setup.settings.seed, config["stop_epochs"])
-    found = _tuned_here(setup, progress)
+        return make_final_baseline(setup, settings, setup.settings.seed, config["stop_epochs"])
+    found = _tune_baseline(setup, progress)
     if found.time_s == math.inf:
         raise UserError(f"baseline=tuned has no result: {why_missed(found, setup)}")
-    baseline = final_baseline(setup, found.settings, setup.settings.seed, RESERVE * found.best.epochs)
-    record = measured(baseline, index, progress)[1]
+    baseline = make_final_baseline(setup, found.settings, setup.settings.seed, RESERVE * found.best.epochs)
+    record = measure_baseline(baseline, index, progress)[1]
     if record is not None:
-        remember(setup, record)
+        remember_baseline(setup, record)
     return baseline
 
 
-def tuned_once(setup: Setup, index: RunIndex, progress: Progress, kept: KeptBaselines) -> Setup | None:
-    """Return the result of `tuned_baseline`; None if the run has its baseline already, or cannot have one."""
+def tune_baseline_once(setup: Setup, index: RunIndex, progress: Progress, kept: KeptBaselines) -> Setup | None:
+    """Return the result of `find_tuned_baseline`; None if the run has its baseline already, or cannot have one."""
     if kept.get("baseline") is not None or kept.why_incomparable:
         return None
     if kept.tries("baseline"):
         kept.keep("baseline", Reference.left_out("a resume does not tune it again"))
         return None
-    if not why_not_tunable(setup) and (reason := why_no_room(sequential(setup))):
+    if not why_not_tunable(setup) and (reason := why_no_room(make_baseline(setup))):
         kept.keep("baseline", Reference.without_room(reason))
         return None
     kept.begin("baseline")
-    return tuned_baseline(setup, index, progress)
+    return find_tuned_baseline(setup, index, progress)
 
 
-def final_baseline(setup: Setup, settings: Settings, seed: int, stop_epochs: float) -> Setup:
+def make_final_baseline(setup: Setup, settings: Settings, seed: int, stop_epochs: float) -> Setup:
     """Return the sequential run with tuned settings that other runs are compared with."""
-    return until_target(sequential_with(setup, settings), seed, stop_epochs)
+    return stop_at_target(make_baseline_with(setup, settings), seed, stop_epochs)
 
 
-def remember(setup: Setup, record: Record) -> None:
-    """Add a run of `final_baseline` to the index, as the tuned baseline of all runs like `setup`."""
-    RunIndex(Path(setup.settings.runs_dir)).add(_origin(setup).key, record)
+def remember_baseline(setup: Setup, record: Record) -> None:
+    """Add a run of `make_final_baseline` to the index, as the tuned baseline of all runs like `setup`."""
+    RunIndex(Path(setup.settings.runs_dir)).add(_make_origin(setup).key, record)
 
 
-def tuning_entries(setup: Setup) -> Summary:
+def summarize_tuning(setup: Setup) -> Summary:
     """Return summary entries that say whether the baseline is tuned and, if not, the command that tunes it."""
     if setup.settings.baseline == "tuned":
         return {"speedup/baseline_tuned": True}
@@ -209,7 +210,9 @@ def tuning_entries(setup: Setup) -> Summary:
     folders = [f"--config-dir={shown(Path(each))}" for each in setup.invocation.config_dirs]
     budget = ("budget.seconds", "budget.until_target") if why_length_matters(setup) else ("budget.",)
     left_out = (*budget, "baseline=", "resume=", "checkpoint.", "faults.")
-    settings = [each for each in overrides(setup.invocation.overrides, []) if not each.lstrip("+").startswith(left_out)]
+    settings = [
+        each for each in merge_overrides(setup.invocation.overrides, []) if not each.lstrip("+").startswith(left_out)
+    ]
     if lacks_length(setup) and not why_length_matters(setup):
         settings.append("budget.until_target=true")
     return {
@@ -218,7 +221,7 @@ def tuning_entries(setup: Setup) -> Summary:
     }
 
 
-def _with_room(setup: Setup) -> Setup:
+def _enlarge_budget(setup: Setup) -> Setup:
     """Return the setup with a larger budget for tuning its baseline, since a larger batch may need more epochs."""
     epochs = setup.epochs if why_length_matters(setup) else min(MOST_EPOCHS, ROOM * setup.epochs)
     if setup.settings.budget.limits_samples:
@@ -226,7 +229,7 @@ def _with_room(setup: Setup) -> Setup:
     return replace(setup, settings=replace(setup.settings, budget=Budget(epochs, setup.settings.budget.observations)))
 
 
-def _tuned_here(setup: Setup, progress: Progress) -> Tuned:
+def _tune_baseline(setup: Setup, progress: Progress) -> Tuned:
     with progress.phase("tuning the baseline first", None, of="trials", rate="") as update:
         done = 0
 
@@ -235,21 +238,21 @@ def _tuned_here(setup: Setup, progress: Progress) -> Tuned:
             done = done + 1
             update(done)
             try:
-                own = sequential_with(setup, trial.settings)
+                own = make_baseline_with(setup, trial.settings)
             except UserError as error:
                 return Result(error=scrubbed(str(error)), is_refused=True)
-            return tried(own, trial.seed, trial.stop_epochs)
+            return try_setup(own, trial.seed, trial.stop_epochs)
 
-        return driven(tuned(sequential_question(setup, "", "")), lambda trials: [*map(run, trials)])
+        return driven(tuned(pose_baseline_question(setup, "", "")), lambda trials: [*map(run, trials)])
 
 
-def _origin(setup: Setup) -> Origin:
+def _make_origin(setup: Setup) -> Origin:
     """Return the `Origin` of a run's tuned baseline. The budget counts only if the schedule depends on it."""
-    found = sequential(setup)
+    found = make_baseline(setup)
     found = replace(
         found, algorithm=replace(found.algorithm, learning_rate=1.0, batch_size=1 if _runs_kernel(found) else 2)
     )
-    budget = Budget(alone(setup).epochs if why_length_matters(found) else 1.0, 1)
+    budget = Budget(keep_one_worker(setup).epochs if why_length_matters(found) else 1.0, 1)
     origin = Origin(replace(found, settings=replace(found.settings, seed=0, budget=budget)))
     origin.key = key({"tuned": origin.key})
     return origin

@@ -30,22 +30,22 @@ LEFT_OUT = re.compile(rf"[+~]*({'|'.join([*EARLIER_RUN, 'hardware', 'tracking[.]
 UNMODELLED = {"pinning": True, "intra_op_threads": 1, "simd": None}  # the values that the simulator assumes
 
 
-def twin_entries(setup: Setup) -> Summary:
+def summarize_twin(setup: Setup) -> Summary:
     """Return `run/twin_command` for a real run on this machine's cores, and which of its settings the twin lacks."""
-    machine = _machine_settings(setup.hardware)
+    machine = _list_machine_settings(setup.hardware)
     if not machine:
         return {}
     own = [f"hardware.num_workers={setup.num_workers}"]
     if stragglers := setup.hardware.known_settings.stragglers:
         own.append(f"+hardware.stragglers={str(stragglers).replace(' ', '')}")
-    arguments = [*_repeated_arguments(setup), machine[0], *own, *machine[1:]]
+    arguments = [*_list_repeated_arguments(setup), machine[0], *own, *machine[1:]]
     command = f"{typed('run')} {shlex.join([*arguments, *_undo_files(setup, arguments)])}"
     found: Summary = {"run/twin_command": command}
     lacking = [name for name, usual in UNMODELLED.items() if getattr(setup.hardware, name, usual) != usual]
     return found | ({"run/twin_ignores": ", ".join(f"hardware.{name}" for name in lacking)} if lacking else {})
 
 
-def _repeated_arguments(setup: Setup) -> list[str]:
+def _list_repeated_arguments(setup: Setup) -> list[str]:
     """Return the real run's arguments without its hardware, its place in a sweep and what names a real run."""
     names_run = setup.settings.baseline not in (*FOUND, "tuned", "none")
     folders = {each: shown(Path(each)) for each in setup.invocation.config_dirs}
@@ -56,15 +56,15 @@ def _repeated_arguments(setup: Setup) -> list[str]:
     ]
 
 
-def _machine_settings(hardware: Hardware) -> list[str]:
+def _list_machine_settings(hardware: Hardware) -> list[str]:
     """Return the twin's hardware and the overrides that seat its workers; [] if they are not on local cores."""
     if isinstance(hardware, RealMachine):
-        return [f"hardware={TWIN}", *_seat_settings(hardware)]
+        return [f"hardware={TWIN}", *_list_seat_settings(hardware)]
     if isinstance(hardware, LinkedHosts):
         links = (f"hardware.network.{name}={value}" for name, value in asdict(hardware.network).items())
         return ["hardware=sim_netns4", *links]
     if isinstance(hardware, Torchrun) and not hardware.device_per_rank and _is_on_one_host(hardware):
-        return [f"hardware={TWIN}", *_pin_setting(hardware.pin_policy)]
+        return [f"hardware={TWIN}", *_list_pin_settings(hardware.pin_policy)]
     return []
 
 
@@ -73,7 +73,7 @@ def _is_on_one_host(hardware: Torchrun) -> bool:
     return world is not None and hardware.ranks_on_this_host >= world.size
 
 
-def _seat_settings(machine: RealMachine) -> Iterator[str]:
+def _list_seat_settings(machine: RealMachine) -> Iterator[str]:
     """Yield the overrides by which `sim_here`, the twin of `hardware=cpu`, gets a machine's sockets and policies."""
     topology = machine.topology
     if topology != read_topology():
@@ -81,7 +81,7 @@ def _seat_settings(machine: RealMachine) -> Iterator[str]:
         yield f"hardware.memory.cores_per_socket={-(-topology.num_cores // topology.num_sockets)}"
         if topology.num_cores < topology.num_sockets:
             yield f"hardware.cores={topology.num_cores}"
-    yield from _pin_setting(machine.pin_policy)
+    yield from _list_pin_settings(machine.pin_policy)
     policy, _, node = machine.memory_policy.partition(":")
     if node:  # real memory is bound to a NUMA node, simulated memory to a socket
         policy += f":{min(core.socket for core in topology.cores if core.node == int(node))}"
@@ -89,7 +89,7 @@ def _seat_settings(machine: RealMachine) -> Iterator[str]:
         yield f"hardware.memory.memory_policy={policy}"
 
 
-def _pin_setting(policy: str) -> list[str]:
+def _list_pin_settings(policy: str) -> list[str]:
     return [] if policy == "spread" else [f"hardware.memory.pin_policy={policy}"]
 
 

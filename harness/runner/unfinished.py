@@ -4,7 +4,7 @@ from pathlib import Path
 
 from harness.errors import UserError
 from harness.records.outcome import Outcome
-from harness.runner.restarting import how_to_resume
+from harness.runner.restarting import explain_resuming
 from harness.runner.setup import Setup
 from harness.settings.folders import shown
 from harness.terminal.console import Terminal
@@ -16,7 +16,7 @@ def raise_if_unfinished(outcome: Outcome, setup: Setup, console: Terminal) -> No
     """Raise the failure or the interrupt that has ended a run, if there is one."""
     directory = setup.invocation.directory
     place = directory if setup.tracking.writes_files else None
-    advice = how_to_resume(setup, directory, outcome.failure) if outcome.status in ("failed", "interrupted") else ""
+    advice = explain_resuming(setup, directory, outcome.failure) if outcome.status in ("failed", "interrupted") else ""
     if isinstance(outcome.failure, KeyboardInterrupt) or (outcome.was_told_to_stop and outcome.failure is None):
         message = describe_interrupt(outcome, place, has_checkpoint=bool(advice))
         raise KeyboardInterrupt(f"{message}\n{advice}".strip())

@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from harness.core.contract.measures import UNEQUAL
 from harness.records.metrics import Row, Summary
 from harness.runner.setup import Setup
-from harness.runner.stream_check import repeats
+from harness.runner.stream_check import warn_about_repeats
 from harness.target import Target
 
 LOST = 0.5  # warn if a run reaches its target, but ends with more than this fraction of its initial gap
 
 
-def warning(setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples: int | None) -> str:
+def find_warning(setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples: int | None) -> str:
     """Return a warning, with advice, about a run that has ended; "" if nothing seems wrong.
 
     Args:
@@ -33,20 +33,24 @@ def _describe_drift(summary: Summary) -> str:
 
 
 def _describe_result(setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples: int | None) -> str:
-    if rose := _rise(rows) or _touch(summary, rows):
+    if rose := _describe_rise(rows) or _warn_about_lost_target(summary, rows):
         return f"{rose}: try {', or '.join(setup.algorithm.suggest_steadier_settings())}"
-    found = "" if budget_samples is None else _solitude(setup, summary) or _miscount(setup, summary, budget_samples)
-    return found or repeats(setup, summary)
+    found = (
+        ""
+        if budget_samples is None
+        else _warn_about_no_exchange(setup, summary) or _warn_about_miscount(setup, summary, budget_samples)
+    )
+    return found or warn_about_repeats(setup, summary)
 
 
-def _rise(rows: Sequence[Row]) -> str:
+def _describe_rise(rows: Sequence[Row]) -> str:
     """Return a phrase that says how far the loss rose; "" if it did not."""
     first = rows[0].get("train/loss")
     last = rows[-1].get("train/loss")
     return f"train/loss rose from {first:.4g} to {last:.4g}" if first is not None and last and last > first else ""
 
 
-def _touch(summary: Summary, rows: Sequence[Row]) -> str:
+def _warn_about_lost_target(summary: Summary, rows: Sequence[Row]) -> str:
     """Return a warning if a run reached its target and then moved far away from it; else ""."""
     target = Target.of(summary)
     if not summary.get("target/time_s") or not LOST * target.gap(rows[0]) < target.gap(rows[-1]) < math.inf:
@@ -54,7 +58,7 @@ def _touch(summary: Summary, rows: Sequence[Row]) -> str:
     return f"the run only passed through its target, and ended with {target.metric} {rows[-1][target.metric]:.4g}"
 
 
-def _solitude(setup: Setup, summary: Summary) -> str:
+def _warn_about_no_exchange(setup: Setup, summary: Summary) -> str:
     """Return a warning if workers that should train one model together exchanged nothing."""
     algorithm = setup.algorithm
     together = not algorithm.needs_shared_memory and len(algorithm.seeds(0)) == 1 and "search/trials" not in summary
@@ -67,7 +71,7 @@ def _solitude(setup: Setup, summary: Summary) -> str:
     return f"the workers exchanged nothing: each trained alone, and the result is {whose}"
 
 
-def _miscount(setup: Setup, summary: Summary, budget_samples: int) -> str:
+def _warn_about_miscount(setup: Setup, summary: Summary, budget_samples: int) -> str:
     """Return a warning if far fewer samples were observed than the workers got."""
     seen = summary["progress/sample"]
     if setup.algorithm.takes == "own" or "run/deaths" in summary or 2 * seen > budget_samples:

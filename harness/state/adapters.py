@@ -17,7 +17,7 @@ from torch import nn
 
 from harness.errors import UserError
 from harness.state.lazy_tensors import memory_of
-from harness.state.pretrained import base_of, is_a, quiet, uncompiled
+from harness.state.pretrained import base_of, is_a, silence_transformers, uncompiled
 from harness.state.tensor_files import write
 
 CONFIG = "adapter_config.json"
@@ -91,7 +91,7 @@ def merged_state(base: Any, folder: Path, adapter: dict[str, torch.Tensor], name
     for module in base.modules():  # wrap the parameters anew, since peft freezes those that it finds
         module._parameters |= {name: nn.Parameter(each.data, False) for name, each in _own_parameters(module)}
     try:
-        with quiet(), warnings.catch_warnings(action="ignore"):
+        with silence_transformers(), warnings.catch_warnings(action="ignore"):
             config = import_module("peft").PeftConfig.from_pretrained(folder)
             base.load_adapter(peft_config=config, adapter_state_dict={_readable(k): v for k, v in adapter.items()})
             merge_adapters_(base)

@@ -52,7 +52,7 @@ def save_pretrained(base: Any, folder: Path) -> None:
     if generation is not None:  # transformers refuses to save with an invalid one, such as an unused temperature
         base.generation_config = type(generation)()
     kept = {name: each for name, each in state.items() if name not in tied}
-    with quiet():
+    with silence_transformers():
         base.save_pretrained(folder, state_dict={} if has_lazy(kept) else separate(kept), max_shard_size=2**62)
         if has_lazy(kept):  # transformers would read all lazy tensors at once
             (folder / FILE).unlink(missing_ok=True)
@@ -70,7 +70,7 @@ def converted(base: Any, saved: Mapping[str, torch.Tensor]) -> dict[str, torch.T
     copy = _bare_copy(base)
     config = loading.LoadStateDictConfig(weight_mapping=loading.get_model_conversion_mapping(copy))
     before = copy.state_dict(keep_vars=True)
-    with quiet():
+    with silence_transformers():
         report = loading.convert_and_load_state_dict_in_model(copy, dict(saved), config)[0]
     shapes = dict.fromkeys(report.unexpected_keys, ()) | {name: shape for name, shape, _ in report.mismatched_keys}
     loaded = {name: each for name, each in copy.state_dict(keep_vars=True).items() if each is not before[name]}
@@ -82,7 +82,7 @@ def tokenizer_beside(model: nn.Module) -> Any:
     base = _unwrapped(model)
     if is_a(base, "PreTrainedModel") and base.name_or_path:
         auto = import_module("transformers").AutoTokenizer
-        with suppress(Exception), quiet():  # tokenizer errors have no common base class
+        with suppress(Exception), silence_transformers():  # tokenizer errors have no common base class
             found = auto.from_pretrained(base.name_or_path, local_files_only=True, trust_remote_code=False)
             return found if has_vocabulary(found) else None
     return None
@@ -94,7 +94,7 @@ def has_vocabulary(tokenizer: Any) -> bool:
 
 
 @contextmanager
-def quiet() -> Iterator[None]:
+def silence_transformers() -> Iterator[None]:
     """Hide the progress bars and load reports of transformers, which every worker would print for every model."""
     logging = import_module("transformers").logging
     level = logging.get_verbosity()
@@ -129,7 +129,7 @@ def _bare_copy(module: nn.Module) -> Any:
 def _apply_added_parametrizations_(base: Any) -> None:
     """Replace parametrizations by their results, except those that the architecture has itself, as wav2vec 2.0 does."""
     try:
-        with torch.device("meta"), quiet():
+        with torch.device("meta"), silence_transformers():
             expected = type(base)(base.config).state_dict().keys()
     except TypeError:  # the constructor needs further arguments
         return

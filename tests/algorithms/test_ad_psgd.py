@@ -11,10 +11,10 @@ from simulated_ranks import execute
 
 from algorithms.ad_psgd import Averager
 from algorithms.parts.mixing.graphs import Complete, Ring, Star, Torus
-from algorithms.parts.mixing.pairs import expected_exchange, sides
+from algorithms.parts.mixing.pairs import assign_sides, expected_exchange
 from harness.errors import UserError
 from harness.runner import trial
-from harness.runner.setup import run_info
+from harness.runner.identity import describe_run
 from harness.terminal.progress import Progress
 
 SMALL = ["problem=least_squares", "problem.samples=240", "problem.features=10", "problem.condition=10.0"]
@@ -55,7 +55,7 @@ def test_pairwise_averaging_keeps_the_sum_and_converges_to_the_mean():
 @pytest.mark.parametrize("mixing", [Ring("metropolis"), Star("metropolis"), Torus("metropolis"), Complete("uniform")])
 def test_active_passive_edges_connect_all_workers(mixing, workers):
     (matrix,) = mixing.matrices(workers)
-    side = np.array(sides(matrix))
+    side = np.array(assign_sides(matrix))
     crossing = (matrix > 0) & (side[:, None] != side)
     assert (np.linalg.matrix_power(crossing + np.eye(workers), workers) > 0).all()
 
@@ -70,7 +70,7 @@ def pair_of(active, passive, workers):
 @pytest.mark.parametrize("mixing", [Complete("metropolis"), Star("metropolis"), Torus("metropolis")])
 def test_the_expected_mixing_matrix_is_the_mean_of_sampled_ones(mixing):
     (matrix,) = mixing.matrices(6)
-    active = [rank for rank, side in enumerate(sides(matrix)) if side == 1]
+    active = [rank for rank, side in enumerate(assign_sides(matrix)) if side == 1]
     passive = [rank for rank in range(6) if rank not in active]
     mean = np.zeros((6, 6))
     for rank in active:
@@ -90,7 +90,7 @@ def test_the_spectral_gap_is_that_of_pairwise_averaging():
 def test_the_summary_says_how_many_batches_each_worker_took():
     options = ["hardware=sim_ethernet", "hardware.num_workers=4", "hardware.stragglers={3: 9.0}", "tracking=none"]
     composed = setup("algorithm=ad_psgd", *SMALL, *options)
-    done = trial.execute(composed, run_info(composed, {}, None), "", Progress(Console(quiet=True)))
+    done = trial.execute_setup(composed, describe_run(composed, {}, None), "", Progress(Console(quiet=True)))
     batches = done.summary["async/worker_batches"]
     assert sum(batches) == 80 and min(batches) == batches[3] < 10
 

@@ -11,13 +11,13 @@ from cases import only
 from composed import setup
 from simulated_ranks import execute, results, shared_memory
 
-from algorithms.parts.shared_memory.layout import hottest, parameters_of
+from algorithms.parts.shared_memory.layout import find_hot_coordinates, parameters_of
 from algorithms.parts.shared_memory.precision import encode
 from hardware.simulated.costs.compute import Roofline
 from harness.kernels.access import LOCKING, Access, lock_words
 from harness.kernels.base import SplitModel
 from harness.kernels.factorization import FactorizationKernel
-from harness.runner.trial import evaluate
+from harness.runner.trial import evaluate_snapshots
 
 NONZERO_S = 1e-9
 COMPUTE = Roofline("none", False, {"float32": 1e30, "float64": 1e30}, 1e30, 0.0, NONZERO_S)  # operators are free
@@ -203,8 +203,8 @@ def test_a_row_has_one_lock():
 
 def test_hot_coordinates_cover_the_most_visited_rows():
     kernel = factorization([(0, 9), (1, 9), (1, 9), (2, 30)], width=3)
-    assert parameters_of(kernel, hottest(kernel, 2)).tolist() == [27, 28, 29, 3, 4, 5]
-    assert sorted(parameters_of(kernel, hottest(kernel, 1000)).tolist()) == list(range(3 * ROWS))
+    assert parameters_of(kernel, find_hot_coordinates(kernel, 2)).tolist() == [27, 28, 29, 3, 4, 5]
+    assert sorted(parameters_of(kernel, find_hot_coordinates(kernel, 1000)).tolist()) == list(range(3 * ROWS))
 
 
 def executed(*overrides):
@@ -252,7 +252,7 @@ def test_a_planted_matrix_is_recovered(algorithm, hardware, workers):
     planted = ["problem.rank=2", "problem.synthetic_noise=0", "problem.l2=0", "problem.synthetic_ratings=1200"]
     run = [f"algorithm={algorithm}", f"hardware={hardware}", f"hardware.num_workers={workers}"]
     composed, execution = executed(*run, *planted, "budget.epochs=150", "algorithm.learning_rate=0.05")
-    assert evaluate(composed.problem, 0, execution.observations)[-1]["eval/rmse"] < 1e-6
+    assert evaluate_snapshots(composed.problem, 0, execution.observations)[-1]["eval/rmse"] < 1e-6
 
 
 @pytest.mark.parametrize(
@@ -263,7 +263,7 @@ def test_quantized_factors_learn(hardware, precision):
     options = ["problem.dtype=float32", "problem.l2=0", "budget.epochs=40", "algorithm.learning_rate=0.05"]
     rounded = [f"algorithm.precision={precision}", "algorithm.quantum=0.02", "hardware.num_workers=2"]
     composed, execution = executed(f"hardware={hardware}", *options, *rounded)
-    losses = [metrics["train/loss"] for metrics in evaluate(composed.problem, 0, execution.observations)]
+    losses = [metrics["train/loss"] for metrics in evaluate_snapshots(composed.problem, 0, execution.observations)]
     assert losses[-1] < 0.2  # 0.55 at the start
 
 

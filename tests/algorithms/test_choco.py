@@ -5,7 +5,7 @@ import torch
 from composed import execution, setup
 
 from harness.errors import UserError
-from harness.runner.trial import averaged
+from harness.runner.trial import average_snapshots
 
 SMALL = ["problem=least_squares", "problem.samples=240", "problem.features=40", "problem.condition=10.0"]
 SMALL += ["problem.dtype=float64", "budget.epochs=2", "budget.observations=2", "tracking=none"]
@@ -16,7 +16,7 @@ def run(*overrides):
     """What every worker sent, and the average model at the end."""
     done = execution(*SMALL, *overrides, "hardware.num_workers=4")
     assert done.failure is None
-    observations, _ = averaged(done.observations, 4)
+    observations, _ = average_snapshots(done.observations, 4)
     return [report.sent_bytes for report in done.workers], observations[-1].parameters
 
 

@@ -18,7 +18,7 @@ from harness.errors import UserError
 from harness.kernels.coordinate_descent import DualKernel, logistic_dual
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
 from harness.problems.synthetic import sparse_rows
-from harness.runner.trial import evaluate
+from harness.runner.trial import evaluate_snapshots
 
 L2 = 0.01
 ROWS = [
@@ -65,7 +65,7 @@ def relative_gap(loss, *overrides):
     composed = setup(*LOSSES[loss], *ROWS, *overrides)
     execution = composed.hardware.execute(composed.program(), lambda samples: None)
     assert execution.failure is None
-    (last,) = evaluate(composed.problem, 0, execution.observations)
+    (last,) = evaluate_snapshots(composed.problem, 0, execution.observations)
     return last["train/loss"] / liblinear(loss) - 1
 
 

@@ -9,7 +9,7 @@ from composed import execution, setup
 from torch.nn.functional import cross_entropy
 
 from harness.errors import Diverged, UserError, WorkerFailed
-from harness.runner.trial import averaged, evaluate, missing
+from harness.runner.trial import average_snapshots, evaluate_snapshots, find_missing_model
 
 MLP = ["problem=digits_mlp", "problem.hidden_sizes=[8]", "problem.dtype=float64", "tracking=none"]
 ENSEMBLE = [
@@ -26,7 +26,7 @@ ENSEMBLE = [
 def run(*overrides):
     done = execution(*ENSEMBLE, *overrides)
     assert done.failure is None, done.failure
-    return done, averaged(done.observations, len(done.workers))[0]
+    return done, average_snapshots(done.observations, len(done.workers))[0]
 
 
 @pytest.mark.parametrize(("hardware", "workers"), [("sim_ethernet", 2), ("sim_ethernet", 3), ("cpu", 2)])
@@ -49,7 +49,7 @@ def test_an_ensemble_averages_probabilities_not_weights():
     composed = setup(*ENSEMBLE, "hardware=sim_ethernet")
     _, seen = run("hardware=sim_ethernet")
     problem, rows = composed.problem, seen[-1].parameters
-    (values,) = evaluate(problem, 0, seen[-1:])
+    (values,) = evaluate_snapshots(problem, 0, seen[-1:])
     models = [problem.build_model(torch.device("cpu"), 0) for _ in rows]
     for row, model in zip(rows, models, strict=True):
         torch.nn.utils.vector_to_parameters(row, model.parameters())
@@ -114,9 +114,9 @@ def test_members_that_diverge_or_die_end_the_run():
     wild = execution(*ENSEMBLE, "hardware=sim_ethernet", "algorithm.learning_rate=1e300")
     assert isinstance(wild.failure, Diverged)
     dead = execution(*ENSEMBLE, "hardware=sim_ethernet", "hardware.num_workers=2", "hardware.deaths={1: 0.001}")
-    failure = dead.failure or missing(dead.observations, 2)  # nobody waits for it
+    failure = dead.failure or find_missing_model(dead.observations, 2)  # nobody waits for it
     assert isinstance(failure, WorkerFailed) and "worker 1 died" in str(failure)
-    assert missing(run("hardware=sim_ethernet")[0].observations, 3) is None
+    assert find_missing_model(run("hardware=sim_ethernet")[0].observations, 3) is None
 
 
 def test_an_ensemble_uses_no_more_workers_than_it_has_members():

@@ -6,7 +6,7 @@ from own_models import CLASSES, checked, executed
 from split_models import made
 from torch import nn
 
-from harness.runner.warning import warning
+from harness.runner.warning import find_warning
 
 MIXED = {
     "fsdp": ["algorithm=fsdp", "algorithm.param_dtype=bfloat16"],
@@ -81,7 +81,7 @@ def test_replicas_that_drift_apart_are_named(settings):
     problem = made(build_renormed)
     execution, _ = executed(problem, *settings.split())
     assert execution.metrics["run/unequal_parameters"] == ["entities.weight"]
-    assert "entities.weight" in warning(checked(problem, *settings.split())[0], execution.metrics, [{}], None)
+    assert "entities.weight" in find_warning(checked(problem, *settings.split())[0], execution.metrics, [{}], None)
 
 
 @pytest.mark.parametrize("compression", ["none", "top_k", "power_sgd"])

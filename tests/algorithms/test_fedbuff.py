@@ -9,7 +9,7 @@ from composed import execution, setup, typed_setup
 
 from algorithms import fedbuff
 from harness.errors import UserError, WorkerFailed
-from harness.runner.trial import evaluate
+from harness.runner.trial import evaluate_snapshots
 
 SQUARES = ["problem=least_squares", "problem.dtype=float64", "problem.samples=120", "problem.features=4"]
 SQUARES += ["algorithm.learning_rate=0.1", "algorithm.batch_size=8", "tracking=none", "budget.observations=1"]
@@ -116,7 +116,7 @@ def test_fedbuff_takes_more_rounds_and_less_time_than_fedavg_on_unequal_devices(
     def to_target(*overrides):
         composed = setup(*overrides, *shared)
         done = composed.machine.execute(composed.program(), lambda samples: None)
-        losses = [values["train/loss"] for values in evaluate(composed.problem, 0, done.observations)]
+        losses = [values["train/loss"] for values in evaluate_snapshots(composed.problem, 0, done.observations)]
         reached = next(seen for seen, loss in zip(done.observations, losses, strict=True) if loss < 1.7)
         return reached.updates, reached.time_s
 

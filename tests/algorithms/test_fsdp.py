@@ -14,7 +14,7 @@ from torch.testing._internal.distributed.fake_pg import FakeStore
 from algorithms.parts.step.shards import JoinedShards, shard_of
 from harness.errors import UserError
 from harness.problems.layered import Layered
-from harness.runner.trial import averaged
+from harness.runner.trial import average_snapshots
 
 STEPS, GLOBAL_BATCH = 4, 24
 MLP = ["problem=digits_mlp", "problem.dtype=float64", "problem.hidden_sizes=[6, 3]", "budget.observations=2"]
@@ -33,7 +33,7 @@ def run(algorithm, hardware, workers, *overrides):
     )
     done = execution(*MLP, f"algorithm={algorithm}", *shares, *overrides)
     assert done.failure is None, done.failure
-    observations, _ = averaged(done.observations, workers)
+    observations, _ = average_snapshots(done.observations, workers)
     return torch.stack([observation.parameters for observation in observations]), done
 
 
@@ -85,7 +85,7 @@ def test_any_sequential_model_can_be_sharded(variant, problem):
     for algorithm, *more in (variant, ("all_reduce",)):
         done = execution(f"algorithm={algorithm}", *chosen, *more)
         assert done.failure is None, done.failure
-        found.append(averaged(done.observations, 3)[0][-1].parameters)
+        found.append(average_snapshots(done.observations, 3)[0][-1].parameters)
     torch.testing.assert_close(*found, rtol=1e-12, atol=1e-13)
 
 
@@ -139,7 +139,7 @@ def test_a_problem_without_layers_is_sharded_too(problem):
         program = replace(composed.program(), algorithm=algorithm, budget_samples=16, milestones=(16,))
         done = composed.machine.execute(program, lambda samples: None)
         assert done.failure is None, done.failure
-        found.append(averaged(done.observations, 2)[0][-1].parameters)
+        found.append(average_snapshots(done.observations, 2)[0][-1].parameters)
     torch.testing.assert_close(found[1:], found[:1] * 2, rtol=1e-12, atol=1e-13)
 
 
@@ -284,7 +284,7 @@ def deep(*overrides):
     program = replace(composed.program(), problem=problem, budget_samples=128, milestones=(128,))
     done = composed.machine.execute(program, lambda samples: None)
     assert done.failure is None, done.failure
-    return averaged(done.observations, 2)[0][-1].parameters, done
+    return average_snapshots(done.observations, 2)[0][-1].parameters, done
 
 
 def test_checkpointing_adds_a_third_of_compute_and_keeps_layer_inputs():

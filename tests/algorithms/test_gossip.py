@@ -12,7 +12,7 @@ from simulated_ranks import results
 from algorithms.parts.mixing.graphs import Exponential, Star
 from algorithms.parts.mixing.matrices import Exchange
 from harness.errors import UserError
-from harness.runner.trial import averaged
+from harness.runner.trial import average_snapshots
 
 SMALL = ["problem=least_squares", "problem.samples=240", "problem.features=10", "problem.condition=10.0"]
 SMALL += ["problem.dtype=float64", "budget.epochs=4", "budget.observations=3", "tracking=none"]
@@ -26,7 +26,7 @@ def models(*overrides):
     composed = setup(*SMALL, *STEP, *overrides)
     done = composed.machine.execute(composed.program(), lambda samples: None)
     assert done.failure is None
-    observations, spreads = averaged(done.observations, composed.num_workers)
+    observations, spreads = average_snapshots(done.observations, composed.num_workers)
     return torch.stack([seen.parameters for seen in observations]), spreads
 
 

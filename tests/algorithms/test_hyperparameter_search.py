@@ -13,7 +13,7 @@ from hardware.real.workers import processes
 from hardware.simulated.engine import engine
 from harness.errors import UserError, WorkerFailed
 from harness.runner import trial
-from harness.runner.setup import run_info
+from harness.runner.identity import describe_run
 from harness.terminal.progress import Progress
 
 MLP = ["problem=digits_mlp", "problem.hidden_sizes=[8]", "problem.dtype=float64", "tracking=none"]
@@ -166,7 +166,7 @@ def test_a_budget_below_one_sample_per_trial_is_refused():
 def test_a_search_without_a_finite_trial_diverges_and_names_the_setting_to_change():
     space = ["algorithm.space.learning_rate='log_uniform(1e200,1e202)'", "algorithm.trials=2", ETHERNET]
     composed = setup(*SEARCH, *space)
-    done = trial.execute(composed, run_info(composed, {}, None), "", Progress(Console(quiet=True)))
+    done = trial.execute_setup(composed, describe_run(composed, {}, None), "", Progress(Console(quiet=True)))
     assert done.status == "diverged"
     assert str(done.failure).startswith(
         "all 2 trials of the search diverged: try smaller learning rates in algorithm.space.learning"

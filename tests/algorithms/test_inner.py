@@ -13,8 +13,8 @@ from split_models import PLAN, hard_chain, made, with_batch_norm, with_dropout
 from algorithms.local_sgd import LocalSGD
 from algorithms.parts.replica.fragments import fragments_of
 from harness.errors import UserError
-from harness.runner.evaluation import averaged
-from harness.runner.setup import run_info
+from harness.runner.evaluation import average_snapshots
+from harness.runner.identity import describe_run
 
 CLIP = 0.3
 
@@ -65,7 +65,7 @@ def test_diloco_evaluates_the_mean_of_its_replicas(inner):
     execution, found = trained(problem, inner, "algorithm=diloco", "algorithm.period=2")
     assert_equal(found, mean := plain_outer.mean([each.weights for each in replicas]))
     distance = sum(float((each.weights[name] - mean[name]).square().sum()) for each in replicas for name in mean) / 2
-    spread = averaged(execution.observations, len(execution.workers))[1][-1]
+    spread = average_snapshots(execution.observations, len(execution.workers))[1][-1]
     assert distance > 0
     assert spread["stat/consensus_distance"] == pytest.approx(distance, rel=1e-6)
 
@@ -143,7 +143,7 @@ def test_replicas_average_in_pairs_as_a_plain_loop_does_in_the_same_order(inner,
     turns = leaders[0].turns
     assert {*turns} == {0, 1} or hardware == "cpu"
     assert_equal(found, plain_outer.ad_psgd(plain(problem)[0], list_claimed_batches(problem, leaders), turns))
-    last = averaged(execution.observations, len(execution.workers))[0][-1]
+    last = average_snapshots(execution.observations, len(execution.workers))[0][-1]
     assert (last.samples, last.updates) == (120, 20)
 
 
@@ -244,7 +244,7 @@ def test_streaming_diloco_notes_a_budget_that_ends_within_its_first_period(perio
 def test_the_name_of_a_run_shows_the_changed_settings_of_its_inner_step():
     schedule = "algorithm/pipeline_schedule@algorithm.inner.pipeline_schedule=gpipe"
     setup, _ = run(checked, made(with_dropout, PLAN), "pipeline", "algorithm=diloco", schedule)
-    name = run_info(setup, {}, None).name
+    name = describe_run(setup, {}, None).name
     assert all(each in name for each in ("inner=parallel_3d", "inner.mesh.pipeline=2", "inner.pipeline_schedule=gpipe"))
 
 

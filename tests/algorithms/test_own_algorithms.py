@@ -18,7 +18,7 @@ from torch.distributed.fsdp import fully_shard
 from algorithms.all_reduce import AllReduce
 from algorithms.ddp import DDP
 from algorithms.parts.optimizers.built_in import Adam, FlatOptimizer
-from harness.runner.evaluation import averaged, restored_models
+from harness.runner.evaluation import average_snapshots, restore_models
 from twinclock import FlatModel, GradientAlgorithm, UserError, flatten_
 
 slow = pytest.mark.slow
@@ -106,7 +106,7 @@ def executed(kind, problem, *overrides, workers=2, **settings):
 
 def final_weights(execution, problem, workers=2):
     assert execution.failure is None, execution.failure
-    ((model,),) = restored_models(problem, 0, averaged(execution.observations, workers)[0][-1:])
+    ((model,),) = restore_models(problem, 0, average_snapshots(execution.observations, workers)[0][-1:])
     return model.state_dict()
 
 

@@ -24,7 +24,7 @@ from own_models import (
 from torch import nn
 
 from harness.errors import UserError
-from harness.runner.trial import evaluate
+from harness.runner.trial import evaluate_snapshots
 
 SERVERS = "algorithm=parameter_server algorithm.consistency=synchronous algorithm.num_servers=2"
 MINIBATCH_SGD = ["algorithm=all_reduce", "algorithm=ddp", "algorithm=zero1", "algorithm=zero1_plain", SERVERS]
@@ -149,7 +149,7 @@ def test_evaluation_is_in_eval_mode_with_the_trained_statistics():
     model = own_models.job(problem)[0].eval()
     model.load_state_dict(trained.state_dict())
     with torch.no_grad():
-        assert evaluate(problem, 0, execution.observations) == [problem.evaluate(model)]
+        assert evaluate_snapshots(problem, 0, execution.observations) == [problem.evaluate(model)]
 
 
 @pytest.mark.parametrize("algorithm", ["ddp", "zero1"])

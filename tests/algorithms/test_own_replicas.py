@@ -17,7 +17,7 @@ from algorithms.parts.compression.compressor import Uncompressed
 from harness.core.checkpoints.folder import Checkpoint
 from harness.core.checkpoints.spent import Spent
 from harness.records.dependencies import _is_loose
-from harness.runner.evaluation import averaged, restored_models
+from harness.runner.evaluation import average_snapshots, restore_models
 from twinclock import DataParallel, GradientAlgorithm, ServerAlgorithm, SharedModelAlgorithm, SharedReplica
 from twinclock_imports import PACKAGES, ROOT
 from twinclock_imports.shared_names import BEGIN
@@ -46,7 +46,7 @@ def train_variant(problem, make_variant, *overrides, workers=2):
     composed = replace(composed, algorithm=make_variant(composed.algorithm))
     execution = composed.machine.execute(composed.program(), lambda samples: None)
     assert execution.failure is None, execution.failure
-    ((model,),) = restored_models(problem, 0, averaged(execution.observations, workers)[0][-1:])
+    ((model,),) = restore_models(problem, 0, average_snapshots(execution.observations, workers)[0][-1:])
     return model.state_dict()
 
 

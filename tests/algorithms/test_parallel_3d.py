@@ -6,7 +6,7 @@ from closed_forms import bytes_per_update
 from composed import execution, setup
 
 from harness.errors import UserError
-from harness.runner.trial import averaged
+from harness.runner.trial import average_snapshots
 
 SIZES = {"layers": 2, "width": 8, "hidden": 12, "heads": 2, "key_value_heads": 2, "context": 4, "vocabulary": 10}
 LLAMA = ["problem=transformer_8b", "problem.fake=false", *(f"problem.{name}={size}" for name, size in SIZES.items())]
@@ -24,7 +24,7 @@ CHECKPOINTING = "algorithm.checkpointing=true"
 def weights(problem, *overrides):
     done = execution(*problem, STEP, *overrides)
     assert done.failure is None, done.failure
-    observations, _ = averaged(done.observations, len(done.workers))
+    observations, _ = average_snapshots(done.observations, len(done.workers))
     return torch.stack([each.parameters for each in observations])
 
 

@@ -10,7 +10,7 @@ from simulated_ranks import SECOND, machine, steady
 from harness.core.contract.interleaving import read, write
 from harness.core.worker.program import Program
 from harness.errors import UserError, WorkerFailed
-from harness.runner.trial import averaged
+from harness.runner.trial import average_snapshots
 from harness.sampling.policies import Partitioned
 
 MLP = ["problem=digits_mlp", "problem.dtype=float64", "budget.observations=2", "tracking=none"]
@@ -152,6 +152,6 @@ def test_evaluation_averages_the_local_models_of_the_workers():
         for rank in range(2)
     ]
     unfinished = Observation(9.0, 0.0, 20, 9, torch.zeros(2), member=0, milestone=1)
-    seen, spreads = averaged([*own, unfinished], num_workers=2)
+    seen, spreads = average_snapshots([*own, unfinished], num_workers=2)
     assert [(each.time_s, each.samples, each.parameters.tolist()) for each in seen] == [(2.0, 11, [0.0, 1.0])]
     assert spreads == [{"stat/consensus_distance": 1.0}]

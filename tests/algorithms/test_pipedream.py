@@ -8,10 +8,10 @@ from uniform import run
 
 from algorithms.parts.optimizers.built_in import Momentum, PlainSGD
 from algorithms.parts.optimizers.schedules import Constant
-from algorithms.parts.pipeline.stages import split, units
+from algorithms.parts.pipeline.stages import find_units, split_into_stages
 from algorithms.parts.pipeline.stashing import Stashed
 from algorithms.pipedream import PipeDream, one_f_one_b
-from harness.runner.trial import averaged
+from harness.runner.trial import average_snapshots
 
 DIGITS = ["algorithm=pipedream", "problem=digits_mlp", "problem.dtype=float64", "problem.hidden_sizes=[9,8,7]"]
 DIGITS += ["algorithm.batch_size=24", "algorithm.learning_rate=0.5", "algorithm.balance=layers", "data.order=storage"]
@@ -25,7 +25,7 @@ def pipedream(batch_size, optimizer=None):
 def replay(problem, workers, batches, learning_rate, momentum=0.0):
     """All weights after all steps: stage s of n takes step t along a gradient of weights t - (n - 1 - s) steps old."""
     model = problem.build_model(torch.device("cpu"), 0)
-    stages = split(model, workers, [1.0] * len(units(model)))
+    stages = split_into_stages(model, workers, [1.0] * len(find_units(model)))
     versions = [[[weight.detach().clone() for weight in stage.parameters()]] for stage in stages]
     velocities = [[torch.zeros_like(weight) for weight in stage[0]] for stage in versions]
     for t, batch in enumerate(batches):
@@ -50,7 +50,7 @@ def digits(hardware, workers):
     done = composed.machine.execute(program, lambda samples: None)
     assert done.failure is None
     batches = torch.arange(program.budget_samples).split(24)
-    seen, _ = averaged(done.observations, workers)
+    seen, _ = average_snapshots(done.observations, workers)
     return seen[-1].parameters, replay(composed.problem, workers, batches, 0.5), done
 
 

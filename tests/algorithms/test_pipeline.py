@@ -5,10 +5,10 @@ import torch
 from composed import setup
 from uniform import Uniform, pipeline, run
 
-from algorithms.parts.pipeline.micro_batches import filled, sizes
+from algorithms.parts.pipeline.micro_batches import compute_sizes, pad_micro_batches
 from algorithms.parts.pipeline.schedules import GPipe, Interleaved, OneFOneB, ZeroBubble, ZeroBubbleV
 from harness.errors import UserError
-from harness.runner.trial import averaged
+from harness.runner.trial import average_snapshots
 
 ORDERS = ["gpipe", "one_f_one_b", "interleaved", "zero_bubble", "zero_bubble_v"]
 DEEP = ["problem=digits_mlp", "problem.dtype=float64", "problem.hidden_sizes=[9,8,7,10,6,8,9]", "tracking=none"]
@@ -22,7 +22,7 @@ def models(*overrides):
     composed = setup(*DEEP, *STEPS, BUDGET, *overrides)
     done = composed.machine.execute(composed.program(), lambda samples: None)
     assert done.failure is None
-    seen, _ = averaged(done.observations, composed.num_workers)
+    seen, _ = average_snapshots(done.observations, composed.num_workers)
     return torch.stack([each.parameters for each in seen]), done
 
 
@@ -78,7 +78,7 @@ def test_arbitrary_layers_may_return_views(problem):
         composed = setup(*chosen, *own, f"hardware.num_workers={workers}")
         done = composed.machine.execute(composed.program(), lambda samples: None)
         assert done.failure is None
-        seen.append(averaged(done.observations, workers)[0][-1].parameters)
+        seen.append(average_snapshots(done.observations, workers)[0][-1].parameters)
     torch.testing.assert_close(seen[1], seen[0], rtol=1e-12, atol=1e-14)
 
 
@@ -144,8 +144,8 @@ def test_the_last_batch_may_have_fewer_samples_than_micro_batches(samples):
 
 
 def test_batches_are_divided_into_micro_batches_as_equally_as_possible():
-    assert sizes(2, 4) == [1, 1, 0, 0]
-    assert filled([2, 1, 0]).tolist() == [0, 1, 2, 0, 0, 0]
+    assert compute_sizes(2, 4) == [1, 1, 0, 0]
+    assert pad_micro_batches([2, 1, 0]).tolist() == [0, 1, 2, 0, 0, 0]
 
 
 REFUSED = [

@@ -9,7 +9,7 @@ import torch
 from cases import only
 from composed import execution, setup
 
-from harness.runner.trial import averaged
+from harness.runner.trial import average_snapshots
 from harness.sampling.policies import Partitioned
 
 WORKERS, BATCH, STEPS, PERIOD, LEARNING_RATE = 3, 16, 6, 2, 0.01
@@ -64,7 +64,7 @@ def test_each_preset_equals_a_plain_loop_of_its_published_update_rule(name, hard
     budget = f"budget.epochs={WORKERS * STEPS * BATCH / problem.num_samples}"
     done = execution(*f"algorithm={chosen}".split(), *MLP, budget, f"hardware={hardware}", "hardware.num_workers=3")
     assert done.failure is None, done.failure
-    trained = averaged(done.observations, WORKERS)[0][-1].parameters
+    trained = average_snapshots(done.observations, WORKERS)[0][-1].parameters
     # float64 sums in another order; each step moves weights by about 1e-2
     torch.testing.assert_close(trained, by_rule(rule, problem), rtol=0, atol=1e-10)
 
@@ -79,5 +79,5 @@ def test_over_fsdp_each_worker_compresses_its_own_shard(name):
     chosen += ["hardware=sim_ethernet", f"budget.epochs={2 * STEPS * BATCH / 1437}"]
     sharded = ["algorithm/inner=fsdp", "algorithm.inner.num_workers=2", f"algorithm.batch_size={BATCH // 2}"]
     runs = execution(*chosen, "hardware.num_workers=2"), execution(*chosen, *sharded, "hardware.num_workers=4")
-    whole, shards = (averaged(done.observations, len(done.workers))[0][-1].parameters for done in runs)
+    whole, shards = (average_snapshots(done.observations, len(done.workers))[0][-1].parameters for done in runs)
     torch.testing.assert_close(shards, whole, rtol=0, atol=1e-10)

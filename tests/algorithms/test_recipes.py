@@ -13,7 +13,7 @@ from split_models import PLAN, SHARD, hard_chain, made, mesh
 from harness.core.checkpoints.attempt import Attempt, Checkpointing
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError
-from harness.runner.trial import averaged
+from harness.runner.trial import average_snapshots
 
 ci = partial(pytest.param, marks=pytest.mark.ci)
 SIZES = {"layers": 2, "width": 8, "hidden": 12, "heads": 2, "key_value_heads": 2, "context": 8, "vocabulary": 10}
@@ -34,7 +34,7 @@ def meshed(algorithm, data, tensor, pipeline, micro_batches, *more, batch=4):
 def trained(*overrides):
     done = execution(*LLAMA, *overrides)
     assert done.failure is None, done.failure
-    return averaged(done.observations, len(done.workers))[0][-1].parameters
+    return average_snapshots(done.observations, len(done.workers))[0][-1].parameters
 
 
 @cache
@@ -105,7 +105,7 @@ def test_a_run_resumes_from_a_checkpoint_with_its_master_weights(tmp_path):
 
     def end_of(attempt):
         done = composed.machine.execute(replace(composed.program(), attempt=attempt), lambda samples: None)
-        return averaged(done.observations, 2)[0][-1]
+        return average_snapshots(done.observations, 2)[0][-1]
 
     whole = end_of(saving := Attempt(Checkpointing(every_epochs=2), folder))
     assert 0 < (start := folder.latest()).samples < whole.samples

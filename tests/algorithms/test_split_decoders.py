@@ -10,7 +10,7 @@ from composed import execution, unchecked
 from own_models import GLOBAL_BATCH, LEARNING_RATE, OPTIMIZERS, assert_equal, by_twinclock, checked
 from split_models import CHECKPOINTING, SHARD, SPLITS, Split, mesh
 
-from algorithms.parts.fsdp.blocks import in_blocks, untied
+from algorithms.parts.fsdp.blocks import find_blocks, find_untied_blocks
 from harness.errors import UserError
 
 pytestmark = pytest.mark.ci
@@ -151,8 +151,8 @@ def test_a_decoders_vocabulary_is_not_split_for_an_old_checkpoint_or_its_own_los
 
 def test_fsdp_gathers_a_decoder_block_by_block(tmp_path):
     problem = decoder(tmp_path, "llama")
-    model, blocks = in_blocks(problem.build_model(torch.device("cpu"), 0), problem)
-    assert untied(blocks, model) == [*model.model.layers, model.model.norm]
+    model, blocks = find_blocks(problem.build_model(torch.device("cpu"), 0), problem)
+    assert find_untied_blocks(blocks, model) == [*model.model.layers, model.model.norm]
 
 
 def test_a_decoder_that_computes_between_its_modules_cannot_be_pipelined(tmp_path):

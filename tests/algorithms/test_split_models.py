@@ -40,7 +40,7 @@ from split_models import (
 )
 from torch import nn
 
-from algorithms.parts.fsdp.blocks import in_blocks
+from algorithms.parts.fsdp.blocks import find_blocks
 
 ci = partial(pytest.param, marks=pytest.mark.ci)
 
@@ -96,7 +96,7 @@ def test_a_split_module_that_is_not_sequential_matches_plain_pytorch(name):
 
 def test_blocks_are_the_modules_with_self_contained_parameters():
     model = Net()
-    assert in_blocks(model, made(Net))[1] == [model.viewed, *model.blocks, model.head]
+    assert find_blocks(model, made(Net))[1] == [model.viewed, *model.blocks, model.head]
 
 
 def test_fsdp_trains_a_model_whose_ranks_call_different_modules():

@@ -22,7 +22,7 @@ from split_models import (
 from torch import nn
 
 from harness.errors import Unfit, UserError
-from harness.runner.check import _fits
+from harness.runner.check import _can_train
 
 
 def preflight(problem, *overrides, workers, replicas):
@@ -103,5 +103,5 @@ def test_a_refusal_recommends_only_problems_that_can_be_trained():
         raise UserError("problem.model cannot be imported")
 
     setup, _ = SPLITS["gpipe"](checked, made(hard_chain))
-    assert _fits(setup, made(hard_chain))
-    assert not _fits(setup, made(unimportable))
+    assert _can_train(setup, made(hard_chain))
+    assert not _can_train(setup, made(unimportable))

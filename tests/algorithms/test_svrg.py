@@ -13,7 +13,7 @@ from harness.errors import UserError
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
 from harness.kernels.variance_reduced import FullGradientKernel, VarianceReducedKernel
 from harness.problems.synthetic import sparse_rows
-from harness.runner.trial import evaluate
+from harness.runner.trial import evaluate_snapshots
 from harness.sampling.policies import Replicated
 
 L2 = 0.1
@@ -57,7 +57,7 @@ def gaps(*overrides, epochs, observations, data=None):
         object.__setattr__(program, "data", data)
     execution = composed.hardware.execute(program, lambda samples: None)
     assert execution.failure is None
-    losses = [values["train/loss"] for values in evaluate(composed.problem, 0, execution.observations)]
+    losses = [values["train/loss"] for values in evaluate_snapshots(composed.problem, 0, execution.observations)]
     return np.array(losses) - optimum(), composed
 
 

@@ -12,7 +12,7 @@ from torch import nn
 
 from harness.errors import UserError
 from harness.problems.custom.batches import Batches
-from harness.runner.model_check import with_embeddings_named
+from harness.runner.model_check import name_embeddings
 from harness.state.random_streams import RandomStream
 
 CPU, OF_MODULE = torch.device("cpu"), np.random.RandomState(0)
@@ -132,7 +132,7 @@ def test_the_buffers_of_a_teacher_are_not_evaluated():
 def test_muon_leaves_the_embedding_and_the_output_layer_of_the_transformer_to_adamw():
     setup = unchecked("problem=transformer", "algorithm=ddp", "algorithm/optimizer=muon")
     model = setup.problem.build_model(CPU, 0)
-    muon = with_embeddings_named(setup.algorithm, setup.problem).optimizer
+    muon = name_embeddings(setup.algorithm, setup.problem).optimizer
     adamw = muon.bind(dict(model.named_parameters()), 0.1).optimizers[1]
     assert {p for p in adamw.param_groups[0]["params"] if p.ndim == 2} == {model[0].weight, model[-1].output.weight}
 

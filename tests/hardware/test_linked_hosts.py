@@ -42,6 +42,7 @@ def test_impossible_link_and_host_settings_are_refused(override, sentence):
         setup("algorithm=all_reduce", "hardware=netns4", override, *MLP)
 
 
+@pytest.mark.linux("network namespaces")
 def test_missing_permissions_are_reported_with_the_fix(monkeypatch):
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     with pytest.raises(UserError, match=r"^hardware=netns4.*root.*hardware=sim_netns4$"):
@@ -60,6 +61,7 @@ def test_a_links_burst_size_holds_at_least_two_packets(bandwidth, latency_s):
     assert FRAME_BYTES <= links.packet_bytes <= links.burst_bytes / 2
 
 
+@pytest.mark.linux("packet sockets")
 def test_the_delay_process_keeps_packets_whole_and_in_order_and_ends_with_its_parent():
     """The kernel's side of the device is a socket here, which keeps packets apart too."""
     kernel, device = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)

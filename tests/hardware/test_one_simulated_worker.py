@@ -7,7 +7,7 @@ import pytest
 import torch
 from simulated_ranks import KERNELS_ALONE, NUMA_WITH_LOCKS, results
 
-from algorithms.parts.shared_memory.layout import hottest, parameters_of
+from algorithms.parts.shared_memory.layout import find_hot_coordinates, parameters_of
 from algorithms.parts.shared_memory.precision import encode
 from harness.kernels.access import LOCKING, Access, lock_words
 from harness.kernels.base import SplitModel
@@ -61,7 +61,7 @@ def factorization(width):
 
 
 def hot(kernel, model):
-    places = parameters_of(kernel, hottest(kernel, 4))
+    places = parameters_of(kernel, find_hot_coordinates(kernel, 4))
     slots = torch.full((len(model),), -1, dtype=torch.int32)
     slots[places] = torch.arange(len(places), dtype=torch.int32)
     return kernel, SplitModel(model, model[places].clone(), slots), []

@@ -75,6 +75,7 @@ def test_global_batches_of_the_readme_do_not_grow_with_the_machine(machine):
 
 
 @pytest.mark.parametrize(("quota", "threads", "processes"), [(None, 64, 8), (2.0, 2, 2), (0.5, 1, 1)])
+@pytest.mark.linux("CPU quotas")
 def test_calibration_respects_the_cpu_quota_and_starts_few_processes(machine, quota, threads, processes):
     machine(64, 8, 2, quota)
     planned = []

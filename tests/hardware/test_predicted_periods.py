@@ -11,7 +11,7 @@ from algorithms.base import Algorithm
 from algorithms.flat import flatten_
 from algorithms.local_sgd import LocalSGD
 from harness.errors import UserError
-from harness.runner.prediction import with_predicted_rates
+from harness.runner.prediction import add_predicted_rates
 from harness.terminal import predicted as lines
 
 BYTES_PER_S = 1e7
@@ -91,7 +91,7 @@ def test_a_subclass_does_not_inherit_a_period():
 
 def test_a_budget_shorter_than_the_declared_period_gives_no_rates():
     _, execution = executed(*DILOCO, *TWO, "budget.steps=5")
-    summary = with_predicted_rates(execution.metrics | {"perf/samples_per_s": 1.0}, 100)
+    summary = add_predicted_rates(execution.metrics | {"perf/samples_per_s": 1.0}, 100)
     assert "a period of 5 needs 7 steps" in summary["run/warning"]
     assert not {"predicted/step_s", "perf/samples_per_s"} & summary.keys()
 

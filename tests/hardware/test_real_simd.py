@@ -10,7 +10,7 @@ from composed import checked, setup
 
 from hardware.real.cores.simd import LEVELS, check_level, environment
 from harness.errors import UserError, WorkerFailed
-from harness.runner.baseline import sequential
+from harness.runner.baseline import make_baseline
 from tests.hardware.toys import Telling, machine, no_progress, program
 
 pytestmark = pytest.mark.linux("hardware.simd")
@@ -86,6 +86,6 @@ def test_minibatches_have_no_native_pass_with_limited_vector_instructions(level)
 def test_the_baseline_has_the_same_instructions_and_one_thread():
     chosen = ["algorithm=sgd", "algorithm.batch_size=64", "problem=least_squares", "tracking=none", "hardware=cpu"]
     run = setup(*chosen, "hardware.simd=default", "hardware.intra_op_threads=2")
-    hardware = sequential(run).hardware
+    hardware = make_baseline(run).hardware
     assert (hardware.simd, hardware.intra_op_threads, hardware.num_workers) == ("default", 1, 1)
-    assert sequential(run).algorithm.batch_size == 64  # no kernel, which would compute with all instructions
+    assert make_baseline(run).algorithm.batch_size == 64  # no kernel, which would compute with all instructions

@@ -18,7 +18,7 @@ from harness.core.checkpoints.attempt import Attempt
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError
 from harness.runner.baseline import run_key
-from harness.runner.setup import run_info
+from harness.runner.identity import describe_run
 from twinclock import OuterAlgorithm
 
 LARGE = ("timed_as=transformer_8b", "timed_as.layers=2", "timed_as.vocabulary=4096", "timed_as.context=4096")
@@ -122,7 +122,7 @@ def test_a_slower_site_slows_collectives_inside_a_step_unless_it_changes_later()
 def test_a_timed_as_run_is_neither_paired_with_a_plain_run_nor_reused_as_one():
     run = ("algorithm=fsdp", *SITES, *SMALL, "problem.minibatch_size=1")
     setups = [setup(*large, *run) for large in ((), LARGE, (*LARGE, "timed_as.layers=3"))]
-    infos = [run_info(each, {}, None) for each in setups]
+    infos = [describe_run(each, {}, None) for each in setups]
     assert len({*map(run_key, setups)}) == len({i.pair_id for i in infos}) == len({i.problem_id for i in infos}) == 3
 
 

@@ -50,10 +50,10 @@ def test_cluster_job_files_start_the_documented_run(file):
 @pytest.fixture(scope="module")
 def losses(request):
     """What hardware=cpu comes to with the settings TWO."""
-    from harness.runner.trial import evaluate
+    from harness.runner.trial import evaluate_snapshots
 
     composed = setup(*TWO, "tracking=none", "hardware=cpu", "hardware.num_workers=2")
-    return [each["train/loss"] for each in evaluate(composed.problem, 0, in_processes(*TWO).observations)]
+    return [each["train/loss"] for each in evaluate_snapshots(composed.problem, 0, in_processes(*TWO).observations)]
 
 
 def test_torchrun_gives_the_same_weights_as_local_worker_processes():

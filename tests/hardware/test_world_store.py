@@ -26,7 +26,7 @@ from harness.core.checkpoints.attempt import Attempt
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.core.contract.codec import Decoder, NoData, encode
 from harness.errors import UserError
-from harness.runner.joining import TRIAL_RESULTS, joined_program
+from harness.runner.joining import TRIAL_RESULTS, build_rank_program
 
 SMALL = ["problem=digits_mlp", "budget.epochs=0.1", "budget.observations=1", "baseline=none"]
 SIMULATED = [*SMALL, "hardware=sim_ethernet", "hardware.num_workers=2", "tracking=none"]
@@ -87,7 +87,7 @@ def test_a_rank_builds_the_same_program_as_rank_0_without_repeating_trial_passes
     job, program = job_of(*chosen)
     own = unchecked(*chosen, *SIMULATED, "seed=5")
     monkeypatch.setattr(type(own.problem), "loss", None)
-    joined = joined_program(own, job, 1)
+    joined = build_rank_program(own, job, 1)
     assert joined == program and joined.problem.traits == program.problem.traits
     assert joined.problem.findings() == {"_trials": {}} | program.problem.findings()
 
@@ -126,23 +126,23 @@ def test_loss_terms_are_found_by_a_rank_whose_code_is_in_another_folder(monkeypa
 def test_a_rank_with_other_settings_is_refused(own, sentence):
     job, _ = job_of(*(chosen := ["algorithm=ddp", "algorithm.learning_rate=0.1"]))
     with pytest.raises(UserError, match=sentence):
-        joined_program(unchecked(*chosen, *SIMULATED, own), job, 1)
+        build_rank_program(unchecked(*chosen, *SIMULATED, own), job, 1)
     assert "float32" not in repr(job.settings)  # any text may be a secret
 
 
 def test_a_rank_with_other_data_is_refused():
     job, _ = job_of("algorithm=ddp")
     with pytest.raises(UserError, match=r"rank 1 has [\d,]+ training samples, and rank 0 has 7"):
-        joined_program(unchecked("algorithm=ddp", *SIMULATED), replace(job, num_samples=7), 1)
+        build_rank_program(unchecked("algorithm=ddp", *SIMULATED), replace(job, num_samples=7), 1)
 
 
 def test_a_rank_uses_no_checkpoints_of_another_user_unless_it_names_their_folder(tmp_path, monkeypatch):
     job, _ = job_of("algorithm=ddp", attempt=Attempt(folder=CheckpointFolder(tmp_path)))
     monkeypatch.setattr(os, "getuid", lambda: tmp_path.stat().st_uid + 1)
     with pytest.raises(UserError, match="is another user's"):
-        joined_program(unchecked("algorithm=ddp", *SIMULATED), job, 1)
+        build_rank_program(unchecked("algorithm=ddp", *SIMULATED), job, 1)
     named = unchecked("algorithm=ddp", *SIMULATED, f"runs_dir={tmp_path.parent}")
-    assert joined_program(named, job, 1).attempt.folder.run == tmp_path
+    assert build_rank_program(named, job, 1).attempt.folder.run == tmp_path
 
 
 SLURM = {"SLURM_PROCID": "0", "SLURM_NTASKS": "2"}

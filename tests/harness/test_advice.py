@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 from rich.console import Console
 
 from harness.errors import UserError
-from harness.runner.advice import epochs_to
-from harness.runner.setup import run_info
-from harness.runner.trial import execute
+from harness.runner.advice import extrapolate_epochs
+from harness.runner.identity import describe_run
+from harness.runner.trial import execute_setup
 from harness.terminal.progress import Progress
 
 DIGITS = ("problem=digits_mlp", "tracking=none", "baseline=none")
@@ -25,7 +25,7 @@ LINEAR = ("coordinate_descent", "dual_coordinate_descent")  # which cannot do di
 
 def summary(*overrides):
     composed = setup(*overrides)
-    return execute(composed, run_info(composed, {}, None), "", Progress(Console(quiet=True))).summary
+    return execute_setup(composed, describe_run(composed, {}, None), "", Progress(Console(quiet=True))).summary
 
 
 def settings(advised):
@@ -39,7 +39,7 @@ def test_a_power_law_or_exponential_loss_curve_is_extrapolated(rate, part, is_po
     loss = (lambda epoch: epoch**-rate) if is_power else (lambda epoch: math.exp(-rate * epoch))
     needed, epochs = 10 / part, [5 + each / 4 for each in range(21)]
     assume(abs(1.5 * needed - 100) > 1e-3)  # rounding decides there
-    found = epochs_to([(epoch, loss(epoch)) for epoch in epochs], loss(needed))
+    found = extrapolate_epochs([(epoch, loss(epoch)) for epoch in epochs], loss(needed))
     assert found == pytest.approx(1.5 * needed, rel=1e-6) if 1.5 * needed <= 100 else found == math.inf
 
 
@@ -48,7 +48,7 @@ UNSTEADY = {"flat": [2.3] * 8, "noisy": [2.3, 2.1, 2.5, 2.2, 2.4, 2.2, 2.3, 2.2]
 
 @pytest.mark.parametrize("losses", UNSTEADY.values(), ids=UNSTEADY.keys())
 def test_a_curve_that_does_not_fall_steadily_is_not_extrapolated(losses):
-    assert epochs_to([*enumerate(losses, start=8)], 0.4) is None
+    assert extrapolate_epochs([*enumerate(losses, start=8)], 0.4) is None
 
 
 def test_a_run_that_does_what_is_advised_reaches_its_target():

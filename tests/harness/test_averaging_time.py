@@ -8,9 +8,9 @@ from composed import setup
 from rich.console import Console
 
 from harness.errors import UserError
-from harness.runner.baseline_setups import alone, sequential
-from harness.runner.setup import run_info
-from harness.runner.trial import execute
+from harness.runner.baseline_setups import keep_one_worker, make_baseline
+from harness.runner.identity import describe_run
+from harness.runner.trial import execute_setup
 from harness.terminal.progress import Progress
 
 SMALL = ["problem=digits_mlp", "problem.hidden_sizes=[16]", "budget.steps=8", "budget.observations=1"]
@@ -22,7 +22,7 @@ LATENCY = "hardware.network.latency_s=1.0"
 
 def train(*overrides):
     composed = setup(*SMALL, *overrides)
-    outcome = execute(composed, run_info(composed, {}, None), "", Progress(Console(file=io.StringIO())))
+    outcome = execute_setup(composed, describe_run(composed, {}, None), "", Progress(Console(file=io.StringIO())))
     assert outcome.failure is None
     return outcome.summary
 
@@ -99,5 +99,5 @@ def test_own_models_are_refused_where_only_the_outer_weights_are_observed():
 )
 def test_both_baselines_are_healthy_workers(hardware, trouble):
     chosen = [*SMALL, "algorithm=all_reduce", f"hardware={hardware}", "hardware.num_workers=2"]
-    for baseline in (sequential, alone):
+    for baseline in (make_baseline, keep_one_worker):
         assert baseline(setup(*chosen, f"hardware.{trouble}")).hardware == baseline(setup(*chosen)).hardware

@@ -15,11 +15,11 @@ from harness.runner.baseline import (
     CONSTANT,
     Reference,
     References,
-    confirmed,
+    confirm_references,
     find_references,
-    in_sequence,
+    make_baseline,
+    make_sequential,
     run_key,
-    sequential,
 )
 from harness.settings.build import build
 
@@ -29,8 +29,8 @@ SMALL += ["problem.samples=1000", "problem.features=10"]
 
 def test_baseline_is_the_native_kernel_where_there_is_one():
     run = setup("algorithm=all_reduce", *SMALL)
-    assert sequential(run).algorithm == SGD(run.problem.learning_rate, 1, 1, PlainSGD(0.0), CONSTANT)
-    assert sequential(run).num_workers == 1
+    assert make_baseline(run).algorithm == SGD(run.problem.learning_rate, 1, 1, PlainSGD(0.0), CONSTANT)
+    assert make_baseline(run).num_workers == 1
 
 
 def test_the_baselines_schedule_is_that_of_its_file():
@@ -40,18 +40,21 @@ def test_the_baselines_schedule_is_that_of_its_file():
 def test_an_algorithm_that_is_its_own_baseline_runs_on_one_thread():
     chosen = ["hardware=cpu", "hardware.num_workers=1", "hardware.intra_op_threads=2", "problem=least_squares"]
     run = setup("algorithm=ensemble", *chosen, "tracking=none")
-    assert in_sequence(run).hardware == sequential(run).hardware and in_sequence(run).hardware.intra_op_threads == 1
-    assert in_sequence(run).algorithm == run.algorithm
+    assert (
+        make_sequential(run).hardware == make_baseline(run).hardware
+        and make_sequential(run).hardware.intra_op_threads == 1
+    )
+    assert make_sequential(run).algorithm == run.algorithm
 
 
 def test_without_a_native_kernel_the_baseline_has_the_runs_batch_size():
     run = setup("algorithm=all_reduce", *SMALL[:1], "problem=digits_mlp", "algorithm.batch_size=8")
-    assert sequential(run).algorithm == SGD(run.problem.minibatch_learning_rate, 8, 1, PlainSGD(0.0), CONSTANT)
+    assert make_baseline(run).algorithm == SGD(run.problem.minibatch_learning_rate, 8, 1, PlainSGD(0.0), CONSTANT)
 
 
 def test_the_baseline_has_the_runs_learning_rate_if_both_take_single_samples():
     run = setup("algorithm=hogwild", *SMALL, "algorithm.learning_rate=0.003")
-    assert sequential(run).algorithm == SGD(0.003, 1, 1, PlainSGD(0.0), CONSTANT)
+    assert make_baseline(run).algorithm == SGD(0.003, 1, 1, PlainSGD(0.0), CONSTANT)
 
 
 @pytest.mark.parametrize(
@@ -72,8 +75,8 @@ def test_every_setting_that_affects_the_result_is_in_the_baseline_key(change):
 @pytest.mark.parametrize(("baseline", "runs"), [("auto", 0), ("fresh", 2)])
 def test_baseline_fresh_runs_again_a_baseline_that_auto_would_reuse(monkeypatch, tmp_path, baseline, runs):
     ran = []
-    monkeypatch.setattr("harness.runner.baseline._run", lambda wanted, *_: ran.append(wanted.num_workers))
-    monkeypatch.setattr("harness.runner.baseline._unspoilt", lambda record, target_loss: Reference([], {}))
+    monkeypatch.setattr("harness.runner.baseline._run_reference", lambda wanted, *_: ran.append(wanted.num_workers))
+    monkeypatch.setattr("harness.runner.baseline._read_if_intact", lambda record, target_loss: Reference([], {}))
     found = SimpleNamespace(find=lambda key: Record(tmp_path))
     find_references(setup("algorithm=hogwild", *SMALL, f"baseline={baseline}"), found, None)
     assert ran == [1] * runs
@@ -82,7 +85,7 @@ def test_baseline_fresh_runs_again_a_baseline_that_auto_would_reuse(monkeypatch,
 @pytest.mark.parametrize("rate", [0, "fast", None])
 def test_a_baseline_whose_files_were_edited_runs_again(monkeypatch, tmp_path, rate):
     ran, rates = [], {"perf__samples_per_s": 5.0, "time__run_s": 2.0}
-    monkeypatch.setattr("harness.runner.baseline._run", lambda wanted, *_: ran.append(wanted.num_workers))
+    monkeypatch.setattr("harness.runner.baseline._run_reference", lambda wanted, *_: ran.append(wanted.num_workers))
     record = Record(write_run(tmp_path / "run", **rates))
     run = setup("algorithm=hogwild", *SMALL)
     find_references(run, SimpleNamespace(find=lambda key: record), None)
@@ -95,9 +98,9 @@ def test_a_baseline_whose_files_were_edited_runs_again(monkeypatch, tmp_path, ra
 @pytest.mark.parametrize(("loss", "runs"), [(2.0, 0), (2.01, 2)])
 def test_a_baseline_that_began_with_another_loss_runs_again(monkeypatch, loss, runs):
     ran, earlier = [], References(Reference([{"train/loss": 2.0}], {}, is_reused=True), None)
-    monkeypatch.setattr("harness.runner.baseline._run", lambda wanted, *_: ran.append(wanted))
+    monkeypatch.setattr("harness.runner.baseline._run_reference", lambda wanted, *_: ran.append(wanted))
     outcome = SimpleNamespace(rows=[{"train/loss": loss}], failure=None)
-    confirmed(earlier, outcome, setup("algorithm=hogwild", *SMALL), None, SimpleNamespace(say=print))
+    confirm_references(earlier, outcome, setup("algorithm=hogwild", *SMALL), None, SimpleNamespace(say=print))
     assert len(ran) == runs
 
 
@@ -105,7 +108,7 @@ def test_a_baseline_that_began_with_another_loss_runs_again(monkeypatch, loss, r
 def test_a_disturbed_baseline_of_an_earlier_command_runs_again(monkeypatch, tmp_path, lost, is_own, runs):
     ran, rates = [], {"perf__samples_per_s": 5.0, "time__run_s": 2.0, "perf__disturbed_frac": lost}
     record = Record(write_run(tmp_path / "run", **rates))
-    monkeypatch.setattr("harness.runner.baseline._run", lambda wanted, *_: ran.append(wanted))
+    monkeypatch.setattr("harness.runner.baseline._run_reference", lambda wanted, *_: ran.append(wanted))
     monkeypatch.setattr("harness.runner.baseline._measured_here", {record.summary()["run/id"]} if is_own else set())
     index = SimpleNamespace(find=lambda key: record)
     find_references(setup("algorithm=hogwild", *SMALL), index, SimpleNamespace(say=print))

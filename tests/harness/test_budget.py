@@ -8,9 +8,9 @@ from composed import setup
 from rich.console import Console
 
 from harness.errors import UserError
-from harness.runner.setup import run_info
-from harness.runner.trial import execute
-from harness.runner.warning import warning
+from harness.runner.identity import describe_run
+from harness.runner.trial import execute_setup
+from harness.runner.warning import find_warning
 from harness.target import Target, is_rough
 from harness.terminal.progress import Progress
 
@@ -21,7 +21,7 @@ ROWS = ("problem.synthetic_samples=4000", "problem.synthetic_features=2000", "tr
 
 def outcome_of(*overrides):
     own = setup(*overrides)
-    found = execute(own, run_info(own, {}, None), "", Progress(Console(quiet=True)))
+    found = execute_setup(own, describe_run(own, {}, None), "", Progress(Console(quiet=True)))
     assert found.failure is None, found.failure
     return found
 
@@ -139,7 +139,7 @@ def test_an_impossible_budget_or_target_is_refused(settings, said):
 @pytest.mark.parametrize(("last", "warns"), [(0.5, False), (1.5, True)])
 def test_a_run_that_reaches_its_target_and_leaves_it_again_gets_a_warning(last, warns):
     rows = [{"train/loss": loss} for loss in (2.0, 0.3, last)]
-    found = warning(setup(*FAST), {"target/value": 0.4, "target/time_s": 1.0}, rows, None)
+    found = find_warning(setup(*FAST), {"target/value": 0.4, "target/time_s": 1.0}, rows, None)
     assert found.startswith("the run only passed through its target") == warns
 
 

@@ -24,8 +24,8 @@ from harness.core.checkpoints.folder import Checkpoint, CheckpointFolder
 from harness.core.checkpoints.spent import Spent
 from harness.errors import UserError
 from harness.records.record import Record
-from harness.runner.check import check
-from harness.runner.lock import alone_in
+from harness.runner.check import check_setup
+from harness.runner.lock import lock_folder
 from harness.state.stateful import plain
 from harness.terminal.commands import typed
 
@@ -141,8 +141,8 @@ class Twice(AllReduce):
 def test_an_algorithm_that_does_not_declare_its_state_is_refused(tmp_path):
     setup = small(SAVING)
     with pytest.raises(UserError, match=r"checkpoint\.every_epochs .* Older .* does not declare its state"):
-        check(replace(setup, algorithm=Older(**vars(setup.algorithm))))
-    twice = outcome_of(check(replace(setup, algorithm=Twice(**vars(setup.algorithm))))[0], tmp_path)
+        check_setup(replace(setup, algorithm=Older(**vars(setup.algorithm))))
+    twice = outcome_of(check_setup(replace(setup, algorithm=Twice(**vars(setup.algorithm))))[0], tmp_path)
     assert "call worker.batches once" in str(twice.failure)
 
 
@@ -174,7 +174,7 @@ def test_resume_repeats_the_arguments_of_the_run_unless_they_are_given_again(tmp
         "seed=1",
         "checkpoint.every_epochs=2",
     ]
-    with alone_in(tmp_path), pytest.raises(UserError, match="still running"), alone_in(tmp_path):
+    with lock_folder(tmp_path), pytest.raises(UserError, match="still running"), lock_folder(tmp_path):
         pass
 
 

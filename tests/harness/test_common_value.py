@@ -9,11 +9,11 @@ from rich.console import Console
 from harness.compare.baselines import shared
 from harness.compare.runs import read_runs
 from harness.records.metrics import compare_at_common_value
-from harness.runner.baseline_setups import alone
-from harness.runner.baseline_size import for_throughput
+from harness.runner.baseline_setups import keep_one_worker
+from harness.runner.baseline_size import keep_first_steps
+from harness.runner.identity import describe_run
 from harness.runner.references import Reference
-from harness.runner.run import recorded
-from harness.runner.setup import run_info
+from harness.runner.run import execute_and_record
 from harness.target import Target
 from harness.terminal.progress import Progress
 
@@ -32,7 +32,9 @@ def trained(runs_dir, *overrides):
     """The summary of a run with its baselines."""
     composed = setup(*DIGITS, f"runs_dir={runs_dir}", *overrides)
     progress = Progress(Console(file=io.StringIO()))
-    return recorded(composed, run_info(composed, {}, None), [], runs_dir / "day" / "run", progress).summary
+    return execute_and_record(
+        composed, describe_run(composed, {}, None), [], runs_dir / "day" / "run", progress
+    ).summary
 
 
 def test_runs_are_compared_where_the_worse_one_is_at_its_best():
@@ -74,5 +76,5 @@ def test_a_run_without_a_speedup_to_its_target_has_both_numbers_at_its_best_loss
 
 def test_a_native_kernel_runs_whole_on_one_worker():
     chosen = ["hardware=sim_numa2", "problem=least_squares", "budget.epochs=100"]
-    assert for_throughput(alone(setup("algorithm=hogwild", *chosen))) is None
-    assert for_throughput(alone(setup("algorithm=all_reduce", *chosen))).epochs == pytest.approx(10)
+    assert keep_first_steps(keep_one_worker(setup("algorithm=hogwild", *chosen))) is None
+    assert keep_first_steps(keep_one_worker(setup("algorithm=all_reduce", *chosen))).epochs == pytest.approx(10)

@@ -17,7 +17,7 @@ from hardware.real.signals import deferred
 from harness.errors import Diverged, UserError
 from harness.problems.classes import measure
 from harness.runner import live
-from harness.state.pretrained import quiet
+from harness.state.pretrained import silence_transformers
 
 slow = pytest.mark.slow
 COMMON = "hardware=cpu", "tracking=files", "budget.observations=3", "target.loss=null", *ADAMW
@@ -140,7 +140,7 @@ def test_transformers_loads_the_pretrained_model_that_workers_have_trained(algor
     sizes = {"hidden_size": 8, "intermediate_size": 8, "num_hidden_layers": 2, "num_attention_heads": 2}
     config = transformers.LlamaConfig(vocab_size=256, initializer_range=0.5, **sizes)
     torch.manual_seed(0)
-    with quiet():
+    with silence_transformers():
         transformers.LlamaForCausalLM(config).save_pretrained(tmp_path / "base")
     words = f"problem=huggingface problem.model={tmp_path / 'base'} problem.path={__file__} problem.tokenizer=bytes"
     words += " problem.max_samples=8 algorithm.learning_rate=0.01"
@@ -148,7 +148,7 @@ def test_transformers_loads_the_pretrained_model_that_workers_have_trained(algor
     setup = composed.checked(*words.split(), *COMMON)[0]
     outcome = outcome_of(setup, tmp_path / "run")
     assert setup.evaluates_on_workers and outcome.failure is None, outcome.failure
-    with torch.no_grad(), quiet():
+    with torch.no_grad(), silence_transformers():
         loaded = setup.problem.evaluate(transformers.AutoModelForCausalLM.from_pretrained(tmp_path / "run"))
     assert outcome.summary["train/loss"] == pytest.approx(loaded["train/loss"])
     assert outcome.summary["train/loss"] < 0.999 * outcome.rows[0]["train/loss"]

@@ -14,7 +14,7 @@ from hardware.real.stragglers import Straggler
 from hardware.real.timing.host_clock import HostClock
 from harness.core.checkpoints.spent import PARTS
 from harness.errors import UserError
-from harness.runner.check import check
+from harness.runner.check import check_setup
 from harness.runner.faults import Faults
 
 # five steps of 6 s, and a save of 1 s after the second and the fourth
@@ -104,7 +104,7 @@ class Waiting(AllReduce):
 
 def test_a_real_worker_is_killed_and_the_run_ends_with_the_same_weights(tmp_path):
     chosen = small("hardware=cpu", "checkpoint.every_epochs=0.2", "faults.times_s=[0.35]", "faults.restart_s=0.1")
-    outcome = outcome_of(check(replace(chosen, algorithm=Waiting(**vars(chosen.algorithm))))[0], tmp_path)
+    outcome = outcome_of(check_setup(replace(chosen, algorithm=Waiting(**vars(chosen.algorithm))))[0], tmp_path)
     whole = outcome_of(small("hardware=cpu"), tmp_path / "whole")
     assert weights_of(outcome, tmp_path) == weights_of(whole, tmp_path / "whole")
     assert [each["time_s"] for each in outcome.summary["goodput/faults"]] == [0.35]

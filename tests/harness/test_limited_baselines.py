@@ -21,10 +21,10 @@ from harness.errors import WorkerFailed
 from harness.records.outcome import Outcome
 from harness.records.record import Record
 from harness.runner import baseline, baseline_size, run
-from harness.runner.baseline import sequential
+from harness.runner.baseline import make_baseline
 from harness.runner.baseline_size import Pace, TooLong, why_no_room
+from harness.runner.identity import describe_run
 from harness.runner.kept_baselines import FILE, KeptBaselines
-from harness.runner.setup import run_info
 from harness.terminal.progress import Progress
 from harness.terminal.summary import show
 
@@ -38,7 +38,7 @@ class Job:
     """Runs commands in one folder, and lists the baselines that they train as (algorithm, epochs)."""
 
     def __init__(self, root, monkeypatch):
-        self.root, self.trained, self.failures, execute = root, [], [], baseline.execute
+        self.root, self.trained, self.failures, execute = root, [], [], baseline.execute_setup
 
         def counted(wanted, info, *arguments, **options):
             self.trained.append((wanted.choices["algorithm"], round(wanted.epochs, 2)))
@@ -46,17 +46,17 @@ class Job:
                 return Outcome([], info.stamp([]), {}, [], failure)
             return execute(wanted, info, *arguments, **options)
 
-        monkeypatch.setattr(baseline, "execute", counted)
+        monkeypatch.setattr(baseline, "execute_setup", counted)
 
     def __call__(self, *overrides, failures=()):
         self.trained, self.failures, folder = [], [*failures], self.root / "day" / "run"
         composed, printed = setup(*DIGITS, f"runs_dir={self.root}", *overrides), io.StringIO()
         config = {"baseline": composed.settings.baseline, "algorithm": {"batch_size": composed.algorithm.batch_size}}
-        info, console = run_info(composed, config, None), Console(file=printed, width=400)
+        info, console = describe_run(composed, config, None), Console(file=printed, width=400)
         resumes = (folder / "manifest.json").exists()
         if resumes:
             (folder / "history.jsonl").unlink(missing_ok=True)  # it begins anew, since no checkpoint is left
-        self.outcome = run.recorded(composed, info, [], folder, Progress(console), resumes=resumes)
+        self.outcome = run.execute_and_record(composed, info, [], folder, Progress(console), resumes=resumes)
         if self.outcome.failure is None:
             show(console, "", self.outcome.summary, "", "")
         self.printed = printed.getvalue()
@@ -81,12 +81,12 @@ SHORT = [("sgd", 0.17), ("all_reduce", 0.17)]  # 10 steps of 24 samples, of 1,43
     ],
 )
 def test_the_sequential_baseline_accumulates_gradients_if_the_batch_may_not_fit(chosen, passes):
-    assert sequential(setup(*DIGITS, *chosen)).algorithm.accumulate == passes
+    assert make_baseline(setup(*DIGITS, *chosen)).algorithm.accumulate == passes
 
 
 @pytest.mark.parametrize(("optimizer", "copies"), [("sgd", 2), ("momentum", 3), ("adamw", 4)])
 def test_a_baseline_needs_memory_for_weights_gradients_and_optimizer_state(monkeypatch, optimizer, copies):
-    wanted = sequential(setup(*DIGITS, SIMULATED, LARGE, f"algorithm/optimizer={optimizer}"))
+    wanted = make_baseline(setup(*DIGITS, SIMULATED, LARGE, f"algorithm/optimizer={optimizer}"))
     needed = copies * sum(each.nbytes for each in wanted.problem.build_model(torch.device("cpu"), 0).parameters())
     for free, fits in ((needed, True), (needed - 1, False)):
         monkeypatch.setattr(baseline_size, "free_bytes", lambda free=free: free)
@@ -154,7 +154,9 @@ def test_a_baselines_measured_pace_excludes_the_start_and_evaluation_pauses(monk
 def test_a_baseline_whose_pace_is_too_slow_is_ended_and_measured_briefly(job, monkeypatch, chosen):
     for name, value in (("PILOT_S", 0.05), ("LONG_S", 0.0)):
         monkeypatch.setattr(baseline_size, name, value)
-    monkeypatch.setattr(run, "execute", lambda own, *rest: baseline.execute(baseline_size.shortened(own), *rest))
+    monkeypatch.setattr(
+        run, "execute_setup", lambda own, *rest: baseline.execute_setup(baseline_size.shorten_run(own), *rest)
+    )
     summary = job("hardware=cpu", "budget.epochs=100000", *chosen, *["algorithm.batch_size=1"] * (len(chosen) > 1))
     assert job.outcome.failure is None and "it would take" in summary["speedup/baseline_limit"]
     assert "speedup/throughput" in summary and len([*(job.root / "baselines").iterdir()]) == 2
@@ -165,7 +167,7 @@ def test_a_resume_reuses_its_baselines_and_reports_only_the_speedups_that_they_s
     first = job.outcome.summary
     assert job.trained == WHOLE and first.keys() >= AT_TARGET
     monkeypatch.setattr(platform, "node", lambda: "another-host")
-    monkeypatch.setattr(baseline, "_own_code", lambda: "another version")
+    monkeypatch.setattr(baseline, "_hash_own_code", lambda: "another version")
     job.root = shutil.copytree(job.root / "day", tmp_path / "moved" / "day").parent
     for changes, known in [
         ([], {"speedup/throughput", *AT_TARGET}),
@@ -204,7 +206,7 @@ def test_successive_jobs_that_end_during_baselines_still_make_progress(job):
 def test_a_run_of_an_earlier_version_finds_its_baselines_or_resumes_without_them(job, monkeypatch):
     monkeypatch.setattr(run.CheckpointFolder, "finish", lambda self, keep: None)
     first = job(SIMULATED, SAVES)
-    monkeypatch.setattr(baseline, "_own_code", lambda: "another version")
+    monkeypatch.setattr(baseline, "_hash_own_code", lambda: "another version")
     kept = job.root / "day" / "run" / FILE
     assert json.loads(kept.read_text())["runs"].keys() == {"baseline", "alone"}
     kept.unlink()

@@ -12,7 +12,7 @@ from harness.core.contract.interleaving import Interleaving
 from harness.core.worker.index_sampler import IndexSampler
 from harness.core.worker.program import Program
 from harness.errors import UserError
-from harness.runner.trial import averaged, evaluate
+from harness.runner.trial import average_snapshots, evaluate_snapshots
 from harness.sampling.local_policies import ByLabel, Dirichlet, Sharded
 from harness.sampling.policies import DataPolicy, Partitioned
 from tests.harness.test_data import CONSTANT, SAMPLES, Claiming, Counting, sampled
@@ -154,8 +154,8 @@ def curve(data, algorithm, *how):
     composed = setup(*chosen, "budget.observations=4")
     done = composed.machine.execute(composed.program(), lambda samples: None)
     assert done.failure is None
-    seen, spreads = averaged(done.observations, 4)
-    losses = [values["train/loss"] for values in evaluate(composed.problem, 0, seen)]
+    seen, spreads = average_snapshots(done.observations, 4)
+    losses = [values["train/loss"] for values in evaluate_snapshots(composed.problem, 0, seen)]
     return losses, [spread["stat/consensus_distance"] for spread in spreads]
 
 
@@ -179,8 +179,8 @@ def test_each_kind_of_algorithm_converges_with_local_data(algorithm, data):
                      "budget.observations=2", "budget.epochs=2", "algorithm.learning_rate=0.5")  # fmt: skip
     done = composed.machine.execute(composed.program(), lambda samples: None)
     assert done.failure is None
-    seen, _ = averaged(done.observations, composed.num_workers)
-    losses = [values["train/loss"] for values in evaluate(composed.problem, 0, seen)]
+    seen, _ = average_snapshots(done.observations, composed.num_workers)
+    losses = [values["train/loss"] for values in evaluate_snapshots(composed.problem, 0, seen)]
     assert losses[-1] < 0.7 * 2.3  # ln 10 is that of a guess
 
 
@@ -193,7 +193,7 @@ def test_native_kernels_visit_each_workers_shard(data, hardware):
     assert done.failure is None
     assert done.observations[-1].samples == composed.program().budget_samples
     if hardware == "sim_numa2":  # on a busy machine one thread may do all there is, on its own samples
-        (loss,) = [values["train/loss"] for values in evaluate(composed.problem, 0, done.observations[-1:])]
+        (loss,) = [values["train/loss"] for values in evaluate_snapshots(composed.problem, 0, done.observations[-1:])]
         assert loss < 0.65  # ln 2 is that of the first model
 
 

@@ -10,8 +10,8 @@ from harness.core.contract.interleaving import FILE, write
 from harness.errors import UserError
 from harness.records.manifest import RunInfo, git_state, host, manifest, new_run_id, pair_id, run_name, versions
 from harness.records.record import Record
-from harness.runner.baseline import alone, sequential
-from harness.runner.setup import run_info
+from harness.runner.baseline import keep_one_worker, make_baseline
+from harness.runner.identity import describe_run
 
 INFO = RunInfo("ab12", "real-sgd-cpu-w1-s0", "real", "wall", 1, 0, "p", "q", "g", ["t"], {"seed": 0})
 
@@ -27,14 +27,14 @@ def test_names_of_twins_differ_only_in_the_first_word():
 def test_names_show_settings_that_differ_from_the_yaml_file():
     changed = ["algorithm.locking=atomic", "algorithm.sharing=shared", "algorithm.learning_rate=0.5"]
     run = setup("algorithm=hogwild", "hardware=sim_cpu", "hardware.num_workers=2", *changed)
-    names = [run_info(each, {}, None).name for each in (run, alone(run), sequential(run))]
+    names = [describe_run(each, {}, None).name for each in (run, keep_one_worker(run), make_baseline(run))]
     said = "hogwild(learning_rate=0.5,locking=atomic)"
     assert names == [f"sim-{said}-cpu-w2-s0", f"sim-{said}-cpu-w1-s0", "sim-sgd(learning_rate=0.5)-cpu-w1-s0"]
 
 
 def test_a_part_of_an_algorithm_is_named_by_its_option():
     def name(*overrides):
-        return run_info(setup(*overrides, "hardware=sim_numa2", "problem=least_squares"), {}, None).name
+        return describe_run(setup(*overrides, "hardware=sim_numa2", "problem=least_squares"), {}, None).name
 
     assert name("algorithm=sgd") == "sim-sgd-numa2-w1-s0"
     assert name("algorithm=sgd", "algorithm/optimizer=adam") == "sim-sgd(optimizer=adam)-numa2-w1-s0"
@@ -61,7 +61,7 @@ def test_replaying_a_run_with_other_settings_names_the_differences(change, said,
     given = ["algorithm=gossip", "hardware=sim_ethernet", "problem=digits_mlp", "algorithm.learning_rate=0.1"]
     given += ["hardware.num_workers=2", "budget.epochs=2"]
     first = setup(*given)
-    info = run_info(first, {}, None)
+    info = describe_run(first, {}, None)
     settings = {group: asdict(getattr(first, group)) for group in ("algorithm", "problem", "data")}
     settings |= {"seed": 0, "budget": asdict(first.settings.budget)}
     Record(tmp_path).start(manifest(replace(info, config=settings), []))

@@ -21,7 +21,7 @@ from algorithms.parts.step.gradient import squared_norm
 from harness.errors import UserError
 from harness.inspection.traits import trial_pass
 from harness.rules import given_settings
-from harness.runner.evaluation import restored_models
+from harness.runner.evaluation import restore_models
 
 
 @dataclass(frozen=True)
@@ -72,7 +72,7 @@ def with_vectors(usual):
 @pytest.mark.filterwarnings("ignore:.*averaged is deprecated:DeprecationWarning")
 def test_an_algorithm_written_for_flat_vectors_equals_the_plain_loop(algorithm, optimizer):
     problem = problem_of(Architecture(frozen=0, norm="BatchNorm1d"))
-    ((model,),) = restored_models(problem, 0, executed(algorithm, problem, workers=1).observations)
+    ((model,),) = restore_models(problem, 0, executed(algorithm, problem, workers=1).observations)
     assert_equal(model.state_dict(), own_models.by_pytorch(problem, optimizer))
 
 

@@ -5,7 +5,7 @@ from composed import checked, setup
 from naming import lacks
 
 from harness.errors import UserError
-from harness.runner.setup import run_info
+from harness.runner.identity import describe_run
 
 RING, APART = ["algorithm.merge=ring"], "algorithm.sharing=replica_per_worker"
 
@@ -79,7 +79,7 @@ def test_a_budget_too_small_for_one_step_is_noted(epochs, noted):
 def test_settings_without_effect_are_noted_and_left_out_of_the_run_name(settings, cause):
     setup, notices = checked("algorithm=hogwild", "hardware=sim_numa2", *settings)
     assert any(each.startswith(f"{settings[-1]} ") and cause in each for each in notices)
-    assert settings[-1].removeprefix("algorithm.") not in run_info(setup, {}, None).name
+    assert settings[-1].removeprefix("algorithm.") not in describe_run(setup, {}, None).name
 
 
 SERVER, SEARCH = "algorithm=parameter_server", "algorithm=hyperparameter_search"
@@ -109,7 +109,7 @@ SYNCHRONOUS, ASHA = "algorithm.consistency=synchronous", "algorithm.strategy=ash
 def test_settings_of_other_policies_are_noted_and_left_out_of_the_run_name(chosen, given, cause):
     options = ["problem=digits_mlp", "hardware=sim_ethernet", "hardware.num_workers=4", f"algorithm.{given}"]
     setup, notices = checked(*chosen, *options)
-    assert (given in run_info(setup, {}, None).name) == (cause is None)
+    assert (given in describe_run(setup, {}, None).name) == (cause is None)
     assert [lacks(each, f"algorithm.{given} ", cause) for each in notices] == [[]] * (cause is not None)
 
 
@@ -147,7 +147,7 @@ def test_events_beyond_the_budget_are_noted(chosen, named):
 
 def test_settings_with_an_effect_are_in_the_run_name():
     setup, notices = checked("algorithm=hogwild", "hardware=sim_numa2", "algorithm.sharing=hot_replica", *RING)
-    assert not notices and "(sharing=hot_replica, merge=ring)" in run_info(setup, {}, None).name.replace(",", ", ")
+    assert not notices and "(sharing=hot_replica, merge=ring)" in describe_run(setup, {}, None).name.replace(",", ", ")
 
 
 def test_more_hot_coordinates_than_the_model_has_are_noted():

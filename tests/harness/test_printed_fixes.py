@@ -8,15 +8,15 @@ from commands import command
 from composed import checked, setup
 
 from harness.errors import UserError
-from harness.runner.remedies import overrides
+from harness.runner.remedies import merge_overrides
 
 SMALL = "problem=digits_mlp problem.test_fraction=0.97 hardware=sim_numa2 hardware.num_workers=8 tracking=none"
 
 
 def test_a_suggested_command_does_not_resume_the_run_that_printed_it():
     resumed = ["algorithm=ddp", "checkpoint.keep=2", "checkpoint.resume_from=1", "++resume=true"]
-    assert overrides(resumed, ["seed=1"]) == ["algorithm=ddp", "checkpoint.keep=2", "seed=1"]
-    assert overrides(["++resume=auto"], []) == ["++resume=auto"]  # another command has a run of its own
+    assert merge_overrides(resumed, ["seed=1"]) == ["algorithm=ddp", "checkpoint.keep=2", "seed=1"]
+    assert merge_overrides(["++resume=auto"], []) == ["++resume=auto"]  # another command has a run of its own
 
 
 @pytest.mark.parametrize(

@@ -31,7 +31,7 @@ from harness.records.jobs import Command, jobs_of
 from harness.records.places import Places
 from harness.records.record import Record
 from harness.runner import lock
-from harness.runner.lock import alone_in
+from harness.runner.lock import lock_folder
 from harness.settings.folders import CONF
 
 MODULE = """
@@ -278,9 +278,9 @@ def test_a_run_lock_of_another_host_counts_only_while_its_heartbeat_goes_on(tmp_
     with monkeypatch.context() as patched, pytest.raises(UserError, match=r"running \(process 12 on elsewhere\)"):
         patched.setattr(lock, "SILENCE_S", PATIENCE_S)
         patched.setattr(lock.time, "sleep", lambda seconds: os.utime(note, (0, time.time() + 1)))
-        with alone_in(tmp_path):
+        with lock_folder(tmp_path):
             pass
-    with alone_in(tmp_path):
+    with lock_folder(tmp_path):
         assert note.read_text().split()[1] == str(os.getpid())
     assert not note.exists()
 
@@ -313,7 +313,7 @@ def test_a_sweep_continues_when_it_is_repeated_but_not_while_it_or_a_job_runs(pr
     assert typed(*sweep, stops=True, **slurm(7))[0] == 130
     (folder,) = project.glob("runs/sweeps/*")
     for held, what in ((folder, "sweep"), (runs(project)[0], "job")):
-        with alone_in(held):
+        with lock_folder(held):
             status, said = typed("-m", "resume=last")
         assert status == 1 and f"the {what} in runs/sweeps" in said and "still running" in said
     assert typed(*sweep, **slurm(7, 1))[0] == 0 and statuses(project) == ["finished"] * 2

@@ -11,8 +11,8 @@ from harness.compare.baselines import shared
 from harness.compare.runs import read_runs
 from harness.errors import WorkerFailed
 from harness.runner import retiming
-from harness.runner.run import recorded
-from harness.runner.setup import run_info
+from harness.runner.identity import describe_run
+from harness.runner.run import execute_and_record
 from harness.terminal.progress import Progress
 
 SMALL = ["problem=digits_mlp", "problem.hidden_sizes=[16]", "budget.steps=24", "budget.observations=1"]
@@ -23,7 +23,7 @@ SIMULATED = ["hardware=sim_ethernet", "hardware/compute=fixed"]
 def train(runs_dir, *overrides):
     composed = setup(*SMALL, f"runs_dir={runs_dir}", *overrides)
     progress = Progress(Console(file=io.StringIO()))
-    return recorded(composed, run_info(composed, {}, None), [], runs_dir / "day" / "run", progress)
+    return execute_and_record(composed, describe_run(composed, {}, None), [], runs_dir / "day" / "run", progress)
 
 
 @pytest.fixture

@@ -224,6 +224,7 @@ def test_the_manifest_says_where_private_replicas_and_loaded_rows_lie(sharing, m
 
 @pytest.mark.parametrize("data", PER_NODE)
 @pytest.mark.parametrize("order", ["index", "permuted"])
+@pytest.mark.linux("memory that is bound to a node")
 def test_rows_of_virtual_sockets_are_bound_to_their_physical_numa_node(data, order):
     done = run("hardware=numa2", "hardware.num_workers=2", f"data={data}", f"data.order={order}")
     placement = done.facts["placement"]

@@ -8,8 +8,8 @@ import pytest
 from commands import command
 from composed import setup
 
-from harness.runner.remedies import overrides, remedy
-from harness.runner.slowdown import causes, is_slower
+from harness.runner.remedies import merge_overrides, suggest_remedy
+from harness.runner.slowdown import find_causes, is_slower
 
 SPARSE = "hardware=sim_numa2 problem.synthetic_samples=20000 budget.epochs=2 target.loss=0.55"
 DIGITS = "hardware=sim_ethernet problem=digits_mlp budget.epochs=0.6 target.loss=2.1"
@@ -56,7 +56,7 @@ def test_the_printed_command_reaches_the_target_sooner(tmp_path, settings, cause
 def test_the_largest_cause_of_a_slowdown_is_listed_first(measured, kind):
     alone = {"run/num_workers": 1, "perf/samples_per_s": 100}
     run = {"run/num_workers": 2, "perf/samples_per_s": 58, "run/tags": []} | measured
-    assert causes(setup(*SPARSE.split()), run, alone, alone)[0].kind == kind
+    assert find_causes(setup(*SPARSE.split()), run, alone, alone)[0].kind == kind
 
 
 ALONE = {"run/num_workers": 1, "perf/samples_per_s": 100, "stat/epochs_to_target": 1}
@@ -87,20 +87,20 @@ def summarize(comm=0.0, idle=0.0, longer=1.0):
 )
 def test_a_cause_costs_the_speedup_from_removing_it(settings, run, kind, cost):
     slow = setup(*f"{DIGITS} algorithm=all_reduce hardware.num_workers=4 {settings}".split())
-    first = causes(slow, run, ALONE, ALONE)[0]
+    first = find_causes(slow, run, ALONE, ALONE)[0]
     assert (first.kind, first.cost) == (kind, pytest.approx(cost))
 
 
 @pytest.mark.parametrize(("steps", "advice"), [(1000, "algorithm.period=36"), (50, "algorithm=sgd")])
 def test_a_period_is_suggested_only_if_it_can_remove_the_communication(steps, advice):
     slow = setup(*DIGITS.split(), "algorithm=all_reduce")
-    assert advice in remedy("communication", slow, True, False, cost=10, run={"stat/steps_to_target": steps})
+    assert advice in suggest_remedy("communication", slow, True, False, cost=10, run={"stat/steps_to_target": steps})
 
 
 def test_equal_devices_replace_the_settings_of_slow_ones():
     typed = ["algorithm=federated", "algorithm/devices=lognormal", "algorithm.devices.sigma=3"]
-    settings = remedy("devices", setup(*DIGITS.split(), *typed), reached=True, is_faster_alone=False)
-    assert overrides(typed, settings) == ["algorithm=federated", "algorithm/devices=equal"]
+    settings = suggest_remedy("devices", setup(*DIGITS.split(), *typed), reached=True, is_faster_alone=False)
+    assert merge_overrides(typed, settings) == ["algorithm=federated", "algorithm/devices=equal"]
 
 
 def test_a_missed_target_counts_as_slower_once_the_baseline_would_have_finished():
@@ -112,7 +112,7 @@ def test_a_missed_target_counts_as_slower_once_the_baseline_would_have_finished(
 def test_advice_to_switch_algorithm_keeps_the_optimizer_and_drops_other_settings():
     typed = [*DIGITS.split(), "algorithm=diloco", "algorithm.period=3", "algorithm.optimizer.weight_decay=0.3"]
     slow = setup(*typed)
-    new = setup(*overrides(typed, remedy("waiting", slow, reached=True, is_faster_alone=False)))
+    new = setup(*merge_overrides(typed, suggest_remedy("waiting", slow, reached=True, is_faster_alone=False)))
     assert new.choices["algorithm"] == "sgd"
     for key in ("optimizer", "learning_rate", "batch_size"):
         assert getattr(new.algorithm, key) == getattr(slow.algorithm, key)

@@ -23,7 +23,7 @@ from harness.environment.system import allowed_cpus
 from harness.errors import UserError
 from harness.records import stored_calibration
 from harness.runner import calibrating
-from harness.runner.run import run
+from harness.runner.run import run_config
 from harness.settings.composing import composed
 from harness.settings.invocation import Invocation, restored
 
@@ -193,7 +193,7 @@ def run_in(directory, *overrides, resumes=False):
     with restored():
         config = composed([*given, "checkpoint.every_s=1000", "checkpoint.keep=1", *overrides], as_hydra=True)
         Invocation.current().move_to(directory)
-        run(OmegaConf.masked_copy(config, [key for key in config if key != "hydra"]), resumes=resumes)
+        run_config(OmegaConf.masked_copy(config, [key for key in config if key != "hydra"]), resumes=resumes)
     return json.loads((directory / "manifest.json").read_text())
 
 

@@ -14,10 +14,10 @@ from rich.console import Console
 from algorithms.flat import flat_parameters
 from harness.errors import UserError, WorkerFailed
 from harness.problems.batch import Batch, message_bytes, packed, unpacked
-from harness.runner.baseline import alone, run_key, sequential
-from harness.runner.check import check
-from harness.runner.setup import run_info
-from harness.runner.trial import averaged, evaluate, execute
+from harness.runner.baseline import keep_one_worker, make_baseline, run_key
+from harness.runner.check import check_setup
+from harness.runner.identity import describe_run
+from harness.runner.trial import average_snapshots, evaluate_snapshots, execute_setup
 from harness.terminal.progress import Progress
 from tests.hardware.toys import DyingServer, Mean, MeetsAndBeginsAgain
 from tests.harness.test_problems import OPTIONS, somewhere
@@ -40,7 +40,7 @@ def run(*overrides, algorithm="all_reduce", workers=2, hardware=SIM):
 
 
 def last_model(done, workers):
-    return averaged(done.observations, workers)[0][-1].parameters
+    return average_snapshots(done.observations, workers)[0][-1].parameters
 
 
 def sent_bytes(done):
@@ -111,7 +111,7 @@ def test_asynchronous_algorithms_spend_the_budget_and_learn(algorithm):
     done = composed.machine.execute(composed.program(), lambda samples: None)
     assert done.failure is None
     assert done.observations[-1].samples == composed.program().budget_samples
-    (loss,) = evaluate(composed.problem, 0, averaged(done.observations, 3)[0][-1:])
+    (loss,) = evaluate_snapshots(composed.problem, 0, average_snapshots(done.observations, 3)[0][-1:])
     assert loss["train/loss"] < 0.8 * 2.3  # ln 10 is that of a guess
 
 
@@ -226,7 +226,7 @@ def test_servers_are_in_the_summary():
     composed = setup(*MLP, EPOCHS, "algorithm=parameter_server", STREAMED, SIM, "hardware.num_workers=2",
                      "data.num_servers=2")  # fmt: skip
     progress = Progress(Console(file=io.StringIO()))
-    summary = execute(composed, run_info(composed, {}, None), "run", progress).summary
+    summary = execute_setup(composed, describe_run(composed, {}, None), "run", progress).summary
     assert (summary["run/num_workers"], summary["run/num_servers"]) == (2, 3)
 
 
@@ -266,15 +266,15 @@ def test_rows_are_streamed_to_processes_with_any_simd_setting():
 def test_a_problem_without_gather_is_refused():
     composed = replace(setup(*MLP, "algorithm=all_reduce", STREAMED, SIM), problem=Mean("float64", 0.1, 1, 0.1, 0.0))
     with pytest.raises(UserError, match="`gather`"):
-        check(composed)
+        check_setup(composed)
 
 
 def test_the_baseline_uses_local_data():
     streamed, at_hand = (setup(*MLP, "algorithm=all_reduce", data, SIM) for data in (STREAMED, "data=partitioned"))
-    assert run_key(sequential(streamed)) == run_key(sequential(at_hand))
-    ids = [run_info(each, {}, None) for each in (streamed, at_hand)]
+    assert run_key(make_baseline(streamed)) == run_key(make_baseline(at_hand))
+    ids = [describe_run(each, {}, None) for each in (streamed, at_hand)]
     assert ids[0].problem_id == ids[1].problem_id and ids[0].pair_id != ids[1].pair_id
-    assert alone(streamed).data == streamed.data
+    assert keep_one_worker(streamed).data == streamed.data
 
 
 def test_servers_take_cores_from_workers_on_a_full_machine():

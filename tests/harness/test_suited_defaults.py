@@ -14,10 +14,11 @@ from harness.compare.labels import settings
 from harness.errors import UserError
 from harness.records.manifest import manifest
 from harness.records.record import Record
-from harness.runner.check import check
-from harness.runner.run import run
-from harness.runner.setup import compose, run_info
-from harness.runner.tuned import MOST_EPOCHS, until_target
+from harness.runner.check import check_setup
+from harness.runner.identity import describe_run
+from harness.runner.run import run_config
+from harness.runner.setup import build_setup
+from harness.runner.tuned import MOST_EPOCHS, stop_at_target
 from harness.settings.composing import composed
 from harness.settings.defaults import Defaults
 from harness.settings.folders import CONF
@@ -32,7 +33,7 @@ ADAMW, DIGITS = "algorithm/optimizer=adamw", "problem=digits_mlp"
 def typed(*overrides, config_dir=None):
     """The unchecked setup of a command line, and its configuration."""
     config = composed([SIMULATED, *overrides], config_dir, as_hydra=True)
-    return compose(config), OmegaConf.masked_copy(config, [key for key in config if key != "hydra"])
+    return build_setup(config), OmegaConf.masked_copy(config, [key for key in config if key != "hydra"])
 
 
 @pytest.mark.parametrize(
@@ -66,7 +67,7 @@ def test_only_a_default_learning_rate_and_budget_give_way(overrides, rate, epoch
     setup, config = typed(*overrides)
     assert (setup.algorithm.learning_rate, setup.settings.budget.epochs) == (rate, epochs)
     assert (config.algorithm.learning_rate, config.budget.epochs) == (rate, epochs)
-    assert compose(config) == setup
+    assert build_setup(config) == setup
 
 
 def test_values_in_a_users_files_keep_their_meaning(tmp_path):
@@ -95,11 +96,11 @@ def test_values_in_a_users_files_keep_their_meaning(tmp_path):
 )
 def test_a_default_that_another_option_refuses_gives_way_unless_it_is_typed(chosen, default):
     overrides = [*chosen.split(), *([] if "num_workers" in default else [FEW])]
-    notices = check(typed(*overrides)[0])[1]
+    notices = check_setup(typed(*overrides)[0])[1]
     key = default.partition("=")[0]
     assert any(each.startswith(key.replace("/", ".")) and "replaces the default" in each for each in notices)
     with pytest.raises(UserError, match=key.rpartition(".")[2]):
-        check(typed(*overrides, default)[0])
+        check_setup(typed(*overrides, default)[0])
 
 
 @pytest.mark.parametrize(
@@ -108,11 +109,11 @@ def test_a_default_that_another_option_refuses_gives_way_unless_it_is_typed(chos
 )
 def test_workers_that_the_hardware_would_refuse_give_way_unless_they_are_typed(algorithm, hardware, offered, used):
     chosen = [f"algorithm={algorithm}", f"hardware={hardware}", DIGITS]
-    setup, notes = check(typed(*chosen)[0])
+    setup, notes = check_setup(typed(*chosen)[0])
     assert setup.num_workers == used
     assert any(note.startswith(f"hardware.num_workers={used} replaces") for note in notes)
     with pytest.raises(UserError):
-        check(typed(*chosen, f"hardware.num_workers={offered}")[0])
+        check_setup(typed(*chosen, f"hardware.num_workers={offered}")[0])
 
 
 def test_the_default_rate_of_logistic_regression_gives_way_to_the_curvature_of_other_data():
@@ -136,7 +137,7 @@ def test_defaults_that_follow_the_workers_leave_an_algorithm_one_name_and_one_li
     manifests = []
     for num_workers in (1, 2, 16):
         setup, config = typed("algorithm=gossip", f"hardware.num_workers={num_workers}")
-        manifests.append(manifest(run_info(setup, OmegaConf.to_container(config, resolve=True), None), []))
+        manifests.append(manifest(describe_run(setup, OmegaConf.to_container(config, resolve=True), None), []))
     assert [each["config"]["algorithm"]["learning_rate"] for each in manifests] == [512, 1024, 1024]
     assert all(each["name"].startswith("sim-gossip-") for each in manifests)
     assert len({frozenset(settings(each, "algorithm").items()) for each in manifests}) == 1
@@ -167,25 +168,25 @@ def test_an_option_that_an_experiment_chooses_is_kept(tmp_path):
     (tmp_path / "experiment/mine.yaml").write_text(text)
     chosen = ["algorithm=stochastic_gradient_push", "algorithm/compression=top_k", "experiment=mine", FEW]
     with pytest.raises(UserError, match="algorithm/mixing"):
-        check(typed(*chosen, config_dir=tmp_path)[0])
+        check_setup(typed(*chosen, config_dir=tmp_path)[0])
 
 
 def test_a_configuration_of_hydra_compose_keeps_its_values(monkeypatch):
     monkeypatch.setattr(HydraConfig.instance(), "cfg", None)
     config = composed([SIMULATED, "algorithm=diloco", "algorithm.learning_rate=0.004"])
     with as_hydra_run(config):
-        assert compose(config).algorithm.learning_rate == 4e-3
+        assert build_setup(config).algorithm.learning_rate == 4e-3
 
 
 def test_the_rows_of_a_tuning_have_the_batch_size_of_their_trials():
     (row,), _ = rows_of(["algorithm=hogwild", DIGITS, "hardware=sim_cpu"], [], None)
-    trial = compose(row.case.config("algorithm.learning_rate=0.5"))
+    trial = build_setup(row.case.config("algorithm.learning_rate=0.5"))
     assert row.setup.algorithm.batch_size == trial.algorithm.batch_size
 
 
 def test_a_budget_that_has_given_way_does_not_limit_the_trials_of_a_tuned_baseline():
     setup, _ = typed("algorithm=all_reduce", DIGITS)
-    assert setup.epochs == 20 and until_target(setup, 0, 1000).settings.budget.epochs == MOST_EPOCHS
+    assert setup.epochs == 20 and stop_at_target(setup, 0, 1000).settings.budget.epochs == MOST_EPOCHS
 
 
 def run_in(directory, *overrides, resumes=False):
@@ -195,7 +196,7 @@ def run_in(directory, *overrides, resumes=False):
     with restored():
         config = composed([SIMULATED, *quick, *saved, *overrides], as_hydra=True)
         Invocation.current().move_to(directory)
-        run(OmegaConf.masked_copy(config, [key for key in config if key != "hydra"]), resumes=resumes)
+        run_config(OmegaConf.masked_copy(config, [key for key in config if key != "hydra"]), resumes=resumes)
     return Record(directory).manifest()
 
 

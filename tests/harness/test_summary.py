@@ -3,7 +3,7 @@
 import pytest
 from rich.console import Console
 
-from harness.runner.warning import _rise
+from harness.runner.warning import _describe_rise
 from harness.terminal.summary import _doubt, show
 
 TIMED = {"run/id": "1", "speedup/baseline_id": "0", "run/num_workers": 2, "time/clock": "wall"}
@@ -51,7 +51,7 @@ def test_conflicts_are_printed_when_known_even_if_zero(capsys, found, line):
     [([0.7, 2.0, 0.6], ""), ([0.7, 2.648], "train/loss rose from 0.7 to 2.648"), ([0.7, 0.7], ""), ([None, None], "")],
 )
 def test_a_rising_loss_is_reported(losses, said):
-    assert _rise([{} if loss is None else {"train/loss": loss} for loss in losses]) == said
+    assert _describe_rise([{} if loss is None else {"train/loss": loss} for loss in losses]) == said
 
 
 @pytest.mark.parametrize(("mfu", "said"), [(1.06, "MFU 106% (above 100%: what causal"), (0.4, "MFU 40%, bubble 20%")])

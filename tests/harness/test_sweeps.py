@@ -16,10 +16,10 @@ from harness.commands.run import hydra_main
 from harness.commands.run.resume import continued
 from harness.commands.sweeps import journal, resume
 from harness.commands.sweeps.journal import Ended
-from harness.commands.sweeps.log import logged
+from harness.commands.sweeps.log import redirect_output
 from harness.commands.sweeps.plan import combinations
 from harness.errors import UserError
-from harness.runner.objective import objective
+from harness.runner.objective import read_objective
 from harness.settings.arguments import without_settings_of_swept
 from harness.settings.varied import folder_name, for_name, parsed, varying
 
@@ -229,12 +229,12 @@ def test_odd_and_long_values_give_safe_and_distinct_folders_and_names():
 
 
 def test_the_objective_is_a_summary_value_or_the_worst_possible(monkeypatch):
-    monkeypatch.setattr("harness.runner.objective.worst", lambda: math.inf)
+    monkeypatch.setattr("harness.runner.objective.get_worst_objective", lambda: math.inf)
     summary = {"train/loss": 0.5, "run/name": "x", "target/reached": False}
-    assert objective(summary, "train/loss") == 0.5 and objective(summary, "target/time_s") == math.inf
+    assert read_objective(summary, "train/loss") == 0.5 and read_objective(summary, "target/time_s") == math.inf
     for key in ("train/los", "run/name"):
         with pytest.raises(UserError, match=rf"^objective={key} .* train/loss"):
-            objective(summary, key)
+            read_objective(summary, key)
 
 
 @pytest.mark.parametrize(
@@ -243,15 +243,15 @@ def test_the_objective_is_a_summary_value_or_the_worst_possible(monkeypatch):
 )
 def test_an_objective_that_cannot_exist_is_refused_if_a_sweeper_optimises_it(summary, key, needed, monkeypatch):
     monkeypatch.setattr("harness.settings.invocation.Invocation.direction", None)
-    assert objective(summary, key) == math.inf
+    assert read_objective(summary, key) == math.inf
     monkeypatch.setattr("harness.settings.invocation.Invocation.direction", "maximize")
-    assert objective({"target/reached": False}, key) == -math.inf
+    assert read_objective({"target/reached": False}, key) == -math.inf
     with pytest.raises(UserError, match=f"^objective={key} needs {needed}"):
-        objective(summary, key)
+        read_objective(summary, key)
 
 
 def test_output_during_a_job_goes_only_to_that_jobs_log(tmp_path, capfd):
-    with logged(tmp_path / "log.txt"):
+    with redirect_output(tmp_path / "log.txt"):
         print("one")
         subprocess.run(["echo", "two"], check=True)
         os.write(2, b"three\n")

@@ -9,8 +9,8 @@ from composed import unchecked
 
 from harness.compare.cells import cells, twins
 from harness.compare.runs import read_runs
-from harness.runner.setup import compose
-from harness.runner.twin_command import twin_entries
+from harness.runner.setup import build_setup
+from harness.runner.twin_command import summarize_twin
 from harness.settings.composing import composed
 
 TINY = ["algorithm=gossip", "problem=digits_mlp", "budget.epochs=0.1", "budget.observations=2"]
@@ -23,7 +23,7 @@ def arguments_of(line):
 
 
 def twin_of(*overrides):
-    return arguments_of(twin_entries(compose(composed(overrides, as_hydra=True)))["run/twin_command"])
+    return arguments_of(summarize_twin(build_setup(composed(overrides, as_hydra=True)))["run/twin_command"])
 
 
 def test_the_printed_command_runs_and_is_paired_with_the_real_run(tmp_path):
@@ -50,18 +50,18 @@ def test_the_twin_keeps_stragglers_and_other_settings_but_names_no_real_run():
     real = ["hardware=cpu", "hardware.num_workers=3", "+hardware.stragglers={1:4.0}", "hardware.timeout_s=9"]
     twin = twin_of(*given, *real, "baseline=a1b2c3", "tracking.id=mine")
     assert twin == [*given, "hardware=sim_here", "hardware.num_workers=3", "+hardware.stragglers={1:4.0}"]
-    assert compose(composed(twin, as_hydra=True)).hardware.stragglers == {1: 4.0}
+    assert build_setup(composed(twin, as_hydra=True)).hardware.stragglers == {1: 4.0}
 
 
 def test_the_twin_of_namespaces_has_their_links():
     twin = twin_of("algorithm=gossip", "hardware=netns4", "hardware.network.latency_s=1e-5")
-    assert compose(composed(twin, as_hydra=True)).hardware.network.latency_s == 1e-5
+    assert build_setup(composed(twin, as_hydra=True)).hardware.network.latency_s == 1e-5
 
 
 def test_settings_that_the_simulator_lacks_are_named():
-    assert twin_entries(unchecked("hardware.intra_op_threads=2"))["run/twin_ignores"] == "hardware.intra_op_threads"
+    assert summarize_twin(unchecked("hardware.intra_op_threads=2"))["run/twin_ignores"] == "hardware.intra_op_threads"
 
 
 @pytest.mark.parametrize("hardware", ["sim_cpu", "gpus"])
 def test_runs_that_are_not_on_cores_have_no_twin(hardware):
-    assert twin_entries(unchecked("algorithm=ddp", f"hardware={hardware}")) == {}
+    assert summarize_twin(unchecked("algorithm=ddp", f"hardware={hardware}")) == {}

@@ -10,7 +10,7 @@ from own_models import EVERYTHING, assert_equal, by_pytorch, problem_of
 from safetensors.torch import load_file, save_file
 
 from harness.errors import UserError
-from harness.runner.baseline import alone, run_key
+from harness.runner.baseline import keep_one_worker, run_key
 from harness.state.weights import FILE
 
 CPU = torch.device("cpu")
@@ -32,7 +32,7 @@ def test_each_member_of_an_ensemble_has_a_file(tmp_path):
 
 def test_weights_are_not_saved_if_saving_is_off_or_for_baselines(tmp_path):
     assert outcome_of(small("weights.save=false"), tmp_path).weights is None
-    assert not alone(small()).settings.weights.save
+    assert not keep_one_worker(small()).settings.weights.save
 
 
 DIGITS = ["algorithm=all_reduce", "problem=digits_mlp", "problem.hidden_sizes=[4]", "hardware=sim_ethernet"]
@@ -43,7 +43,7 @@ def test_a_run_starts_from_another_runs_weights_and_shares_no_baseline_with_it(t
     weights_of(first := outcome_of(new := setup(*DIGITS), tmp_path), tmp_path)
     second = outcome_of(loaded := setup(*DIGITS, f"weights.load={tmp_path}"), tmp_path)
     assert second.rows[0]["train/loss"] == first.rows[-1]["train/loss"] > second.rows[-1]["train/loss"]
-    assert run_key(alone(loaded)) != run_key(alone(new))
+    assert run_key(keep_one_worker(loaded)) != run_key(keep_one_worker(new))
     on_another_host = loaded.problem.without_data().build_model(CPU, 0).state_dict()
     torch.testing.assert_close(dict(on_another_host), load_file(tmp_path / FILE))
 

@@ -15,7 +15,7 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.parts.compression.error_feedback import Sender
-from algorithms.parts.sums import round_into_, widened
+from algorithms.parts.sums import round_into_, upcast_for_sum
 from harness.core.contract.inner_work import inner_work
 from harness.state.stateful import Stateful
 
@@ -126,7 +126,7 @@ class MeanOfMessages(CollectiveAveraging):
         message = self._sender.encode(vector)
         messages = [torch.empty_like(message) for _ in range(dist.get_world_size(self._group))]
         yield dist.all_gather(messages, message, group=self._group, async_op=async_op)
-        total = widened(vector.zero_())
+        total = upcast_for_sum(vector.zero_())
         for each in messages:
             total += self._compressor.decode(each, vector)
         total /= len(messages)

@@ -18,9 +18,9 @@ from typing import Literal
 import torch
 from typing_extensions import override
 
-from algorithms.parts.compression.bits import joined, packed, unpacked_rows, viewed_rows
+from algorithms.parts.compression.bits import join_bytes, pack_bits, unpacked_rows, viewed_rows
 from algorithms.parts.compression.pieces import PerTensor
-from algorithms.parts.sums import wide
+from algorithms.parts.sums import find_sum_dtype
 
 _DEVIATIONS = 6  # the width of all bins together, in standard deviations
 _ROW = 4096  # the number of values per partial sum; float32 would lose the small terms of a longer sum
@@ -42,11 +42,11 @@ class Bins(PerTensor):
 
     @override
     def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
-        return quantized(piece.reshape(-1), self.bits)
+        return quantize_to_bins(piece.reshape(-1), self.bits)
 
     @override
     def _decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
-        return dequantized(message[None], like.numel(), self.bits, like.dtype).view_as(like)
+        return dequantize_bins(message[None], like.numel(), self.bits, like.dtype).view_as(like)
 
 
 def quantized_bytes(size: int, bits: int, dtype: torch.dtype) -> int:
@@ -54,21 +54,21 @@ def quantized_bytes(size: int, bits: int, dtype: torch.dtype) -> int:
     return 2**bits * dtype.itemsize + -(-size * bits // 8)
 
 
-def quantized(values: torch.Tensor, bits: int) -> torch.Tensor:
+def quantize_to_bins(values: torch.Tensor, bits: int) -> torch.Tensor:
     """Return the message of a flat tensor: the mean of each bin, then the bin of each value.
 
-    >>> dequantized(quantized(torch.tensor([-4.0, -0.5, 0.0, 2.0, 3.0]), 2)[None], 5, 2, torch.float32)
+    >>> dequantize_bins(quantize_to_bins(torch.tensor([-4.0, -0.5, 0.0, 2.0, 3.0]), 2)[None], 5, 2, torch.float32)
     tensor([[-4.0000,  0.5000,  0.5000,  0.5000,  3.0000]])
     """
     num_bins = 2**bits
-    exact = values.to(wide(values.dtype))
+    exact = values.to(find_sum_dtype(values.dtype))
     deviation, mean = torch.std_mean(exact, correction=min(1, len(values) - 1))
     step = (_DEVIATIONS / num_bins * deviation).clamp_min(torch.finfo(exact.dtype).tiny)
     bins = (exact - mean).div_(step).add_(num_bins // 2).round_().nan_to_num_().clamp_(0, num_bins - 1).to(torch.uint8)
-    return joined(_means(exact, bins, num_bins).to(values.dtype), packed(bins, bits))
+    return join_bytes(_means(exact, bins, num_bins).to(values.dtype), pack_bits(bins, bits))
 
 
-def dequantized(messages: torch.Tensor, size: int, bits: int, dtype: torch.dtype) -> torch.Tensor:
+def dequantize_bins(messages: torch.Tensor, size: int, bits: int, dtype: torch.dtype) -> torch.Tensor:
     """Decode messages of shape (senders, bytes) to values of shape (senders, size)."""
     table_bytes = 2**bits * dtype.itemsize
     means = viewed_rows(messages[:, :table_bytes], dtype)

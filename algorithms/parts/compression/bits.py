@@ -3,7 +3,7 @@
 import torch
 
 
-def packed(codes: torch.Tensor, bits: int) -> torch.Tensor:
+def pack_bits(codes: torch.Tensor, bits: int) -> torch.Tensor:
     """Pack integers below 2^bits into bytes, each of which holds 8 / bits of them.
 
     Args:
@@ -13,7 +13,7 @@ def packed(codes: torch.Tensor, bits: int) -> torch.Tensor:
     Returns:
         uint8, shape (ceil(n * bits / 8),).
 
-    >>> packed(torch.tensor([1, 2, 3]), bits=4).tolist(), unpacked(packed(torch.tensor([1, 2, 3]), 4), 4, 3).tolist()
+    >>> pack_bits(torch.tensor([1, 2, 3]), bits=4).tolist(), unpack_bits(pack_bits(torch.tensor([1, 2, 3]), 4), 4, 3).tolist()
     ([33, 3], [1, 2, 3])
     """
     each = 8 // bits
@@ -23,15 +23,15 @@ def packed(codes: torch.Tensor, bits: int) -> torch.Tensor:
     return (padded.view(-1, each) << shifts).sum(dim=1, dtype=torch.uint8)
 
 
-def unpacked(packed: torch.Tensor, bits: int, size: int) -> torch.Tensor:
-    """Undo `packed`, and return the first `size` integers."""
+def unpack_bits(packed: torch.Tensor, bits: int, size: int) -> torch.Tensor:
+    """Undo `pack_bits`, and return the first `size` integers."""
     shifts = torch.arange(0, 8, bits, dtype=torch.uint8, device=packed.device)
     return ((packed[:, None] >> shifts) & (2**bits - 1)).view(-1)[:size]
 
 
 def unpacked_rows(rows: torch.Tensor, bits: int, size: int) -> torch.Tensor:
-    """Undo `packed` for each row of a matrix. The result has shape (rows, size)."""
-    return unpacked(rows.reshape(-1), bits, rows.numel() * 8 // bits).view(len(rows), -1)[:, :size]
+    """Undo `pack_bits` for each row of a matrix. The result has shape (rows, size)."""
+    return unpack_bits(rows.reshape(-1), bits, rows.numel() * 8 // bits).view(len(rows), -1)[:, :size]
 
 
 def viewed_rows(rows: torch.Tensor, dtype: torch.dtype) -> torch.Tensor:
@@ -39,12 +39,12 @@ def viewed_rows(rows: torch.Tensor, dtype: torch.dtype) -> torch.Tensor:
     return rows.clone(memory_format=torch.contiguous_format).view(-1).view(dtype).view(len(rows), -1)
 
 
-def joined(first: torch.Tensor, second: torch.Tensor) -> torch.Tensor:
+def join_bytes(first: torch.Tensor, second: torch.Tensor) -> torch.Tensor:
     """Join the bytes of two tensors into one."""
     return torch.cat([first.view(torch.uint8), second.view(torch.uint8)])
 
 
-def split(message: torch.Tensor, first_bytes: int) -> tuple[torch.Tensor, torch.Tensor]:
+def split_bytes(message: torch.Tensor, first_bytes: int) -> tuple[torch.Tensor, torch.Tensor]:
     """Return copies of both tensors in a message, because values of several bytes must be aligned in memory.
 
     Args:

@@ -27,11 +27,11 @@ from typing import Annotated, Literal
 import torch
 from typing_extensions import override
 
-from algorithms.parts.compression.bins import dequantized, quantized, quantized_bytes
-from algorithms.parts.compression.bits import packed, unpacked_rows, viewed_rows
-from algorithms.parts.compression.buckets import PIECE, cut
+from algorithms.parts.compression.bins import dequantize_bins, quantize_to_bins, quantized_bytes
+from algorithms.parts.compression.bits import pack_bits, unpacked_rows, viewed_rows
+from algorithms.parts.compression.buckets import PIECE, cut_shapes
 from algorithms.parts.compression.pieces import PerTensor
-from algorithms.parts.sums import wide
+from algorithms.parts.sums import find_sum_dtype
 from harness.errors import require
 from harness.rules import Count, Why, Within
 
@@ -66,7 +66,7 @@ class BlockTopK(PerTensor):
         if shapes is not None:
             return shapes
         side = self.block_size
-        full = [torch.Size([each[0] * side, side]) for each in cut(size // side**2, PIECE // side**2)]
+        full = [torch.Size([each[0] * side, side]) for each in cut_shapes(size // side**2, PIECE // side**2)]
         return [*full, torch.Size([size % side**2 // side, side]), torch.Size([size % side])]
 
     @override
@@ -82,8 +82,8 @@ class BlockTopK(PerTensor):
         rows = blocks.reshape(-1, blocks.shape[-2] * blocks.shape[-1])  # (blocks, entries)
         indices = rows.abs().topk(self._kept(piece)[1], sorted=False).indices
         values, indices = rows.gather(1, indices).view(-1), indices.view(-1)
-        sent = values.view(torch.uint8) if self.bits is None else quantized(values, self.bits)
-        return torch.cat([sent, (indices & 255).to(torch.uint8), packed(indices >> 8, 4)])
+        sent = values.view(torch.uint8) if self.bits is None else quantize_to_bins(values, self.bits)
+        return torch.cat([sent, (indices & 255).to(torch.uint8), pack_bits(indices >> 8, 4)])
 
     @override
     def _decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
@@ -93,7 +93,7 @@ class BlockTopK(PerTensor):
     def _mean(self, messages: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
         values, indices = self._entries(messages, like)
         shape = self._blocks(like).shape
-        values = values.to(wide(like.dtype))
+        values = values.to(find_sum_dtype(like.dtype))
         rows = like.new_zeros(len(values), shape[-2] * shape[-1])  # (blocks, entries)
         if len(messages) > 1:
             senders = len(messages) if self.mean_over == "workers" else _sums(torch.ones_like(values), indices, rows)
@@ -108,7 +108,9 @@ class BlockTopK(PerTensor):
         num_blocks, k = self._kept(like)
         sent, low, high = messages.split(self._sizes(like), dim=1)
         size = num_blocks * k
-        values = viewed_rows(sent, like.dtype) if self.bits is None else dequantized(sent, size, self.bits, like.dtype)
+        values = (
+            viewed_rows(sent, like.dtype) if self.bits is None else dequantize_bins(sent, size, self.bits, like.dtype)
+        )
         indices = unpacked_rows(high, 4, size).long() << 8 | low
 
         def by_block(entries: torch.Tensor) -> torch.Tensor:
@@ -155,7 +157,7 @@ def _side(length: int, most: int) -> int:
 
 def _dct(size: int, like: torch.Tensor) -> torch.Tensor:
     """Return the matrix of the orthonormal DCT-II, with one frequency in each row."""
-    index = torch.arange(size, dtype=wide(like.dtype), device=like.device)
+    index = torch.arange(size, dtype=find_sum_dtype(like.dtype), device=like.device)
     matrix = torch.outer(index * (math.pi / size), index + 0.5).cos_()
     return torch.nn.functional.normalize(matrix, dim=1).to(like.dtype)
 

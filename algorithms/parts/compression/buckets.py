@@ -21,16 +21,16 @@ def is_large(size: int, group: dist.ProcessGroup | None = None) -> bool:
     return size > (MAX_WHOLE if group is None or group is dist.group.WORLD else PIECE)
 
 
-def cut(size: int, most: int = PIECE) -> list[torch.Size]:
+def cut_shapes(size: int, most: int = PIECE) -> list[torch.Size]:
     """Return the shapes of the pieces of a flat vector.
 
-    >>> [each[0] for each in cut(10, most=4)]
+    >>> [each[0] for each in cut_shapes(10, most=4)]
     [4, 4, 2]
     """
     return [torch.Size([min(most, size - start)]) for start in range(0, size, most)]
 
 
-def numel(shapes: Sequence[Sequence[int]]) -> int:
+def count_elements(shapes: Sequence[Sequence[int]]) -> int:
     """Return the total number of elements of these tensors."""
     return sum(map(prod, shapes))
 

@@ -94,7 +94,7 @@ class Compression(Component, ABC):
         Raises:
             UserError: if the compression can only average over all workers, or if its errors would grow.
         """
-        compressor = messages(self, algorithm)
+        compressor = require_compressor(self, algorithm)
         rule = f"must be false in {algorithm}, whose errors would add up: set algorithm.compression.unbiased=false"
         require(compressor.is_contraction, "algorithm.compression.unbiased", rule, True)
         return compressor
@@ -186,7 +186,7 @@ class LossyCompressor(Compressor):
         return Sender(self, generator, self.error_feedback)
 
 
-def messages(compression: Compression, algorithm: str) -> Compressor:
+def require_compressor(compression: Compression, algorithm: str) -> Compressor:
     """Return the compression as a `Compressor`, for an algorithm that uses send/recv.
 
     Raises:

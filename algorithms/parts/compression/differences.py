@@ -95,6 +95,6 @@ class KnownWhole(Known):
         pass
 
 
-def known(compressor: Compressor, vector: torch.Tensor) -> Known:
+def make_estimate(compressor: Compressor, vector: torch.Tensor) -> Known:
     """Return the initial estimate of a vector, which is equal on the sender and its receivers."""
     return (KnownWhole if compressor.is_exact else KnownByDifferences)(compressor, vector)

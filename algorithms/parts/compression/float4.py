@@ -21,8 +21,8 @@ from torch.nn.functional import pad
 from typing_extensions import override
 
 from algorithms.parts.compression.averaging import Averaging, CollectiveAveraging
-from algorithms.parts.compression.bits import joined, packed, unpacked
-from algorithms.parts.compression.buckets import InBuckets, cut, numel
+from algorithms.parts.compression.bits import join_bytes, pack_bits, unpack_bits
+from algorithms.parts.compression.buckets import InBuckets, count_elements, cut_shapes
 from algorithms.parts.compression.pieces import PieceSender, Piecewise
 from harness.core.worker import Worker
 from harness.rules import Count
@@ -61,19 +61,21 @@ class Float4(Piecewise):
         nearest = (largest * (4 / 3)).log2().floor()
         exponents = (nearest + _BIAS).nan_to_num(255).clamp(1, 255).to(torch.uint8)
         codes = torch.bucketize(blocks / _scales(exponents, piece), (levels[1:] + levels[:-1]) / 2, out_int32=True)
-        return joined(exponents, packed(codes.view(-1)[: len(piece)], 4))
+        return join_bytes(exponents, pack_bits(codes.view(-1)[: len(piece)], 4))
 
     @override
     def _decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
         exponents, codes = message.tensor_split([self._num_blocks(like)])
-        values = _levels(like).index_select(0, unpacked(codes, 4, len(like)).int())
+        values = _levels(like).index_select(0, unpack_bits(codes, 4, len(like)).int())
         return self._blocks(values).mul_(_scales(exponents, like)).view(-1)[: len(like)]
 
     @override
     def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
         if self.collective == "all_gather":
             return super()._averaging(shapes, worker, group)
-        return InBuckets(cut(numel(shapes), 2**29), 1, lambda one: MeanOfSlices(self, one[0][0], worker, group))
+        return InBuckets(
+            cut_shapes(count_elements(shapes), 2**29), 1, lambda one: MeanOfSlices(self, one[0][0], worker, group)
+        )
 
     def _num_blocks(self, piece: torch.Tensor) -> int:
         return -(-len(piece) // self.block_size)

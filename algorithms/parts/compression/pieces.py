@@ -17,10 +17,10 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.parts.compression.averaging import Averaging, CollectiveAveraging
-from algorithms.parts.compression.buckets import InBuckets, cut, is_large, numel
+from algorithms.parts.compression.buckets import InBuckets, count_elements, cut_shapes, is_large
 from algorithms.parts.compression.compressor import LossyCompressor
 from algorithms.parts.compression.error_feedback import Sender
-from algorithms.parts.sums import wide
+from algorithms.parts.sums import find_sum_dtype
 from harness.core.worker import Worker
 from harness.rules import UpToOne
 
@@ -50,7 +50,7 @@ class Piecewise(LossyCompressor):
 
     def _mean(self, messages: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
         """Decode messages of shape (workers, bytes) and return their mean, summed in at least float32."""
-        total = torch.zeros_like(like, dtype=wide(like.dtype))
+        total = torch.zeros_like(like, dtype=find_sum_dtype(like.dtype))
         for message in messages:
             self._add_(total, message, like)
         return total.div_(len(messages))
@@ -61,7 +61,7 @@ class Piecewise(LossyCompressor):
 
     def _pieces(self, size: int, shapes: Sequence[torch.Size] | None = None) -> Sequence[torch.Size]:
         """Return the shapes of a vector's pieces. `shapes` are the tensors in the vector, if they are known."""
-        return cut(size)
+        return cut_shapes(size)
 
     @property
     def _of_pieces(self) -> Piecewise:
@@ -90,7 +90,8 @@ class Piecewise(LossyCompressor):
     def decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
         if self._is_whole(len(like)):
             return self._decode(message, like)
-        pieces = _views(vector := torch.empty_like(like), self._pieces(len(like)))
+        vector = torch.empty_like(like)
+        pieces = _views(vector, self._pieces(len(like)))
         for piece, part in zip(pieces, _parts(self, message, pieces), strict=True):
             piece.copy_(self._of_pieces._decode(part, piece))
         return vector
@@ -101,11 +102,11 @@ class Piecewise(LossyCompressor):
 
     @override
     def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
-        if self._is_whole(numel(shapes), group) or _has_own_messages(self):
+        if self._is_whole(count_elements(shapes), group) or _has_own_messages(self):
             return super()._averaging(shapes, worker, group)
         gathered_bytes = self.num_bytes(torch.empty(SAMPLE, device="meta")) * dist.get_world_size(group)
         size = GATHERED_BYTES * SAMPLE // gathered_bytes
-        pieces = self._pieces(numel(shapes), shapes)
+        pieces = self._pieces(count_elements(shapes), shapes)
         return InBuckets(pieces, size, lambda bucket: MeanOfPieces(self, bucket, worker.generator, group))
 
 
@@ -125,7 +126,7 @@ class PerTensor(Piecewise):
 
     @override
     def _pieces(self, size: int, shapes: Sequence[torch.Size] | None = None) -> Sequence[torch.Size]:
-        return cut(size) if shapes is None else shapes
+        return cut_shapes(size) if shapes is None else shapes
 
     @property
     @override

@@ -26,10 +26,10 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.parts.compression.averaging import Averaging, CollectiveAveraging
-from algorithms.parts.compression.buckets import BUCKET, InBuckets, is_large, numel
+from algorithms.parts.compression.buckets import BUCKET, InBuckets, count_elements, is_large
 from algorithms.parts.compression.compressor import Compression
 from algorithms.parts.compression.error_feedback import ErrorFeedback
-from algorithms.parts.sums import wide
+from algorithms.parts.sums import find_sum_dtype
 from harness.core.worker import Worker
 from harness.rules import Count
 
@@ -51,7 +51,9 @@ class PowerSGD(Compression):
     @override
     def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
         averaging_of = partial(MeanOfMatrices, self, worker=worker, group=group)
-        return InBuckets(shapes, BUCKET, averaging_of) if is_large(numel(shapes), group) else averaging_of(shapes)
+        return (
+            InBuckets(shapes, BUCKET, averaging_of) if is_large(count_elements(shapes), group) else averaging_of(shapes)
+        )
 
     def is_smaller(self, shape: Sequence[int]) -> bool:
         """Return whether the factors of a parameter are smaller than the parameter."""
@@ -91,12 +93,13 @@ class MeanOfMatrices(CollectiveAveraging):
         total = _flat(first)
         yield dist.all_reduce(total, group=self._group, async_op=async_op)
         means = self._means(total, first)
-        p = [torch.linalg.qr(mean.to(wide(mean.dtype))).Q.to(mean.dtype) for mean in means[len(wholes) :]]
+        p = [torch.linalg.qr(mean.to(find_sum_dtype(mean.dtype))).Q.to(mean.dtype) for mean in means[len(wholes) :]]
         own = [matrix.T @ left for matrix, left in zip(matrices, p, strict=True)]
         if self.feedback is not None:
             self.feedback.record(corrected, self._joined(wholes, p, own))
         if own:
-            dist.all_reduce(total := _flat(own), group=self._group)
+            total = _flat(own)
+            dist.all_reduce(total, group=self._group)
             self._q = self._means(total, own)
         vector.copy_(self._joined(means[: len(wholes)], p, self._q))
 

@@ -19,13 +19,13 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.parts.compression.averaging import Averaging, MeanInHalf
-from algorithms.parts.compression.bits import joined, packed, split, unpacked
-from algorithms.parts.compression.buckets import BUCKET, InBuckets, cut, is_large, numel
+from algorithms.parts.compression.bits import join_bytes, pack_bits, split_bytes, unpack_bits
+from algorithms.parts.compression.buckets import BUCKET, InBuckets, count_elements, cut_shapes, is_large
 from algorithms.parts.compression.compressor import LossyCompressor
 from algorithms.parts.compression.error_feedback import require_contraction
 from algorithms.parts.compression.pieces import Piecewise
 from harness.core.worker import Worker
-from harness.problems.batch import moved
+from harness.problems.batch import move_to_device
 
 
 @dataclass(frozen=True)
@@ -55,8 +55,8 @@ class Half(LossyCompressor):
         def averaging_of(bucket: Sequence[torch.Size]) -> MeanInHalf:
             return MeanInHalf(self.sender(worker.generator), self.dtype, group)
 
-        size = numel(shapes)
-        return InBuckets(cut(size), BUCKET, averaging_of) if is_large(size, group) else averaging_of(shapes)
+        size = count_elements(shapes)
+        return InBuckets(cut_shapes(size), BUCKET, averaging_of) if is_large(size, group) else averaging_of(shapes)
 
     @property
     def dtype(self) -> torch.dtype:
@@ -75,12 +75,12 @@ class Sign(Piecewise):
     @override
     def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
         """Return a message: the mean magnitude, then one bit for each sign."""
-        return joined(piece.abs().mean().view(1), packed(piece >= 0, 1))
+        return join_bytes(piece.abs().mean().view(1), pack_bits(piece >= 0, 1))
 
     @override
     def _decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
-        scale, signs = split(message, like.element_size())
-        return (2 * unpacked(signs, 1, len(like)).to(like.dtype) - 1) * scale.view(like.dtype)
+        scale, signs = split_bytes(message, like.element_size())
+        return (2 * unpack_bits(signs, 1, len(like)).to(like.dtype) - 1) * scale.view(like.dtype)
 
 
 @dataclass(frozen=True)
@@ -116,12 +116,12 @@ class QSGD(Piecewise):
         exact = piece.abs() * (self._levels / norm.clamp_min(torch.finfo(piece.dtype).tiny))
         # Rounding errors could push a value past the last level.
         level = (exact + chance).floor().clamp_max(self._levels)
-        return joined(norm.view(1), packed(level * piece.sign() + self._levels, self.bits))
+        return join_bytes(norm.view(1), pack_bits(level * piece.sign() + self._levels, self.bits))
 
     @override
     def _decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
-        norm, codes = split(message, like.element_size())
-        level = unpacked(codes, self.bits, len(like)).to(like.dtype) - self._levels
+        norm, codes = split_bytes(message, like.element_size())
+        level = unpack_bits(codes, self.bits, len(like)).to(like.dtype) - self._levels
         rough = math.sqrt(len(like)) / self._levels
         tau = 1 if self.unbiased else 1 + min(rough**2, rough)
         return level * (norm.view(like.dtype) / (self._levels * tau))
@@ -137,7 +137,7 @@ class QSGD(Piecewise):
 
     def _uniform(self, like: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
         """Return random numbers in [0, 1). They are drawn on the host, so that they are the same on every device."""
-        return moved(torch.rand(len(like), generator=generator, dtype=like.dtype), like.device)
+        return move_to_device(torch.rand(len(like), generator=generator, dtype=like.dtype), like.device)
 
 
 class _QSGDOfPieces(QSGD):

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 import torch
 from typing_extensions import override
 
-from algorithms.parts.compression.bits import joined, split
+from algorithms.parts.compression.bits import join_bytes, split_bytes
 from algorithms.parts.compression.error_feedback import require_contraction
 from algorithms.parts.compression.pieces import Piecewise
 from harness.rules import Fraction
@@ -65,11 +65,11 @@ class TopK(_Sparse):
     def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
         """Return a message: the selected values, then their indices."""
         indices = piece.abs().topk(self._kept(piece), sorted=False).indices
-        return joined(piece[indices], indices.to(torch.int32))
+        return join_bytes(piece[indices], indices.to(torch.int32))
 
     @override
     def _entries(self, message: torch.Tensor, like: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-        values, indices = split(message, self._kept(like) * like.element_size())
+        values, indices = split_bytes(message, self._kept(like) * like.element_size())
         return indices.view(torch.int32).long(), values.view(like.dtype)
 
 
@@ -108,11 +108,11 @@ class RandomK(_Sparse):
         values = piece[self._indices(seed, piece)]
         if self.unbiased:
             values *= len(piece) / len(values)
-        return joined(values, seed.to(values.device))
+        return join_bytes(values, seed.to(values.device))
 
     @override
     def _entries(self, message: torch.Tensor, like: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-        values, seed = split(message, len(message) - SEED_BYTES)
+        values, seed = split_bytes(message, len(message) - SEED_BYTES)
         return self._indices(seed.view(torch.int64), like), values.view(like.dtype)
 
     def _indices(self, seed: torch.Tensor, vector: torch.Tensor) -> torch.Tensor:

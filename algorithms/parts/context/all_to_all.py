@@ -47,7 +47,8 @@ def _exchanged(tensor: Tensor, group: dist.ProcessGroup, cut: int, joined: int) 
     cut = _HEADS + _POSITIONS - cut
     joined = _HEADS + _POSITIONS - joined
     sent = tensor.transpose(_HEADS, _POSITIONS).unflatten(cut, (group.size(), -1)).movedim(cut, 0).contiguous()
-    dist.all_to_all_single(received := torch.empty_like(sent), sent, group=group)
+    received = torch.empty_like(sent)
+    dist.all_to_all_single(received, sent, group=group)
     return received.movedim(0, joined).flatten(joined, joined + 1).transpose(_HEADS, _POSITIONS)
 
 

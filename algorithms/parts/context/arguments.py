@@ -13,7 +13,7 @@ from harness.problems.chain import Arguments
 POSITIONS = "positions_of"  # the attribute of a module that numbers positions itself; see docs/guides/splitting.md
 
 
-def positioned(modules: Iterable[nn.Module]) -> list[nn.Module]:
+def find_positioned_modules(modules: Iterable[nn.Module]) -> list[nn.Module]:
     """Return the modules that have the attribute `positions_of`."""
     return [each for each in modules if hasattr(type(each), POSITIONS) or POSITIONS in vars(each)]
 

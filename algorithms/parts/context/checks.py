@@ -6,7 +6,7 @@ from torch import nn
 
 from algorithms.parts.context.chunks import Chunks
 from algorithms.parts.context.plan import ContextRefused, context_plan, is_built_in, refuse_context
-from algorithms.parts.context.trial import Sizes, tried
+from algorithms.parts.context.trial import Sizes, run_trial_pass
 from algorithms.parts.split_models.mesh import MeshSizes
 from algorithms.parts.split_models.setting_names import ALGORITHM_NAMES, SettingNames
 from algorithms.parts.split_models.trace import trace_of
@@ -50,7 +50,7 @@ def check_context(
         plan = context_plan(problem)
         if not is_built_in(problem):
             _check_trace(problem, field)
-        sizes = _known_sizes(problem) if problem.is_fake or is_built_in(problem) else tried(problem, chunks)
+        sizes = _known_sizes(problem) if problem.is_fake or is_built_in(problem) else run_trial_pass(problem, chunks)
     except ContextRefused as error:
         refuse_context(error.needs, error.fix, field)
     if sizes is not None:

@@ -13,7 +13,7 @@ from typing import NamedTuple, NoReturn
 from torch import nn
 
 from algorithms.parts.pipeline.chain_checks import why_no_chain
-from algorithms.parts.split_models.trace import Trace, record, trace_of
+from algorithms.parts.split_models.trace import Trace, record_trace, trace_of
 from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.problems.chain import decoder_of
@@ -81,7 +81,7 @@ def context_plan(problem: Problem) -> ContextPlan:
     trace = trace_of(problem)
     if not trace.called:  # a fake `nn.Sequential` is not traced
         with trial_model(problem) as tried:
-            trace = record(problem, tried)
+            trace = record_trace(problem, tried)
     attending = {stack[-1] for stack in trace.attends if stack[-1:] not in ((), ("",))}
     if not attending:
         needs = "blocks that call torch's scaled_dot_product_attention"

@@ -8,13 +8,13 @@ import torch
 from torch import Tensor, nn
 
 from algorithms.parts.context.all_to_all import all_to_all_attention
-from algorithms.parts.context.arguments import POSITIONS, cut_arguments, hidden_of, positioned, with_hidden
+from algorithms.parts.context.arguments import POSITIONS, cut_arguments, find_positioned_modules, hidden_of, with_hidden
 from algorithms.parts.context.attention import Attend, with_attention
 from algorithms.parts.context.chunks import Chunks
 from algorithms.parts.context.plan import context_plan
 from algorithms.parts.context.ring import Ring
+from algorithms.parts.split_models.meta_model import MetaModel
 from algorithms.parts.split_models.trace import trace_of
-from algorithms.parts.split_models.unfilled import Unfilled
 from algorithms.parts.tensor_parallel.randomness import ShardedRandomness
 from algorithms.parts.worker_mesh import WorkerMesh
 from harness.problems.base import Problem
@@ -43,7 +43,7 @@ class ContextSplit:
         self._arguments: dict[nn.Module, Arguments] = {}
         self._cut_layers: set[int] | None = None
 
-    def record_(self, built: Unfilled) -> None:
+    def record_(self, built: MetaModel) -> None:
         """Record the positions and masks that an unsplit decoder has for whole sequences, unless it runs as a chain."""
         if self._plan.cuts_tokens and (decoder := decoder_of(built.model)):
             with built.with_zeros():
@@ -55,7 +55,7 @@ class ContextSplit:
         cuts_tokens = self._plan.cuts_tokens
         inside = {each for module in ([model] if cuts_tokens else blocks) for each in module.modules()}
         self._separate_streams_(model, inside)
-        for module in positioned(inside):
+        for module in find_positioned_modules(inside):
             vars(module)[POSITIONS] = self._chunks.positions
         length = self._problem.tokens_per_sample if cuts_tokens else None
         for block in blocks:
@@ -88,7 +88,8 @@ class ContextSplit:
             streams = ShardedRandomness(self._device, self._chunks.rank)
             samples = len(first_samples(self._problem))
             for name, shapes in draws.items():
-                if (module := model.get_submodule(name)) in inside:
+                module = model.get_submodule(name)
+                if module in inside:
                     sharded = any(shape.numel() > samples for shape in shapes)
                     module.forward = partial(streams.call, sharded, module.forward)
 

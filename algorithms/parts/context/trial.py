@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 import torch
 from torch import Tensor, nn
 
-from algorithms.parts.context.arguments import POSITIONS, cut_arguments, hidden_of, positioned, with_hidden
+from algorithms.parts.context.arguments import POSITIONS, cut_arguments, find_positioned_modules, hidden_of, with_hidden
 from algorithms.parts.context.attention import Call, with_attention
 from algorithms.parts.context.chunks import Chunks
 from algorithms.parts.context.plan import context_plan, refuse_context
@@ -34,7 +34,7 @@ class Sizes(NamedTuple):
 
 
 @cached_on_problem
-def tried(problem: Problem, chunks: Chunks) -> Sizes | None:
+def run_trial_pass(problem: Problem, chunks: Chunks) -> Sizes | None:
     """Run the trial pass, and return the sizes that it saw; None if the pass does not fit into a GPU's memory.
 
     Raises:
@@ -101,7 +101,7 @@ class _Trial:
         return self._passed[1]
 
     def _again(self, module: nn.Module, forward: Callable[..., Any], hidden: Tensor, others: Any) -> Any:
-        before = {each: getattr(each, POSITIONS) for each in positioned(module.modules())}
+        before = {each: getattr(each, POSITIONS) for each in find_positioned_modules(module.modules())}
         for each in before:
             vars(each)[POSITIONS] = self._chunks.positions
         try:
@@ -123,7 +123,8 @@ class _Trial:
             shape = f"(batch, heads, {self.length} positions, head size)"
             refuse_context(f"self-attention of the shape {shape}, and {self._name} has keys of {tuple(call.key.shape)}")
         self.heads.add(call.query.shape[1])
-        self._recorded.append((call, output := call._replace(dropout_p=0.0).run()))
+        output = call._replace(dropout_p=0.0).run()
+        self._recorded.append((call, output))
         return output.clone()
 
     def _replay(self, call: Call) -> Tensor:

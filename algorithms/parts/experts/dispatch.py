@@ -50,7 +50,8 @@ def through_split_experts(
     module: Any, route: Route, tokens: torch.Tensor, chosen: torch.Tensor, weights: torch.Tensor
 ) -> torch.Tensor:
     """Return the weighted sum of each token's expert outputs, shape (tokens, width). Other ranks hold some experts."""
-    if (group := route.sharing) is None:
+    group = route.sharing
+    if group is None:
         return _Pass(module, route, *chosen.shape).through(route.hops, route.load.experts, tokens, chosen, weights)
     count = len(tokens)
     missing = (0, 0, 0, -len(tokens) % group.size)
@@ -123,7 +124,8 @@ def _sizes(counts: torch.Tensor, group: dist.ProcessGroup) -> tuple[Sizes, Sizes
     """Return the number of rows that this worker sends to each worker, and the number that it receives from each."""
     if not has_values(counts):
         return None, None
-    dist.all_to_all_single(received := torch.empty_like(counts), counts, group=group)
+    received = torch.empty_like(counts)
+    dist.all_to_all_single(received, counts, group=group)
     return counts.tolist(), received.tolist()
 
 

@@ -142,12 +142,12 @@ class Timetable:
         """Return the members of `clients` that are available at `time_s`, in order."""
         elapsed_us = self._since_us(round(time_s * _US))
         within = (elapsed_us >= 0) & (elapsed_us < self.ends_us - self.begins_us)
-        return clients[contained(clients, self.clients[within])]
+        return clients[find_contained(clients, self.clients[within])]
 
     def opening_s(self, clients: np.ndarray, time_s: float) -> float:
         """Return the next time at which one of `clients`, all unavailable now, is available; infinity for never."""
         now_us = round(time_s * _US)
-        ahead_us = -self._since_us(now_us)[contained(self.clients, clients)]
+        ahead_us = -self._since_us(now_us)[find_contained(self.clients, clients)]
         ahead_us = ahead_us[ahead_us > 0] if self.repeat_us is None else ahead_us + self.repeat_us
         return (now_us + int(ahead_us.min())) / _US if len(ahead_us) else inf
 
@@ -173,7 +173,7 @@ class Timetable:
         return elapsed_us if self.repeat_us is None else elapsed_us % self.repeat_us
 
 
-def contained(clients: np.ndarray, others: Sequence[int] | np.ndarray) -> np.ndarray:
+def find_contained(clients: np.ndarray, others: Sequence[int] | np.ndarray) -> np.ndarray:
     """Return `np.isin(clients, others)`, without the imports that numpy would do during the timed run."""
     flags = np.zeros(1 + max(clients.max(initial=0), max(others, default=0)), dtype=bool)
     flags[np.asarray(others, dtype=int)] = True

@@ -19,7 +19,7 @@ import torch
 from typing_extensions import override
 
 from algorithms.base import Preflight, Takes
-from algorithms.parts.compression.compressor import Compression, Compressor, Sender, messages
+from algorithms.parts.compression.compressor import Compression, Compressor, Sender, require_compressor
 from algorithms.parts.federation.availability import Availability
 from algorithms.parts.federation.client_states import ClientStates
 from algorithms.parts.federation.devices import Devices
@@ -92,7 +92,7 @@ class WithClients(GradientAlgorithm, ABC):
         Raises:
             UserError: if the compression can only average over all workers.
         """
-        return messages(self.compression, type(self).__name__.lower())
+        return require_compressor(self.compression, type(self).__name__.lower())
 
     def mean_work(self, problem: Problem) -> float:
         """Return the mean number of samples that a client processes each time it is sampled."""

@@ -14,8 +14,8 @@ from typing import NamedTuple
 import torch
 import torch.distributed as dist
 
-from algorithms.parts.compression.bits import joined, split
-from algorithms.parts.servers.correspondence import read
+from algorithms.parts.compression.bits import join_bytes, split_bytes
+from algorithms.parts.servers.correspondence import read_values
 from harness.core.contract.headers import announce
 from harness.core.worker import Worker
 
@@ -36,9 +36,9 @@ class Task(NamedTuple):
 GOODBYE = Task(0, 0, 0, 0)
 
 
-def message(vector: torch.Tensor, task: Task) -> torch.Tensor:
+def make_message(vector: torch.Tensor, task: Task) -> torch.Tensor:
     """Return a message with a copy of a vector and its task, uint8."""
-    return announce(joined(vector, torch.tensor(task, dtype=torch.int64, device=vector.device)), *task)
+    return announce(join_bytes(vector, torch.tensor(task, dtype=torch.int64, device=vector.device)), *task)
 
 
 def do_tasks(worker: Worker, like: torch.Tensor, play: Callable[[torch.Tensor, Task], torch.Tensor]) -> None:
@@ -49,20 +49,20 @@ def do_tasks(worker: Worker, like: torch.Tensor, play: Callable[[torch.Tensor, T
         play: a function that takes a vector and a task and returns the answer: uint8, always of the same length.
     """
     server = worker.num_workers
-    inbox = message(like, GOODBYE)
+    inbox = make_message(like, GOODBYE)
     sending = list[dist.Work | None]()
     coming = dist.irecv(inbox, server)
     while True:
-        wait([coming])
-        vector, numbers = split(inbox, like.nbytes)
-        task = Task(*map(int, read(worker, numbers.view(torch.int64), inbox)))
+        wait_for_messages([coming])
+        vector, numbers = split_bytes(inbox, like.nbytes)
+        task = Task(*map(int, read_values(worker, numbers.view(torch.int64), inbox)))
         if not task.samples:
-            return wait(sending)
+            return wait_for_messages(sending)
         coming = dist.irecv(inbox, server)
         answer = play(vector.view(like.dtype), task)
         worker.measure("comm/download_bytes", float(inbox.nbytes))
         worker.measure("comm/upload_bytes", float(answer.nbytes))
-        wait(sending)
+        wait_for_messages(sending)
         sending = [dist.isend(answer, server)]
 
 
@@ -88,7 +88,7 @@ def assign_tasks(costs: Sequence[float], num_workers: int, first_rank: int) -> d
     return ranks
 
 
-def answers(
+def collect_answers(
     vector: torch.Tensor, tasks: Sequence[Task], ranks: Sequence[int], num_bytes: int
 ) -> Iterator[torch.Tensor]:
     """Send workers their tasks, and yield their answers in the order of tasks. All messages are in flight together.
@@ -100,18 +100,18 @@ def answers(
     """
     inboxes = vector.new_empty((len(tasks), num_bytes), dtype=torch.uint8)
     coming = [dist.irecv(inbox, rank) for inbox, rank in zip(inboxes, ranks, strict=True)]
-    going = [dist.isend(message(vector, task), rank) for task, rank in zip(tasks, ranks, strict=True)]
+    going = [dist.isend(make_message(vector, task), rank) for task, rank in zip(tasks, ranks, strict=True)]
     for inbox, *works in zip(inboxes, going, coming, strict=True):
-        wait(works)  # a worker that has answered has also received its task
+        wait_for_messages(works)  # a worker that has answered has also received its task
         yield inbox
 
 
-def dismiss(worker: Worker, vector: torch.Tensor) -> None:
+def dismiss_workers(worker: Worker, vector: torch.Tensor) -> None:
     """Tell all workers that there are no more tasks."""
-    wait([dist.isend(message(vector, GOODBYE), rank) for rank in range(worker.num_workers)])
+    wait_for_messages([dist.isend(make_message(vector, GOODBYE), rank) for rank in range(worker.num_workers)])
 
 
-def wait(works: Iterable[dist.Work | None]) -> None:
+def wait_for_messages(works: Iterable[dist.Work | None]) -> None:
     """Wait until all these messages have been sent or received."""
     for work in works:
         assert work is not None  # None only for a rank outside the group

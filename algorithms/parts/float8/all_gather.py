@@ -39,7 +39,8 @@ class Float8Shards:
                 mesh = sharded.device_mesh
                 if weight and sharded.dim() == 2 and mesh.size(-1) > 1 and len(sharded) % mesh.size(-1) == 0:
                     self._group = mesh.get_all_groups()[-1]
-                    self._shards.append(shard := _Shard(weight, sharded._local_tensor))
+                    shard = _Shard(weight, sharded._local_tensor)
+                    self._shards.append(shard)
                     state._init_extensions()
                     module.register_forward_pre_hook(partial(shard.allow_gradient, state))
 
@@ -68,7 +69,8 @@ class _Shard:
 
     def allow_gradient(self, state: Any, *_: Any) -> None:
         """Let the gathered parameter have a gradient of the dtype in which the model computes."""
-        if (parameter := self.weight.parameter).grad_dtype == E4M3:
+        parameter = self.weight.parameter
+        if parameter.grad_dtype == E4M3:
             parameter.grad_dtype = state.param_dtype or state.orig_dtype
 
     def _before(self, _: Any) -> tuple[tuple[Tensor], None]:

@@ -7,11 +7,11 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from algorithms.parts.float8.nodes import Deferred, placeholder
+from algorithms.parts.float8.nodes import Deferred, make_placeholder
 from algorithms.parts.float8.operands import Exchange, Operand
 from algorithms.parts.float8.recipes import E4M3, Cast, Recipe
 from algorithms.parts.tensor_parallel.activations import TensorGroup
-from algorithms.parts.tensor_parallel.overlap import autocasted, run_after
+from algorithms.parts.tensor_parallel.overlap import cast_like_autocast, run_after
 
 
 class Input:
@@ -28,7 +28,7 @@ class Input:
     """
 
     def __init__(self, recipe: Recipe, x: Tensor, group: TensorGroup | None) -> None:
-        x = autocasted(x)
+        x = cast_like_autocast(x)
         self._own = None
         self.overlaps = group is not None and group.pieces > 0
         values = x.detach()
@@ -42,10 +42,10 @@ class Input:
                 self.restorer = Restorer(exchange)
         else:
             self.operand = Operand(recipe, E4M3, values.reshape(-1, x.shape[-1]))
-        self.tensor = Deferred.apply(x, placeholder(x, x.shape), exchange.finish_sum if exchange else _same, ())
+        self.tensor = Deferred.apply(x, make_placeholder(x, x.shape), exchange.finish_sum if exchange else _same, ())
         if exchange:
             waited = self.tensor
-            whole = placeholder(x, (*exchange.whole, x.shape[-1]))
+            whole = make_placeholder(x, (*exchange.whole, x.shape[-1]))
 
             def begin(gradient: Tensor) -> Tensor:
                 return exchange.begin_sum(iter(gradient.reshape(-1, gradient.shape[-1]).chunk(exchange.num_pieces)))
@@ -99,7 +99,8 @@ class LastInput:
     def of(self, recipe: Recipe, x: Tensor, group: TensorGroup | None) -> Input:
         """Return the `Input` of a tensor."""
         key = x._version, group, torch.is_grad_enabled(), torch.is_autocast_enabled(x.device.type)
-        if (kept := self._kept) is None or kept[0]() is not x or kept[1] != key:
+        kept = self._kept
+        if kept is None or kept[0]() is not x or kept[1] != key:
             self._kept = kept = None  # free the old input before the new one is made
             self._kept = kept = weakref.ref(x, self._forget), key, Input(recipe, x, group)
         return kept[2]

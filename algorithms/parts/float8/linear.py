@@ -13,10 +13,10 @@ import torch
 from torch import Tensor
 
 from algorithms.parts.float8.inputs import Input, LastInput, Restorer
-from algorithms.parts.float8.nodes import Deferred, Output, placeholder
+from algorithms.parts.float8.nodes import Deferred, Output, make_placeholder
 from algorithms.parts.float8.operands import Exchange, Operand
 from algorithms.parts.float8.recipes import E4M3, Cast, Recipe
-from algorithms.parts.float8.scaled_mm import product
+from algorithms.parts.float8.scaled_mm import multiply_scaled
 from algorithms.parts.tensor_parallel.activations import TensorGroup
 from algorithms.parts.tensor_parallel.overlap import run_after
 
@@ -48,7 +48,8 @@ class Float8Weight:
 
     def keep_casts(self) -> None:
         """Cast the weight once for all passes until `kept` is set to None."""
-        first = self.cast(values := self.parameter.detach(), False)
+        values = self.parameter.detach()
+        first = self.cast(values, False)
         self.kept = first, first.transposed() if self.recipe.is_tensorwise else self.cast(values, True)
 
     def cast(self, values: Tensor, for_backward: bool) -> Cast:
@@ -112,7 +113,7 @@ class _Call:
         parameter = self._weight.parameter
         exchange = self._exchange
         rows = exchange.own if exchange else self._shape[:-1]
-        like = placeholder(given.tensor, (*rows, parameter.shape[-1 if self._weight.is_transposed else -2]))
+        like = make_placeholder(given.tensor, (*rows, parameter.shape[-1 if self._weight.is_transposed else -2]))
         saved: tuple[Tensor, ...] = ()
         restorer = given.restorer
         of_input = None
@@ -130,7 +131,8 @@ class _Call:
 
     def _forward(self, operand: Operand, shape: Sequence[int]) -> Tensor:
         multiply = partial(self._product, right=self._weight.cast(self._weight.parameter.detach(), False))
-        if (exchange := self._exchange) is None:
+        exchange = self._exchange
+        if exchange is None:
             return operand.times(multiply).view(shape)
         whole = operand.piece(0)
         count = exchange.num_pieces
@@ -160,4 +162,4 @@ class _Call:
         return self._product(inputs, gradient) if self._weight.is_transposed else self._product(gradient, inputs)
 
     def _product(self, left: Cast, right: Cast) -> Tensor:
-        return product(left, right, self._weight.recipe.block, self._dtype, self._ends)
+        return multiply_scaled(left, right, self._weight.recipe.block, self._dtype, self._ends)

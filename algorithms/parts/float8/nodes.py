@@ -18,7 +18,7 @@ from typing_extensions import override
 from harness.errors import UserError
 
 
-def placeholder(like: Tensor, shape: Sequence[int]) -> Tensor:
+def make_placeholder(like: Tensor, shape: Sequence[int]) -> Tensor:
     """Return a tensor of the given shape that needs no memory and no kernel. Its values are meaningless."""
     return like.detach().as_strided(shape, [0] * len(shape))
 

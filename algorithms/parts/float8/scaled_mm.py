@@ -18,7 +18,7 @@ SCALED_MM = torch.ops.twinclock.scaled_mm.default
 _GROUPED = torch.ops.twinclock.scaled_grouped_mm.default
 
 
-def product(left: Cast, right: Cast, block: int, dtype: torch.dtype, ends: Tensor | None = None) -> Tensor:
+def multiply_scaled(left: Cast, right: Cast, block: int, dtype: torch.dtype, ends: Tensor | None = None) -> Tensor:
     """Return `left` times the transpose of `right`.
 
     Args:
@@ -39,7 +39,7 @@ def _scaled(data: Tensor, scale: Tensor, block: int, dtype: torch.dtype) -> Tens
     return data.to(wide) * scale
 
 
-def emulated(
+def emulate_scaled_mm(
     left: Tensor, right: Tensor, left_scale: Tensor, right_scale: Tensor, block: int, dtype: torch.dtype
 ) -> Tensor:
     """Return the result of `scaled_mm` without a float8 kernel."""
@@ -64,7 +64,7 @@ def _on_cuda(
     has_kernel = capability >= ((8, 9) if is_tensorwise else (9, 0)) and not block
     has_kernel &= dtype == torch.bfloat16 or (is_tensorwise and dtype != torch.float64)
     has_kernel &= min(*left.shape, *right.shape) > 1 and not any(size % MULTIPLE for size in right.shape)
-    return (by_kernel if has_kernel else emulated)(left, right, left_scale, right_scale, block, dtype)
+    return (by_kernel if has_kernel else emulate_scaled_mm)(left, right, left_scale, right_scale, block, dtype)
 
 
 def _emulated_groups(
@@ -90,7 +90,7 @@ def _shape_of_groups(
     return left.new_empty((*ends.shape[: right.dim() == 2], len(left), right.shape[-1]), dtype=dtype)
 
 
-_LIBRARY.impl("scaled_mm", emulated, "CPU")
+_LIBRARY.impl("scaled_mm", emulate_scaled_mm, "CPU")
 _LIBRARY.impl("scaled_mm", _on_cuda, "CUDA")
 _LIBRARY.impl("scaled_mm", _shape, "Meta")
 _LIBRARY.impl("scaled_grouped_mm", _emulated_groups, "CPU")

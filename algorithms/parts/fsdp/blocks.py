@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from torch import nn
 
 from algorithms.parts.pipeline.chain_checks import why_no_chain
-from algorithms.parts.pipeline.stages import units
+from algorithms.parts.pipeline.stages import find_units
 from algorithms.parts.split_models.trace import Trace, trace_of
 from harness.problems.base import Problem
 from harness.problems.chunked_head import mark_head_
@@ -21,12 +21,12 @@ from harness.problems.trial_model import cached_on_problem
 _CONTAINERS = (nn.ModuleList, nn.Sequential)
 
 
-def in_blocks(model: nn.Module, problem: Problem) -> tuple[nn.Module, list[nn.Module]]:
+def find_blocks(model: nn.Module, problem: Problem) -> tuple[nn.Module, list[nn.Module]]:
     """Return the module to call in place of the model, and its blocks in the order in which they run."""
     mark_head_(problem, model)
     only_called = isinstance(problem, Layered) and not problem.has_own_loss
     if only_called and type(model) is nn.Sequential and not why_no_chain(problem):
-        grouped = nn.Sequential(*units(model))
+        grouped = nn.Sequential(*find_units(model))
         return grouped, [*grouped]
     trace = trace_of(problem)
     names = set(_block_names(model, "", trace))
@@ -42,14 +42,14 @@ def notes_of_blocks(problem: Problem) -> list[str]:
         return []
     trace = trace_of(problem)
     model = model_to_look_at(problem)
-    if in_blocks(model, problem)[1] or not trace.branches or not [*model.children()]:
+    if find_blocks(model, problem)[1] or not trace.branches or not [*model.children()]:
         return []
     where = "".join(min(trace.branches, key=len)[-1:]) or "the loss or the model's `forward`"
     effect = "the model is gathered all at once, and nothing is checkpointed"
     return [f"{where} reads tensor values or random numbers in Python, so ranks may call different modules: {effect}"]
 
 
-def untied(blocks: Sequence[nn.Module], root: nn.Module) -> list[nn.Module]:
+def find_untied_blocks(blocks: Sequence[nn.Module], root: nn.Module) -> list[nn.Module]:
     """Return the blocks that share no parameter with the rest of the root."""
     everywhere = _registrations(root)
     return [block for block in blocks if _registrations(block).items() <= everywhere.items()]

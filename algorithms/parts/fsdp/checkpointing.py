@@ -53,7 +53,9 @@ def check_checkpointing(kind: bool | str, field: str = "algorithm.checkpointing"
     require(kind in (True, False, "selective", "attention"), field, rule, kind)
 
 
-def checkpoint_(blocks: Iterable[nn.Module], trace: Trace, kind: bool | str = True, early_stop: bool = True) -> None:
+def checkpoint_blocks_(
+    blocks: Iterable[nn.Module], trace: Trace, kind: bool | str = True, early_stop: bool = True
+) -> None:
     """Let each block free its activations, and compute them again in the backward pass.
 
     Args:

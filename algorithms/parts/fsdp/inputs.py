@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 import torch
 from torch import nn
 
-from algorithms.parts.fsdp.blocks import in_blocks
+from algorithms.parts.fsdp.blocks import find_blocks
 from algorithms.parts.fsdp.wrapping import cast_outputs_
 from algorithms.parts.split_models.trace import trace_of
 from harness.environment.torch_private import tree_map_only
@@ -88,9 +88,9 @@ def plan_inputs(problem: Problem, param_dtype: str | None, autocast: str | None)
     if param_dtype in (None, problem.dtype) or not problem.runs_user_code or isinstance(problem, NextToken):
         return InputPlan()
     dtype = getattr(torch, str(param_dtype))
-    trace_of(problem)  # `in_blocks` needs it, and would build a second model
+    trace_of(problem)  # `find_blocks` needs it, and would build a second model
     with trial_model(problem, needs_values=not problem.is_fake) as built:
-        model, blocks = in_blocks(built, problem)
+        model, blocks = find_blocks(built, problem)
         _cast_parameters_(model, dtype)
         cast_outputs_(model, getattr(torch, problem.dtype))
         kept: list[Input] = []

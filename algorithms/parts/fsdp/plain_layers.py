@@ -13,11 +13,11 @@ from torch import nn
 from algorithms.base import Axis
 from algorithms.flat import flatten_
 from algorithms.parts.pipeline.chain_checks import why_no_chain
-from algorithms.parts.pipeline.stages import holders, inputs_like, overwrite_inputs, units
+from algorithms.parts.pipeline.stages import find_holders, find_units, inputs_like, overwrite_inputs
 from algorithms.parts.split_models.flat_parameters import slots_of
 from algorithms.parts.split_models.local_parameters import FlatShard, LocalParameter, local_parameters, observed_part
+from algorithms.parts.split_models.meta_model import MetaModel
 from algorithms.parts.split_models.split_optimizer import Settings, SplitOptimizer
-from algorithms.parts.split_models.unfilled import Unfilled
 from algorithms.parts.step.shards import JoinedShards
 from algorithms.parts.step.unused import MARK, UnusedParameters
 from algorithms.parts.step.weighing import Loss, weighing_of
@@ -94,14 +94,14 @@ class ShardedModel(Generic[Kind]):
     """
 
     def __init__(self, settings: Settings, problem: Any, worker: Worker, kind: type[Kind]) -> None:
-        built = Unfilled(problem, worker)
+        built = MetaModel(problem, worker)
         model = built.model
         modules = []
         self.in_place = []
         with worker.clock.paused():
             if not why_no_chain(problem):
                 with built.with_zeros():
-                    modules = units(chain_of(model, inputs_like(problem, 1, META).shape[1:]))
+                    modules = find_units(chain_of(model, inputs_like(problem, 1, META).shape[1:]))
                 self.in_place = overwrite_inputs(problem, modules)
             self._owned = owned_parameters(modules, local_parameters(model))
             lists = [nn.ParameterList(each.tensor for each in owned) for owned in self._owned]
@@ -169,7 +169,7 @@ class ShardedModel(Generic[Kind]):
         return {owned[int(index)].name for layer, owned in pairs for index in layer.unused}
 
 
-def allocated(vector: torch.Tensor) -> torch.Tensor:
+def allocate_vector(vector: torch.Tensor) -> torch.Tensor:
     """Allocate uninitialised memory for a vector that `LayerShard.free` has freed, and return the vector."""
     vector.untyped_storage().resize_(vector.nbytes)
     return vector
@@ -177,7 +177,7 @@ def allocated(vector: torch.Tensor) -> torch.Tensor:
 
 def owned_parameters(modules: Sequence[nn.Module], parameters: Sequence[LocalParameter]) -> list[list[LocalParameter]]:
     """Return one list for each module with the parameters that only it has, and a last list with all others."""
-    held_by = holders(modules)
+    held_by = find_holders(modules)
     owned: list[list[LocalParameter]] = [[] for _ in range(len(modules) + 1)]
     for each in parameters:
         found = held_by.get(each.tensor, [])

@@ -14,7 +14,7 @@ from torch.distributed.fsdp import MixedPrecisionPolicy, fully_shard
 from torch.distributed.tensor import Shard
 from typing_extensions import override
 
-from algorithms.parts.fsdp.blocks import untied
+from algorithms.parts.fsdp.blocks import find_untied_blocks
 from algorithms.parts.split_models.trace import tensors_in
 from algorithms.parts.step.gradient import Loss
 from algorithms.parts.worker_mesh import mesh_of
@@ -77,7 +77,7 @@ class Sharding:
             each for each in root.parameters() if not (each.ndim and (each.requires_grad or self.shard_frozen))
         }
         self._prepare_(root, replicated)
-        sharded = [block for block in untied(blocks, root) if not replicated.issuperset(block.parameters())]
+        sharded = [block for block in find_untied_blocks(blocks, root) if not replicated.issuperset(block.parameters())]
         for module in [*sharded, root]:
             module.register_forward_hook(_anchored if self.paths_differ else _without_views, with_kwargs=True)
             options: dict[str, Any] = {

@@ -16,11 +16,11 @@ from typing import Self
 
 import torch
 
-from algorithms.parts.compression.bits import joined
+from algorithms.parts.compression.bits import join_bytes
 from algorithms.parts.compression.compressor import Compressor
 from algorithms.parts.compression.differences import KnownByDifferences
 from algorithms.parts.mixing.matrices import Row, begin_messages
-from algorithms.parts.sums import FEW, widened
+from algorithms.parts.sums import FEW, upcast_for_sum
 from harness.state.stateful import Stateful
 
 
@@ -67,7 +67,7 @@ class CompressedAveraging(Stateful):
     def begin(self) -> Self:
         """Start the sends and receives of one round. The caller may change the vector before `finish`."""
         message = self._known.encode(self._vector, self._generator)
-        message = message if self._whole is None else joined(self._whole, message)
+        message = message if self._whole is None else join_bytes(self._whole, message)
         self._buffers = {rank: torch.empty_like(message) for rank in self._row.receives}
         self._works = begin_messages(dict.fromkeys(self._row.sends, message), self._buffers)
         return self
@@ -84,7 +84,7 @@ class CompressedAveraging(Stateful):
         self._vector.add_(torch.add(self._neighbours_sum, self.known, alpha=self._row.own - 1), alpha=self._step)
 
     def _for_sums(self, vector: torch.Tensor) -> torch.Tensor:
-        return widened(vector) if len(self._row.receives) > FEW else vector
+        return upcast_for_sum(vector) if len(self._row.receives) > FEW else vector
 
     def _average_whole(self, whole: torch.Tensor) -> None:
         change = self._for_sums(whole) * (self._row.own - 1)

@@ -22,7 +22,7 @@ import numpy as np
 import torch
 import torch.distributed as dist
 
-from algorithms.parts.sums import FEW, round_into_, widened
+from algorithms.parts.sums import FEW, round_into_, upcast_for_sum
 from harness.core.contract.preflight import Preflight
 from harness.environment.sizes import MIXED_WORKERS
 from harness.errors import UserError, require
@@ -146,7 +146,7 @@ class Exchange:
         """Wait for the messages, write sum_j W[i, j] vector_j into the vector, and return the vector."""
         for work in self._works:
             work.wait()
-        total = widened(self._vector) if len(self._buffers) > FEW else self._vector
+        total = upcast_for_sum(self._vector) if len(self._buffers) > FEW else self._vector
         total *= self._row.own
         for rank, buffer in self._buffers.items():
             total.add_(buffer, alpha=self._row.receives[rank])

@@ -9,7 +9,7 @@ from algorithms.parts.mixing.matrices import Mixing, spectral_gap
 def preflight_of_pairs(mixing: Mixing, num_workers: int) -> Preflight:
     """Return a `Preflight` with the spectral gap of pairwise averaging, and a note about unused edges."""
     (matrix,) = mixing.matrices(num_workers)
-    side = sides(matrix)
+    side = assign_sides(matrix)
     joined = np.argwhere(np.triu(matrix, 1))
     left_out = sum(side[one] == side[other] for one, other in joined)
     edges = "edges of algorithm/mixing join workers of one side (active or passive)"
@@ -19,13 +19,13 @@ def preflight_of_pairs(mixing: Mixing, num_workers: int) -> Preflight:
     return Preflight(metrics={"mixing/spectral_gap": gap}, notes=notes, period=1)
 
 
-def sides(matrix: np.ndarray) -> list[int]:
+def assign_sides(matrix: np.ndarray) -> list[int]:
     """Return 0 for passive and 1 for active workers, so that active-passive edges connect all workers.
 
     Args:
         matrix: the symmetric matrix of a connected graph.
 
-    >>> sides(np.ones((4, 4)))
+    >>> assign_sides(np.ones((4, 4)))
     [0, 1, 0, 1]
     """
     parity = [rank % 2 for rank in range(len(matrix))]
@@ -46,7 +46,7 @@ def expected_exchange(matrix: np.ndarray) -> np.ndarray:
     array([[0.5, 0.5],
            [0.5, 0.5]])
     """
-    side = np.array(sides(matrix))
+    side = np.array(assign_sides(matrix))
     drawn = matrix * np.outer(side, 1 - side)  # row i: the probability that active worker i draws each passive worker
     drawn /= np.maximum(drawn.sum(axis=1, keepdims=True), np.finfo(float).tiny) * max(1, side.sum())
     pairs = drawn + drawn.T

@@ -157,7 +157,8 @@ class ModelAndOptimizer(NamedState):
 
     def _within(self, parameter: torch.Tensor) -> list[tuple[Held, Callable[[torch.Tensor], torch.Tensor]]]:
         """Return the parameters inside one of the optimizer's tensors, each with a function that returns its view."""
-        if isinstance(flat := self._optimizer, FlatOptimizer) and not flat.has_views:
+        flat = self._optimizer
+        if isinstance(flat, FlatOptimizer) and not flat.has_views:
             return [(self._updated[slot.name], slot.view) for slot in flat.layout if slot.name in self._updated]
         return [
             (self._updated[name], lambda same: same) for name in [self._bound.names[parameter]] if name in self._updated
@@ -209,7 +210,8 @@ class ModelAndOptimizer(NamedState):
                     state[key[3]] = state[key[3]] if key[3] in state else reader.value(key, parameter.device)
                     continue
                 if key[3] not in state:
-                    is_there = isinstance(there := fresh.get(key[3]), torch.Tensor) and there.shape == parameter.shape
+                    there = fresh.get(key[3])
+                    is_there = isinstance(there, torch.Tensor) and there.shape == parameter.shape
                     state[key[3]] = there if is_there else torch.zeros_like(parameter, dtype=reader.dtype(key))
                 reader.fill_(key, held.shard(view(state[key[3]])))
         return state

@@ -112,7 +112,8 @@ class Muon(Optimizer):
 
 def settings_of(target: str, arguments: Mapping[str, Any]) -> dict[str, Any]:
     """Return `TorchOptimizer` settings for YAML whose `_target_` is a torch optimizer; otherwise an empty dict."""
-    if (kind := optimizer_class(target)) is None:
+    kind = optimizer_class(target)
+    if kind is None:
         return {}
     default = getattr(inspect.signature(kind).parameters.get("weight_decay"), "default", 0.0)
     own: dict[str, Any] = {"weight_decay": default if isinstance(default, int | float) else 0.0, "groups": []}

@@ -152,7 +152,8 @@ class Scheduler:
 
     def _begin(self) -> None:
         with reported("algorithm.optimizer cannot be made", "correct its settings"):
-            bound = self._optimizer.bind(parameters := stand_ins(self._shapes), self._learning_rate)
+            parameters = stand_ins(self._shapes)
+            bound = self._optimizer.bind(parameters, self._learning_rate)
         self._groups = [group for optimizer in bound.optimizers for group in optimizer.param_groups]
         self._initial = [{key: group[key] for key in group.keys() - {"params", "lr"}} for group in self._groups]
         self._changed = [dict[str, Any]() for _ in self._groups]

@@ -10,14 +10,14 @@ from torch import Tensor, nn
 from typing_extensions import override
 
 from algorithms.parts.context.split import ContextSplit
-from algorithms.parts.fsdp.blocks import in_blocks
+from algorithms.parts.fsdp.blocks import find_blocks
 from algorithms.parts.fsdp.wrapping import LossRoot
 from algorithms.parts.parallelize.settings import Parallelism, optimizer_of
 from algorithms.parts.pipeline.held_stages import CutModel
 from algorithms.parts.pipeline.micro_batches import Passes
-from algorithms.parts.pipeline.stages import check_layered, units
+from algorithms.parts.pipeline.stages import check_layered, find_units
 from algorithms.parts.split_models.local_parameters import LocalParameter, local_parameters
-from algorithms.parts.split_models.unfilled import Unfilled
+from algorithms.parts.split_models.meta_model import MetaModel
 from algorithms.parts.step.footprint import Footprint
 from algorithms.parts.step.gradient import GradientAlgorithm, backward
 from algorithms.parts.step.weighing import weighing_of
@@ -50,7 +50,7 @@ class LocalModel(ABC):
         model: the model, in which modules have their unsplit names.
         held: a module that contains all modules that this worker runs.
         parameters: the trainable parameters of `held`.
-        slots: all entries in which a technique records how it has sharded a parameter; see `Unfilled.slots`.
+        slots: all entries in which a technique records how it has sharded a parameter; see `MetaModel.slots`.
     """
 
     algorithm: GradientAlgorithm
@@ -84,21 +84,21 @@ class WholeModel(LocalModel):
     """All layers of the model. Each micro-batch goes forward and then backward."""
 
     def __post_init__(self) -> None:
-        self._unfilled = Unfilled(self.problem, self.worker)
-        self.model = self._unfilled.model
+        self._meta_model = MetaModel(self.problem, self.worker)
+        self.model = self._meta_model.model
         self.held = self.model
         with self.worker.clock.paused():
             self.parameters = local_parameters(self.model)
-            self.slots = [*self.parameters, *self._unfilled.slots]
+            self.slots = [*self.parameters, *self._meta_model.slots]
             if self.context:
-                self.context.record_(self._unfilled)
+                self.context.record_(self._meta_model)
 
     @override
     def group_blocks(self) -> list[BlockGroup]:
         called = self.model
         blocks = list[nn.Module]()
         if self.settings.needs_blocks:
-            called, blocks = in_blocks(self.model, self.problem)
+            called, blocks = find_blocks(self.model, self.problem)
         self._loss = self.tensors.loss_of(self.algorithm, called)
         if self.settings.uses_fsdp:
             root = LossRoot(called, self._loss)
@@ -108,8 +108,8 @@ class WholeModel(LocalModel):
 
     @override
     def fill_parameters_(self) -> None:
-        self._unfilled.fill_(self.held)
-        del self._unfilled
+        self._meta_model.fill_(self.held)
+        del self._meta_model
 
     @override
     def build_passes(self, footprint: Footprint | None) -> Callable[[Samples], None]:
@@ -163,7 +163,7 @@ class LocalStages(LocalModel):
     def group_blocks(self) -> list[BlockGroup]:
         if not self.settings.needs_blocks:
             return []
-        self._cut.stages = {number: nn.Sequential(*units(stage)) for number, stage in self._cut.stages.items()}
+        self._cut.stages = {number: nn.Sequential(*find_units(stage)) for number, stage in self._cut.stages.items()}
         return [BlockGroup(stage, stage, [*stage]) for stage in self._cut.stages.values()]
 
     @override

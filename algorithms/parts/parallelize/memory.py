@@ -7,7 +7,7 @@ import torch
 
 from algorithms.parts.context.checks import is_worth_doubling
 from algorithms.parts.parallelize.settings import Parallelism, SplitSettings, choose_sequence_parallel
-from algorithms.parts.pipeline.micro_batch_counts import fewer_held
+from algorithms.parts.pipeline.micro_batch_counts import suggest_fewer_activations
 from algorithms.parts.pipeline.schedules import GPipe
 from algorithms.parts.pipeline.stages import most_stages
 from algorithms.parts.tensor_parallel.plan import larger_degree
@@ -29,7 +29,7 @@ def find_split_savings(
     if not settings.sequence_parallel and choose_sequence_parallel("auto", problem, sizes):
         found.append(use.passing_less(f"{prefix}.sequence_parallel=true", sizes.tensor))
     if settings.pipeline_schedule and settings.uses_axis("pipeline"):
-        held = fewer_held(
+        held = suggest_fewer_activations(
             settings.pipeline_schedule, sizes.pipeline, settings.micro_batches, batch_size, settings.names
         )
         found += [use.passing_less(typed, times) for typed, times in held.items()]

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from algorithms.parts.context.split import ContextSplit
 from algorithms.parts.experts.split import ExpertSplit
 from algorithms.parts.float8.layers import Float8Layers
-from algorithms.parts.fsdp.checkpointing import checkpoint_
+from algorithms.parts.fsdp.checkpointing import checkpoint_blocks_
 from algorithms.parts.fsdp.sharded_parameters import ShardedParameters
 from algorithms.parts.fsdp.wrapping import Sharding
 from algorithms.parts.optimizers.built_in import Optimizer
@@ -72,7 +72,9 @@ def parallelize(
         # 3. Checkpoint the activations of each block, and shard its parameters.
         for group in local.group_blocks():
             if settings.checkpointing:
-                checkpoint_(group.blocks, trace_of(problem), settings.checkpointing, settings.checkpoint_early_stop)
+                checkpoint_blocks_(
+                    group.blocks, trace_of(problem), settings.checkpointing, settings.checkpoint_early_stop
+                )
             if sharding:
                 shard_blocks_(group, sharding, problem, settings, algorithm.autocast)
 

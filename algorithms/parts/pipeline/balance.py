@@ -25,7 +25,7 @@ from torch import nn
 Balance = Literal["layers", "blocks", "parameters", "flops", "measured"]
 
 
-def cut(costs: Sequence[float], num_parts: int) -> list[range]:
+def partition_layers(costs: Sequence[float], num_parts: int) -> list[range]:
     """Partition layers into consecutive, non-empty parts, minimising the cost of the most expensive part.
 
     Ties are broken by the sum of squared costs, among the partitions that extend a best partition of a prefix.
@@ -33,7 +33,7 @@ def cut(costs: Sequence[float], num_parts: int) -> list[range]:
     Args:
         costs: the cost of each layer, >= 0. There must be at least `num_parts` layers.
 
-    >>> cut([1, 1, 1, 3, 1], 3)
+    >>> partition_layers([1, 1, 1, 3, 1], 3)
     [range(0, 3), range(3, 4), range(4, 5)]
     """
     return [*_cut(tuple(costs), num_parts)]
@@ -57,12 +57,12 @@ def _extended(
     return max(largest, cost), squares + cost**2, (*ends, end)
 
 
-def parameters(layer: nn.Module) -> int:
+def count_parameters(layer: nn.Module) -> int:
     """Return the number of a layer's parameters."""
     return sum(parameter.numel() for parameter in layer.parameters())
 
 
-def seconds(layers: Sequence[nn.Module], inputs: torch.Tensor, read_clock: Callable[[], float]) -> list[float]:
+def time_layers(layers: Sequence[nn.Module], inputs: torch.Tensor, read_clock: Callable[[], float]) -> list[float]:
     """Return the seconds of one forward and one backward pass of each layer, after an untimed warm-up.
 
     Args:

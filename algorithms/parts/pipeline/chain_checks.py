@@ -9,7 +9,7 @@ import torch
 from torch import nn
 
 from algorithms.parts.optimizers.built_in import Optimizer
-from algorithms.parts.pipeline.stages import counted, holders, split, units
+from algorithms.parts.pipeline.stages import count_costs, find_holders, find_units, split_into_stages
 from algorithms.parts.split_models.checks import check_splittable
 from algorithms.parts.split_models.trace import Trace, trace_of
 from harness.errors import Unfit, UserError
@@ -46,7 +46,7 @@ def why_no_chain(problem: Problem) -> str:
         return reason
     if has_own_code and not _chain_gives_the_loss(problem.without_chunks()):
         return _DOES_MORE
-    ends = accumulate(map(len, units(chain_of(model))))
+    ends = accumulate(map(len, find_units(chain_of(model))))
     several = [end - 1 for end in ends if outlines(problem, 2)[end - 1].dtype is None]
     return f"its layer {several[0]} does not return one tensor" if several else ""
 
@@ -77,10 +77,10 @@ def check_cuts(problem: Layered, balance: str, samples: int, num_stages: int, no
     if num_stages == 1 or not (changed or no_ties):
         return
     model = model_to_look_at(problem)
-    stages: Sequence[nn.Module] = (parts := units(chain := chain_of(model)))
+    stages: Sequence[nn.Module] = (parts := find_units(chain := chain_of(model)))
     if balance != "measured":  # with measured costs, a stage may end after any unit
-        stages = split(chain, num_stages, counted(parts, balance, problem, samples))
-    held_by = holders(stages)
+        stages = split_into_stages(chain, num_stages, count_costs(parts, balance, problem, samples))
+    held_by = find_holders(stages)
     for name in changed:
         if len(held_by.get(model.get_buffer(name), ())) > 1:
             raise UserError(f"several pipeline stages would update the buffer {name}: give each its own, or {_UNCUT}")
@@ -97,7 +97,7 @@ def _cut_off_parameter(problem: Layered) -> str:
     with trial_model(problem) as model:
         outputs, targets = problem.gather(first_samples(problem))
         boundaries = []
-        for unit in units(chain_of(model, outputs.shape[1:])):
+        for unit in find_units(chain_of(model, outputs.shape[1:])):
             outputs = unit(outputs.clone())
             if outputs.requires_grad:
                 outputs.retain_grad()
@@ -147,7 +147,8 @@ def _chain_gives_the_loss(problem: Layered) -> bool:
     of_model: list[Any] = []
     with trial_model(problem, needs_values=True) as model, forked_generators(0), torch.no_grad():
         model.register_forward_hook(lambda _, args, output: of_model.append(getattr(output, "logits", output)))
-        loss = problem.loss(model, samples := first_samples(problem))
+        samples = first_samples(problem)
+        loss = problem.loss(model, samples)
     with trial_model(problem, needs_values=True) as model, forked_generators(0), torch.no_grad():
         outputs, targets = problem.gather(samples)
         try:

@@ -10,9 +10,17 @@ from torch import nn
 
 from algorithms.parts.pipeline.schedules import PipelineSchedule
 from algorithms.parts.pipeline.stage_shapes import StageShapes
-from algorithms.parts.pipeline.stages import costs_of, counted, holders, inputs_like, overwrite_inputs, split, units
+from algorithms.parts.pipeline.stages import (
+    costs_of,
+    count_costs,
+    find_holders,
+    find_units,
+    inputs_like,
+    overwrite_inputs,
+    split_into_stages,
+)
 from algorithms.parts.split_models.local_parameters import LocalParameter, local_parameters
-from algorithms.parts.split_models.unfilled import Unfilled
+from algorithms.parts.split_models.meta_model import MetaModel
 from algorithms.parts.tensor_parallel.layers import LayerSplit
 from harness.core.worker import Worker
 from harness.core.worker.shards import Part
@@ -91,7 +99,7 @@ class CutModel:
         model: the whole model, whose modules the stages share.
         stages: the worker's stages, by their indices.
         parameters: the trainable parameters of these stages.
-        slots: `parameters` and `Unfilled.slots`, in which the caller records shards.
+        slots: `parameters` and `MetaModel.slots`, in which the caller records shards.
     """
 
     def __init__(
@@ -108,13 +116,15 @@ class CutModel:
         self._problem = problem
         self._autocast = autocast
         measured = _measure_costs(problem, worker, samples, autocast) if balance == "measured" else None
-        self._unfilled = None if problem.is_fake else Unfilled(problem, worker)
-        self.model = self._unfilled.model if self._unfilled else shapes_of(problem)
+        self._meta_model = None if problem.is_fake else MetaModel(problem, worker)
+        self.model = self._meta_model.model if self._meta_model else shapes_of(problem)
         with worker.clock.paused():
             mark_head_(problem, self.model)
-            with self._unfilled.with_zeros() if self._unfilled else nullcontext():
+            with self._meta_model.with_zeros() if self._meta_model else nullcontext():
                 chain = chain_of(self.model, inputs_like(problem, 1, META).shape[1:])
-            stages = split(chain, num_stages, measured or counted(units(chain), balance, problem, samples))
+            stages = split_into_stages(
+                chain, num_stages, measured or count_costs(find_units(chain), balance, problem, samples)
+            )
             self._lengths = [len(stage) for stage in stages]
             self._num_frozen = next(number for number, stage in enumerate(stages) if trainable(stage))
 
@@ -126,9 +136,9 @@ class CutModel:
             run_elsewhere(path for path, module in self.model.named_modules() if module in others)
 
             self.parameters = local_parameters(self.model, own)
-            slots = self._unfilled.slots if self._unfilled else []
+            slots = self._meta_model.slots if self._meta_model else []
             self.slots = [*self.parameters, *slots]
-            held_by = holders(stages)
+            held_by = find_holders(stages)
             self._stages_of = {each.name: held_by[each.tensor] for each in self.parameters}
             for stage in compress(stages, overwrite_inputs(problem, stages)):
                 stage.insert(0, _Copy())
@@ -148,8 +158,8 @@ class CutModel:
             layers, cut_positions: how layers and sequences have been split; see `StageShapes`.
         """
         stages = [self.stages.get(number, nn.Sequential()) for number in range(len(self._lengths))]
-        if self._unfilled:
-            self._unfilled.fill_(nn.ModuleList(stages))
+        if self._meta_model:
+            self._meta_model.fill_(nn.ModuleList(stages))
         return HeldStages(
             stages,
             numbers=[*self.stages],
@@ -162,7 +172,7 @@ class CutModel:
 
 
 def _measure_costs(problem: Layered, worker: Worker, samples: int, autocast: str | None) -> list[float]:
-    """Return the measured seconds of each unit of layers (see `units`).
+    """Return the measured seconds of each unit of layers (see `find_units`).
 
     Rank 0 times a temporary model, so that training is not affected.
     """

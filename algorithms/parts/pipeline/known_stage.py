@@ -14,7 +14,7 @@ from torch.nn.functional import pad
 from typing_extensions import override
 
 from algorithms.parts.pipeline.sends import Sends, without_values
-from algorithms.parts.pipeline.stage_shapes import sendable
+from algorithms.parts.pipeline.stage_shapes import cast_outputs
 from harness.core.contract.repeats import StagePasses
 
 KEPT_BYTES = 1 << 13  # buffers up to this size are kept and reused: freeing them would slow small models down
@@ -125,7 +125,8 @@ class KnownStage(PipelineStage):
 
     @override
     def _create_grad_recv_info(self, *args: Any) -> Any:
-        _free(receives := super()._create_grad_recv_info(*args))
+        receives = super()._create_grad_recv_info(*args)
+        _free(receives)
         return receives
 
     @override
@@ -144,7 +145,7 @@ class KnownStage(PipelineStage):
     def _sendable_output(self, inputs: torch.Tensor) -> torch.Tensor:
         outputs = self._without_padding(inputs, self.unpadded[self._chunk]) if self.unpadded else self._forward(inputs)
         if not self.is_last:
-            outputs = sendable(outputs, self._output)
+            outputs = cast_outputs(outputs, self._output)
             if not self._output.requires_grad:
                 outputs = outputs.detach().clone()
         # After a backward pass torch detaches outputs in place, which it refuses for views.
@@ -183,7 +184,7 @@ class KnownStage(PipelineStage):
         if self.is_last:
             return outputs
         missing = [full - size for full, size in zip(self._output.shape, like[1].shape, strict=True)]
-        return pad(sendable(outputs, like[1]), [end for size in reversed(missing) for end in (0, size)])
+        return pad(cast_outputs(outputs, like[1]), [end for size in reversed(missing) for end in (0, size)])
 
     @override
     def _post_metadata_inference_cleanup(self) -> None:

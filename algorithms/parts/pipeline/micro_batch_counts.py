@@ -52,7 +52,7 @@ def check_batch_norm(problem: Problem, micro_batches: int, batch_size: int) -> l
     return [f"{name} is updated for each micro-batch, as with algorithm.accumulate={micro_batches}" for name in changed]
 
 
-def fewer_held(
+def suggest_fewer_activations(
     order: PipelineSchedule,
     num_workers: int,
     micro_batches: int,
@@ -61,10 +61,10 @@ def fewer_held(
 ) -> dict[str, float]:
     """Return settings that reduce a pipeline's activation memory, each with the factor of the reduction.
 
-    >>> fewer_held(GPipe(), num_workers=4, micro_batches=8, batch_size=8)
+    >>> suggest_fewer_activations(GPipe(), num_workers=4, micro_batches=8, batch_size=8)
     {'algorithm/pipeline_schedule=one_f_one_b': 2.0}
     >>> from algorithms.parts.pipeline.schedules import OneFOneB
-    >>> fewer_held(OneFOneB(), num_workers=4, micro_batches=8, batch_size=32)
+    >>> suggest_fewer_activations(OneFOneB(), num_workers=4, micro_batches=8, batch_size=32)
     {'algorithm.micro_batches=32': 4.0}
     """
     if isinstance(order, GPipe):

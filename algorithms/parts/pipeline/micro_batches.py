@@ -30,7 +30,7 @@ from harness.core.contract.repeats import StagePasses, stage_passes
 from harness.core.worker import Worker
 from harness.errors import UserError
 from harness.problems.base import Problem
-from harness.problems.batch import Samples, moved
+from harness.problems.batch import Samples, move_to_device
 from harness.problems.language import NextToken
 from harness.problems.layered import Layered
 
@@ -127,7 +127,7 @@ class Passes:
                 self._prepared[self._size] = self._prepare()
         schedule, stages = self._prepared[self._size]
         if is_padded and rows:
-            positions = moved(filled(counts), self._worker.device)
+            positions = move_to_device(pad_micro_batches(counts), self._worker.device)
             rows = [each.index_select(0, positions) for each in rows]
         for stage in stages:
             stage.unpadded = self._unpadded(stage, counts) if is_padded and self._hides_padding else []
@@ -208,20 +208,20 @@ class Passes:
 def micro_batch_sizes(problem: Problem, samples: int, most: int) -> list[int]:
     """Return the sizes of up to `most` micro-batches; empty for a single sample, if BatchNorm would refuse it."""
     number = min(most, samples // problem.traits.min_batch_size)
-    return sizes(samples, number) if number else []
+    return compute_sizes(samples, number) if number else []
 
 
-def sizes(samples: int, micro_batches: int) -> list[int]:
+def compute_sizes(samples: int, micro_batches: int) -> list[int]:
     """Return the sizes of the micro-batches of a batch, which differ by at most one sample.
 
-    >>> sizes(7, 3)
+    >>> compute_sizes(7, 3)
     [3, 2, 2]
     """
     few, more = divmod(samples, micro_batches)
     return [few + 1] * more + [few] * (micro_batches - more)
 
 
-def filled(counts: Sequence[int]) -> torch.Tensor:
+def pad_micro_batches(counts: Sequence[int]) -> torch.Tensor:
     """Return the sample indices of all micro-batches, after padding each to the size of the first one.
 
     Args:
@@ -230,7 +230,7 @@ def filled(counts: Sequence[int]) -> torch.Tensor:
     Returns:
         indices into the batch, int64.
 
-    >>> filled([3, 2, 2]).tolist()
+    >>> pad_micro_batches([3, 2, 2]).tolist()
     [0, 1, 2, 3, 4, 0, 5, 6, 0]
     """
     parts = torch.arange(sum(counts)).split(list(counts))

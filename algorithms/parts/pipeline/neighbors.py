@@ -58,7 +58,8 @@ class Neighbors:
 
     def _batch(self, peer: int, *sends: dist.P2POp) -> list[dist.Work]:
         """Start sends in one batch with the deferred receive from the peer, if there is one."""
-        if (expected := self._deferred.pop(peer, None)) is None:
+        expected = self._deferred.pop(peer, None)
+        if expected is None:
             return dist.batch_isend_irecv([*sends])
         works = dist.batch_isend_irecv([*sends, dist.P2POp(dist.irecv, expected.tensor, peer)])
         expected.work = works[-1]

@@ -57,7 +57,7 @@ class StageShapes:
         return tensors
 
 
-def sendable(outputs: torch.Tensor, expected: torch.Tensor) -> torch.Tensor:
+def cast_outputs(outputs: torch.Tensor, expected: torch.Tensor) -> torch.Tensor:
     """Return a stage's outputs as the next stage expects them. Autocast's dtypes may differ between devices.
 
     Raises:

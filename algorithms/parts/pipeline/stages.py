@@ -11,7 +11,7 @@ import torch
 import torch.distributed as dist
 from torch import nn
 
-from algorithms.parts.pipeline.balance import cut, parameters, seconds
+from algorithms.parts.pipeline.balance import count_parameters, partition_layers, time_layers
 from algorithms.parts.split_models.setting_names import ALGORITHM_NAMES, SettingNames
 from harness.core.worker import Worker
 from harness.errors import Unfit, UserError, require
@@ -78,19 +78,19 @@ def most_stages(problem: Problem) -> int:
     if not isinstance(problem, Layered):
         return 0
     model = shapes_of(problem)
-    return len(units(chain_of(model))) if is_chain(model) else 0
+    return len(find_units(chain_of(model))) if is_chain(model) else 0
 
 
-def units(model: nn.Sequential) -> list[nn.Sequential]:
+def find_units(model: nn.Sequential) -> list[nn.Sequential]:
     """Return the units between which a model can be cut: each is a layer with parameters and the next ones without.
 
     `nn.Flatten` begins the next unit: torch does not allow a stage to return a view, which could be overwritten.
 
-    >>> [len(unit) for unit in units(nn.Sequential(nn.Linear(2, 2), nn.ReLU(), nn.Flatten(), nn.Linear(2, 1)))]
+    >>> [len(unit) for unit in find_units(nn.Sequential(nn.Linear(2, 2), nn.ReLU(), nn.Flatten(), nn.Linear(2, 1)))]
     [2, 2]
     """
     layers = [*model]  # children() would leave out a module that occurs twice
-    own = [index for index, layer in enumerate(layers) if parameters(layer)]
+    own = [index for index, layer in enumerate(layers) if count_parameters(layer)]
     begins = [0]
     for before, index in pairwise(own):
         flat = [between for between in range(before + 1, index) if isinstance(layers[between], nn.Flatten)]
@@ -98,23 +98,23 @@ def units(model: nn.Sequential) -> list[nn.Sequential]:
     return [nn.Sequential(*layers[begin:end]) for begin, end in pairwise([*begins, len(layers)])]
 
 
-def split(model: nn.Sequential, num_stages: int, costs: Sequence[float]) -> list[nn.Sequential]:
+def split_into_stages(model: nn.Sequential, num_stages: int, costs: Sequence[float]) -> list[nn.Sequential]:
     """Split a model into stages, which share the model's parameters.
 
     Args:
         costs: the cost of each unit of the model.
     """
-    parts = units(model)
-    return [chain(parts[index] for index in part) for part in cut(costs, num_stages)]
+    parts = find_units(model)
+    return [chain_layers(parts[index] for index in part) for part in partition_layers(costs, num_stages)]
 
 
-def chain(parts: Iterable[nn.Sequential]) -> nn.Sequential:
+def chain_layers(parts: Iterable[nn.Sequential]) -> nn.Sequential:
     """Concatenate several `nn.Sequential`s into one."""
     return nn.Sequential(*[layer for part in parts for layer in part])
 
 
 def costs_of(model: nn.Sequential, balance: str, problem: Layered, samples: int, worker: Worker) -> list[float]:
-    """Return the cost of each unit of layers (see `units`), the same on all workers.
+    """Return the cost of each unit of layers (see `find_units`), the same on all workers.
 
     Measuring is part of the run's time.
 
@@ -123,19 +123,19 @@ def costs_of(model: nn.Sequential, balance: str, problem: Layered, samples: int,
         samples: the number of samples that go through the model at once.
     """
     if balance == "measured":
-        return _measured(units(model), inputs_like(problem, samples, worker.device), worker)
+        return _measured(find_units(model), inputs_like(problem, samples, worker.device), worker)
     with worker.clock.paused():
-        return counted(units(model), balance, problem, samples)
+        return count_costs(find_units(model), balance, problem, samples)
 
 
-def counted(parts: Sequence[nn.Sequential], balance: str, problem: Layered, samples: int) -> list[float]:
-    """Return the cost of each unit of layers (see `units`), for every `balance` except "measured"."""
+def count_costs(parts: Sequence[nn.Sequential], balance: str, problem: Layered, samples: int) -> list[float]:
+    """Return the cost of each unit of layers (see `find_units`), for every `balance` except "measured"."""
     if balance == "layers":
         return [1.0] * len(parts)
     if balance == "blocks":
         return [0.25 if index in (0, len(parts) - 1) else 1.0 for index in range(len(parts))]
     if balance == "parameters":
-        return [float(parameters(part)) for part in parts]
+        return [float(count_parameters(part)) for part in parts]
     of_layers = iter(outlines(problem, samples))
     return [sum(next(of_layers).flops for _ in part) for part in parts]
 
@@ -149,7 +149,7 @@ def _measured(parts: Sequence[nn.Module], inputs: torch.Tensor, worker: Worker) 
 
     costs = torch.zeros(len(parts), dtype=torch.float64, device=worker.device)
     if worker.rank == 0:
-        costs.copy_(torch.tensor(seconds(parts, inputs, read_stopwatch)))
+        costs.copy_(torch.tensor(time_layers(parts, inputs, read_stopwatch)))
     dist.broadcast(costs, 0)
     return costs.tolist()
 
@@ -160,7 +160,7 @@ def inputs_like(problem: Layered, samples: int, device: torch.device) -> torch.T
     return torch.zeros(shape, dtype=dtype, device=device)
 
 
-def holders(stages: Sequence[nn.Module]) -> dict[torch.Tensor, list[int]]:
+def find_holders(stages: Sequence[nn.Module]) -> dict[torch.Tensor, list[int]]:
     """Return for each parameter and buffer the indices of the stages that hold it."""
     found: dict[torch.Tensor, list[int]] = {}
     for number, stage in enumerate(stages):

@@ -14,7 +14,7 @@ from torch import nn
 from algorithms.flat import flatten_
 from algorithms.parts.pipeline.held_stages import HeldStages
 from algorithms.parts.pipeline.neighbors import Message, Neighbors
-from algorithms.parts.pipeline.stage_shapes import sendable
+from algorithms.parts.pipeline.stage_shapes import cast_outputs
 from algorithms.parts.split_models.shared_batches import BatchReader
 from algorithms.parts.step.gradient import Block
 from harness.core.worker import Worker
@@ -152,7 +152,7 @@ class StashingStage:
                 with Reductions().watching() if self._problem.loss_terms.counted else nullcontext():
                     batch.outputs = self._problem.objective(outputs, rows[1])
                 return
-        batch.outputs = sendable(outputs, shapes[rank + 1])
+        batch.outputs = cast_outputs(outputs, shapes[rank + 1])
         self._send(batch.outputs.detach(), rank + 1)
 
     def _expect_gradient(self, batch: InFlight) -> None:

@@ -10,8 +10,8 @@ from operator import attrgetter
 import torch
 from torch import nn
 
-from algorithms.parts.compression.bits import split
-from algorithms.parts.sums import widened
+from algorithms.parts.compression.bits import split_bytes
+from algorithms.parts.sums import upcast_for_sum
 from harness.errors import UserError
 from harness.state.stateful import Stateful
 from harness.state.watched_parameters import watched_parameters
@@ -38,7 +38,7 @@ class SentBuffers(Stateful):
         self._model = model if sent else nn.Module()
         self._sizes = {name: each.nbytes for name, each in sent.items()}
         self.nbytes = sum(self._sizes.values())
-        self._blended = [widened(buffer.clone()) for buffer in sent.values()]
+        self._blended = [upcast_for_sum(buffer.clone()) for buffer in sent.values()]
         self._dtypes = [buffer.dtype for buffer in sent.values()]
 
     def attach(self, message: torch.Tensor) -> torch.Tensor:
@@ -62,7 +62,7 @@ class SentBuffers(Stateful):
         """
         if not self._sizes:
             return message
-        vector, attached = split(message, len(message) - self.nbytes)
+        vector, attached = split_bytes(message, len(message) - self.nbytes)
         for mean, dtype, data in zip(self._blended, self._dtypes, attached.split([*self._sizes.values()]), strict=True):
             values = data.clone().view(dtype).view_as(mean).to(mean.dtype)
             if mean.is_floating_point() and weight < 1:

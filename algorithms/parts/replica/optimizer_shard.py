@@ -19,7 +19,7 @@ class OptimizerShard:
     """A copy of a worker's shard of the weights, with its gradient and its optimizer.
 
     Args:
-        model: a flat model with the vector and the layout that `padded` returns.
+        model: a flat model with the vector and the layout that `pad_weights` returns.
 
     Attributes:
         weights: this worker's shard, shape (padded parameters / workers,).
@@ -50,13 +50,14 @@ class OptimizerShard:
         """Clip the gradient by the norm of all shards, and update the weights."""
         skipped = self._model.skipped(self.gradient, self._layout)
         if self._max_norm is not None:
-            dist.all_reduce(total := squared_norm(self.gradient))
+            total = squared_norm(self.gradient)
+            dist.all_reduce(total)
             clip_([self.gradient], self._max_norm, total.sqrt())
         self.optimizer.step(learning_rate, skipped)
         self._model.record_memory(self.optimizer)
 
 
-def padded(module: nn.Module, optimizer: Optimizer, num_shards: int) -> tuple[torch.Tensor, list[Slot]]:
+def pad_weights(module: nn.Module, optimizer: Optimizer, num_shards: int) -> tuple[torch.Tensor, list[Slot]]:
     """Return a module's weights as a vector of equally long shards, and its layout.
 
     An optimizer that is not elementwise gets shards of whole parameters, each padded to the length of the longest.

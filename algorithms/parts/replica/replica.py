@@ -40,6 +40,7 @@ class Replica(ABC):
         base_learning_rate: the learning rate that the schedule scales.
     """
 
+    mesh: WorkerMesh
     weights: Weights
     module: nn.Module
     whole_layout: list[Slot]

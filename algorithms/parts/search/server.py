@@ -87,7 +87,8 @@ class SearchServer(Stateful):
         """
         while self._waiting:
             stops = self._jobs.over or self._worker.state.is_due()
-            if (job := None if stops else self._jobs.next()) is None and not stops:
+            job = None if stops else self._jobs.next()
+            if job is None and not stops:
                 return
             worker = self._waiting.pop(0)
             if job is None:

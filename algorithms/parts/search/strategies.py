@@ -91,7 +91,7 @@ class Rungs(Jobs):
     def report(self, job: Job, loss: float) -> None:
         self._losses[job.trial] = loss
         if len(self._losses) == self._awaited and self._budgets:
-            self._begin(best(self._losses)[: self.sizes[len(self.sizes) - len(self._budgets)]])
+            self._begin(rank_trials(self._losses)[: self.sizes[len(self.sizes) - len(self._budgets)]])
 
     def _begin(self, trials: Sequence[int]) -> None:
         budget = self._budgets.pop(0)
@@ -148,7 +148,7 @@ class Asha(Jobs):
 
     def _promotion(self) -> Job | None:
         for rung in reversed(range(len(self._ends) - 1)):
-            for trial in best(self._losses[rung])[: len(self._losses[rung]) // self._reduction]:
+            for trial in rank_trials(self._losses[rung])[: len(self._losses[rung]) // self._reduction]:
                 if trial not in self._promoted[rung]:
                     self._promoted[rung].add(trial)
                     return Job(trial, self._ends[rung], self._ends[rung + 1])
@@ -159,10 +159,10 @@ class Asha(Jobs):
         return Job(self._begun - 1, 0, self._ends[0])
 
 
-def best(losses: dict[int, float]) -> list[int]:
+def rank_trials(losses: dict[int, float]) -> list[int]:
     """Return the trials whose loss is finite, ordered by loss and then by number.
 
-    >>> best({0: 0.5, 1: float("nan"), 2: 0.1, 3: 0.5})
+    >>> rank_trials({0: 0.5, 1: float("nan"), 2: 0.1, 3: 0.5})
     [2, 0, 3]
     """
     return sorted((trial for trial in losses if math.isfinite(losses[trial])), key=lambda trial: (losses[trial], trial))

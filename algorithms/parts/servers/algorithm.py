@@ -2,14 +2,14 @@
 
 from abc import ABC
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from itertools import pairwise
 from typing import ClassVar
 
 from typing_extensions import override
 
 from algorithms.flat import flat_parameters
-from algorithms.parts.compression.compressor import Compressor, Uncompressed, messages
+from algorithms.parts.compression.compressor import Compressor, Uncompressed, require_compressor
 from algorithms.parts.optimizers.built_in import Optimizer, PlainSGD
 from algorithms.parts.optimizers.coupling import notes_of_coupling, takes_whole_model
 from algorithms.parts.optimizers.schedules import Constant, Schedule
@@ -41,6 +41,7 @@ class ServerAlgorithm(OuterAlgorithm, ABC):
     updates_a_copy: ClassVar[bool] = True
 
     num_servers: Count
+    _: KW_ONLY
     schedule: Schedule = optional(Constant(warmup_epochs=0.0, warmup_start=0.1))
 
     @override
@@ -86,7 +87,7 @@ class ServerAlgorithm(OuterAlgorithm, ABC):
 
     def find_compressor(self) -> Compressor:
         """Return the compressor of pushes."""
-        return messages(getattr(self, "compression", Uncompressed()), "parameter_server")
+        return require_compressor(getattr(self, "compression", Uncompressed()), "parameter_server")
 
     def find_optimizer(self) -> Optimizer:
         """Return the optimizer of the servers."""

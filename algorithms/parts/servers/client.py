@@ -5,7 +5,7 @@ from collections.abc import Collection, Sequence
 import torch
 import torch.distributed as dist
 
-from algorithms.parts.compression.bits import joined
+from algorithms.parts.compression.bits import join_bytes
 from algorithms.parts.compression.compressor import Compressor
 from algorithms.parts.servers.server import GOES_ON, LEAVES, LISTS_UNUSED, UNUSED_TAG
 from harness.core.contract.headers import announce
@@ -51,13 +51,13 @@ class ServerConnection:
 
     def receive_weights(self) -> torch.Tensor:
         """Wait until all servers have answered the last push, and return their weights, for `Replica.scatter`."""
-        wait(self._in_flight)
+        wait_for_messages(self._in_flight)
         self._in_flight = []
         return self._whole
 
     def disconnect(self) -> None:
         """Tell the servers that this worker pushes no more in this interval of `worker.state.intervals()`."""
-        wait(self.leave())
+        wait_for_messages(self.leave())
 
     def pull(self) -> Works:
         """Start receiving each server's shard. Call this before `push`: gloo sends only once a receive is posted."""
@@ -86,7 +86,7 @@ class ServerConnection:
         return [self._send_push(LEAVES, self._make_filler(part), server) for server, part in self._weights.items()]
 
     def _send_push(self, code: int, payload: torch.Tensor, server: int) -> dist.Work | None:
-        return dist.isend(announce(joined(self._headers[code], payload), code), server)
+        return dist.isend(announce(join_bytes(self._headers[code], payload), code), server)
 
     def _make_filler(self, part: torch.Tensor) -> torch.Tensor:
         return (
@@ -103,7 +103,7 @@ class ServerConnection:
         return works
 
 
-def wait(works: Works) -> None:
+def wait_for_messages(works: Works) -> None:
     """Wait until these messages have been sent and received."""
     for work in works:
         assert work is not None  # None only for a rank outside the group

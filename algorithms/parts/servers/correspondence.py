@@ -10,7 +10,7 @@ from harness.core.contract.headers import announced
 from harness.core.worker import Worker
 
 
-def read(worker: Worker, part: torch.Tensor, message: torch.Tensor) -> list[float]:
+def read_values(worker: Worker, part: torch.Tensor, message: torch.Tensor) -> list[float]:
     """Return the values of a small part of a received message, shape (n,). The host waits for its device.
 
     With fake tensors, the result is the values that the sender has passed to `announce`.
@@ -63,14 +63,14 @@ class Correspondence:
         return source, message
 
     def read(self, part: torch.Tensor, message: torch.Tensor | None = None) -> list[float]:
-        """Return the values of a small part of a message, such as its header; see the function `read`.
+        """Return the values of a small part of a message, such as its header; see `read_values`.
 
         Args:
             message: the tensor that holds the message; None for the message that `receive` returned last.
         """
         message = self._last_inbox if message is None else message
         assert message is not None
-        return read(self._worker, part, message)
+        return read_values(self._worker, part, message)
 
     def send(self, rank: int, message: torch.Tensor) -> None:
         """Begin to send a message. The tensor must not change any more."""

@@ -13,7 +13,7 @@ import torch.distributed as dist
 from algorithms.parts.optimizers.built_in import FlatOptimizer
 from algorithms.parts.servers.correspondence import Correspondence
 from algorithms.parts.step.gradient import clip_, squared_norm
-from algorithms.parts.sums import round_into_, widened
+from algorithms.parts.sums import round_into_, upcast_for_sum
 from harness.core.worker import Worker
 from harness.state.parameters import Slot
 from harness.state.stateful import Stateful
@@ -157,7 +157,7 @@ class Server(Stateful):
     @cached_property
     def _sum(self) -> torch.Tensor:
         """The sum of the collected pushes, in float32 at least. Only servers that collect need its memory."""
-        return widened(self._gradient)
+        return upcast_for_sum(self._gradient)
 
     def _receive_push(self) -> int | None:
         """Wait for the next message, and return its sender; None if that worker has disconnected."""

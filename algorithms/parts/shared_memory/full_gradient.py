@@ -7,7 +7,7 @@ from typing_extensions import override
 
 from algorithms.parts.shared_memory.replicas import SharedModelCopy
 from algorithms.parts.shared_memory.vector import SharedVector
-from algorithms.parts.sums import widened
+from algorithms.parts.sums import upcast_for_sum
 from harness.core.worker import Worker
 from harness.kernels.access import Access
 from harness.kernels.sparse_linear import SparseLinearKernel
@@ -28,8 +28,8 @@ class Gradients(Stateful, ABC):
         self.worker = worker
         self.problem = problem
         self.replica = replica
-        self.common = worker.memory.shared("full gradient", widened(torch.zeros_like(start)))
-        self.own = widened(torch.zeros_like(start))
+        self.common = worker.memory.shared("full gradient", upcast_for_sum(torch.zeros_like(start)))
+        self.own = upcast_for_sum(torch.zeros_like(start))
         self.mean = SharedVector(self.common, worker.device, worker.memory.host)
 
     def take_snapshot(self) -> None:

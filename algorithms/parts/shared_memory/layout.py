@@ -74,7 +74,7 @@ def parameters_of(kernel: Kernel, coordinates: torch.Tensor) -> torch.Tensor:
     return (coordinates.unsqueeze(1) * kernel.block + torch.arange(kernel.block)).view(-1)
 
 
-def hottest(kernel: Kernel, count: int) -> torch.Tensor:
+def find_hot_coordinates(kernel: Kernel, count: int) -> torch.Tensor:
     """Return the coordinates that most samples touch, int64, shape (min(count, coordinates),)."""
     counts = torch.bincount(kernel.indices, minlength=kernel.num_coordinates)
     return counts.argsort(descending=True, stable=True)[:count]
@@ -92,10 +92,10 @@ def _built(kernel: Kernel, layout: str, number_bytes: int, seed: int, num_hot: i
         rule = "must not be padded where that takes 2^31 coordinates or more"
         require(size < 2**31, "algorithm.layout", rule, layout)
     elif layout == "by_heat":
-        places = hottest(kernel, coordinates).argsort().numpy()
+        places = find_hot_coordinates(kernel, coordinates).argsort().numpy()
         size = coordinates
     elif layout == "as_given":
-        order = hottest(kernel, coordinates)
+        order = find_hot_coordinates(kernel, coordinates)
         places = torch.cat([order[:num_hot], order[num_hot:].sort().values]).argsort().numpy()
         size = coordinates
     else:

@@ -14,7 +14,7 @@ from algorithms.base import Algorithm, Preflight, Takes
 from algorithms.flat import flat_parameters
 from algorithms.parts.optimizers.schedules import Schedule
 from algorithms.parts.shared_memory.kernel_loop import run_kernel
-from algorithms.parts.shared_memory.layout import Layout, LayoutName, hottest, laid_out, parameters_of
+from algorithms.parts.shared_memory.layout import Layout, LayoutName, find_hot_coordinates, laid_out, parameters_of
 from algorithms.parts.shared_memory.precision import Precision, encode
 from algorithms.parts.shared_memory.replicas import (
     HotReplica,
@@ -194,7 +194,7 @@ class SharedModelAlgorithm(Algorithm):
         if self.sharing == "hot_replica":
             assert problem.kernel is not None
             with worker.clock.paused():
-                hot = parameters_of(problem.kernel, hottest(problem.kernel, self.hot_coordinates))
+                hot = parameters_of(problem.kernel, find_hot_coordinates(problem.kernel, self.hot_coordinates))
             places = hot if layout is None or layout.places is None else layout.places[hot]
             return HotReplica(worker, weights, access, places, self.merge, self.merge_every, restore)
         per_worker = self.sharing == "replica_per_worker"

@@ -19,7 +19,8 @@ def skip_equal_blocks_(model: nn.Module) -> dict[str, str]:
     for name in names.blocks if names else ():
         block = model.get_submodule(name)
         kind = repr((kind_of(block), [each.requires_grad for each in block.parameters()]))
-        if (earlier := first.setdefault(kind, name)) == name:
+        earlier = first.setdefault(kind, name)
+        if earlier == name:
             block.forward = partial(_keeping, results, name, block.forward)
         else:
             block.forward = partial(_kept, results, earlier)
@@ -35,7 +36,8 @@ def fill_in_(trace: Any, skipped: dict[str, str]) -> None:
             recorded = getattr(trace, key)
             added = _renamed(entries, earlier, name)
             if key == "called":
-                recorded[(at := recorded.index(name)) : at + 1] = added
+                at = recorded.index(name)
+                recorded[at : at + 1] = added
             elif isinstance(recorded, list):
                 recorded += added
             else:
@@ -55,7 +57,8 @@ def _within(trace: Any, block: str) -> dict[str, Any]:
     """Return the trace's entries that name this block or something inside it, for each field of the trace."""
     found = {}
     for each in fields(trace):
-        if isinstance(recorded := getattr(trace, each.name), list | set | dict):
+        recorded = getattr(trace, each.name)
+        if isinstance(recorded, list | set | dict):
             keys = [key for key in recorded if _renamed(key, block, "") != key]
             found[each.name] = {key: recorded[key] for key in keys} if isinstance(recorded, dict) else keys
     return found

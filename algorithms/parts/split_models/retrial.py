@@ -23,7 +23,8 @@ def as_after_run(problem: Problem, buffers: Sequence[str], counters: Counters) -
         return None
 
     def build_model(*arguments: Any) -> nn.Module:
-        set_counters_(model := problem.build_model(*arguments), counters)
+        model = problem.build_model(*arguments)
+        set_counters_(model, counters)
         return model
 
     later = copy.copy(problem)

@@ -77,12 +77,12 @@ def trace_of(problem: Problem) -> Trace:
     assert problem.traits and problem.loss_terms
     with trial_model(problem) as model:
         skipped = skip_equal_blocks_(model) if problem.is_fake else {}
-        trace = record(problem, model)
+        trace = record_trace(problem, model)
         fill_in_(trace, skipped)
         return trace
 
 
-def record(problem: Problem, model: nn.Module) -> Trace:
+def record_trace(problem: Problem, model: nn.Module) -> Trace:
     """Return the trace of the loss of a trial model."""
     recorder = _Recorder(model)
     traced = copy.copy(problem)

@@ -27,7 +27,7 @@ from algorithms.parts.optimizers.built_in import FlatOptimizer, PlainSGD
 from algorithms.parts.optimizers.named_state import ModelAndOptimizer, held_in
 from algorithms.parts.step.footprint import Footprint
 from algorithms.parts.step.gradient import Block, GradientAlgorithm, backward, clip_flat_
-from algorithms.parts.step.guard import guard_
+from algorithms.parts.step.guard import guard_parameters_
 from algorithms.parts.step.unused import NeverUsed, UnusedParameters, still_marked
 from algorithms.parts.step.weighing import weighing_of
 from algorithms.parts.worker_mesh import WorkerMesh
@@ -107,7 +107,7 @@ class FlatModel:
         self._is_guarded = True
         if self.gradient._version == self._zeroed and len(self.unused.names()) == len(self.layout):
             self.unused.mark()  # a guarded gradient begins with marks, so that torch's optimizers skip what is unused
-        guard_(self.module, [*self._parameters.values()], self.gradient, self.layout)
+        guard_parameters_(self.module, [*self._parameters.values()], self.gradient, self.layout)
 
     def clip(self) -> None:
         """Clip the gradient by its global norm, if `max_grad_norm` is set."""

@@ -35,7 +35,7 @@ def new_gradient(weights: torch.Tensor) -> torch.Tensor:
     return torch.full_like(weights, MARK)
 
 
-def guard_(
+def guard_parameters_(
     model: nn.Module, parameters: Sequence[nn.Parameter], gradient: torch.Tensor, layout: Sequence[Slot]
 ) -> None:
     """Guard parameters whose gradients have just become views into `gradient`."""
@@ -46,7 +46,7 @@ def guard_(
         _guarded[parameter] = guard, index, hook
 
 
-def release_(parameters: Iterable[nn.Parameter]) -> None:
+def release_parameters_(parameters: Iterable[nn.Parameter]) -> None:
     """Stop guarding these parameters. Unguarded ones are ignored."""
     for parameter in parameters:
         if parameter in _guarded:
@@ -103,14 +103,16 @@ class _Guard:
         for index, parameter in unbound.items():
             parameter.grad = self._gradients[index]
         self._unused.update(unbound)
-        if (model := self._model()) is not None:
+        model = self._model()
+        if model is not None:
             vars(model).pop(_IN_PLACE, None)
 
     def _checked(self, index: int) -> nn.Parameter:
         parameter = self._parameters[index]()
         if parameter.untyped_storage() is not self._storages[index]:
             raise _replaced(self._layout[index].name, "data", "weights")
-        if (gradient := parameter.grad) is not self._gradients[index] and gradient is not None:
+        gradient = parameter.grad
+        if gradient is not self._gradients[index] and gradient is not None:
             raise _replaced(self._layout[index].name, "grad", "gradient")
         return parameter
 

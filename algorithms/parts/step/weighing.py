@@ -96,10 +96,12 @@ class Weighing:
         totals = [sum(each[site] for each in counts) for site in self.terms.counted]
         if self._group is not None and device.type == "cuda":
             zero = torch.zeros((), dtype=torch.float64, device=device)
-            dist.all_reduce(summed := torch.stack([zero + each for each in totals]), group=self._group)
+            summed = torch.stack([zero + each for each in totals])
+            dist.all_reduce(summed, group=self._group)
             totals = [*summed]
         elif self._group is not None:
-            dist.all_reduce(summed := torch.tensor(totals, dtype=torch.float64, device=device), group=self._group)
+            summed = torch.tensor(totals, dtype=torch.float64, device=device)
+            dist.all_reduce(summed, group=self._group)
             totals = summed.tolist()
         self._counts = counts
         self._totals = dict(zip(self.terms.counted, totals, strict=True))

@@ -45,8 +45,8 @@ class OverlappingGroup(TensorGroup):
     @override
     def column(self, x: Tensor, weight: Tensor, bias: Tensor | None) -> Tensor:
         inside, own, shared = self.once_for(x, self._enter_early)
-        weight = autocasted(weight)
-        bias = None if bias is None else autocasted(bias)
+        weight = cast_like_autocast(weight)
+        bias = None if bias is None else cast_like_autocast(bias)
         later = None
         if weight.requires_grad and torch.is_grad_enabled():
             later = _WeightGradient.apply(weight, own, shared, (*inside.shape[:-1], len(weight)))
@@ -59,7 +59,7 @@ class OverlappingGroup(TensorGroup):
         if not self.sequence_parallel:
             return super().row(x, weight)
         self.forget()
-        own = _Row.apply(self._whole_pieces(autocasted(x)), autocasted(weight), _InFlight(self))
+        own = _Row.apply(self._whole_pieces(cast_like_autocast(x)), cast_like_autocast(weight), _InFlight(self))
         return own.view(len(x), -1, *own.shape[2:])
 
     @override
@@ -92,7 +92,7 @@ class OverlappingGroup(TensorGroup):
 
     def _enter_early(self, x: Tensor) -> tuple[Tensor, Tensor, "_InFlight"]:
         """Return the input of column-parallel layers, whose all-gather may be in flight, and this rank's part of it."""
-        own = autocasted(x)
+        own = cast_like_autocast(x)
         shared = _InFlight(self)
         if self.sequence_parallel:
             own = self._own_pieces(own)
@@ -282,7 +282,7 @@ def _outer(gradient: Tensor, inputs: Tensor) -> Tensor:
     return gradient.reshape(-1, gradient.shape[-1]).T @ inputs.reshape(-1, inputs.shape[-1])
 
 
-def autocasted(tensor: Tensor) -> Tensor:
+def cast_like_autocast(tensor: Tensor) -> Tensor:
     """Cast a tensor as autocast would for a matmul, so that the backward pass finds it in that dtype."""
     is_cast = torch.is_autocast_enabled(tensor.device.type) and tensor.dtype != torch.float64
     return tensor.to(torch.get_autocast_dtype(tensor.device.type)) if is_cast else tensor

@@ -101,7 +101,7 @@ def fused_ratios(problem: Layered, style: str) -> tuple[int, ...]:
     return (heads[0] // heads[-1], 1, 1) if heads else (1,) * FUSED.get(style, 1)
 
 
-def placement(model: nn.Module, plan: Mapping[str, str], parameter: str) -> Placement:
+def find_placement(model: nn.Module, plan: Mapping[str, str], parameter: str) -> Placement:
     """Return how a parameter of the model is placed, by its name."""
     name, _, own = parameter.rpartition(".")
     return module_placement(plan.get(name, SEQUENCE), model.get_submodule(name), own)
@@ -159,7 +159,7 @@ def partial_parameters(
     """
     names = [name for name, each in model.named_parameters(remove_duplicate=not every_name) if each.requires_grad]
     names = [name for name in names if is_within(name, inside) or plan.get(name.rpartition(".")[0]) == PARTIAL]
-    return [name for name in names if isinstance(placement(model, plan, name), Replicate)]
+    return [name for name in names if isinstance(find_placement(model, plan, name), Replicate)]
 
 
 def final_columns(problem: Layered, model: nn.Module, without: Collection[str] = ()) -> list[str]:
@@ -257,7 +257,8 @@ def _divisors(problem: Layered, sequence_parallel: bool) -> dict[str, int]:
     model = shapes_of(problem)
     sizes = dict(problem.tensor_divisors(sequence_parallel))
     for name, style in plan_of(problem).items():
-        where = module_placement(style, module := model.get_submodule(name), "weight")
+        module = model.get_submodule(name)
+        where = module_placement(style, module, "weight")
         if isinstance(where, Shard) and name not in _vocabularies(problem):
             sizes[f"the features of {name}.weight"] = module.weight.shape[where.dim] // sum(
                 fused_ratios(problem, style)

@@ -8,8 +8,8 @@ from algorithms.parts.tensor_parallel.plan import (
     FUSED,
     check_degree,
     check_plan,
+    find_placement,
     partial_parameters,
-    placement,
     plan_of,
     sequence_layers,
     why_positions_stay_whole,
@@ -56,12 +56,12 @@ def _check_parameters(problem: Layered, model: nn.Module, inside: set[str]) -> N
         for name, parameter in module.named_parameters(owner, recurse=False):
             aliases.setdefault(parameter, {})[name] = owner
     for owners in aliases.values():
-        ways = {(placement(model, plan, n), FUSED.get(plan.get(owners[n], ""), 1), n in summed) for n in owners}
+        ways = {(find_placement(model, plan, n), FUSED.get(plan.get(owners[n], ""), 1), n in summed) for n in owners}
         if len(ways) > 1:
             fix = "split them along the same dimension, or leave them out of the plan"
             raise UserError(f"{' and '.join(owners)} are tied, and the tensor_plan splits them differently: {fix}")
         name = next(iter(owners))
         outside = any(set(stack).isdisjoint(owners.values()) for stack in trace_of(problem).readers.get(name, ()))
-        if outside and (name in summed or placement(model, plan, name).is_shard()):
+        if outside and (name in summed or find_placement(model, plan, name).is_shard()):
             fix = "leave the module out of the plan"
             raise UserError(f"the tensor_plan splits {name}, which is read outside of its module's `forward`: {fix}")

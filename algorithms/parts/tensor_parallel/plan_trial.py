@@ -15,7 +15,7 @@ from typing import Any
 import torch
 from torch import nn
 
-from algorithms.parts.split_models.trace import record, trace_of
+from algorithms.parts.split_models.trace import record_trace, trace_of
 from algorithms.parts.tensor_parallel.fused_shards import fused_shard
 from algorithms.parts.tensor_parallel.plan import (
     FUSED,
@@ -90,7 +90,7 @@ def sharded_draws(problem: Layered, degree: int) -> dict[str, set[bool]]:
     with trial_model(problem) as model:
         resize_heads_(model, plan_of(problem), degree)
         with _hooked(problem, model, first.take, lambda name, x: torch.cat([x] * degree, -1)):
-            draws = record(problem.without_chunks(), model).draws
+            draws = record_trace(problem.without_chunks(), model).draws
     unsplit = trace_of(problem).draws
     return {name: {a != b for a, b in zip(draws.get(name, ()), unsplit[name], strict=False)} for name in unsplit}
 
@@ -107,7 +107,8 @@ class _OneRank:
         self._recorded: dict[str, deque[torch.Tensor]] = defaultdict(deque)
 
     def record(self, name: str, full: torch.Tensor) -> torch.Tensor:
-        self._recorded[name].append(kept := full.clone())
+        kept = full.clone()
+        self._recorded[name].append(kept)
         if kept.requires_grad:
             kept.retain_grad()
         return kept.clone()

@@ -167,7 +167,7 @@ class Life:
         with costs.watch():
             arguments = options.arguments_of_rank()
 
-            def explain_error(error: BaseException) -> str:
+            def explain_error(error: Exception) -> str:
                 return advice(error) or reads.advice(error)
 
             self._run(Script(options.script, arguments, options.is_module, explain_error), activity.rank, parent)

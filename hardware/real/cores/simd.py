@@ -11,7 +11,7 @@ from typing import Literal
 
 import torch
 
-from harness.environment.system import require_linux
+from harness.environment.system import is_linux, require_linux
 from harness.errors import WorkerFailed, require
 
 LevelName = Literal["default", "avx2", "avx512"]
@@ -44,7 +44,9 @@ LEVELS: dict[str, Level] = {
 
 
 def supported(cpuinfo: Path = Path("/proc/cpuinfo")) -> list[str]:
-    """Return the SIMD levels that this processor supports, the narrowest vectors first."""
+    """Return the SIMD levels that this processor supports, the narrowest vectors first; [] without Linux."""
+    if not is_linux():
+        return []
     lines = (line.partition(":") for line in cpuinfo.read_text().splitlines())
     present = next((set(flags.split()) for name, _, flags in lines if name.strip() == "flags"), set())
     return [name for name, each in LEVELS.items() if each.flags <= present]

@@ -54,7 +54,7 @@ def run_in_processes(crew: Crew, program: Program, progress: Callable[[int], Non
     """Run a program on one process per worker; see `Hardware.execute`."""
     allow_files_for(crew.num_workers)
     try:
-        interruptible(partial(worker_process.touch, program))
+        interruptible(partial(worker_process.warm_up_model, program))
         parcel = Parcel(program)
     except Exception as error:
         return Execution(failure=as_failure("the program, before any worker started,", error))

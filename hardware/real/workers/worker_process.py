@@ -91,18 +91,18 @@ def import_optimizers() -> None:
 
 
 @contextlib.contextmanager
-def prepared(program: Program, place: RankPlace) -> Iterator[None]:
+def enter_worker_context(program: Program, place: RankPlace) -> Iterator[None]:
     """Run a block in which the rank has its loader processes, and torch's switches are set for its GPU."""
     passes = allowing_passes(place.crew.simd is None)  # compiled code uses all vector instructions of the processor
     with loading(program, place), switched(place.crew.tf32, place.crew.cudnn_benchmark), passes:
         yield
 
 
-def touch(program: Program, trains_on_cpu: bool = False) -> None:
+def warm_up_model(program: Program, trains_on_cpu: bool = False) -> None:
     """Compile kernels and, in a process that trains on a CPU, do one pass on a throw-away model to warm torch up.
 
     On a CPU the pass has the run's batch size: oneDNN compiles convolutions for each shape, and the first activations
-    cause page faults. A model that is split may have no room for that. On a GPU, `moved` makes the pass.
+    cause page faults. A model that is split may have no room for that. On a GPU, `move_program` does it.
     """
     if trains_on_cpu:
         program.touch(
@@ -111,7 +111,7 @@ def touch(program: Program, trains_on_cpu: bool = False) -> None:
     program.warm_up()
 
 
-def moved(program: Program, device: torch.device) -> Program:
+def move_program(program: Program, device: torch.device) -> Program:
     """Return the program with its data on a device, after a pass that lets CUDA load the kernels for these sizes."""
     if device.type == "cpu":
         return program
@@ -154,9 +154,9 @@ def _run_worker(launch: Launch, line: Line) -> None:
     if program.algorithm.splits_model and program.problem.is_large:
         keep_freed_memory(64 << 20)  # the most that glibc keeps by itself
     place = ProcessPlace(launch, line)
-    with prepared(program, place):
-        touch(program, launch.crew.devices is None)
-        program = moved(program, place.device)
+    with enter_worker_context(program, place):
+        warm_up_model(program, launch.crew.devices is None)
+        program = move_program(program, place.device)
         place.ask(Arrived("ready"))  # wait for all workers first, so that gloo's rendezvous cannot time out
         store = dist.FileStore(launch.rendezvous.path, launch.crew.num_workers)
         meter = connect(store, program, place)

@@ -29,7 +29,14 @@ from hardware.real.workers import gloo_threads
 from hardware.real.workers.crew import Crew, as_failure
 from hardware.real.workers.messages import Arrived, Failed, Finished, Message
 from hardware.real.workers.rank_place import RankPlace, say_failed
-from hardware.real.workers.worker_process import connect, import_optimizers, moved, prepared, touch, train
+from hardware.real.workers.worker_process import (
+    connect,
+    enter_worker_context,
+    import_optimizers,
+    move_program,
+    train,
+    warm_up_model,
+)
 from hardware.real.world.job import Job
 from hardware.real.world.shared_tensors import share
 from hardware.real.world.snapshots import wait_for_snapshots
@@ -155,10 +162,10 @@ def _work(job: Job, program: Program, rank: int, line: StoreLine, store: WorldSt
     pin(crew.cpus[rank])  # pins only this thread
     torch.set_num_threads(crew.intra_op_threads)
     place = WorldPlace(rank, job.names[rank], crew, line, store)
-    with prepared(program, place):
+    with enter_worker_context(program, place):
         import_optimizers()
-        touch(program, crew.devices is None)
-        program = moved(program, place.device)
+        warm_up_model(program, crew.devices is None)
+        program = move_program(program, place.device)
         place.ask(Arrived("ready"))  # wait for all ranks first, so that the library's rendezvous cannot time out
         meter = connect(store.group("ranks"), program, place)
         ledger = train(program, place, meter)

@@ -22,9 +22,10 @@ from harness.records import stored_calibration
 from harness.records.accuracy import TWIN
 from harness.records.metrics import Summary
 from harness.runner.calibrating import open_calibration, prepare_calibration
-from harness.runner.check import check
-from harness.runner.run import recorded
-from harness.runner.setup import compose, run_info
+from harness.runner.check import check_setup
+from harness.runner.identity import describe_run
+from harness.runner.run import execute_and_record
+from harness.runner.setup import build_setup
 from harness.settings.composing import composed
 from harness.terminal.progress import Progress
 
@@ -45,7 +46,7 @@ class Runs:
     def __init__(self, case: Case, hardware: str, folder: Path, number: int) -> None:
         own = f"hardware={hardware}", "tracking=files", f"runs_dir={folder}"
         config = composed([*case.overrides(), *own], as_hydra=True)
-        self.setup, self._notices = check(compose(config))
+        self.setup, self._notices = check_setup(build_setup(config))
         settings = OmegaConf.masked_copy(config, [str(key) for key in config if key != "hydra"])
         self._config = cast(dict[str, Any], OmegaConf.to_container(settings, resolve=True))
         self._folder = folder / f"{number}-{case.algorithm}"
@@ -53,9 +54,9 @@ class Runs:
 
     def add(self) -> Summary:
         """Run the case once more without printing anything, and return the run's summary."""
-        info = run_info(self.setup, self._config, None)
+        info = describe_run(self.setup, self._config, None)
         folder = self._folder / str(len(self.summaries))
-        outcome = recorded(self.setup, info, self._notices, folder, Progress(Console(file=io.StringIO())))
+        outcome = execute_and_record(self.setup, info, self._notices, folder, Progress(Console(file=io.StringIO())))
         if outcome.failure is not None:
             raise outcome.failure
         self.summaries.append(outcome.summary)

@@ -8,11 +8,11 @@ from typing import Any, NamedTuple
 
 from torch import nn
 
-from algorithms.parts.fsdp.blocks import in_blocks, untied
-from algorithms.parts.pipeline.balance import cut, parameters
+from algorithms.parts.fsdp.blocks import find_blocks, find_untied_blocks
+from algorithms.parts.pipeline.balance import count_parameters, partition_layers
 from algorithms.parts.pipeline.chain_checks import why_no_chain
 from algorithms.parts.pipeline.schedules import Interleaved, OneFOneB
-from algorithms.parts.pipeline.stages import counted, most_stages, units
+from algorithms.parts.pipeline.stages import count_costs, find_units, most_stages
 from harness.commands.plan.layouts import Layout
 from harness.commands.plan.probes import PassMemory
 from harness.commands.plan.question import Question
@@ -127,7 +127,7 @@ class Model:
     def layers(self) -> list[nn.Module]:
         """The parts of the model that no pipeline splits."""
         model = shapes_of(problem := self.question.setup.problem)
-        return [*units(chain_of(model))] if most_stages(problem) and not why_no_chain(problem) else [model]
+        return [*find_units(chain_of(model))] if most_stages(problem) and not why_no_chain(problem) else [model]
 
     @cached_property
     def boundary_bytes(self) -> float:
@@ -153,11 +153,11 @@ class Model:
     def gathered(self) -> tuple[Weights, Weights]:
         """The largest block that FSDP gathers by itself, and what it keeps gathered during a pass."""
         problem = self.question.setup.problem
-        blocks = untied(in_blocks(model := shapes_of(problem), problem)[1], model)
+        blocks = find_untied_blocks(find_blocks(model := shapes_of(problem), problem)[1], model)
         inside = weights_of(problem, blocks)
         whole = weights_of(problem, [model])
         rest = (Count(*map(operator.sub, *pair)) for pair in zip(whole, inside, strict=True))
-        return weights_of(problem, sorted(blocks, key=parameters)[-1:]), Weights(*rest)
+        return weights_of(problem, sorted(blocks, key=count_parameters)[-1:]), Weights(*rest)
 
     def ranks(self, pipeline: int, stages: int) -> list[Rank]:
         """Return the ranks of a pipeline with this many stages on each."""
@@ -181,7 +181,7 @@ class Model:
         algorithm = self.question.algorithm
         count = len(self.layers)
         flops = self._costs("flops")
-        parts = cut(self._costs(algorithm.balance), min(pipeline * stages, count))
+        parts = partition_layers(self._costs(algorithm.balance), min(pipeline * stages, count))
         schedule = algorithm.pipeline_schedule
         schedule = (
             schedule if schedule.stages_per_worker == stages else Interleaved(stages) if stages > 1 else OneFOneB()
@@ -199,7 +199,7 @@ class Model:
             return [1.0]
         problem = self.question.setup.problem
         balance = "flops" if balance == "measured" else balance
-        return counted(self.layers, balance, problem, 1)  # type: ignore[arg-type]
+        return count_costs(self.layers, balance, problem, 1)  # type: ignore[arg-type]
 
     @cached_property
     def _weights(self) -> list[Weights]:

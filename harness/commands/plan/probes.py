@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import torch
 from torch import nn
 
-from algorithms.parts.pipeline.balance import parameters
+from algorithms.parts.pipeline.balance import count_parameters
 from hardware.simulated.devices.device_memory import DeviceMemory
 from hardware.simulated.prediction.replay.blocks import Block
 from hardware.simulated.torch_backend.torch_world import current_world
@@ -83,7 +83,9 @@ class Watcher:
             self._goes_backward = False
         memory = current_world().device.memory
         before_bytes = self._marks[-1].now_bytes if self._marks else memory.kept_bytes
-        self._marks.append(_Mark(parameters(module), output.shape, memory.now_bytes, memory.now_bytes - before_bytes))
+        self._marks.append(
+            _Mark(count_parameters(module), output.shape, memory.now_bytes, memory.now_bytes - before_bytes)
+        )
         memory.peak_bytes = memory.now_bytes
         if output.requires_grad:
             output.register_hook(partial(self._before_backward, memory, len(self._marks)))

@@ -10,7 +10,7 @@ from algorithms.parts.parallelize.settings import SplitSettings
 from hardware.simulated.machine import Simulated
 from hardware.simulated.prediction.replay.run import can_replay
 from harness.errors import UserError, require
-from harness.runner.setup import Setup, compose
+from harness.runner.setup import Setup, build_setup
 from harness.settings.build import target_class
 from harness.settings.composing import composed
 from harness.settings.mistakes import MISTAKES, sentence
@@ -105,7 +105,7 @@ def asked(settings: Sequence[str], global_batch: int, micro_batch: int | None, c
             config = composed(chosen := [*chosen, *added], config_dir, as_hydra=True)
     except MISTAKES as error:
         raise UserError(sentence(error)) from error
-    setup = compose(config)
+    setup = build_setup(config)
     _check(setup)
     return Question(setup, chosen, keys, global_batch, micro_batch, config_dir)
 

@@ -7,7 +7,7 @@ from harness.commands.plan.layouts import Layout
 from harness.commands.plan.probes import PassMemory, Watcher
 from harness.commands.plan.question import Question
 from harness.errors import TwinclockError, UserError
-from harness.runner.model_check import with_embeddings_named
+from harness.runner.model_check import name_embeddings
 from harness.runner.setup import Setup
 
 KINDS = ("weights", "gradients", "optimizer", "activations")
@@ -101,7 +101,7 @@ def predict(question: Question, layout: Layout) -> Prediction | str:
 
 def _setup(question: Question, layout: Layout) -> Setup:
     setup = layout.setup(question)
-    return replace(setup, algorithm=with_embeddings_named(setup.algorithm, setup.problem))
+    return replace(setup, algorithm=name_embeddings(setup.algorithm, setup.problem))
 
 
 def _probed(setup: Setup, layout: Layout) -> Prediction:

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from torch import nn
 from torch.distributed.tensor import Shard
 
-from algorithms.parts.tensor_parallel.plan import placement, plan_of
+from algorithms.parts.tensor_parallel.plan import find_placement, plan_of
 from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.problems.experts.modules import experts_in, sizes_of_experts
@@ -83,6 +83,6 @@ def _positions_in_count(problem: Problem) -> dict[nn.Parameter, int]:
     except UserError:  # layouts with tensor parallelism are refused for it
         plan = {}
     return {
-        each: 2 if name in of_experts else int(isinstance(placement(model, plan, name), Shard))
+        each: 2 if name in of_experts else int(isinstance(find_placement(model, plan, name), Shard))
         for name, each in model.named_parameters()
     }

@@ -11,8 +11,8 @@ from hardware.real.world.job import Job
 from hardware.real.world.world import World
 from harness.core.worker.program import Program
 from harness.errors import UserError
-from harness.runner.joining import as_recorded, joined_program
-from harness.runner.setup import compose
+from harness.runner.joining import apply_recorded_settings, build_rank_program
+from harness.runner.setup import build_setup
 from harness.settings.invocation import make_current
 from harness.settings.mistakes import MISTAKES, sentence
 from harness.settings.outside_hydra import composed_as_typed, composed_command
@@ -28,7 +28,7 @@ def _program(rank: int, arguments: Sequence[str], job: Job) -> Program:
     try:
         setup_globals()
         make_current(whole := composed_command(arguments))
-        setup = compose(config := OmegaConf.masked_copy(whole, [str(key) for key in whole if key != "hydra"]))
+        setup = build_setup(config := OmegaConf.masked_copy(whole, [str(key) for key in whole if key != "hydra"]))
     except MISTAKES as error:
         raise UserError(f"rank {rank} cannot build the run that rank 0 has built: {sentence(error)}") from error
-    return joined_program(as_recorded(config, setup, job), job, rank)
+    return build_rank_program(apply_recorded_settings(config, setup, job), job, rank)

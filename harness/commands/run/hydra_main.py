@@ -22,7 +22,7 @@ from harness.environment.ending import end_quickly
 from harness.environment.importing import import_without_collecting
 from harness.environment.user_signals import as_sigterm
 from harness.errors import REMEDIES, UserError, unwritable
-from harness.runner.run_folder import leave_nothing
+from harness.runner.run_folder import delete_run_folder
 from harness.settings.arguments import is_override, is_sweep, without_settings_of_swept
 from harness.settings.composing import quoted
 from harness.settings.invocation import Invocation
@@ -176,7 +176,7 @@ def beginning() -> Iterator[None]:
         yield
     except KeyboardInterrupt as interrupt:
         if not str(interrupt):
-            leave_nothing()
+            delete_run_folder()
         raise
 
 

@@ -4,8 +4,8 @@ from omegaconf import DictConfig
 
 from harness.commands.run.callbacks import Report
 from harness.commands.sweeps.job import run_job
-from harness.runner.objective import DEFAULT, objective
-from harness.runner.run import run
+from harness.runner.objective import DEFAULT, read_objective
+from harness.runner.run import run_config
 from harness.settings.invocation import Invocation
 
 
@@ -18,4 +18,4 @@ def start(config: DictConfig) -> float:
     key = config.get("objective", DEFAULT)  # a copy of an earlier version's config.yaml has no objective
     if Invocation.current().is_job:
         return run_job(config, key, raises=Report.hands_on)
-    return objective(run(config), key)
+    return read_objective(run_config(config), key)

@@ -12,13 +12,13 @@ from rich.console import Console
 
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.journal import Ended, Status
-from harness.commands.sweeps.log import LOG, logged, terminal
+from harness.commands.sweeps.log import LOG, redirect_output, terminal
 from harness.compare.quantities import step_samples
 from harness.environment.hidden import scrubbed
 from harness.environment.user_signals import as_sigterm
 from harness.records.metrics import Summary
-from harness.runner.objective import DEFAULT, objective, worst
-from harness.runner.run import run
+from harness.runner.objective import DEFAULT, get_worst_objective, read_objective
+from harness.runner.run import run_config
 from harness.settings.from_environment import unless_read
 from harness.settings.invocation import Invocation
 from harness.settings.mistakes import MISTAKES, say, sentence
@@ -42,9 +42,9 @@ def _run_job(config: DictConfig, key: str, raises: bool) -> float:
     start_s = time.monotonic()
     directory = Invocation.current().directory
     try:
-        with _screen() as screen, logged(directory / LOG), _failure_in_log():
-            summary = run(config, screen)
-            value = objective(summary, key)
+        with _screen() as screen, redirect_output(directory / LOG), _failure_in_log():
+            summary = run_config(config, screen)
+            value = read_objective(summary, key)
     except KeyboardInterrupt:
         _end("interrupted", start_s, directory, "")
         raise
@@ -52,7 +52,7 @@ def _run_job(config: DictConfig, key: str, raises: bool) -> float:
         _end("failed", start_s, directory, scrubbed(sentence(error)))
         if raises:
             raise
-        return worst()
+        return get_worst_objective()
     _end("finished", start_s, directory, _result(summary, key))
     return value
 

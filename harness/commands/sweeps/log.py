@@ -16,7 +16,7 @@ LOG = "log.txt"  # the log's name in the folder of a job
 
 
 @contextmanager
-def logged(path: Path) -> Iterator[None]:
+def redirect_output(path: Path) -> Iterator[None]:
     """In this block, append the output of this process and its child processes to a file.
 
     Raises:

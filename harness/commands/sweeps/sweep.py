@@ -17,7 +17,7 @@ from harness.commands.sweeps.resume import begin, how_to_continue
 from harness.errors import require
 from harness.records.record import Record
 from harness.runner.calibrating import share_calibration
-from harness.runner.lock import alone_in
+from harness.runner.lock import lock_folder
 from harness.settings.varied import parsed, settings_of
 from harness.terminal.console import Terminal
 
@@ -48,12 +48,12 @@ def sweep(
     continues = config.hydra.sweeper.resume
     with ExitStack() as lock:
         if continues:
-            lock.enter_context(alone_in(directory, "sweep"))
+            lock.enter_context(lock_folder(directory, "sweep"))
         calibrate = lock.enter_context(share_calibration(directory))
         jobs = plan(config, loader, overrides)
         if not continues:
             begin(directory, arguments, continues=False)
-            lock.enter_context(alone_in(directory, "sweep"))
+            lock.enter_context(lock_folder(directory, "sweep"))
         calibrate()
         return _launched(config, launcher, jobs, at_once)
 
@@ -63,7 +63,7 @@ def _launched(config: DictConfig, launcher: Launcher, jobs: Sequence[Job], at_on
     finished = {number: ended for number, ended in journal.read(directory).items() if ended.status == "finished"}
     for folder in (directory / job.folder for job in jobs if job.number not in finished):
         if folder.is_dir():  # a job on a cluster may outlive the command that has started it
-            with alone_in(folder, "job"):
+            with lock_folder(folder, "job"):
                 pass
     OmegaConf.save(config, directory / "multirun.yaml")  # Hydra's own sweeper writes this file too
     for job in jobs:

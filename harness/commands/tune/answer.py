@@ -14,10 +14,10 @@ from harness.compare.runs import Run
 from harness.compare.statistics import Interval, geometric_mean, ratio, unpaired_ratio
 from harness.records.metrics import Summary, compare
 from harness.records.record import Record
-from harness.runner.remedies import overrides
-from harness.runner.stream_check import for_epochs
-from harness.runner.timed_as import sentence
-from harness.runner.tuned import until_target, why_missed
+from harness.runner.remedies import merge_overrides
+from harness.runner.stream_check import suggest_stream_length
+from harness.runner.timed_as import describe_sources
+from harness.runner.tuned import stop_at_target, why_missed
 from harness.settings.folders import shown
 from harness.target import is_rough
 from harness.terminal.commands import typed
@@ -117,7 +117,9 @@ class Contest:
         baseline = self.baseline
         found: Entry = {"algorithm": setup.choices["algorithm"], "num_workers": row.num_workers}
         found |= {"hardware": setup.choices["hardware"], "problem": setup.choices["problem"]}
-        found |= {} if setup.timed_as is None else {"timed_as": setup.choices["timed_as"], "note": sentence(setup)}
+        found |= (
+            {} if setup.timed_as is None else {"timed_as": setup.choices["timed_as"], "note": describe_sources(setup)}
+        )
         found |= {
             "varied": [*winner.row.varied],
             "target": str(setup.settings.target),
@@ -149,14 +151,14 @@ def command(winner: Winner) -> str:
     case = winner.row.case
     seed, *_ = winner.runs
     own = winner.row.setup.settings
-    run = until_target(winner.row.setup, seed, max(each.spent_epochs for each in winner.runs.values()))
+    run = stop_at_target(winner.row.setup, seed, max(each.spent_epochs for each in winner.runs.values()))
     more = as_overrides(winner.settings) + ([f"seed={seed}"] if seed != own.seed else [])
-    more += for_epochs(run)
+    more += suggest_stream_length(run)
     more.append(f"budget.epochs={run.epochs:g}")
     if run.settings.budget.until_target:
         more.append("budget.until_target=true")
     folders = [f"--config-dir={shown(Path(case.config_dir))}"] if case.config_dir else []
-    return f"{typed('run')} {shlex.join([*folders, *overrides(case.overrides, [*more, 'baseline=tuned'])])}"
+    return f"{typed('run')} {shlex.join([*folders, *merge_overrides(case.overrides, [*more, 'baseline=tuned'])])}"
 
 
 def why_not(row: Measured) -> str:

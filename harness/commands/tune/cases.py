@@ -12,11 +12,12 @@ from harness.commands.sweeps.plan import combinations
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError, require
 from harness.records.canonical import digest
-from harness.runner.baseline import sequential
+from harness.runner.baseline import make_baseline
 from harness.runner.budget_check import why_length_matters
-from harness.runner.check import check
-from harness.runner.setup import Setup, compose, run_info
-from harness.runner.tuned import sequential_question, step_epochs, why_not_tunable
+from harness.runner.check import check_setup
+from harness.runner.identity import describe_run
+from harness.runner.setup import Setup, build_setup
+from harness.runner.tuned import compute_step_epochs, pose_baseline_question, why_not_tunable
 from harness.settings.composing import composed, quoted
 from harness.settings.mistakes import MISTAKES, sentence
 from harness.tuning.settings import Question
@@ -84,7 +85,7 @@ class Row:
     @property
     def contest(self) -> tuple[str, str, str]:
         """The problem, the target and the clock. Rows that share them are ranked together and have one baseline."""
-        return run_info(self.setup, {}, None).problem_id, str(self.setup.settings.target), self.setup.hardware.kind
+        return describe_run(self.setup, {}, None).problem_id, str(self.setup.settings.target), self.setup.hardware.kind
 
     @property
     def series(self) -> tuple[str, ...]:
@@ -101,7 +102,7 @@ class Row:
 
 def set_up_trial(config: DictConfig) -> tuple[Setup, list[str]]:
     """Return a checked setup and its notes. The other defaults are those of a run with a typed learning rate."""
-    return check(compose(config, kept=[RATE]))
+    return check_setup(build_setup(config, kept=[RATE]))
 
 
 def rows_of(
@@ -143,7 +144,7 @@ def baselines_of(rows: Sequence[Row]) -> list[Row]:
     """Return the sequential runs to tune: one for each problem, machine and optimizer of the rows."""
     found: dict[object, Row] = {}
     for row in sorted(rows, key=lambda row: row.setup.num_workers):
-        own = sequential(row.setup)
+        own = make_baseline(row.setup)
         kind = (
             replace(own.algorithm, learning_rate=1.0, batch_size=1),
             own.algorithm.releases_gil(own.problem),
@@ -152,7 +153,7 @@ def baselines_of(rows: Sequence[Row]) -> list[Row]:
         if (key := (row.contest, repr(kind), repr(own.hardware))) not in found:
             case = replace(row.case, is_sequential=True)
             cheap = _cheapest(case, row.setup) if own.problem.kernel is None else case
-            found[key] = Row(case, cheap, row.setup, row.varied, sequential_question(row.setup, case, cheap))
+            found[key] = Row(case, cheap, row.setup, row.varied, pose_baseline_question(row.setup, case, cheap))
     return [*found.values()]
 
 
@@ -179,7 +180,7 @@ def _row(case: Case, own: Sequence[str], keys: Sequence[str]) -> Row:
     algorithm = setup.algorithm
     has_own_values = not algorithm.synchronous or algorithm.needs_shared_memory or algorithm.releases_gil(setup.problem)
     cheap = case if has_own_values else _cheapest(case, setup)
-    question = Question(case, cheap, algorithm.learning_rate, _starts(setup, keys), step_epochs(setup))
+    question = Question(case, cheap, algorithm.learning_rate, _starts(setup, keys), compute_step_epochs(setup))
     return Row(case, cheap, setup, _without(own, "algorithm", "hardware", WORKERS), question)
 
 
@@ -199,7 +200,7 @@ def _cheapest(case: Case, setup: Setup) -> Case:
             other, _ = set_up_trial(cheap.config())
         except UserError:
             continue
-        if run_info(other, {}, None).pair_id == run_info(setup, {}, None).pair_id:
+        if describe_run(other, {}, None).pair_id == describe_run(setup, {}, None).pair_id:
             return cheap
     return case
 

@@ -22,8 +22,8 @@ from harness.errors import UserError, unwritable
 from harness.records.canonical import to_json
 from harness.records.record import Record
 from harness.records.tracking import WandB
-from harness.runner.lock import alone_in
-from harness.runner.tuned import remember
+from harness.runner.lock import lock_folder
+from harness.runner.tuned import remember_baseline
 from harness.settings.arguments import of_hydra
 from harness.settings.folders import shown
 from harness.terminal.commands import typed
@@ -54,7 +54,7 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
         for each in refused:
             console.say(f"note: {each}")
         folder = folder or begin(Path(rows[0].setup.settings.runs_dir), arguments)
-        stack.enter_context(alone_in(folder, "tuning"))
+        stack.enter_context(lock_folder(folder, "tuning"))
         try:
             answers = _answers(rows, given, folder, Progress(console))
         except KeyboardInterrupt:
@@ -95,7 +95,7 @@ def _answers(rows: Sequence[Row], given: Namespace, folder: Path, progress: Prog
         contest.amend_records()
         if contest.baseline is not None:
             first = contest.baseline.winner.runs[next(iter(contest.baseline.summaries))]
-            remember(contest.baseline.winner.row.setup, Record(Path(first.record)))
+            remember_baseline(contest.baseline.winner.row.setup, Record(Path(first.record)))
     return answers
 
 

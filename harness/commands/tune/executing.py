@@ -13,11 +13,12 @@ from harness.environment.hidden import scrubbed
 from harness.errors import UserError
 from harness.records.index import RunIndex
 from harness.records.tracking import Files
-from harness.runner.baseline import measured
-from harness.runner.run import recorded
-from harness.runner.setup import Setup, run_info
-from harness.runner.trial import execute
-from harness.runner.tuned import final_baseline, result_of, sequential_with, tried, until_target
+from harness.runner.baseline import measure_baseline
+from harness.runner.identity import describe_run
+from harness.runner.run import execute_and_record
+from harness.runner.setup import Setup
+from harness.runner.trial import execute_setup
+from harness.runner.tuned import make_baseline_with, make_final_baseline, score_trial, stop_at_target, try_setup
 from harness.terminal.progress import Progress
 from harness.tuning.trials import Result, Settings, Trial
 
@@ -45,19 +46,19 @@ def run_trial(trial: Trial) -> Result:
     try:
         config = case.config(*own)
         setup, notices = set_up_trial(config)
-        baseline = sequential_with(setup, trial.settings) if case.is_sequential else None
+        baseline = make_baseline_with(setup, trial.settings) if case.is_sequential else None
     except UserError as error:
         return Result(error=scrubbed(str(error)), is_refused=True)
     if case.steps:
         return _timed(setup)
     if not case.folder:
-        return tried(baseline or setup, trial.seed, trial.stop_epochs)
+        return try_setup(baseline or setup, trial.seed, trial.stop_epochs)
     setup = replace(setup, tracking=Files())  # W&B gets the record at the end of the tuning, with its speedups
     if baseline is not None:
-        return _baseline(final_baseline(setup, trial.settings, trial.seed, trial.stop_epochs))
+        return _baseline(make_final_baseline(setup, trial.settings, trial.seed, trial.stop_epochs))
     own_part = OmegaConf.masked_copy(config, [str(key) for key in config if key != "hydra"])
     settings = cast(dict[str, Any], OmegaConf.to_container(own_part, resolve=True))
-    return _recorded(until_target(setup, trial.seed, trial.stop_epochs), settings, notices, Path(case.folder))
+    return _recorded(stop_at_target(setup, trial.seed, trial.stop_epochs), settings, notices, Path(case.folder))
 
 
 def _recorded(setup: Setup, config: dict[str, Any], notices: list[str], folder: Path) -> Result:
@@ -65,24 +66,26 @@ def _recorded(setup: Setup, config: dict[str, Any], notices: list[str], folder: 
     config["budget"] |= {"epochs": budget.epochs, "until_target": budget.until_target}
     if "id" in config["tracking"]:
         config["tracking"]["id"] = None  # an id names one run, and a tuning has many
-    info = replace(run_info(setup, config, None), group=folder.parent.name)
+    info = replace(describe_run(setup, config, None), group=folder.parent.name)
     directory = (
         folder / f"{setup.choices['algorithm']}-{setup.choices['hardware']}-w{info.num_workers}-s{info.seed}-{info.id}"
     )
-    return replace(result_of(setup, recorded(setup, info, notices, directory, _silent())), record=str(directory))
+    return replace(
+        score_trial(setup, execute_and_record(setup, info, notices, directory, _silent())), record=str(directory)
+    )
 
 
 def _baseline(setup: Setup) -> Result:
-    outcome, record = measured(setup, RunIndex(Path(setup.settings.runs_dir)), _silent())
+    outcome, record = measure_baseline(setup, RunIndex(Path(setup.settings.runs_dir)), _silent())
     assert record is not None
-    return replace(result_of(setup, outcome), record=str(record.directory.absolute()))
+    return replace(score_trial(setup, outcome), record=str(record.directory.absolute()))
 
 
 def _timed(setup: Setup) -> Result:
     """Run a setup to the end of its budget, and return its epochs and its time."""
     budget = replace(setup.settings.budget, observations=1, seconds=None, until_target=False)
     setup = replace(setup, settings=replace(setup.settings, budget=budget))
-    outcome = execute(setup, run_info(setup, {}, None), "", _silent())
+    outcome = execute_setup(setup, describe_run(setup, {}, None), "", _silent())
     if isinstance(outcome.failure, KeyboardInterrupt):
         raise outcome.failure
     if outcome.failure is not None:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from harness.commands.tune.answer import Contest, Entry, Measured, why_not
 from harness.commands.tune.efficiency import explain_efficiencies
 from harness.commands.tune.scaling import Scaling
-from harness.runner.timed_as import sentence
+from harness.runner.timed_as import describe_sources
 from harness.terminal.numbers import seconds, written
 from harness.tuning.trials import RATE
 
@@ -33,7 +33,7 @@ def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[s
     best = contest.rows[0]
     baseline = contest.baseline
     if contest.setup.timed_as is not None:
-        yield "timed as", sentence(contest.setup)
+        yield "timed as", describe_sources(contest.setup)
     if best.summaries or baseline:
         yield "fastest", _describe_fastest(contest)
     if len(best.winner.runs) == 1:

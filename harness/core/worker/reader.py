@@ -26,7 +26,7 @@ from harness.core.worker.index_sampler import IndexSampler
 from harness.core.worker.program import Program
 from harness.environment.torch_private import tree_map
 from harness.problems.base import Problem
-from harness.problems.batch import moved
+from harness.problems.batch import move_to_device
 from harness.sampling.streaming import ROWS
 from harness.state.random_streams import RandomStream
 
@@ -120,7 +120,7 @@ class Reader:
                 rows = problem.read(samples if problem.loss_reads else indices, stream)
         if samples.device.type == "cpu":
             return rows
-        return tree_map(partial(moved, device=samples.device, pinned=self._settings.pin_memory), rows)
+        return tree_map(partial(move_to_device, device=samples.device, pinned=self._settings.pin_memory), rows)
 
     def readings(self) -> list[int]:
         """Return the number of reads of each recent batch, for `forget`."""

@@ -14,7 +14,7 @@ from harness.core.worker.reader import Reader
 from harness.core.worker.state import State
 from harness.errors import UserError
 from harness.problems.base import Problem
-from harness.problems.batch import Samples, moved
+from harness.problems.batch import Samples, move_to_device
 from harness.sampling.order import Order
 from harness.sampling.streaming import Stream, Streamed, serve
 
@@ -99,7 +99,7 @@ class Sampler:
         self._state._start.end_setup()
         device = self._place.device
         is_on_host = samples.device.type == "cpu"
-        batches = moved(samples, device).split(batch_size)
+        batches = move_to_device(samples, device).split(batch_size)
         for number, batch in enumerate(self._watch.around(iter(batches))):
             if is_on_host:
                 own = None if device.type == "cpu" else samples[number * batch_size :]

@@ -41,4 +41,4 @@ def loading(field: str, value: object, fix: str) -> Iterator[None]:
 def quiet() -> AbstractContextManager[None]:
     """Return a context that hides the progress bars and load reports of transformers."""
     library("transformers")
-    return pretrained.quiet()
+    return pretrained.silence_transformers()

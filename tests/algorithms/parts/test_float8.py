@@ -17,7 +17,7 @@ from algorithms.parts.float8.inputs import LastInput
 from algorithms.parts.float8.layers import chosen_layers
 from algorithms.parts.float8.linear import Float8Weight
 from algorithms.parts.float8.recipes import RECIPES
-from algorithms.parts.float8.scaled_mm import by_kernel, emulated, product
+from algorithms.parts.float8.scaled_mm import by_kernel, emulate_scaled_mm, multiply_scaled
 from harness.errors import UserError
 from harness.problems.experts.modules import RoutedExperts
 
@@ -123,7 +123,7 @@ def test_scaled_matmuls_equal_matmuls_of_the_rounded_matrices(recipe):
     torch.manual_seed(0)
     x, weight = torch.randn(5, 150).double() * torch.logspace(-3, 3, 150), torch.randn(130, 150).double()
     x[2], own = 0, RECIPES[recipe]
-    found = product(own.cast(x), own.cast_weight(weight), own.block, torch.float64)
+    found = multiply_scaled(own.cast(x), own.cast_weight(weight), own.block, torch.float64)
     assert_equal(found, rounded(x, recipe, "input") @ rounded(weight, recipe, "weight").T)
     assert 0.01 < (found - x @ weight.T).norm() / found.norm() < 0.06  # e4m3 has 3 bits of mantissa
 
@@ -132,7 +132,7 @@ def test_scaled_matmuls_equal_matmuls_of_the_rounded_matrices(recipe):
 def test_torchs_scaled_mm_accepts_our_casts_and_agrees_with_the_emulation(recipe):
     left, right = (RECIPES[recipe].cast(torch.randn(rows, 32)) for rows in (5, 16))
     given = left.data, right.data.mT, left.scale, right.scale.mT, 0, torch.float32
-    torch.testing.assert_close(by_kernel(*given), emulated(*given))
+    torch.testing.assert_close(by_kernel(*given), emulate_scaled_mm(*given))
 
 
 def transformer(*settings, workers=2):

@@ -20,7 +20,7 @@ from harness.deprecated.mesh_shape import Groups, world_group
 from harness.deprecated.split_steps import hold_stages
 from harness.errors import UserError
 from harness.rules import given_settings
-from harness.runner.evaluation import averaged
+from harness.runner.evaluation import average_snapshots
 
 HSDP = (SHARD, "algorithm.shard_size=2")
 PREFETCH = "algorithm.prefetch=1"
@@ -140,7 +140,7 @@ def train_subclass(split, subclass, *settings):
     setup = replace(setup, algorithm=subclass(**vars(setup.algorithm)))
     execution = setup.machine.execute(setup.program(), lambda samples: None)
     assert execution.failure is None, execution.failure
-    return averaged(execution.observations, setup.num_workers)[0][-1].parameters
+    return average_snapshots(execution.observations, setup.num_workers)[0][-1].parameters
 
 
 @pytest.mark.ci

@@ -20,7 +20,7 @@ from harness.core.checkpoints.spent import Spent
 from harness.errors import UserError
 from harness.records.index import RunIndex
 from harness.records.record import Record
-from harness.runner.resume_rules import how_to_go_back
+from harness.runner.resume_rules import explain_rollback
 
 RUN = ["algorithm=all_reduce", "algorithm/optimizer=adam", "algorithm.learning_rate=0.01", "algorithm.batch_size=6"]
 RUN += ["problem=least_squares", "problem.samples=100", "problem.features=3", "problem.dtype=float64"]
@@ -121,9 +121,9 @@ HERE = ["--config-dir", str(ROOT / "tests/harness/continuing/study")]
 def test_the_advice_after_divergence_names_a_checkpoint_from_before_it(tmp_path):
     setup, kept = unchecked(*RUN), [Checkpoint(number, 100 * number, number, Spent()) for number in (1, 2, 3)]
     folder = SimpleNamespace(run=tmp_path, kept=lambda: kept)
-    assert "epoch 3," in how_to_go_back(setup, folder)
-    assert how_to_go_back(setup, folder, 150).endswith("algorithm.learning_rate=0.0025 checkpoint.resume_from=1")
-    assert "checkpoints are later" in how_to_go_back(setup, folder, 100)
+    assert "epoch 3," in explain_rollback(setup, folder)
+    assert explain_rollback(setup, folder, 150).endswith("algorithm.learning_rate=0.0025 checkpoint.resume_from=1")
+    assert "checkpoints are later" in explain_rollback(setup, folder, 100)
 
 
 @pytest.mark.slow

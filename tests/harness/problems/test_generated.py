@@ -9,7 +9,7 @@ from composed import unchecked
 from harness.core.contract.place import Observation
 from harness.data_files import kept
 from harness.problems import generated, matrix_completion, sparse_linear
-from harness.runner.evaluation import Evaluator, evaluate, joined
+from harness.runner.evaluation import Evaluator, evaluate_snapshots, join_snapshots
 
 ROWS = ["problem.synthetic_samples=300", "problem.synthetic_features=40", "problem.synthetic_nonzeros_per_sample=9"]
 RATINGS = ["problem.synthetic_users=30", "problem.synthetic_items=20", "problem.synthetic_ratings=200"]
@@ -80,12 +80,12 @@ def test_models_evaluated_in_one_pass_get_the_same_metrics_to_the_last_bit(dtype
         [Observation(0.0, 0.0, number, number, weights[number, member or 0], member, number) for member in members]
         for number in range(count)
     ]
-    expected = evaluate(problem, 0, [joined(point)[0] for point in points])
+    expected = evaluate_snapshots(problem, 0, [join_snapshots(point)[0] for point in points])
     monkeypatch.delattr(sparse_linear.SparseRows, "margins")
     evaluator = Evaluator(problem, 0)
     for number, point in enumerate(points):
         evaluator.look_ahead(points[number:])
-        assert evaluator.metrics(joined(point)[0]) == expected[number]
+        assert evaluator.metrics(join_snapshots(point)[0]) == expected[number]
 
 
 def test_an_ensemble_evaluated_in_one_pass_gets_the_same_metrics_to_the_last_bit(monkeypatch):

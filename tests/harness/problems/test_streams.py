@@ -27,8 +27,8 @@ from harness.errors import UserError
 from harness.problems.custom.supervised import Supervised
 from harness.problems.streams import stream as streams
 from harness.problems.streams.stream import Stream
-from harness.runner.baseline import alone
-from harness.runner.evaluation import averaged, restored_models
+from harness.runner.baseline import keep_one_worker
+from harness.runner.evaluation import average_snapshots, restore_models
 
 REPLICAS = {"sgd": 1, "ddp": 3, "fsdp": 2, "pipeline": 1, "tensor_parallel": 1, "all_reduce data=streamed": 2}
 WORKERS = REPLICAS | {"pipeline": 2, "tensor_parallel": 2}
@@ -58,8 +58,8 @@ def executed(setup, **changes):
 def weights(setup, **changes):
     execution = executed(setup, **changes)
     assert execution.failure is None, (execution.failure, getattr(execution.failure, "details", ""))
-    last = averaged(execution.observations, setup.num_workers)[0][-1:]
-    return next(restored_models(setup.problem, 0, last))[0].state_dict()
+    last = average_snapshots(execution.observations, setup.num_workers)[0][-1:]
+    return next(restore_models(setup.problem, 0, last))[0].state_dict()
 
 
 def expected(kind, steps=STEPS):
@@ -105,7 +105,7 @@ def test_a_budget_in_epochs_counts_passes_of_a_stream_with_a_length():
 
 
 def test_the_baseline_reads_the_same_samples():
-    setup = alone(composed("Endless")[0])
+    setup = keep_one_worker(composed("Endless")[0])
     assert_equal(weights(replace(setup, algorithm=replace(setup.algorithm, batch_size=12))), expected("Endless"))
 
 

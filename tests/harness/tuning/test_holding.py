@@ -12,8 +12,8 @@ from harness.commands.tune.answer import Contest
 from harness.commands.tune.cases import baselines_of, rows_of
 from harness.commands.tune.study import Winner
 from harness.records.record import Record
-from harness.runner.objective import objective
-from harness.runner.tuned import tried
+from harness.runner.objective import read_objective
+from harness.runner.tuned import try_setup
 from harness.target import HOLDING_GROWTH, Target
 from harness.tuning.learning_rate import RateSearch
 from harness.tuning.trials import BATCH, RATE, Result, driven
@@ -59,8 +59,8 @@ def test_the_first_crossing_that_later_probes_confirm_counts(accuracies, steps):
 
 @pytest.mark.ci
 def test_a_trial_trains_on_until_it_has_held_its_target(row):
-    whole = tried(row.setup, 0, 100.0)
-    cut = tried(row.setup, 0, 1.05 * whole.epochs)
+    whole = try_setup(row.setup, 0, 100.0)
+    cut = try_setup(row.setup, 0, 1.05 * whole.epochs)
     assert whole.spent_epochs >= HOLDING_GROWTH * whole.epochs and not whole.is_cut_short
     assert cut.epochs == whole.epochs and cut.is_cut_short
 
@@ -80,7 +80,7 @@ def test_the_search_does_not_follow_a_rate_whose_trial_ended_while_it_touched_th
 @pytest.mark.parametrize("is_old", [False, True])
 def test_a_comparison_ranks_a_run_that_falls_back_as_a_miss(tmp_path, is_old):
     record = Record(write_trained(tmp_path / "a", "touching", make_rows(0.84, 0.85, 0.47), target=ACCURATE))
-    assert objective(record.summary(), "target/time_s") == math.inf
+    assert read_objective(record.summary(), "target/time_s") == math.inf
     if is_old:
         record.finish({key: each for key, each in record.summary().items() if key != "target/lost"}, "finished")
     assert "no run held the target" in repr(twinclock.compare(tmp_path))

@@ -15,7 +15,7 @@ from algorithms.parts.compression.power_sgd import PowerSGD
 from algorithms.parts.compression.quantization import QSGD, Half, Sign
 from algorithms.parts.compression.sparsification import RandomK, TopK
 from harness.errors import UserError
-from harness.runner.trial import averaged, evaluate
+from harness.runner.trial import average_snapshots, evaluate_snapshots
 
 WORKERS = 3
 SHAPES = (6, 4), (5, 3)  # outputs and inputs of the layers of a model, which has biases too
@@ -158,8 +158,8 @@ def loss(*overrides):
     composed = setup(*CONVEX, *overrides)
     done = composed.machine.execute(composed.program(), lambda samples: None)
     assert done.failure is None, done.failure
-    observations, _ = averaged(done.observations, composed.num_workers)
-    return evaluate(composed.problem, 0, observations)[-1]["train/loss"], composed.problem.target_loss
+    observations, _ = average_snapshots(done.observations, composed.num_workers)
+    return evaluate_snapshots(composed.problem, 0, observations)[-1]["train/loss"], composed.problem.target_loss
 
 
 @pytest.mark.parametrize("compression", only([*BYTES], among=options("algorithm/compression")))

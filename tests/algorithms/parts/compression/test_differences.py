@@ -4,7 +4,7 @@ import pytest
 import torch
 
 from algorithms.parts.compression.compressor import Uncompressed
-from algorithms.parts.compression.differences import KnownWhole, known
+from algorithms.parts.compression.differences import KnownWhole, make_estimate
 from algorithms.parts.compression.quantization import QSGD, Half, Sign
 from algorithms.parts.compression.sparsification import RandomK, TopK
 
@@ -15,7 +15,7 @@ LOSSY = [TopK(True, 0.2), RandomK(True, 0.2, False), Sign(True), QSGD(True, 4, F
 def told(compressor, vectors, pull=None):
     """What their sender and a listener know after these vectors, one after the other, zero being known at first."""
     start, generator = torch.zeros_like(vectors[0]), torch.Generator().manual_seed(1)
-    own, listener = known(compressor, start), known(compressor, start)
+    own, listener = make_estimate(compressor, start), make_estimate(compressor, start)
     for vector in vectors:
         listener.decode(own.encode(vector, generator).clone())
         if pull is not None:
@@ -49,6 +49,6 @@ def test_a_shift_that_both_sides_know_leaves_the_compression_error_unchanged(com
 
 def test_uncompressed_vectors_need_no_estimate():
     vectors = steps(3)
-    assert isinstance(known(Uncompressed(), vectors[0]), KnownWhole)
+    assert isinstance(make_estimate(Uncompressed(), vectors[0]), KnownWhole)
     _, listener = told(Uncompressed(), vectors, pull=vectors[0])
     assert torch.equal(listener, vectors[-1])

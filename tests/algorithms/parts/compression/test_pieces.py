@@ -128,7 +128,7 @@ def test_the_mean_over_senders_is_refused_with_send_and_recv():
 def large(monkeypatch):
     """Make vectors of more than 100 elements large, with pieces of 50 and several buckets."""
     monkeypatch.setattr(buckets, "MAX_WHOLE", 100)
-    monkeypatch.setattr(buckets.cut, "__defaults__", (50,))
+    monkeypatch.setattr(buckets.cut_shapes, "__defaults__", (50,))
     monkeypatch.setattr(pieces, "GATHERED_BYTES", 200)
     monkeypatch.setattr(pieces, "SAMPLE", 50)
     for module in ("quantization", "power_sgd"):

@@ -8,7 +8,7 @@ from composed import checked, execution, setup
 from hardware.real.cores.segment import Segment
 from hardware.real.cores.shared_values import SharedValues
 from hardware.simulated.memory_place import MemoryPlace
-from harness.runner.setup import run_info
+from harness.runner.identity import describe_run
 from harness.sampling.splits import IID
 
 SMALL = ["algorithm=federated", "problem=least_squares", "problem.dtype=float64", "problem.samples=60"]
@@ -72,7 +72,7 @@ def test_clients_keep_their_state_on_hardware_whose_ranks_share_no_values(monkey
 
 def test_a_simulated_run_with_queues_is_the_twin_of_a_real_one():
     twins = setup(*SMALL, "hardware=cpu", TWO), setup(*TIMED, TWO, QUEUE)
-    assert len({run_info(each, {}, None).pair_id for each in twins}) == 1
+    assert len({describe_run(each, {}, None).pair_id for each in twins}) == 1
 
 
 def test_shared_values_grow_only_when_a_length_changes():

@@ -18,7 +18,7 @@ from torch.optim import lr_scheduler as lr
 
 from algorithms.parts.optimizers.schedules import Linear, WarmupStableDecay
 from harness.errors import UserError
-from harness.runner.baseline import sequential
+from harness.runner.baseline import make_baseline
 
 
 class Planned(own_models.Own):
@@ -150,7 +150,7 @@ def test_exponential_lr_stepped_by_epoch_equals_step_decay(algorithm):
 
 def test_the_baseline_steps_its_scheduler_after_as_many_samples_as_the_run():
     setup, _ = checked(PROBLEM, "algorithm=ddp", *typed(f"{TORCH}.OneCycleLR", f"total_steps:{STEPS}"))
-    assert sequential(setup).algorithm.schedule.interval == own_models.GLOBAL_BATCH
+    assert make_baseline(setup).algorithm.schedule.interval == own_models.GLOBAL_BATCH
 
 
 @pytest.mark.parametrize(

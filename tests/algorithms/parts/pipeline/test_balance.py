@@ -6,8 +6,8 @@ import pytest
 from composed import setup
 from torch import nn
 
-from algorithms.parts.pipeline.balance import cut, parameters
-from algorithms.parts.pipeline.stages import split, units
+from algorithms.parts.pipeline.balance import count_parameters, partition_layers
+from algorithms.parts.pipeline.stages import find_units, split_into_stages
 from algorithms.parts.split_models.local_parameters import flat_indices, local_parameters
 from harness.problems.outline import outlines
 
@@ -23,15 +23,15 @@ def brute_force(costs, num_parts):
 @pytest.mark.parametrize("costs", CHAINS)
 @pytest.mark.parametrize("num_parts", [1, 2, 3, 4, 5])
 def test_the_partition_minimises_the_slowest_stage(costs, num_parts):
-    parts = cut(costs, num_parts)
+    parts = partition_layers(costs, num_parts)
     assert [place for part in parts for place in part] == list(range(len(costs)))
     assert len(parts) == num_parts and all(len(part) for part in parts)
     assert max(sum(costs[place] for place in part) for part in parts) == pytest.approx(brute_force(costs, num_parts))
 
 
 def test_equal_layers_are_divided_evenly():
-    assert [len(part) for part in cut([1.0] * 126, 16)].count(8) == 14  # and two of seven
-    assert {len(part) for part in cut([1.0] * 10, 4)} == {2, 3}
+    assert [len(part) for part in partition_layers([1.0] * 126, 16)].count(8) == 14  # and two of seven
+    assert {len(part) for part in partition_layers([1.0] * 10, 4)} == {2, 3}
 
 
 def layers(*sizes):
@@ -40,19 +40,19 @@ def layers(*sizes):
 
 def test_a_layer_without_parameters_stays_in_the_stage_of_the_previous_layer():
     model = nn.Sequential(nn.Flatten(), *layers(2, 0, 1))
-    assert [len(unit) for unit in units(model)] == [4, 1, 2]
-    assert [len(unit) for unit in units(nn.Sequential(nn.ReLU(), *model))] == [5, 1, 2]
+    assert [len(unit) for unit in find_units(model)] == [4, 1, 2]
+    assert [len(unit) for unit in find_units(nn.Sequential(nn.ReLU(), *model))] == [5, 1, 2]
 
 
 def test_a_flatten_layer_begins_the_next_unit_of_layers():
     flatten, relu, first, second = nn.Flatten(), nn.ReLU(), nn.Linear(2, 3), nn.Linear(3, 1)
-    found = units(nn.Sequential(first, relu, flatten, relu, second, flatten))
+    found = find_units(nn.Sequential(first, relu, flatten, relu, second, flatten))
     assert [list(unit) for unit in found] == [[first, relu], [flatten, relu, second, flatten]]
 
 
 def test_stages_hold_every_parameter_once_and_in_order():
     model = layers(1, 1, 1, 0)
-    stages = split(model, 3, [1.0, 1.0, 1.0, 5.0])
+    stages = split_into_stages(model, 3, [1.0, 1.0, 1.0, 5.0])
     held = flat_indices(local_parameters(model, nn.ModuleList(stages)))
     assert held.tolist() == list(range(sum(each.numel() for each in model.parameters())))
 
@@ -62,7 +62,7 @@ def test_flop_costs_count_matmuls():
     found = [(*each.shape, each.flops) for each in outlines(problem, 3)]
     assert found == [(3, 8, 2 * 3 * 64 * 8), (3, 8, 0), (3, 10, 2 * 3 * 8 * 10)]
     assert outlines(problem, 3) is outlines(problem, 3)
-    assert [parameters(part) for part in (nn.Linear(4, 8), nn.ReLU())] == [40, 0]
+    assert [count_parameters(part) for part in (nn.Linear(4, 8), nn.ReLU())] == [40, 0]
 
 
 def cuts(balance, hidden_sizes, *extra):

@@ -120,6 +120,7 @@ def test_one_worker_equals_scikit_learn(hardware, sharing, merge, locking):
 
 
 @pytest.mark.parametrize(("workers", "known"), [(2, {"async/lost_frac": 0.0}), (4, {})])
+@pytest.mark.linux("two sockets")
 def test_lost_updates_are_not_reported_for_replicas_per_node(workers, known):
     """Workers of the node go on with it; one that has it for itself loses nothing."""
     options = ["hardware=numa2", f"hardware.num_workers={workers}", "algorithm.locking=global_mutex", "budget.epochs=1"]

@@ -16,7 +16,7 @@ from harness.state.building import watch
 from harness.state.deferred.model import OnMeta, replace_, replace_parameters_
 
 
-class Unfilled:
+class MetaModel:
     """A rank's model. A large model's parameters stay on "meta" until `fill_`; a small model is built with values.
 
     Attributes:

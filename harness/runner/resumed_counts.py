@@ -13,7 +13,7 @@ from harness.core.worker.program import Program
 HOST_BYTES = "comm/host_bytes_total"
 
 
-def with_counts(attempt: Attempt, program: Program, num_ranks: int) -> Attempt:
+def restore_counts(attempt: Attempt, program: Program, num_ranks: int) -> Attempt:
     """Return an attempt that has the counts of the checkpoint from which it starts."""
     if attempt.folder is None or attempt.start is None:
         return attempt
@@ -23,7 +23,7 @@ def with_counts(attempt: Attempt, program: Program, num_ranks: int) -> Attempt:
     return replace(attempt, counted=counted)
 
 
-def worker_batches(attempt: Attempt, decided: Sequence[Interleaving]) -> list[int]:
+def count_worker_batches(attempt: Attempt, decided: Sequence[Interleaving]) -> list[int]:
     """Return each rank's number of claimed batches over the whole run; [] if the earlier counts are unknown."""
     if not decided or (attempt.start is not None and attempt.counted is None):
         return []

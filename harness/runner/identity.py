@@ -1,0 +1,70 @@
+"""The identity of a run: its name, and the keys by which twins and baselines find each other."""
+
+from collections.abc import Mapping
+from typing import Any, cast
+
+from harness.records.canonical import digest
+from harness.records.manifest import RunInfo, new_run_id, pair_id, run_name
+from harness.rules import given_settings
+from harness.runner.setup import Setup
+from harness.settings.changed import changed_settings
+from harness.settings.from_environment import recorded_config
+from harness.settings.varied import for_name
+
+
+def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> RunInfo:
+    """Return the identity of a run of `setup`, with a new id at every call.
+
+    Args:
+        config: the composed configuration, in plain types.
+        group: the sweep that the run belongs to, or None.
+    """
+    components = (setup.algorithm, setup.problem, setup.data, setup.data.at_hand())
+    algorithm, problem, data, at_hand = ([type(each).__qualname__, given_settings(each)] for each in components)
+    problem += setup.settings.weights.version()
+    cast(dict, algorithm[1]).pop("queue_clients", None)  # it only decides the number of workers, and twins differ in it
+    kind = setup.hardware.kind
+    choices = setup.choices
+    seed = setup.settings.seed
+    varied = setup.invocation.varied if group else {}
+    own, machine, more = _name_details(setup, varied)
+    timed = [] if setup.timed_as is None else [f"timed_as={choices['timed_as']}"]
+    if setup.timed_as is not None:
+        problem += [type(setup.timed_as).__qualname__, given_settings(setup.timed_as)]
+    details = own, machine, [*dict.fromkeys([*more, *timed])]
+    return RunInfo(
+        id=new_run_id(),
+        name=run_name(kind, choices["algorithm"], choices["hardware"], setup.num_workers, seed, *details),
+        kind=kind,
+        clock_kind=setup.hardware.clock_kind,
+        num_workers=setup.num_workers,
+        seed=seed,
+        pair_id=pair_id(algorithm, problem, data, setup.num_workers, seed),
+        problem_id=digest([problem, setup.problem.data_version(), at_hand, seed]),
+        group=group,
+        calibration=setup.calibration,
+        tags=[choices["algorithm"], choices["hardware"], choices["problem"], *timed],
+        config=recorded_config(config, setup.from_environment),
+        varied=varied,
+        suited=[*setup.suited],
+    )
+
+
+def _name_details(setup: Setup, varied: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any], list[str]]:
+    """Return the settings that a run's name shows: the algorithm's, the hardware's, and others.
+
+    The name shows the algorithm settings that differ from its YAML file and have an effect, and all settings that a
+    sweep varies.
+    """
+    unusual = {key: value for key, value in find_changed_settings(setup).items() if key not in setup.preflight.unused}
+    workers = {"hardware.num_workers": setup.num_workers}  # the name always has the number of workers
+    own, machine, more = for_name({key: value for key, value in varied.items() if workers.get(key) != value})
+    own = {key: value for key, value in own.items() if not any(f"{each}.".startswith(f"{key}.") for each in unusual)}
+    own = recorded_config({"algorithm": unusual | own}, setup.from_environment)["algorithm"]
+    return own, machine, more
+
+
+def find_changed_settings(setup: Setup) -> dict[str, Any]:
+    """Return the algorithm's settings that differ from its YAML file, except defaults that have given way."""
+    found = changed_settings(setup.algorithm, setup.problem, setup.choices["algorithm"], setup.invocation.sources)
+    return {key: value for key, value in found.items() if f"algorithm.{key}" not in setup.suited}
