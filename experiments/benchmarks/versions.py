@@ -42,7 +42,7 @@ def serve() -> None:
             with initialize_config_dir(str(Path("conf").resolve()), version_base="1.3"):
                 config = compose("config", line.split(), return_hydra_config=True)
             HydraConfig.instance().set_config(config)
-            setups[line] = check.check_setup(setup.build_setup(config))[0]
+            setups[line] = check.check(setup.compose(config))[0]  # type: ignore[attr-defined]  # names of all versions
         run = setups[line]
         execution = run.machine.execute(run.program(), lambda samples: None)
         if execution.failure is not None:

@@ -20,6 +20,7 @@ _THREADS = "the launcher's ranks are processes now, see hardware.launcher.simula
 
 MOVED = {
     "algorithms.ad_psgd:expected_exchange": "algorithms.parts.mixing.pairs:expected_exchange",
+    "algorithms.ad_psgd:sides": "algorithms.parts.mixing.pairs:assign_sides",
     "algorithms.advice": "algorithms.parts.advice",
     "algorithms.base:Algorithm.alike": "harness.deprecated.hooks:EarlierHooks.alike",
     "algorithms.base:Algorithm.bytes_per_update": "harness.deprecated.hooks:EarlierHooks.bytes_per_update",
@@ -534,6 +535,7 @@ MOVED = {
     "harness.commands.run.hydra_main:CONF": "harness.settings.folders:CONF",
     "harness.commands.run.hydra_main:HYDRA_FUNCTIONS": "harness.settings.composing:HYDRA_FUNCTIONS",
     "harness.commands.run.hydra_main:composed": "harness.settings.composing:composed",
+    "harness.commands.run.hydra_main:leave_nothing": "harness.runner.run_folder:delete_run_folder",
     "harness.commands.sweeps.job:start": "harness.commands.run.start:start",
     "harness.commands.sweeps.log:logged": "harness.commands.sweeps.log:redirect_output",
     "harness.commands.sweeps.resume:continued": "harness.commands.run.resume:continued",
@@ -638,9 +640,12 @@ MOVED = {
     "harness.runner.advice:epochs_to": "harness.runner.advice:extrapolate_epochs",
     "harness.runner.advice:rounded_up": "harness.runner.advice:format_epochs",
     "harness.runner.advice:search_advice": "harness.runner.advice:advise_on_search",
+    "harness.runner.baseline:alone": "harness.runner.baseline_setups:keep_one_worker",
     "harness.runner.baseline:as_long_as": "harness.runner.baseline:match_run_length",
     "harness.runner.baseline:confirmed": "harness.runner.baseline:confirm_references",
+    "harness.runner.baseline:in_sequence": "harness.runner.baseline_setups:make_sequential",
     "harness.runner.baseline:measured": "harness.runner.baseline:measure_baseline",
+    "harness.runner.baseline:sequential": "harness.runner.baseline_setups:make_baseline",
     "harness.runner.baseline_setups:alone": "harness.runner.baseline_setups:keep_one_worker",
     "harness.runner.baseline_setups:in_sequence": "harness.runner.baseline_setups:make_sequential",
     "harness.runner.baseline_setups:sequential": "harness.runner.baseline_setups:make_baseline",

@@ -32,9 +32,8 @@ def summarize_advice(summary: Summary, rows: Sequence[Row], algorithm: Algorithm
         return {}
     target = Target.of(summary)
     if target.metric != LOSS:
-        return {
-            "target/advice": f"{_describe_best_value(rows, target)}: set budget.until_target=true, or another {target.setting}"
-        }
+        best = _describe_best_value(rows, target)
+        return {"target/advice": f"{best}: set budget.until_target=true, or another {target.setting}"}
     if "search/trials" in summary:
         found = advise_on_search(rows, summary["target/value"], summary["search/trials"])
     else:
@@ -86,7 +85,8 @@ def advise_on_baseline(rows: Sequence[Row], target_loss: Target | float) -> str:
     target = target_loss
     if isinstance(target, Target):
         if target.metric != LOSS:
-            return f"the baseline missed the target: its {_describe_best_value(rows, target)}: raise the budget, or set baseline=tuned"
+            best = _describe_best_value(rows, target)
+            return f"the baseline missed the target: its {best}: raise the budget, or set baseline=tuned"
         assert target.level is not None
         target_loss = target.level
     assert not isinstance(target_loss, Target)

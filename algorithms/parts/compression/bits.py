@@ -13,7 +13,8 @@ def pack_bits(codes: torch.Tensor, bits: int) -> torch.Tensor:
     Returns:
         uint8, shape (ceil(n * bits / 8),).
 
-    >>> pack_bits(torch.tensor([1, 2, 3]), bits=4).tolist(), unpack_bits(pack_bits(torch.tensor([1, 2, 3]), 4), 4, 3).tolist()
+    >>> packed = pack_bits(torch.tensor([1, 2, 3]), bits=4)
+    >>> packed.tolist(), unpack_bits(packed, 4, 3).tolist()
     ([33, 3], [1, 2, 3])
     """
     each = 8 // bits
