@@ -7,6 +7,7 @@ from typing import Any
 from torch import nn
 
 from algorithms.base import Preflight
+from algorithms.parameter_server import ParameterServer
 from algorithms.parts.compression.compressor import Compression, Compressor
 from algorithms.parts.mixing.matrices import Mixing
 from algorithms.parts.servers.server import Server
@@ -51,9 +52,9 @@ def require_doubly_stochastic(mixing: Mixing, num_workers: int) -> None:
 
 
 def run_server(self: Server) -> None:
-    """Serve by the policy of the server's `ParameterServer`, until all workers have left."""
+    """Serve by the policy of a `ParameterServer` or an earlier copy of it, until all workers have left."""
     algorithm: Any = self._algorithm
     if algorithm.by_rounds:
-        algorithm._serve_rounds(self, self._worker)
+        ParameterServer._serve_rounds(algorithm, self, self._worker)
     else:
-        algorithm._serve_each_push(self)
+        ParameterServer._serve_each_push(algorithm, self)

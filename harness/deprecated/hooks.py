@@ -128,7 +128,7 @@ def _divert_method(cls: Any, name: str, adapter: Callable[..., Any]) -> None:
     own = getattr(own, "undiverted", own)  # `dataclass(slots=True)` creates a class again from its attributes
 
     def method(self: Algorithm, *arguments: Any, **options: Any) -> Any:
-        if (id(self), name) not in _running.get():
+        if not _is_running(self, name):
             with _bypass_hooks(self, name):
                 return adapter(self, *arguments, **options)
         usual = getattr(super(cls, self), name) if own is None else own.__get__(self, type(self))
@@ -136,6 +136,11 @@ def _divert_method(cls: Any, name: str, adapter: Callable[..., Any]) -> None:
 
     vars(method)["undiverted"] = own
     setattr(cls, name, method)
+
+
+def _is_running(algorithm: Algorithm, name: str) -> bool:
+    """Return whether a diverted method is running. cloudpickle cannot copy a closure that names `_running` itself."""
+    return (id(algorithm), name) in _running.get()
 
 
 @contextmanager

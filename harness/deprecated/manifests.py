@@ -68,6 +68,12 @@ def with_added_settings(config: Mapping[str, Any]) -> dict[str, Any]:
     return {**config, "algorithm": _add_defaults(config["algorithm"])} if "algorithm" in config else {**config}
 
 
+def is_added_default(key: str, value: Any) -> bool:
+    """Return whether an algorithm's setting was added to our YAML files later, and has its default."""
+    tables = [*ADDED_TO_ALGORITHM.values(), {"queue_clients": False}]  # stored runs without it did queue
+    return any(key in added and value == added[key] for added in tables)
+
+
 def _add_defaults(node: Any) -> Any:
     if not isinstance(node, Mapping):
         return node

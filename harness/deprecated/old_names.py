@@ -197,17 +197,32 @@ class OldMember:
         """Let today's code call a subclass's override of this method, or else warn that nothing calls it."""
         overrides = self._list_overrides(cls)
         inherited = [each for base in cls.__bases__ for each in self._list_overrides(base)]
-        if not overrides or overrides[0] in inherited or self.new in vars(cls):
+        if not overrides or overrides[0] in inherited or self.new in vars(cls) or self._name in _NEVER_CALLED:
             return
         if self.new.isidentifier() and hasattr(self._owner, self.new):
-            _warn(self._old, self.new)
-            setattr(cls, self.new, overrides[0])
+            if self._can_replace_successor(overrides[0]):
+                _warn(self._old, self.new)
+                setattr(cls, self.new, overrides[0])
         elif not self._has_subclass_adapter(cls):
             _show_warning(
                 f"{cls.__qualname__}.{self._name} overrides a method that Twinclock no longer calls, so it has no "
                 f"effect on a run unless your own code calls it: see {self.new.replace(':', '.')}",
                 UserWarning,
             )
+
+    def _can_replace_successor(self, method: Any) -> bool:
+        """Return False for a user's own method that only happens to have the old name."""
+        from inspect import isfunction, signature  # noqa: PLC0415 - every process imports this module
+
+        successor = getattr(self._owner, self.new)
+        if not (isfunction(method) and isfunction(successor)):
+            return True
+        required = [each for each in signature(successor).parameters.values() if each.default is each.empty]
+        try:
+            signature(method).bind(*required)
+        except TypeError:
+            return False
+        return self.new not in method.__code__.co_names
 
     def _list_overrides(self, cls: type) -> list[Any]:
         """Return the methods and properties by which users' classes hide this member in `cls`, the nearest first."""
@@ -288,6 +303,8 @@ def _show_warning(message: str, category: type[Warning]) -> None:
 
 # Modules that lie between the use of an old name and its warning.
 _PASS_ON = (__name__, "harness.deprecated.old_calls.", "importlib.", "_frozen_importlib", "abc.")
+# Hooks that the last release did not call either, so that an override loses nothing.
+_NEVER_CALLED = ("bytes_per_update", "staleness_bound")
 # Modules that import names which users type.
 _READ_USER_INPUT = ("runpy", "harness.settings.build", "hydra._internal.utils")
 _TABLE = Table(MOVED)

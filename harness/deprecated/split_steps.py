@@ -35,6 +35,7 @@ from algorithms.parts.worker_mesh import WorkerMesh
 from algorithms.pipeline import Pipeline
 from harness.core.worker import Worker
 from harness.deprecated.mesh_shape import Shape
+from harness.deprecated.subclasses import defines_member
 from harness.problems.base import Problem
 from harness.problems.batch import Batch, Samples
 from harness.problems.layered import Layered
@@ -57,12 +58,15 @@ pipeline = property(_build_pipeline)
 
 def axes(self: FSDP | Parallel3D, num_workers: int) -> list[Axis]:
     """Return the mesh of the workers."""
-    return [*self.describe_split(num_workers).axes]
+    if not isinstance(self, FSDP):
+        return [*Parallel3D.describe_split(self, num_workers).axes]
+    size = self.shards(num_workers) if defines_member(type(self), "shards") else shards(self, num_workers)  # type: ignore[attr-defined]
+    return [Axis(num_workers // size, alike=True, name="replicate"), Axis(size, alike=True, name="shard")]
 
 
 def shards(self: FSDP, num_workers: int) -> int:
     """Return the number of workers that shard a model."""
-    return self.describe_split(num_workers).num_shards
+    return FSDP.describe_split(self, num_workers).num_shards
 
 
 def sharded(self: FSDP, model: nn.Sequential, worker: Worker) -> nn.Module:

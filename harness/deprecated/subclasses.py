@@ -40,6 +40,12 @@ ADAPTERS = [
     Adapter("hooks:adapt_frees_memory", ALGORITHM, ["frees_memory"]),
     AVERAGED,
     STEP_IN,
+    Adapter("split_hooks:adapt_mesh", STEP_IN.bases, ["axes", "shards"]),
+    Adapter(
+        "split_hooks:refuse_overrides", ["algorithms.parallel_3d.Parallel3D"], ["pieces", "uses_sequence_parallel"]
+    ),
+    Adapter("split_hooks:refuse_overrides", ["algorithms.model_parallel.ModelParallel"], ["pipeline"]),
+    Adapter("split_hooks:refuse_overrides", ["algorithms.inner.Group"], ["algorithm", "_algorithm"]),
 ]
 
 

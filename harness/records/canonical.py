@@ -7,7 +7,8 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from harness.deprecated.manifests import current_name, upgrade
+from harness.deprecated.manifests import current_name, is_added_default, upgrade
+from twinclock_imports.users_modules import is_ours
 
 
 def plain(value: Any) -> Any:
@@ -50,6 +51,11 @@ def normalize_manifest(manifest: Mapping[str, Any]) -> dict[str, Any]:
 def is_same_class(first: str, second: str) -> bool:
     """Return whether two `_target_`s name one class, which may have moved. Nothing is imported."""
     return current_name(first) == current_name(second)
+
+
+def may_lack_setting(cls: type, key: str, value: Any) -> bool:
+    """Return whether a user's copy of an algorithm may lack a setting that its YAML file has gained since."""
+    return not is_ours(cls.__module__) and is_added_default(key, value)
 
 
 def first_difference(then: Mapping[str, Any], now: Mapping[str, Any]) -> str:

@@ -22,6 +22,7 @@ from omegaconf.errors import OmegaConfBaseException
 from harness.data_files import reads
 from harness.environment.sizes import check_setting
 from harness.errors import UserError, require
+from harness.records.canonical import may_lack_setting
 from harness.rules import annotated_in, check, hints_of
 from harness.settings.folders import found
 from twinclock_imports.users_modules import NameClash
@@ -47,6 +48,10 @@ def build(node: DictConfig, field: str) -> Any:
     cls = target_class(node, field)
     hints = {key: hints_of(cls)[name] for key, name in setting_names(cls).items()}
     values = {key: _value(node, key, _join(field, key), hints.get(key)) for key in map(str, node) if key != "_target_"}
+    if field.startswith("algorithm"):
+        for key in values.keys() - hints.keys():
+            if may_lack_setting(cls, key, node.get(key)):
+                del values[key]
     return instantiate(cls, values, field)
 
 

@@ -70,6 +70,41 @@ def test_the_module_of_a_replica_keeps_its_flat_gradient_after_zero_grad():
     assert_equal(found, by_pytorch(problem, "adamw"))
 
 
+class WithPlainBaseline(DataParallel):
+    @property
+    def known_settings(self):
+        return replace(super().known_settings, optimizer=None)
+
+
+def test_the_optimizer_of_the_baseline_does_not_change_the_step():
+    problem = problem_of(Architecture())
+    chosen = "algorithm=all_reduce", "algorithm/optimizer=momentum"
+    found = train_variant(problem, lambda usual: WithPlainBaseline(**vars(usual)), *chosen)
+    assert_equal(found, train_variant(problem, lambda usual: usual, *chosen))
+
+
+@pytest.mark.parametrize("has_teacher", [False, True])
+def test_writes_of_an_algorithm_are_not_taken_for_writes_of_the_model(has_teacher):
+    class Writing(twinclock.OuterAlgorithm):
+        synchronous = decentralised = True
+
+        def train(self, worker, problem):
+            replica = self.replica(worker, problem)
+            model = problem.build_model(worker.device, worker.seed) if has_teacher else replica.module
+            for batch in replica.batches():
+                replica.train(batch)
+                for parameter in model.parameters():
+                    parameter.data.clamp_(-1e9, 1e9)
+                replica.observe(batch)
+
+    def make_variant(usual):
+        return Writing(usual.learning_rate, usual.batch_size, inner=usual.inner)
+
+    problem = problem_of(Architecture())
+    found = train_variant(problem, make_variant, "algorithm=local_sgd", "algorithm/inner=all_reduce")
+    assert_equal(found, by_pytorch(problem, "sgd"))
+
+
 @dataclass(frozen=True)
 class SharedSteps(SharedModelAlgorithm, GradientAlgorithm):
     def train(self, worker, problem):

@@ -128,7 +128,10 @@ class WholeModel(LocalModel):
             return footprint.forward(self.held.parameters()) if footprint else nullcontext()
 
         def run_passes(batch: Samples) -> None:
-            passes = min(most_passes, len(batch) // problem.traits.min_batch_size)
+            if as_pipeline:
+                passes = min(most_passes, len(batch) // problem.traits.min_batch_size)
+            else:
+                passes = self.algorithm.micro_batches_of(problem, batch)
             if reads_at_once and passes > 1:
                 batch = Batch(problem, problem.rows_of(batch), len(batch))
             loss_of = scale_loss if as_pipeline and passes == 1 else self._loss

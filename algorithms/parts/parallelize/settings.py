@@ -169,4 +169,4 @@ def choose_sequence_parallel(setting: bool | str, problem: Problem, sizes: MeshS
 
 def optimizer_of(algorithm: GradientAlgorithm) -> Optimizer:
     """Return an algorithm's optimizer, which is plain SGD if it has no such setting."""
-    return algorithm.known_settings.optimizer or PlainSGD(0.0)
+    return algorithm.step_settings.optimizer or PlainSGD(0.0)

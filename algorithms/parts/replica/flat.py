@@ -107,7 +107,7 @@ class FlatReplica(Replica):
         return _InPlace(self._model, optimizer, self._learning_rate)
 
     def _bind_optimizer(self, vector: torch.Tensor) -> FlatOptimizer:
-        settings = self._algorithm.known_settings.optimizer or PlainSGD(0.0)
+        settings = self._algorithm.step_settings.optimizer or PlainSGD(0.0)
         return FlatOptimizer(settings, vector, self._model.gradient, self.base_learning_rate)
 
     @override

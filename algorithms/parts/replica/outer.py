@@ -74,6 +74,11 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
 
     @property
     @override
+    def step_settings(self) -> KnownSettings:
+        return self.known_settings  # a field `optimizer` may be the outer one
+
+    @property
+    @override
     def loses_writes_to(self) -> tuple[Kind, ...]:
         if not isinstance(self.inner, SingleWorker):
             return "trainable", "frozen"

@@ -50,7 +50,7 @@ class Replica(ABC):
         self._algorithm = algorithm
         self._worker = worker
         self._problem = problem
-        self._schedule = algorithm.known_settings.schedule
+        self._schedule = algorithm.step_settings.schedule
         self.base_learning_rate = algorithm.learning_rate
         self.mesh = mesh
         self.index = mesh.index("replica")

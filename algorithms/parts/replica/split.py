@@ -7,6 +7,7 @@ from math import prod
 
 import torch
 import torch.distributed as dist
+from torch import nn
 from typing_extensions import override
 
 from algorithms.parts.replica.replica import Replica, Vector
@@ -40,12 +41,22 @@ class SplitReplica(Replica):
         super().__init__(algorithm, mesh, worker, problem)
         self._step = step
         self._local = step.local
-        self.module = step.model
         self._inner_axes = [axis.name for axis in mesh.axes if axis.name != "replica"]
         self._batches = prod(axis.size for axis in mesh.axes if axis.own_batches and axis.name != "replica")
         self._stream: RandomStream | None = None
         self._has_given_gradient = False
         self._join_run()
+
+    @cached_property
+    def module(self) -> nn.Module:  # type: ignore[override]
+        """This worker's part of the model."""
+        if not self._algorithm.uses_standard_step:  # its own writes to parameters would be taken for the model's
+            self._worker.watch.switch_off()
+        return self._step.model
+
+    @override
+    def _peek_at_module(self) -> nn.Module:
+        return self._step.model
 
     def _join_run(self) -> None:
         """Track the replica's state for checkpoints, and prepare what its steps need."""

@@ -9,14 +9,12 @@ from typing import ClassVar
 from typing_extensions import override
 
 from algorithms.flat import flat_parameters
-from algorithms.parts.compression.compressor import Compressor, Uncompressed, require_compressor
-from algorithms.parts.optimizers.built_in import Optimizer, PlainSGD
 from algorithms.parts.optimizers.coupling import notes_of_coupling, takes_whole_model
 from algorithms.parts.optimizers.schedules import Constant, Schedule
 from algorithms.parts.replica.outer import OuterAlgorithm
 from algorithms.parts.replica.replica import Replica
 from algorithms.parts.servers.client import ServerConnection
-from algorithms.parts.servers.server import Server
+from algorithms.parts.servers.server import Server, find_compressor, find_optimizer
 from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem
@@ -53,7 +51,7 @@ class ServerAlgorithm(OuterAlgorithm, ABC):
         weights = replica.gather(replica.weights.read())
         layout = replica.whole_layout
         shards = self._assign_shards(layout, worker)
-        return ServerConnection(worker, self.find_compressor(), weights, layout, shards if replica.is_leader else [])
+        return ServerConnection(worker, find_compressor(self), weights, layout, shards if replica.is_leader else [])
 
     def build_server(self, worker: Worker, problem: Problem) -> Server | None:
         """Return this rank's server, and track it for checkpoints; None if the optimizer leaves it no shard."""
@@ -72,35 +70,27 @@ class ServerAlgorithm(OuterAlgorithm, ABC):
 
     def check_servers(self, problem: Problem) -> list[str]:
         """Refuse a compression or a number of servers that cannot work, and return warnings about idle servers."""
-        self.find_compressor()
+        find_compressor(self)
         if self.num_servers == 1:
             return []
         layout = whole_layout(problem)
         size = sum(slot.shape.numel() for slot in layout)
         rule = f"must be at most {size}, the number of parameters"
         require(self.num_servers <= size, "algorithm.num_servers", rule, self.num_servers)
-        if notes := notes_of_coupling(self.find_optimizer(), self.num_servers, "one server has the whole model"):
+        if notes := notes_of_coupling(find_optimizer(self), self.num_servers, "one server has the whole model"):
             return notes
         busy = len(self._cut_model(layout))
         idle = f"algorithm.num_servers={self.num_servers}: the optimizer needs unsplit tensors, so {busy} are used"
         return [idle] if busy < self.num_servers else []
 
-    def find_compressor(self) -> Compressor:
-        """Return the compressor of pushes."""
-        return require_compressor(getattr(self, "compression", Uncompressed()), "parameter_server")
-
-    def find_optimizer(self) -> Optimizer:
-        """Return the optimizer of the servers."""
-        return getattr(self, "optimizer", PlainSGD(0.0))
-
     def _assign_shards(self, layout: Sequence[Slot], worker: Worker) -> list[slice]:
         """Return the result of `_cut_model`, or a single shard if the optimizer needs all parameters."""
-        is_whole = self.num_servers > 1 and takes_whole_model(self.find_optimizer(), worker)
+        is_whole = self.num_servers > 1 and takes_whole_model(find_optimizer(self), worker)
         return [slice(0, layout[-1].stop)] if is_whole else self._cut_model(layout)
 
     def _cut_model(self, layout: Sequence[Slot]) -> list[slice]:
         """Return each server's slice of the flat weights, leaving out servers that get none."""
-        if self.find_optimizer().is_elementwise:
+        if find_optimizer(self).is_elementwise:
             return self._cut_evenly(layout[-1].stop)
         return [shard for shard in whole_parameter_shards(layout, self.num_servers) if shard.start < shard.stop]
 

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING
 import torch
 import torch.distributed as dist
 
-from algorithms.parts.optimizers.built_in import FlatOptimizer
+from algorithms.parts.compression.compressor import Compressor, Uncompressed, require_compressor
+from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer, PlainSGD
 from algorithms.parts.servers.correspondence import Correspondence
 from algorithms.parts.step.gradient import clip_, squared_norm
 from algorithms.parts.sums import round_into_, upcast_for_sum
@@ -27,6 +28,16 @@ GOES_ON = 1
 LISTS_UNUSED = 2
 UNUSED_TAG = 1
 NORM_TAG = 2
+
+
+def find_compressor(algorithm: ServerAlgorithm) -> Compressor:
+    """Return the compressor of an algorithm's pushes."""
+    return require_compressor(getattr(algorithm, "compression", Uncompressed()), "parameter_server")
+
+
+def find_optimizer(algorithm: ServerAlgorithm) -> Optimizer:
+    """Return the optimizer of an algorithm's servers."""
+    return getattr(algorithm, "optimizer", PlainSGD(0.0))
 
 
 class Server(Stateful):
@@ -60,11 +71,11 @@ class Server(Stateful):
         self._weights = weights
         self._ranks = algorithm.leaders(worker.num_workers)  # the workers that push
         self._push_epochs = push_epochs
-        self._compressor = algorithm.find_compressor()
+        self._compressor = find_compressor(algorithm)
         self._gradient = torch.zeros_like(weights)
         self._has_old_gradient = False
         self._flat_optimizer = FlatOptimizer(
-            algorithm.find_optimizer(), weights, self._gradient, algorithm.learning_rate, layout
+            find_optimizer(algorithm), weights, self._gradient, algorithm.learning_rate, layout
         )
         self._names = [slot.name for slot in layout or ()]
         self._servers = range(worker.num_workers, worker.num_workers + num_shards)

@@ -10,12 +10,12 @@ from typing import Any, ClassVar, Literal
 import torch
 from torch import nn
 
-from algorithms.base import Algorithm
+from algorithms.base import Algorithm, KnownSettings
 from algorithms.parts.step.weighing import Weighing
 from harness.core.contract.repeats import equal_passes
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
-from harness.rules import Count, Positive, annotated_in, optional
+from harness.rules import Count, Positive, annotated_in, optional, shared_settings
 
 Block = Callable[[], AbstractContextManager[Any]]
 Loss = Callable[[Samples], torch.Tensor]
@@ -70,6 +70,11 @@ class GradientAlgorithm(Algorithm, ABC):
     def clip_(self, gradient: torch.Tensor) -> None:
         """Clip the flat gradient of a whole model in place, if `max_grad_norm` is set. `Replica.step` also clips."""
         clip_flat_(gradient, self.max_grad_norm)
+
+    @property
+    def step_settings(self) -> KnownSettings:
+        """The settings whose optimizer and schedule a replica uses: the fields, whatever the baseline gets."""
+        return shared_settings(self, KnownSettings)
 
     def micro_batches_of(self, problem: Problem, batch: Samples) -> int:
         """Return the number of micro-batches in a batch; 0 for a final single sample that BatchNorm would refuse."""

@@ -117,6 +117,9 @@ class ModelWatch:
                 self.parameters.check()
 
     def _begin(self) -> None:
+        num_models = sum(not path for path, _ in self.parameters.modules())
+        if num_models > 1 and not self._program.algorithm.uses_standard_step:  # it may update a teacher by itself
+            return self.switch_off()
         self.parameters.begin()
         if len(self._program.algorithm.loses_writes_to) > 1 and not self._modules:  # the model is split
             self._modules = dict(self.parameters.modules())

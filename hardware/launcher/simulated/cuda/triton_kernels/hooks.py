@@ -46,8 +46,8 @@ def _change(costs: Costs, triton: Any) -> None:
     after_import("triton.runtime.interpreter", lambda module: replace_in(module.InterpretedFunction))
     after_import("triton.backends.nvidia.driver", _replace_driver)
     tuner = triton.runtime.Autotuner
-    patch(tuner, "_bench", _equally_fast)
-    patch(tuner, "check_disk_cache", lambda tuner, key, configs, bench: bench())
+    patch(tuner, "_bench", _equally_fast, may_be_missing=True)
+    patch(tuner, "check_disk_cache", lambda tuner, key, configs, bench: bench(), may_be_missing=True)
     patch(triton.testing, "do_bench", partial(_bench, costs, triton.testing._summarize_statistics))
 
 
@@ -77,7 +77,7 @@ class _Device:
 
 
 def _replace_driver(module: Any) -> None:
-    patch(module, "CudaUtils", _Device)
+    patch(module, "CudaUtils", _Device, may_be_missing=True)
     patch(module.CudaDriver, "is_active", staticmethod(lambda: True))
 
 
