@@ -31,7 +31,9 @@ from harness.settings.build import build
 from harness.settings.composing import composed
 from harness.settings.folders import CONF
 
-SERIES, SERIES_S, MAX_CALLS = 7, 0.02, 200
+SERIES = 7
+SERIES_S = 0.02
+MAX_CALLS = 200
 MIN_ISSUED = 10  # calls that a host issues in a row, since the first ones find its caches cold
 MAX_QUEUED = 500  # operators queued while the device sleeps: its queue holds 1,024 kernels
 CYCLES_PER_S = 2e9  # about the fastest clock of all devices, so that each sleeps at least as long as requested
@@ -106,7 +108,8 @@ def compared(case: Case, roofline: Roofline, device: torch.device) -> dict[str, 
     """Return a row with the measured and the predicted figures of a case, and the signed errors."""
     torch.set_float32_matmul_precision("high" if case.tf32 else "highest")
     charged = charges(case, roofline)
-    found, simulated = measured(case.build(device), len(charged)), predicted(charged)
+    found = measured(case.build(device), len(charged))
+    simulated = predicted(charged)
     torch.cuda.empty_cache()
     row: dict[str, object] = {"group": case.group, "case": case.name, "operators": len(charged)}
     for name in FIGURES:

@@ -60,7 +60,9 @@ def _products() -> Iterator[Case]:
 
 
 def _memory_bound() -> Iterator[Case]:
-    small, cached, large = 1, 2**20, 2**27
+    small = 1
+    cached = 2**20
+    large = 2**27
     for numel in (small, 2**14, cached, 2**24, large):
         yield Case("elementwise", f"add_ {numel} fp32", partial(_add, numel, "fp32"))
     for numel in (cached, large):
@@ -115,7 +117,8 @@ def _normal(device: torch.device, dtype: str, *shape: int) -> Tensor:
 
 
 def _product(rows: int, inner: int, columns: int, dtype: str, device: torch.device) -> Call:
-    left, right = _normal(device, dtype, rows, inner), _normal(device, dtype, inner, columns)
+    left = _normal(device, dtype, rows, inner)
+    right = _normal(device, dtype, inner, columns)
     return lambda: left @ right
 
 
@@ -131,7 +134,8 @@ def _linear(rows: int, width: int, dtype: str, device: torch.device) -> Call:
 
 
 def _add(numel: int, dtype: str, device: torch.device) -> Call:
-    total, other = _normal(device, dtype, numel), _normal(device, dtype, numel)
+    total = _normal(device, dtype, numel)
+    other = _normal(device, dtype, numel)
     return lambda: total.add_(other, alpha=1e-3)
 
 
@@ -238,7 +242,8 @@ def _layer(width: int, length: int, batch: int, dtype: str, backward: bool, devi
 
 
 def _transformer_step(depth: int, width: int, length: int, batch: int, device: torch.device) -> Call:
-    words, bf16 = 256, torch.bfloat16
+    words = 256
+    bf16 = torch.bfloat16
     layers = [Layer(width, device, bf16) for _ in range(depth)]
     head = nn.Linear(width, words, bias=False, device=device, dtype=bf16)
     model = nn.Sequential(nn.Embedding(words, width, device=device, dtype=bf16), *layers, head, nn.Flatten(0, 1))
@@ -260,8 +265,10 @@ class Layer(nn.Module):
         self.heads = width // 64
         made = partial(nn.Linear, bias=False, device=device, dtype=dtype)
         self.norm, self.norm_inner = (nn.LayerNorm(width, device=device, dtype=dtype) for _ in range(2))
-        self.project, self.out = made(width, 3 * width), made(width, width)
-        self.widen, self.narrow = made(width, 4 * width), made(4 * width, width)
+        self.project = made(width, 3 * width)
+        self.out = made(width, width)
+        self.widen = made(width, 4 * width)
+        self.narrow = made(4 * width, width)
 
     def forward(self, inputs: Tensor) -> Tensor:
         """Return the layer's output, shape (batch, length, width) like the inputs."""

@@ -33,7 +33,9 @@ from harness.settings.folders import CONF
 
 Figures = dict[str, Any]
 ROOT = Path(__file__).parents[2]
-STEPS, PAIRS, REPEATS = 2000, 7, 3
+STEPS = 2000
+PAIRS = 7
+REPEATS = 3
 TWO_PROCESSES = {  # the settings of the loops by hand, and how many of the two processes are workers
     "all_reduce": ((), 2),
     "local_sgd": ((f"algorithm.period={references.PERIOD}",), 2),
@@ -98,7 +100,8 @@ def harness_s(name: str, settings: tuple[str, ...], workers: int, hardware: str,
     epochs = steps * references.BATCH * workers / check_setup(build_setup(config))[0].problem.num_samples
     config.budget.epochs = epochs
     setup, _ = check_setup(build_setup(config))
-    program, begin_s = setup.program(), time.perf_counter()
+    program = setup.program()
+    begin_s = time.perf_counter()
     execution = setup.machine.execute(program, lambda samples: None)
     if execution.failure is not None:
         raise execution.failure
@@ -109,7 +112,8 @@ def real() -> Figures:
     """Measure the samples per second through the harness and by hand, in turns, and the overhead of the harness."""
     found: Figures = {}
     for name, (settings, workers) in TWO_PROCESSES.items():
-        loop, servers = name.partition("(")[0], 2 - workers
+        loop = name.partition("(")[0]
+        servers = 2 - workers
         pairs = [
             (harness_s(loop, settings, workers, "cpu", STEPS)[0], references.seconds(loop, workers, servers, STEPS))
             for _ in range(PAIRS + 1)
@@ -127,7 +131,8 @@ def real() -> Figures:
 
 def simulated() -> Figures:
     """Measure the host seconds per 1,000 worker-steps of each algorithm and of the bare gradients."""
-    workers, steps = 8, 60
+    workers = 8
+    steps = 60
     cluster = ("hardware/compute=fixed",)
     own = references.Process(0, 1, 1000)
 

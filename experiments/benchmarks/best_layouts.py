@@ -101,7 +101,8 @@ def main() -> None:
     parser.add_argument("--plan", action="store_true", help="search all layouts, not only the measured ones")
     parser.add_argument("--top", type=int, default=5, help="that of `twinclock plan`")
     parser.add_argument("--most-gpus", type=int, default=sys.maxsize, help="only sweeps on at most this many GPUs")
-    given, results = parser.parse_intermixed_args(), {}
+    given = parser.parse_intermixed_args()
+    results = {}
     filled = {column: value for column, _, value in (each.partition("=") for each in given.set)}
     table = [filled | row for row in read_table(given.table)]
     for name, rows in sweeps(table).items():

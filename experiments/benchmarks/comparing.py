@@ -16,7 +16,9 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).parents[2]
-REPEATS, SEEDS, ROWS = 7, 10, 500
+REPEATS = 7
+SEEDS = 10
+ROWS = 500
 ALGORITHMS = ("all_reduce", "ddp", "local_sgd", "gossip", "hogwild")
 CLOCKS = {"real": ("real", "wall", "cpu"), "sim": ("simulated", "virtual", "sim_cpu")}
 

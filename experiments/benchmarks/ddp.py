@@ -21,7 +21,10 @@ from hardware.simulated.place import SimulatedPlace
 from harness.settings.build import build
 from harness.settings.composing import composed
 
-RANKS, STEPS, BATCH, REPEATS = 256, 20, 32, 3
+RANKS = 256
+STEPS = 20
+BATCH = 32
+REPEATS = 3
 DIGITS = build(composed(["problem=digits_mlp"]).problem, "problem")
 ROOFLINE = Roofline("none", False, {"float32": 1e11}, 1e10, operator_overhead_s=5e-6, nonzero_s=None)
 
@@ -51,7 +54,8 @@ def simulated_s(compute: Compute) -> float:
         train(place.rank, parallel=True)
 
     hardware = Simulated(RANKS, compute, NETWORK, PROTOCOL, None, stragglers={}, slowdowns={}, deaths={})
-    simulation, begin_s = hardware.simulation(seed=0), time.perf_counter()
+    simulation = hardware.simulation(seed=0)
+    begin_s = time.perf_counter()
     simulation.run(body, lambda: None)
     if simulation.failure is not None:
         raise simulation.failure

@@ -27,7 +27,8 @@ from hardware.simulated.network.protocol import Gloo
 from hardware.simulated.network.topologies import Switch
 from hardware.simulated.place import SimulatedPlace
 
-ELEMENTS, REPEATS = 10, 5
+ELEMENTS = 10
+REPEATS = 5
 NETWORK = Switch({}, {}, latency_s=50e-6, bandwidth_bytes_per_s=1.25e9)
 PROTOCOL = Gloo({}, segment_bytes=2**20, segments=2, in_flight=2, setup_s=0.0, overhead_s=0.0, efficiency=1.0)
 COMPUTE = Fixed("none", streams=False, seconds_per_sample=1e-6)

@@ -19,7 +19,10 @@ from harness.runner.check import check_setup
 from harness.runner.setup import build_setup
 from harness.settings.composing import composed
 
-BATCH, SIDE, DECODED_BYTES, PARTS = 32, 64, 150_000, 5
+BATCH = 32
+SIDE = 64
+DECODED_BYTES = 150_000
+PARTS = 5
 HERE = "experiments.benchmarks.feeding"
 
 
@@ -35,7 +38,8 @@ class Images(Dataset):
         return 100_000
 
     def __getitem__(self, index: int) -> tuple[torch.Tensor, int]:
-        pixels, first = np.frombuffer(zlib.decompress(self._packed), np.uint8), np.random.randint(100_000)
+        pixels = np.frombuffer(zlib.decompress(self._packed), np.uint8)
+        first = np.random.randint(100_000)
         crop = pixels[first : first + 3 * SIDE * SIDE].astype(np.float32) / 64
         return torch.from_numpy(crop).view(3, SIDE, SIDE), index % 10
 
@@ -49,7 +53,8 @@ def network() -> nn.Module:
 def plain(num_workers: int, steps: int, on_gpu: bool) -> float:
     """Return the samples per second of a loop over a `DataLoader`."""
     torch.set_num_threads(1)
-    model, times_s = network().to(device := "cuda" if on_gpu else "cpu"), []
+    model = network().to(device := "cuda" if on_gpu else "cpu")
+    times_s = []
     optimizer = torch.optim.SGD(model.parameters(), 0.01)
     loader = DataLoader(Images(), BATCH, shuffle=True, num_workers=num_workers, pin_memory=on_gpu)
     for step, batch in zip(range(1, steps + 1), loader, strict=False):
@@ -74,7 +79,8 @@ def twinclock(num_workers: int, steps: int, on_gpu: bool) -> tuple[float, float]
     execution = setup.machine.execute(setup.program(), lambda samples: None)
     if execution.failure is not None:
         raise execution.failure
-    first, last = execution.observations[0], execution.observations[-1]
+    first = execution.observations[0]
+    last = execution.observations[-1]
     return (last.samples - first.samples) / (last.time_s - first.time_s), execution.workers[0].data_s / execution.run_s
 
 
@@ -85,11 +91,13 @@ def main() -> None:
     parser.add_argument("--steps", type=int, default=150)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--gpu", action="store_true")
-    given, found = parser.parse_args(), {}
+    given = parser.parse_args()
+    found = {}
     for count in given.num_workers:
         arguments = count, given.steps, given.gpu
         rounds = [(twinclock(*arguments), plain(*arguments)) for _ in range(given.rounds)]
-        (ours, data_frac), theirs = max(each[0] for each in rounds), max(each[1] for each in rounds)
+        ours, data_frac = max(each[0] for each in rounds)
+        theirs = max(each[1] for each in rounds)
         rates = {"twinclock_samples_per_s": round(ours), "dataloader_samples_per_s": round(theirs)}
         found[f"num_workers={count}"] = rates | {"ratio": round(ours / theirs, 3), "data_frac": round(data_frac, 3)}
     print(json.dumps(found))

@@ -26,7 +26,8 @@ from harness.runner.trial import execute_setup
 from harness.settings.composing import composed
 from harness.terminal.progress import Progress
 
-STEPS, HOSTS = 10, 2
+STEPS = 10
+HOSTS = 2
 CASES = [(1156, 60, 300, 11_135), (1973, 300, 300, 6490), (127, 10, 300, 811)]  # T, C, R and M, in seconds
 
 
@@ -45,7 +46,8 @@ def compared(setup: Setup, case: tuple[float, float, float, float], seeds: int) 
     """Return the goodput of all seeds together, the exact one, and their difference in standard errors."""
     work_s, _, restart_s, mtbf_s = case
     expected_s = (STEPS - 1) * work_s / exact_goodput(*case) + work_s / exact_goodput(work_s, 0, restart_s, mtbf_s)
-    times_s, info = [], describe_run(setup, {}, None)
+    times_s = []
+    info = describe_run(setup, {}, None)
     for seed in range(seeds):
         own = replace(setup, settings=replace(setup.settings, seed=seed))
         with tempfile.TemporaryDirectory() as folder:
@@ -53,7 +55,8 @@ def compared(setup: Setup, case: tuple[float, float, float, float], seeds: int) 
         if outcome.failure is not None:
             raise outcome.failure
         times_s.append(outcome.summary["time/run_s"])
-    mean_s, error_s = statistics.fmean(times_s), statistics.stdev(times_s) / seeds**0.5
+    mean_s = statistics.fmean(times_s)
+    error_s = statistics.stdev(times_s) / seeds**0.5
     found = {"simulated": STEPS * work_s / mean_s, "exact": STEPS * work_s / expected_s}
     return found | {"standard_error": found["simulated"] * error_s / mean_s, "errors": (expected_s - mean_s) / error_s}
 

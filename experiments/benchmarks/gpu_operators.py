@@ -45,7 +45,8 @@ def machine(gpu: str, num_workers: int = 1) -> Any:
 def matmul_s(row: Row) -> tuple[float, float]:
     """Return the predicted and the measured seconds of a matmul, whose result is bfloat16."""
     batch, m, k, n = int(row.get("groups", row.get("b", 1))), *(int(row[name]) for name in "mkn")
-    dtype, aten = _DTYPES[row.get("dtype", "bf16")], torch.ops.aten
+    dtype = _DTYPES[row.get("dtype", "bf16")]
+    aten = torch.ops.aten
     left, right = (torch.empty(batch, rows, k, dtype=dtype, device="meta") for rows in (m, n))
     right = right.mT if dtype.itemsize == 1 else right.view(batch, k, n)  # float8 kernels read only rows
     result = torch.empty(batch, m, n, dtype=torch.bfloat16, device="meta")
@@ -56,7 +57,8 @@ def matmul_s(row: Row) -> tuple[float, float]:
 
 def attention_s(row: Row) -> tuple[float, float]:
     """Return the same for a pass of causal attention."""
-    compute, length = machine(row["gpu"]).compute, int(row["seq_len"])
+    compute = machine(row["gpu"]).compute
+    length = int(row["seq_len"])
     sizes = int(row["qk_head_dim"]), int(row["v_head_dim"]), row["pass"] == "sdp_bwd"
     attention = Attention(int(row["batch"]) * int(row["head_num"]), length, length, length / 2, *sizes)
     reached = compute.flops_per_s["bfloat16"]

@@ -27,7 +27,9 @@ from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
 from harness.kernels.sparse_rows import SparseRows
 from harness.problems.synthetic import sparse_rows
 
-SAMPLES, FEATURES, NONZEROS = 100_000, 47_236, 75.0
+SAMPLES = 100_000
+FEATURES = 47_236
+NONZEROS = 75.0
 LEARNING_RATE = 0.25
 ROUNDS = 11
 FLAGS = ["-O3", "-march=native", "-ffast-math", "-shared", "-fPIC"]
@@ -121,7 +123,8 @@ def main() -> None:
     os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
     torch.set_num_threads(1)  # others would have to share the core, and spin on it while they wait for work
     rows, labels = sparse_rows(SAMPLES, FEATURES, NONZEROS, label_noise=0.05, seed=0)
-    rows, labels = rows.to(torch.float32), labels.float()
+    rows = rows.to(torch.float32)
+    labels = labels.float()
     seconds: dict[str, list[float]] = {}
     with tempfile.TemporaryDirectory() as folder:
         timed = passes(rows, labels, Path(folder))

@@ -39,7 +39,9 @@ def peaks_below(pid: int) -> dict[int, int]:
 
 def watched(command: list[str], file: Path) -> tuple[int, float]:
     """Run a command, and return the largest peak of its processes and the seconds until it had created a file."""
-    begin_s, peak, created_s = time.perf_counter(), 0, 0.0
+    begin_s = time.perf_counter()
+    peak = 0
+    created_s = 0.0
     with subprocess.Popen(command, stdout=sys.stderr) as process:
         while process.poll() is None:
             peak = max([peak, *peaks_below(process.pid).values()])
@@ -72,7 +74,8 @@ def main() -> None:
     for name, default in (("workers", 8), ("layers", 16), ("repeats", 1)):
         parser.add_argument(f"--{name}", type=int, default=default)
     parser.add_argument("overrides", nargs="*")
-    given, pairs = parser.parse_args(), []
+    given = parser.parse_args()
+    pairs = []
     sizes = {"vocabulary": 32000, "layers": given.layers, "width": 1024, "hidden": 2816, "heads": 16, "context": 32}
     for _ in range(given.repeats):
         with tempfile.TemporaryDirectory() as one, tempfile.TemporaryDirectory() as other:

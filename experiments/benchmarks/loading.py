@@ -61,7 +61,8 @@ def load(loader: str, path: Path) -> dict[str, float]:
         read(small.name)
     np.ones(TOUCHED)  # otherwise the measured call would include a virtual machine's first use of this memory
     Path("/proc/self/clear_refs").write_text("5")  # resets the peak
-    before, begin_s = peak_mb(), time.process_time()
+    before = peak_mb()
+    begin_s = time.process_time()
     read(str(path))
     return {"s": time.process_time() - begin_s, "mb": peak_mb() - before, "peak_mb": peak_mb()}
 

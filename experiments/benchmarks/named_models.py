@@ -61,8 +61,11 @@ def causal_flops_per_token(config: dict[str, Any], context: int) -> float:
     >>> round(causal_flops_per_token(config_of("Qwen3-235B-A22B"), 4096) / 1e9)
     148
     """
-    width, size, layers = config["hidden_size"], config["head_dim"], config["num_hidden_layers"]
-    queries, keys = size * config["num_attention_heads"], size * config["num_key_value_heads"]
+    width = config["hidden_size"]
+    size = config["head_dim"]
+    layers = config["num_hidden_layers"]
+    queries = size * config["num_attention_heads"]
+    keys = size * config["num_key_value_heads"]
     hidden = config.get("num_experts_per_tok", 1) * config.get("moe_intermediate_size", config["intermediate_size"])
     weights = layers * width * (2 * queries + 2 * keys + 3 * hidden) + width * config["vocab_size"]
     return 6.0 * (weights + layers * queries * context)

@@ -109,7 +109,8 @@ def _hardware(row: Row) -> list[str]:
 
 
 def _algorithm(row: Row) -> list[str]:
-    notes, is_titan = row.get("notes", ""), row["source"] == "pytorch/torchtitan"
+    notes = row.get("notes", "")
+    is_titan = row["source"] == "pytorch/torchtitan"
     mesh = {axis: int(row.get(column, 1)) for axis, column in (("tensor", "tp"), ("pipeline", "pp"), ("context", "cp"))}
     samples = int(row["global_batch"]) * mesh["tensor"] * mesh["pipeline"] * mesh["context"] // int(row["gpus"])
     passes = min(mesh["pipeline"], samples) if is_titan else max(1, samples // int(row.get("micro_batch", 1)))

@@ -13,7 +13,9 @@ from torch import nn
 from torch.nn.functional import cross_entropy
 from torch.nn.parallel import DistributedDataParallel
 
-WORKERS, BATCH, LEARNING_RATE = 2, 32, 0.05
+WORKERS = 2
+BATCH = 32
+LEARNING_RATE = 0.05
 PARTS = 4  # of the steps, the first of which is not timed
 SIZES = {"5k parameters": [64], "86k parameters": [256, 256], "1.1M parameters": [1024, 1024]}
 CASES = [(algorithm, size) for algorithm in ("all_reduce", "ddp") for size in SIZES]
@@ -22,7 +24,8 @@ CASES = [(algorithm, size) for algorithm in ("all_reduce", "ddp") for size in SI
 def train(rank: int, algorithm: str, size: str, steps: int) -> float:
     """Return the seconds of a step."""
     pixels, digits = load_digits(return_X_y=True)
-    x, y = torch.tensor(pixels / 16.0, dtype=torch.float32), torch.tensor(digits)
+    x = torch.tensor(pixels / 16.0, dtype=torch.float32)
+    y = torch.tensor(digits)
     count = len(y) * 4 // 5
     torch.manual_seed(0)
     sizes = [64, *SIZES[size]]

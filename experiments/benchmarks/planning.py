@@ -39,7 +39,9 @@ PLANS = {
 def planned(plan: Plan, *more: str) -> dict[str, Any]:
     """Return the seconds of a plan, the number of layouts that it lists, and the steps of the first five."""
     with tempfile.TemporaryDirectory() as folder:
-        path, config, problem = Path(folder, "plan.json"), Path(folder, "config.json"), [f"problem={plan.model}"]
+        path = Path(folder, "plan.json")
+        config = Path(folder, "config.json")
+        problem = [f"problem={plan.model}"]
         if plan.model in CONFIGS:
             config.write_text(json.dumps(CONFIGS[plan.model]))
             problem = ["problem=huggingface", f"problem.model={config}"]
@@ -49,7 +51,8 @@ def planned(plan: Plan, *more: str) -> dict[str, Any]:
         subprocess.run(
             [sys.executable, "-m", "harness.commands.plan", *options, *settings], check=True, stdout=sys.stderr
         )
-        wall_s, entries = time.perf_counter() - begin_s, json.loads(path.read_text())
+        wall_s = time.perf_counter() - begin_s
+        entries = json.loads(path.read_text())
     steps_s = [round(each["step_s"], 4) for each in entries[:5]]
     return {"wall_s": round(wall_s, 1), "layouts": len(entries), "first_steps_s": steps_s}
 
@@ -59,7 +62,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"some of {', '.join(PLANS)}; by default all")
     parser.add_argument("--all", action="store_true", help="also simulate every layout that may fit")
-    given, results = parser.parse_args(), {}
+    given = parser.parse_args()
+    results = {}
     if unknown := [name for name in given.names if name not in PLANS]:
         parser.error(f"NAME must be one of {', '.join(PLANS)}, got {unknown[0]}")
     for name in given.names or PLANS:

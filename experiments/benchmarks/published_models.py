@@ -54,11 +54,16 @@ class GptBlock(nn.Module):
 
     def __init__(self, problem: "Gpt", device: torch.device) -> None:
         super().__init__()
-        width, made = problem.width, {"dtype": getattr(torch, problem.dtype), "device": device}
-        self.head_size, self.dropout = width // problem.heads, problem.dropout
-        self.attention_norm, self.feed_forward_norm = nn.LayerNorm(width, **made), nn.LayerNorm(width, **made)
-        self.qkv, self.output = nn.Linear(width, 3 * width, **made), nn.Linear(width, width, **made)
-        self.up, self.down = nn.Linear(width, problem.hidden, **made), nn.Linear(problem.hidden, width, **made)
+        width = problem.width
+        made = {"dtype": getattr(torch, problem.dtype), "device": device}
+        self.head_size = width // problem.heads
+        self.dropout = problem.dropout
+        self.attention_norm = nn.LayerNorm(width, **made)
+        self.feed_forward_norm = nn.LayerNorm(width, **made)
+        self.qkv = nn.Linear(width, 3 * width, **made)
+        self.output = nn.Linear(width, width, **made)
+        self.up = nn.Linear(width, problem.hidden, **made)
+        self.down = nn.Linear(problem.hidden, width, **made)
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         """Map shape (samples, positions, width) to the same."""
@@ -74,7 +79,8 @@ class GptHead(nn.Module):
 
     def __init__(self, embedding: nn.Embedding) -> None:
         super().__init__()
-        (vocabulary, width), weight = embedding.weight.shape, embedding.weight
+        vocabulary, width = embedding.weight.shape
+        weight = embedding.weight
         self.norm = nn.LayerNorm(width, dtype=weight.dtype, device=weight.device)
         self.output = nn.Linear(width, vocabulary, bias=False, device="meta")
         self.output.weight = weight

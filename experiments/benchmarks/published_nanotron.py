@@ -21,13 +21,15 @@ from harness.problems.transformer_layers import Block
 
 
 def _joined(*parts: nn.Linear) -> nn.Linear:
-    weight, rows = parts[0].weight, sum(each.out_features for each in parts)
+    weight = parts[0].weight
+    rows = sum(each.out_features for each in parts)
     return nn.Linear(weight.size(1), rows, bias=False, dtype=weight.dtype, device=weight.device)
 
 
 def _rotated(x: Tensor, rotation: Tensor) -> Tensor:
     """Apply the rotary embedding to shape (samples, positions, heads, head size)."""
-    (cosine, sine), (left, right) = rotation[:, : x.size(1), None], x.chunk(2, -1)
+    cosine, sine = rotation[:, : x.size(1), None]
+    left, right = x.chunk(2, -1)
     return torch.cat([left * cosine - right * sine, right * cosine + left * sine], -1).to(x.dtype)
 
 
@@ -38,11 +40,16 @@ class NanotronBlock(nn.Module):
 
     def __init__(self, block: Block) -> None:
         super().__init__()
-        attention, feed_forward = block.attention, block.feed_forward
-        self.head_size, self.group = attention.head_size, attention.query.out_features // attention.key.out_features
-        self.attention_norm, self.feed_forward_norm = block.attention_norm, block.feed_forward_norm
-        self.qkv, self.output = _joined(attention.query, attention.key, attention.value), attention.output
-        self.gate_up, self.down = _joined(feed_forward.gate, feed_forward.up), feed_forward.down
+        attention = block.attention
+        feed_forward = block.feed_forward
+        self.head_size = attention.head_size
+        self.group = attention.query.out_features // attention.key.out_features
+        self.attention_norm = block.attention_norm
+        self.feed_forward_norm = block.feed_forward_norm
+        self.qkv = _joined(attention.query, attention.key, attention.value)
+        self.output = attention.output
+        self.gate_up = _joined(feed_forward.gate, feed_forward.up)
+        self.down = feed_forward.down
         self.register_buffer("rotation", attention.rotation, persistent=False)
 
     def forward(self, x: Tensor) -> Tensor:

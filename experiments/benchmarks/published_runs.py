@@ -41,7 +41,9 @@ def global_batch(row: Row) -> int:
 
 
 def _problem(row: Row, framework: str) -> list[str]:
-    width, heads, tensor = int(row["width"]), int(row["heads"]), int(row.get("tp", 1))
+    width = int(row["width"])
+    heads = int(row["heads"])
+    tensor = int(row.get("tp", 1))
     step = 1 if "hidden" in row else 64 if framework == "fsdp" else 128 * tensor  # frameworks pad GPT's vocabulary
     sizes = {"layers": row["layers"], "width": width, "hidden": row.get("hidden", 4 * width), "heads": heads}
     sizes |= {"key_value_heads": row.get("kv_heads", heads), "context": row["seq"], "samples": 2 * global_batch(row)}

@@ -117,7 +117,8 @@ def main(
     rows = [*enumerate((dict(options.set) | row for row in read(options.table)), start=1)]
     rows = [(number, row) for number, row in rows if dict(options.only).items() <= row.items()]
     rows = rows if options.within is None else near_the_best(rows, options.within)
-    results, left_out = [], Counter[str]()
+    results = []
+    left_out = Counter[str]()
     for number, row in rows[:: max(1, options.every)]:
         try:
             results.append(compare(row, options.settings))

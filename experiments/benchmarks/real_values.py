@@ -27,7 +27,8 @@ RUN = f"algorithm=all_reduce hardware=sim_dgx hardware.num_workers={WORKERS} dat
 
 def plain_s(program: Program) -> float:
     """Return the seconds of a plain PyTorch loop over the program's batches."""
-    begin_s, problem = time.perf_counter(), program.problem
+    begin_s = time.perf_counter()
+    problem = program.problem
     model = problem.build_model(torch.device("cpu"), program.seed)
     optimizer = torch.optim.SGD(model.parameters(), program.algorithm.learning_rate)
     samples = torch.arange(program.budget_samples) % problem.num_samples

@@ -21,7 +21,9 @@ from torch.nn.functional import cross_entropy
 from torch.nn.parallel import DistributedDataParallel
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
-BATCH, LEARNING_RATE, PERIOD = 32, 0.1, 8
+BATCH = 32
+LEARNING_RATE = 0.1
+PERIOD = 8
 
 
 @dataclass

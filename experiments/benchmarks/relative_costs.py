@@ -25,15 +25,19 @@ from harness.kernels.sparse_linear import HINGE, LOGISTIC, SparseLinearKernel
 from harness.kernels.variance_reduced import FullGradientKernel, VarianceReducedKernel
 from harness.problems.synthetic import sparse_rows
 
-SAMPLES, FEATURES, L2 = 50_000, 47_236, 1e-4
+SAMPLES = 50_000
+FEATURES = 47_236
+L2 = 1e-4
 LENGTHS = (15, 75)  # nonzeros of a row, on average
-TURNS, PARTS = 12, 25
+TURNS = 12
+PARTS = 25
 
 
 def kernels(nonzeros: int) -> dict[str, tuple[Kernel, int, int, float]]:
     """Return, by name, the kernel, how many samples or coordinates it visits, its model's length, and a step."""
     rows, labels = sparse_rows(SAMPLES, FEATURES, nonzeros, 0.05, 0)
-    rows, labels = rows.to(torch.float32), labels.float()
+    rows = rows.to(torch.float32)
+    labels = labels.float()
     plain = SparseLinearKernel(rows, labels, LOGISTIC)
     linear, hinge = (SparseLinearKernel(rows, labels, loss, L2) for loss in (LOGISTIC, HINGE))
     zeros = torch.zeros

@@ -41,7 +41,9 @@ def kernels() -> dict[int, SparseLinearKernel]:
 
 def parts_s(kernel: SparseLinearKernel, shuffled: bool, seed: int) -> list[float]:
     """Return the seconds of a nonzero in each part of all passes except the first."""
-    model, count, random = torch.zeros(FEATURES), len(kernel.labels), np.random.default_rng(seed)
+    model = torch.zeros(FEATURES)
+    count = len(kernel.labels)
+    random = np.random.default_rng(seed)
     kernel.warm_up(model)
     passes = [random.permutation(count) if shuffled else np.arange(count) for _ in range(2 + VISITS // count)]
     seconds = []
@@ -63,7 +65,8 @@ def measured(shuffled: bool, kernels: dict[int, SparseLinearKernel]) -> dict[int
 
 def latency_s(size: int) -> float:
     """Return the seconds to fetch a cache line from this many bytes, one line at a time."""
-    memory, last = np.zeros(size // 8, np.int64), np.zeros(1, np.int64)
+    memory = np.zeros(size // 8, np.int64)
+    last = np.zeros(1, np.int64)
     probes.lay_ring(memory)
     return 1e-9 * min(float(probes.chase_ns(memory, size // 64, last)) for _ in range(5))
 
@@ -87,8 +90,11 @@ def main() -> None:
     """Print one JSON line."""
     cpu = min(os.sched_getaffinity(0))
     os.sched_setaffinity(0, {cpu})
-    own_bytes, shared_bytes, data = cache_size(cpu, 2), cache_size(cpu, 3), kernels()
-    random, stored = measured(True, data), measured(False, {SIZES[-1]: data[SIZES[-1]]})[SIZES[-1]]
+    own_bytes = cache_size(cpu, 2)
+    shared_bytes = cache_size(cpu, 3)
+    data = kernels()
+    random = measured(True, data)
+    stored = measured(False, {SIZES[-1]: data[SIZES[-1]]})[SIZES[-1]]
     constants = {
         "compute.nonzero_s": random[SIZES[-1]],
         "memory.sequential_rows": min(1.0, stored / random[SIZES[-1]]),

@@ -25,14 +25,16 @@ from harness.kernels.base import Kernel, Model, SplitModel
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
 from harness.problems.synthetic import sparse_rows
 
-ROUNDS, HOT_COORDINATES = 41, (1024, 4096, 16384)
+ROUNDS = 41
+HOT_COORDINATES = (1024, 4096, 16384)
 Pass = Callable[[int, torch.Tensor], object]  # of a thread's number and its samples
 
 
 def passes(shared: torch.Tensor, folder: Path) -> dict[str, Pass]:
     """Return the passes that take turns, by name."""
     rows, labels = sparse_rows(SAMPLES, FEATURES, NONZEROS, label_noise=0.05, seed=0)
-    rows, labels = rows.to(torch.float32), labels.float()
+    rows = rows.to(torch.float32)
+    labels = labels.float()
     kernel = SparseLinearKernel(rows, labels, LOGISTIC)
 
     def ours(kernel: Kernel, *models: Model) -> Pass:
@@ -55,7 +57,8 @@ def passes(shared: torch.Tensor, folder: Path) -> dict[str, Pass]:
 def main() -> None:
     """Print one JSON line."""
     torch.set_num_threads(1)
-    cores, shared = sorted(os.sched_getaffinity(0)), torch.zeros(FEATURES)
+    cores = sorted(os.sched_getaffinity(0))
+    shared = torch.zeros(FEATURES)
     if len(cores) < 2:
         sys.exit("this benchmark needs two cores")
     halves = torch.randperm(SAMPLES, generator=torch.Generator().manual_seed(0), dtype=torch.int32).chunk(2)
@@ -65,7 +68,8 @@ def main() -> None:
         other.submit(os.sched_setaffinity, 0, cores[1:2]).result()
         for name, run in [*passes(shared, Path(folder)).items()] * (ROUNDS + 1):
             shared.zero_()
-            begin_s, second = time.perf_counter(), other.submit(run, 1, halves[1])
+            begin_s = time.perf_counter()
+            second = other.submit(run, 1, halves[1])
             run(0, halves[0])
             second.result()
             seconds.setdefault(name, []).append(time.perf_counter() - begin_s)

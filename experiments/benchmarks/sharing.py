@@ -49,7 +49,8 @@ REPLICAS = ("sharing=replica_per_worker", "merge=delta_sum")
 SELDOM_MERGED = (*REPLICAS, "merge_every=32768")  # among the fastest for two workers; more of them may diverge
 NEVER_MERGED = (*REPLICAS, "merge_every=1000000000")  # before the end: workers have nothing to do with each other
 LOCKINGS = ("none", "atomic", "global_spin", "global_mutex", "per_coordinate", "round_robin")
-SPARSE, HOT = ("synthetic_features=1000000", "synthetic_popularity=uniform"), ("synthetic_features=1000",)
+SPARSE = ("synthetic_features=1000000", "synthetic_popularity=uniform")
+HOT = ("synthetic_features=1000",)
 CORES_OF_32 = (  # of a socket, which share its memory's 113.1 and 34.3 GB/s (conf/hardware/memory/cascade_lake.yaml)
     "hardware.memory.cores_per_socket=32",
     f"hardware.memory.local_bytes_per_s={113.1e9 / 32}",
@@ -177,7 +178,8 @@ def in_turn(cases: dict[str, Case], trials: int = TRIALS) -> dict[str, list[floa
 
 def whole_run() -> Figures:
     """Compare ten epochs; seconds to the target are those of every run (`metrics.to_target`: between two snapshots)."""
-    problem, often = problem_of(), [(turn + 1) / 50 for turn in range(50)]
+    problem = problem_of()
+    often = [(turn + 1) / 50 for turn in range(50)]
     cases = {
         "sequential": Case("sgd", (), hardware_of("cpu", 1), problem, epochs=10.0, observed=often),
         "replicas": Case("hogwild", SELDOM_MERGED, hardware_of("cpu", 2), problem, epochs=10.0, observed=often),
@@ -256,7 +258,8 @@ def model() -> Figures:
     for name, (problem_settings, settings) in CASES.items():
         problem = problem_of(*problem_settings, "synthetic_samples=60000")
         alone, together = pair(problem, settings, [hardware_of("cpu", 1), hardware_of("cpu", 2)], epochs=8.0)
-        real, predicted = list[float](), list[float]()
+        real = list[float]()
+        predicted = list[float]()
         for _ in range(CALIBRATIONS):
             speed = in_turn({"alone": alone, "together": together}, trials=3)
             real += over(speed["together"], speed["alone"])
@@ -293,7 +296,8 @@ def pair(problem: Problem, settings: tuple[str, ...], machines: Sequence[Hardwar
 
 def sockets() -> Figures:
     """Return simulated speedups over one worker, and simulated updates per second of host time."""
-    problem, figures = problem_of("synthetic_samples=20000"), Figures()
+    problem = problem_of("synthetic_samples=20000")
+    figures = Figures()
     for machine in ("sim_numa2", "sim_numa4"):
         alone = steady(Case("sgd", (), hardware_of(machine, 1), problem).run())
         for sharing in ("shared", "replica_per_node", "replica_per_worker"):
@@ -310,9 +314,11 @@ def sockets() -> Figures:
 def rate(nonzeros: int) -> float:
     """Return the simulated updates per second of host time, for four workers on a shared model."""
     problem = problem_of("synthetic_samples=100000", f"synthetic_nonzeros_per_sample={nonzeros}")
-    case, rates = Case("hogwild", (), hardware_of("sim_numa2", 4), problem, epochs=1.0), []
+    case = Case("hogwild", (), hardware_of("sim_numa2", 4), problem, epochs=1.0)
+    rates = []
     for _ in range(4):
-        program, begin_s = case.program(), time.perf_counter()
+        program = case.program()
+        begin_s = time.perf_counter()
         case.executed(program)
         rates.append(problem.num_samples / (time.perf_counter() - begin_s))
     return round(statistics.median(rates[1:]))

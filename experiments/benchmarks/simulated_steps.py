@@ -54,7 +54,8 @@ def measure(overrides: list[str], steps: int, repeats: int) -> dict[str, float]:
     algorithm, problem, data, hardware = (
         build(config[key], key) for key in ("algorithm", "problem", "data", "hardware")
     )
-    workers, samples = hardware.workers_offered, steps * algorithm.batch_size
+    workers = hardware.workers_offered
+    samples = steps * algorithm.batch_size
     preflight = algorithm.preflight(problem, workers, samples / problem.num_samples)
     whole = Program(algorithm, problem, data, 0, samples, [samples], preflight=preflight)
     first = replace(whole, budget_samples=workers * algorithm.batch_size, milestones=[workers * algorithm.batch_size])

@@ -31,7 +31,9 @@ from harness.runner.trial import execute_setup
 from harness.settings.composing import composed
 from harness.terminal.progress import Progress
 
-LAYERS, STEPS, WORKERS = 10, 12, 2
+LAYERS = 10
+STEPS = 12
+WORKERS = 2
 POINTS = (2, STEPS)
 CASES = {"all_reduce": "cpu", "fsdp": "cpu", "gossip": "sim_ethernet"}
 
@@ -102,7 +104,8 @@ def peak_bytes(algorithm: str, width: int, points: int) -> int:
     call = f"from {__spec__.name} import train; train({algorithm!r}, {width}, {points})"
     with subprocess.Popen([sys.executable, "-c", call], stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
-        peak, _ = 0, process.stdout.readline()
+        peak = 0
+        _ = process.stdout.readline()
         while process.poll() is None:
             peak = max(peak, tree_bytes(process.pid))
             time.sleep(0.01)

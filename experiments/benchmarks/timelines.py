@@ -25,8 +25,11 @@ from hardware.real.workers.processes import run_in_processes
 from hardware.real.workers.rank_place import RankPlace
 from harness.core.worker.program import Program
 
-WORKERS, STEPS, PAIRS = 2, 2000, 9
-CALLS, REPEATS = 1000, 300
+WORKERS = 2
+STEPS = 2000
+PAIRS = 9
+CALLS = 1000
+REPEATS = 300
 
 
 def run_s(program: Program, has_timeline: bool) -> float:
@@ -57,7 +60,8 @@ def step_ns(events_kept: int) -> float:
 
 def collective_ns(events_kept: int) -> float:
     """Return the nanoseconds in which a worker records that a collective begins."""
-    meter, call = Meter(), dist.ProcessGroup.allreduce
+    meter = Meter()
+    call = dist.ProcessGroup.allreduce
     log = meter.messages
 
     def clear() -> None:

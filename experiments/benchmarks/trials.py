@@ -53,8 +53,10 @@ def calls_of(owner: Any, name: str) -> list[float]:
 
 def main(settings: list[str]) -> None:
     """Print one JSON line."""
-    checks_s, ends_s = calls_of(plan, "_checked"), calls_of(Report, "on_job_end")
-    executions_s, losses_s = calls_of(Simulated, "execute"), calls_of(DigitsMLP, "loss")
+    checks_s = calls_of(plan, "_checked")
+    ends_s = calls_of(Report, "on_job_end")
+    executions_s = calls_of(Simulated, "execute")
+    losses_s = calls_of(DigitsMLP, "loss")
     rates = ",".join(f"{0.05 * (trial + 1):.2f}" for trial in range(TRIALS))
     with tempfile.TemporaryDirectory() as runs, open(os.devnull, "w") as nowhere:
         sys.argv[1:] = ["-m", *SWEEP, f"algorithm.learning_rate={rates}", f"runs_dir={runs}", *settings]

@@ -54,7 +54,8 @@ def best_of(row: Row, near: Tuned | None = None) -> Tuned:
 @cache
 def steps_of(name: str, batch: int, rate: float, most_epochs: float) -> list[float]:
     """Return the steps to the target with fresh seeds; one infinite value if a seed misses it."""
-    row, found = row_of(name, batch), []
+    row = row_of(name, batch)
+    found = []
     for seed in SEEDS:
         found.append(run_trial(Trial(row.cheap, ((RATE, rate),), seed, most_epochs)).epochs / row.question.step_epochs)
         if found[-1] == math.inf:

@@ -16,7 +16,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-DIGITS, ADAMW = "problem=digits_mlp", "algorithm/optimizer=adamw algorithm.learning_rate=0.001"
+DIGITS = "problem=digits_mlp"
+ADAMW = "algorithm/optimizer=adamw algorithm.learning_rate=0.001"
 CASES = {  # the settings, and the epochs of a real and of a simulated run
     "sgd": (f"algorithm=sgd algorithm.batch_size=16 {DIGITS}", 8, 1),
     "all_reduce": (f"algorithm=all_reduce {DIGITS}", 8, 1),
@@ -53,7 +54,8 @@ def serve() -> None:
 
 def started(checkout: Path) -> subprocess.Popen[str]:
     """Return a process that serves cases with the code of a checkout."""
-    command, pipe = [sys.executable, "-P", __file__, "--serve", "."], subprocess.PIPE
+    command = [sys.executable, "-P", __file__, "--serve", "."]
+    pipe = subprocess.PIPE
     environment = os.environ | {"PYTHONPATH": str(checkout.resolve())}
     return subprocess.Popen(command, cwd=checkout, env=environment, stdin=pipe, stdout=pipe, text=True)
 

@@ -218,6 +218,21 @@ class Simulated(Hardware):
             execution = self._execute(program, progress, replay := more_careful, follower)
         return execution
 
+    def _configure_machine(self, simulation: Simulation, program: Program) -> None:
+        """Tell a simulation's machine what kind of program it runs."""
+        machine = simulation.machine
+        machine.fake = program.problem.is_fake
+        machine.is_asynchronous = not program.algorithm.synchronous
+        machine.has_rounds = machine.fake and program.preflight.rounds is not None
+        machine.values = RealValues(1 if machine.fake else self.values_on)
+        if machine.values.num_threads > 1:
+            machine.engine.use_all_cores()
+            machine.engine.after_turn = release_threads
+            release_threads()
+        machine.engine.before_turn = program.rank_streams().switch
+        if self.compute.streams and isinstance(self.protocol, Nccl):
+            machine.fabric.direct_pairs = program.preflight.direct_pairs
+
     def _execute(
         self, program: Program, progress: Callable[[int], None], replay: Replay, follower: Follower
     ) -> Execution:
@@ -245,18 +260,9 @@ class Simulated(Hardware):
         ignore_statistics([place.steps for place in simulation.places], program)
         follower.begin(simulation)
         machine = simulation.machine
-        machine.fake, machine.monitor = fake is not None, Monitor.of(progress)
-        machine.is_asynchronous = not program.algorithm.synchronous
-        machine.has_rounds = machine.fake and program.preflight.rounds is not None
-        machine.values = RealValues(1 if machine.fake else self.values_on)
+        machine.monitor = Monitor.of(progress)
         machine.repeats = repeats
-        if machine.values.num_threads > 1:
-            machine.engine.use_all_cores()
-            machine.engine.after_turn = release_threads
-            release_threads()
-        machine.engine.before_turn = program.rank_streams().switch
-        if self.compute.streams and isinstance(self.protocol, Nccl):
-            machine.fabric.direct_pairs = program.preflight.direct_pairs
+        self._configure_machine(simulation, program)
         peers = machine.num_ranks - program.data.servers()
 
         def look() -> None:

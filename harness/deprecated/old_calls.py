@@ -121,6 +121,8 @@ def _widen_signature(today: Signature, list_adapters: Callable[[], tuple[Any, ..
     """Return a signature that shows today's parameters and binds old calls too, for code that checks its calls."""
 
     class WithOldCalls(Signature):
+        """Today's signature, which also binds the arguments that an adapter takes."""
+
         def bind(self, /, *arguments: Any, **options: Any) -> BoundArguments:
             try:
                 return super().bind(*arguments, **options)

@@ -161,7 +161,8 @@ def find_tuned_baseline(setup: Setup, index: RunIndex, progress: Progress) -> Se
     """
     if reason := why_not_tunable(setup):
         raise UserError(f"baseline=tuned cannot be set, since {reason}")
-    setup, origin = _enlarge_budget(setup), _make_origin(setup)
+    origin = _make_origin(setup)
+    setup = _enlarge_budget(setup)
     record = index.find(origin.key)
     if record is not None and not origin.dependencies.changed(record):
         config = record.manifest()["config"]

@@ -24,7 +24,7 @@ _HELD_OUT = 6_291_469
 
 
 class Search(Protocol):
-    """What a trainer needs of its algorithm, beyond the settings of a `GradientAlgorithm`."""
+    """The members that a trainer reads from its algorithm, beyond those of a `GradientAlgorithm`."""
 
     @property
     def validation_fraction(self) -> float:

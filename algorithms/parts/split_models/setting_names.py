@@ -6,7 +6,7 @@ from harness.rules import Component
 
 
 class SettingNames(NamedTuple):
-    """What users type to change the settings of a split model.
+    """The names under which users type the settings of a split model.
 
     Args:
         prefix: the path of the component that has the settings.
