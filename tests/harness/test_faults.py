@@ -93,8 +93,8 @@ class Waiting(AllReduce):
     def train(self, worker, problem):
         observe = worker.observe
 
-        def slowly(model, samples):
-            observe(model, samples)
+        def slowly(model, samples, updates=1):
+            observe(model, samples, updates)
             is_last = worker.sampler.elapsed_epochs > 0.7
             worker.timing.idle(0.0 if worker.state.start_s else 1000.0 if is_last else 0.1)
 
