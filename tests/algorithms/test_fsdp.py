@@ -323,7 +323,7 @@ def test_steps_work_with_fake_tensors(variant, of_eight):
         worker.sampler.elapsed_epochs, worker.sampler.total_epochs = 0, 1
         worker.sees_values = False
         worker.batches.return_value = [fake.from_tensor(batch)] * 2
-        worker.observe = lambda model, samples, part=None: observed.append(samples)
+        worker.observe = lambda model, samples, updates=1, part=None: observed.append(samples)
         composed.algorithm.train(worker, FakeDeep("float32", 0.1, 32, 0.1, 0.0))
     assert observed == [4, 4]
 
