@@ -83,7 +83,7 @@ NEEDS = {  # feature -> module -> names in it; "old|new" is a name that differs 
     },
     "the launcher": {_C10D: "_get_default_timeout _new_process_group_helper", "torch.cuda": "_lazy_init"},
     "a script under torchrun": {
-        "torch": "_C._dispatch_has_kernel_for_dispatch_key distributed.Work.unbox distributed.ProcessGroup.unbox "
+        "torch": "ops.c10d.barrier.default.redispatch distributed.Work.unbox distributed.ProcessGroup.unbox "
         "autograd.Variable._execution_engine ops._c10d_functional.wait_tensor.default._op_dk"
     },
     "a script with --fake": {"torch": "_C._get_dispatch_mode _C._TorchDispatchModeKey UntypedStorage._cdata"},

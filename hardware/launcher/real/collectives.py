@@ -1,8 +1,12 @@
 """Record the operations of a script's own process groups, which stay torch's, with the backend that it has chosen.
 
 Every collective and message passes torch's dispatcher as an operator of the namespace `c10d`, also those that C++
-calls, such as the all-reduces of DistributedDataParallel. The kernels of these operators are wrapped, and so are
-`Work.wait` and the wait of functional collectives. Payload is counted as in `metered_group.py`.
+calls, such as the all-reduces of DistributedDataParallel. Each operator gets a kernel for `BackendSelect`, the last
+dispatch key before the device's own. `Work.wait` and the wait of functional collectives are wrapped. Payload is counted
+as in `metered_group.py`.
+
+Torch's kernels must run without the GIL, which `redispatch` releases and `call_boxed` does not. A thread of gloo takes
+the GIL to free an operation's tensors, while it holds the lock of the queue that the next operation enters.
 """
 # mypy: disable-error-code="attr-defined, method-assign"
 
@@ -42,7 +46,8 @@ OPERATORS = {  # torch's name -> the name in a timeline, and the position of the
     "recv_any_source_": ("recv", 0),
 }
 _ROOT_GIVES = {"broadcast": True, "scatter": True, "reduce": False, "gather": False}
-_KEYS = ("CPU", "CUDA", "SparseCPU", "SparseCUDA")
+_Key = torch.DispatchKey
+_IS_GPU = {_Key.CPU: False, _Key.SparseCPU: False, _Key.CUDA: True, _Key.SparseCUDA: True}  # others are not recorded
 
 
 class Collectives:
@@ -74,7 +79,7 @@ class Collectives:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")  # torch warns of kernels that are replaced
             for name in OPERATORS:
-                self._wrap(name)
+                self._library.impl(name, self._make_kernel(name), "BackendSelect", with_keyset=True)
             for key in ("CPU", "CUDA"):
                 self._wrap_functional_wait(key)
         record_stalls(self._meter)
@@ -91,24 +96,17 @@ class Collectives:
         """Drop the handle of the latest operation, which keeps its tensors alive."""
         self._latest = None
 
-    def _wrap(self, name: str) -> None:
-        operator = getattr(torch.ops.c10d, name).default
-        for key in _KEYS:
-            if torch._C._dispatch_has_kernel_for_dispatch_key(operator.name(), key):
-                kernel = self._recorded(name, operator, torch.library.get_kernel(operator, key), "CUDA" in key)
-                self._library.impl(name, kernel, key, with_keyset=True, allow_override=True)
-
     def _wrap_functional_wait(self, key: str) -> None:
         operator = torch.ops._c10d_functional.wait_tensor.default
 
         def wait(tensor: torch.Tensor) -> Any:
             with self._meter.stalling():
-                # `call_boxed` would keep the GIL, which the callback of the awaited operation needs.
-                return operator._op_dk(torch._C.DispatchKey.CompositeExplicitAutograd, tensor)
+                return operator._op_dk(_Key.CompositeExplicitAutograd, tensor)
 
         self._functional.impl("wait_tensor", wait, key, allow_override=True)
 
-    def _recorded(self, name: str, operator: Any, kernel: Any, is_on_gpu: bool) -> Callable[..., Any]:
+    def _make_kernel(self, name: str) -> Callable[..., Any]:
+        operator = getattr(torch.ops.c10d, name).default
         kind, given = OPERATORS[name]
         meter = self._meter
         at = {argument.name: position for position, argument in enumerate(operator._schema.arguments)}
@@ -117,6 +115,10 @@ class Collectives:
         at_peer = at.get("dst", at.get("src"))
 
         def call(keys: Any, *arguments: Any) -> Any:
+            keys = keys.remove(_Key.BackendSelect)
+            is_on_gpu = _IS_GPU.get(keys.highestPriorityTypeId())
+            if is_on_gpu is None:
+                return operator.redispatch(keys, *arguments)
             if is_on_gpu:
                 self._on_gpu(arguments[0])
             group = dist.ProcessGroup.unbox(arguments[at_group])
@@ -135,7 +137,7 @@ class Collectives:
                 log = self._log(group.group_name)
                 place = meter.start(log, size_bytes if group.size() > 1 else 0, (kind, size_bytes))
                 self.sent.add(size_bytes if group.size() > 1 else 0, self._ranks_of(group)[1])
-            result = kernel.call_boxed(keys, *arguments)
+            result = operator.redispatch(keys, *arguments)
             work = self._latest = dist.Work.unbox(result[-1] if isinstance(result, tuple) else result)
             if work is None:  # NCCL returns no handle for an operation on the caller's own stream, or in a batch
                 meter.finish(log, place)

@@ -141,6 +141,25 @@ def test_real_collectives_of_all_kinds_count_the_bytes_of_simulated_ones(launch)
 
 
 @pytest.mark.ci
+def test_a_real_collective_starts_while_gloo_frees_the_tensors_of_the_last_one(launch):
+    text = """
+        import faulthandler, torch, torch.distributed as dist
+        dist.init_process_group("gloo")
+        for _ in range(1000):
+            faulthandler.dump_traceback_later(30, exit=True)
+            dist.all_to_all_single(torch.empty(8), torch.ones(8))
+            dist.gather(torch.ones(8), None if dist.get_rank() else [torch.empty(8), torch.empty(8)])
+        with torch.inference_mode():
+            dist.all_reduce(torch.ones(1))
+        dist.all_reduce(torch.ones(100, device="meta"))
+        faulthandler.cancel_dump_traceback_later()
+        dist.destroy_process_group()
+    """
+    done = launch(text, "--hardware cpu --num-workers 2")
+    assert done.status == 0 and done.summary["comm/bytes_total"] == 1000 * 3 * 32 + 2 * 4
+
+
+@pytest.mark.ci
 def test_real_ranks_restart_and_their_failure_is_named(launch):
     text = """
         import os, signal
