@@ -3,6 +3,7 @@
 on_demand.py       checks the stored calibration before a command, and adds the parts that it lacks
 parts.py           the parts of a calibration, and which of them a run needs
 drift.py           short probes of the machine's speed, by which stored constants are rescaled
+step_probe.py      the probe of torch's speed, which the loops time too
 everything.py      measures all parts in about three minutes, or some of them in half a minute
 rounds.py          one round of all measurements that are repeated, and the order of the fits
 deadlines.py       gives each measurement a deadline, in the process of measuring_process.py

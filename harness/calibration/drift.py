@@ -13,12 +13,12 @@ from functools import cache, partial
 from statistics import fmean, median
 
 import torch
-from torch.nn.functional import cross_entropy, linear
 
 from hardware.real.cores.topology import Topology
 from harness.calibration import core, memory, parts
 from harness.calibration.constant import Constant
 from harness.calibration.files import full_name
+from harness.calibration.step_probe import prepare_step_probe
 from harness.environment.system import allowed_cpus, pin
 from harness.kernels.access import Access
 from harness.records.stored_calibration import SHARED
@@ -62,7 +62,7 @@ class Probes:
             if name == LINE:
                 samples.append(memory.transfer(memory.pairs(self._topology)[0])[0])
                 continue
-            turn = _prepare_step() if name == STEP else _prepare_kernel()
+            turn = prepare_step_probe() if name == STEP else _prepare_kernel()
             samples += [self._time_on(each.cpus[0], turn) for each in self._topology.cores[:2]]
 
     def sample_for(self, seconds: float) -> None:
@@ -104,21 +104,6 @@ class Probes:
             pin(allowed)
         self._processor_s += used_s
         return used_s / turns
-
-
-@cache
-def _prepare_step() -> Callable[[], object]:
-    """Return a function that computes the gradient of a small network, without drawing random numbers."""
-    shapes = ((48, 64), (10, 48))
-    first, second = (torch.full(shape, 0.01, dtype=torch.float32, requires_grad=True) for shape in shapes)
-    inputs = torch.ones(16, 64, dtype=torch.float32)
-    labels = torch.zeros(16, dtype=torch.int64)
-
-    @torch.enable_grad()
-    def step() -> None:
-        cross_entropy(linear(linear(inputs, first).relu(), second), labels).backward()
-
-    return step
 
 
 @cache

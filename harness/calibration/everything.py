@@ -5,6 +5,7 @@ from collections.abc import Callable, Set
 from contextlib import closing
 from functools import partial
 from itertools import count
+from statistics import fmean
 
 from hardware.real.transport.choice import find_default_transport
 from harness.calibration import drift, files, memory, parts, twins
@@ -67,6 +68,8 @@ class Calibration:
         """Fit the machine's constants, write them to the file that `hardware=sim_here` reads, and return them."""
         earlier = self._earlier
         times = self.probes.times
+        if self.rounds.probes_s:  # samples from a second before or after the loops say little about their speed
+            times[drift.STEP] = fmean(self.rounds.probes_s)
         factors = drift.find_factors(earlier.probes or {}, times)
         known = drift.rescale_constants(earlier.constants, factors) if factors else earlier.constants
         with closing(self._deadlines):

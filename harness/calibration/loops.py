@@ -1,12 +1,17 @@
 """Times loops on workers, real or simulated, and fits constants so that both take equally long.
 
 The loops take turns in short blocks, so that a temporary disturbance affects all loops equally. A time is the mean of
-all iterations, interruptions included, on the worker that was the slowest in each block, as in any run.
+all iterations and workers, interruptions included. Only loops that communicate wait for the slowest worker.
+
+A core of a shared machine changes its speed by a third within a second. So real workers time the probe of `drift.py`
+before and after each block, and all blocks are rescaled to the probe's mean time.
 """
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from statistics import fmean
+from itertools import pairwise, product
+from statistics import fmean, median
+from timeit import repeat
 from typing import ClassVar
 
 import torch
@@ -16,6 +21,7 @@ from algorithms.base import Algorithm, Baseline
 from hardware.base import Hardware
 from harness.calibration import twins
 from harness.calibration.fit import Fit, Model, Seconds, Usual, fit, linear, means
+from harness.calibration.step_probe import prepare_step_probe
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
@@ -23,6 +29,8 @@ from harness.problems.batch import Samples
 BATCH = 16  # samples per step
 ENDLESS = 1 << 40  # a sample budget that no measurement exhausts
 PASSES = 2  # the fit is linearised this often, since the constants can change which worker waits for which
+PROBE = "probe"  # the key of the probe's time, at which the times of the loops hold
+PROBE_TURNS = 3  # the untimed turns of a probe, and also its timed ones
 
 Step = Callable[[Samples], object]  # takes a step on a batch
 
@@ -63,13 +71,14 @@ STATELESS = Length(first=0, blocks=1, untimed=1, timed=1)  # for simulated loops
 
 @dataclass(frozen=True)
 class Loops(Algorithm):
-    """Measures the mean iteration time of each loop."""
+    """Measures the mean iteration time of each loop, and with `is_probed` the machine's speed between the blocks."""
 
     synchronous: ClassVar[bool] = True
     compared_with: ClassVar[Baseline] = "nothing"
 
     loops: Mapping[str, Loop]
     length: Length
+    is_probed: bool = False
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
@@ -80,23 +89,50 @@ class Loops(Algorithm):
         for turn in turns.values():
             for _ in range(length.first):
                 turn()
-        for block in range(length.blocks):
-            for case, turn in turns.items():
-                worker.barrier()
-                for _ in range(length.untimed):
-                    turn()
-                begin_s = worker.clock.now()
-                for _ in range(length.timed):
-                    turn()
-                worker.measure(f"{case}, block {block}", (worker.clock.now() - begin_s) / length.timed)
+        self._time_probe(worker, 0)
+        for number, (block, case) in enumerate(product(range(length.blocks), turns), 1):
+            turn = turns[case]
+            worker.barrier()
+            for _ in range(length.untimed):
+                turn()
+            begin_s = worker.clock.now()
+            for _ in range(length.timed):
+                turn()
+            worker.measure(f"{case}, block {block}", (worker.clock.now() - begin_s) / length.timed)
+            self._time_probe(worker, number)
+
+    def _time_probe(self, worker: Worker, number: int) -> None:
+        """Let one of the first two workers time the probe, in turn. The other cores are idle, as in a later check."""
+        if not self.is_probed:
+            return
+        worker.barrier()
+        if worker.rank == number % min(2, worker.num_workers):
+            times_s = repeat(prepare_step_probe(), timer=worker.clock.now, repeat=2 * PROBE_TURNS, number=1)
+            worker.measure(f"{PROBE} {number}", median(times_s[PROBE_TURNS:]))
 
 
 def seconds(machine: Hardware, loops: Mapping[str, Loop], length: Length | None = None) -> dict[str, float]:
-    """Return the mean seconds of an iteration of each loop on the workers of a machine."""
-    algorithm = Loops(1.0, BATCH, loops, length or (REAL if machine.kind == "real" else SIMULATED))
+    """Return the mean seconds of an iteration of each loop on a machine's workers, and of `PROBE` if they are real."""
+    is_real = machine.kind == "real"
+    algorithm = Loops(1.0, BATCH, loops, length or (REAL if is_real else SIMULATED), is_real)
     found = twins.measured(machine, algorithm, twins.small_network(0, 1), ENDLESS)
-    blocks = range(algorithm.length.blocks)
-    return {case: fmean(found[f"{case}, block {block}_max"] for block in blocks) for case in loops}
+    blocks_s = [found[f"{case}, block {block}_mean"] for block, case in product(range(algorithm.length.blocks), loops)]
+    times = {}
+    if is_real:
+        probes_s = [found[f"{PROBE} {number}_mean"] for number in range(len(blocks_s) + 1)]
+        times[PROBE] = fmean(probes_s)
+        blocks_s = rescale_blocks(blocks_s, probes_s)
+    return times | {case: fmean(blocks_s[index :: len(loops)]) for index, case in enumerate(loops)}
+
+
+def rescale_blocks(blocks_s: Sequence[float], probes_s: Sequence[float]) -> list[float]:
+    """Return the times that blocks would have at the probes' mean speed, given the probes before and after each.
+
+    >>> rescale_blocks([10.0, 15.0, 20.0], [1.0, 1.0, 2.0, 2.0])
+    [15.0, 15.0, 15.0]
+    """
+    mean_s = fmean(probes_s)
+    return [each * mean_s / fmean(around) for each, around in zip(blocks_s, pairwise(probes_s), strict=True)]
 
 
 def fitted(

@@ -52,6 +52,7 @@ class Rounds:
 
     Attributes:
         times: for each round, the seconds of operators and loops by case.
+        probes_s: for each measurement of loops, the seconds of the probe between them.
         is_over: whether measuring has stopped because a measurement did not end.
     """
 
@@ -65,6 +66,7 @@ class Rounds:
         transport: Transport = "gloo",
     ) -> None:
         self.times: list[dict[str, float]] = []
+        self.probes_s: list[float] = []
         self.is_over = False
         cpus = [seat.cpus[0] for seat in topology.seats(num_workers or topology.num_cores)]
         self._cores = len(cpus)
@@ -151,14 +153,14 @@ class Rounds:
         for transport, crew in sorted(exchanging | stepping):
             libraries = chosen if (transport, crew) in stepping else set()
             measure = partial(_time_loops, transport, crew, libraries, with_messages=transport in self._crews)
-            times |= self._measured(f"steps and messages of {crew} workers", measure)
+            times |= self._measure_loops(f"steps and messages of {crew} workers", measure)
             between()
         # measure this directly before `between_cores`, since a hypervisor sometimes moves a virtual machine's cores
         # apart
         if self._cores > 1 and parts.SHARING in chosen:
             times |= self._measured("shared models", partial(sharing.seconds, twins.real(2), self._is_quick))
         if self._cores == 1 and chosen & {parts.STEPS, parts.MESSAGES, parts.SHARED}:
-            times |= self._measured("steps of one worker", _on_one_core)
+            times |= self._measure_loops("steps of one worker", _on_one_core)
         for repetitions in self._unfitted:
             repetitions.add()
         between()
@@ -166,6 +168,12 @@ class Rounds:
 
     def _measured(self, what: str, measure: Callable[[], Any]) -> Any:
         return self._deadlines.call(f"measuring {what}", measure)
+
+    def _measure_loops(self, what: str, measure: Callable[[], dict[str, float]]) -> dict[str, float]:
+        times = self._measured(what, measure)
+        if loops.PROBE in times:
+            self.probes_s.append(times.pop(loops.PROBE))
+        return times
 
     def _fitted(self, what: str, fit: Callable[..., Iterable[Constant]], *arguments: Any) -> dict[str, Constant]:
         found = self._deadlines.call(f"fitting the costs of {what}", partial(fit, self.times, *arguments), FIT_S)

@@ -74,10 +74,26 @@ def test_the_overlap_of_contended_misses_is_fitted_from_kernels(monkeypatch):
     assert values(sharing.fitted([measured], machine)) == pytest.approx(known, rel=0.1)  # updates change their order
 
 
-def test_a_calibration_loop_takes_as_long_as_its_slowest_worker():
+def test_a_calibration_loop_without_communication_takes_the_mean_time_of_its_workers():
     cases = steps.cases({"steps": steps.PLAIN["steps"]})
     doubled = {case: 2 * seconds for case, seconds in loops.seconds(MACHINE, cases).items()}
-    assert loops.seconds(replace(MACHINE, stragglers={1: 2.0}), cases) == pytest.approx(doubled)
+    assert loops.seconds(replace(MACHINE, stragglers={1: 3.0}), cases) == pytest.approx(doubled)
+
+
+def test_loops_and_their_probe_keep_their_ratios_if_the_machine_slows_down_meanwhile(monkeypatch):
+    cases = steps.cases({"steps": steps.PLAIN["steps"]})
+    measure = twins.measured
+
+    def find_ratios(machine):
+        monkeypatch.setattr(twins, "measured", lambda _, *arguments: measure(machine, *arguments))
+        times = loops.seconds(twins.real(1), cases, loops.Length(first=0, blocks=2, untimed=0, timed=1))
+        return times[loops.PROBE], [times[case] / times[loops.PROBE] for case in cases]
+
+    steady = replace(MACHINE, num_workers=1)
+    probe_s, ratios = find_ratios(steady)
+    slower_s, slower_ratios = find_ratios(replace(steady, slowdowns={0: {20 * probe_s: 1.5}}))
+    assert 1.2 < slower_s / probe_s < 1.45
+    assert slower_ratios == pytest.approx(ratios, rel=0.11)  # the block in which the speed changes is uncertain
 
 
 def test_slow_rounds_count_but_a_stalled_round_is_capped_at_twice_the_usual_time():
