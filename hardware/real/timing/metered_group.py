@@ -294,15 +294,12 @@ class MeteredGroup(dist.ProcessGroup):
         meter = self._meter
         log = self._log
         blocks = not opts.asyncOp
-        if blocks and name == "allreduce" and shared.run_short_sum(arguments[0], opts):
-            meter.finish(log, place)
-            return staging.DoneWork(arguments[0])
         handle = shared.start_collective(name, opts, arguments, blocks)
         if handle is None:
             return None
-        if blocks:
+        if handle.is_done:  # the caller has done all the work, and no later wait will block it
             meter.finish(log, place)
-            return staging.DoneWork(handle.result())
+            return staging.DoneWork(handle.result()) if blocks else MeteredWork(handle, meter, log, place)
         meter.record_stall_since(log, place)  # the caller itself has copied and reduced what it could
         meter.leave_running(log, place, name)
         handle.call_when_done(lambda: meter.complete(log, place))

@@ -26,6 +26,8 @@ from hardware.real.transport.short_sum import ShortSum
 
 BROADCAST_TAG = -1  # users' tags are not negative
 Plan = tuple[Steps, list[Tensor]] | None  # a collective's algorithm and its outputs; None if gloo is to run it
+_DONE = Collective(0, iter(()), 0.0)  # stands for all collectives that have ended without entering a queue
+_DONE.finish()
 
 
 class SharedGroup:
@@ -62,16 +64,6 @@ class SharedGroup:
         self._progress.start_message(message, sends)
         return Handle(self._progress, message, tensors, self._members)
 
-    def run_short_sum(self, tensors: list[Tensor], opts: Any) -> bool:
-        """Run a blocking all-reduce by the shortcut if that applies, and return whether it did."""
-        if not _is_one_block(tensors):
-            return False
-        tensor = tensors[0]
-        if self._size == 1:  # the tensor is the result already
-            return find_reduction(opts.reduceOp.op, tensor.dtype) is not None
-        short = self._find_short_sum(tensor.data_ptr(), tensor.nbytes, tensor.dtype, opts.reduceOp.op)
-        return short is not None and short.run(self._progress, self._number, self._choose_timeout_s(opts))
-
     def start_collective(self, name: str, opts: Any, arguments: Sequence[Any], blocks: bool) -> Handle | None:
         """Begin a collective, and return its handle; None if it is left to gloo.
 
@@ -79,14 +71,16 @@ class SharedGroup:
             name, opts, arguments: the method of gloo's backend, its options, and its other arguments.
             blocks: whether to return only when the collective has ended.
         """
+        short = self._start_short_sum(arguments[0], opts, blocks) if name == "allreduce" else None
+        if short is not None:
+            return Handle(self._progress, short, arguments[0], self._members)
         buffers = Buffers()
         plan = _PLANNERS[name](self, buffers, opts, *arguments) if name in _PLANNERS else None
         if plan is None:
             return None
         steps, outputs = plan
-        collective = Collective(self._number, _write_back_after(steps, buffers), self._choose_timeout_s(opts))
         with self._progress.lock:
-            (self._progress.run_locked if blocks else self._progress.start_locked)(collective)
+            collective = self._start_steps(_write_back_after(steps, buffers), opts, blocks)
         return Handle(self._progress, collective, outputs, self._members)
 
     def hold_barriers(self, future: torch.futures.Future) -> None:
@@ -100,6 +94,26 @@ class SharedGroup:
                 self._progress.bells.ring(self._progress.bells.rank)
 
         future.add_done_callback(release)
+
+    def _start_short_sum(self, tensors: list[Tensor], opts: Any, blocks: bool) -> Collective | None:
+        """Begin an all-reduce by the shortcut; return None if that does not apply."""
+        if not _is_one_block(tensors):
+            return None
+        tensor = tensors[0]
+        if self._size == 1:  # the tensor is the result already
+            return _DONE if find_reduction(opts.reduceOp.op, tensor.dtype) else None
+        short = self._find_short_sum(tensor.data_ptr(), tensor.nbytes, tensor.dtype, opts.reduceOp.op)
+        with self._progress.lock:
+            if short is None or not self._progress.is_ready(self._number):
+                return None
+            steps = short.begin(self._progress, tensor)
+            return _DONE if steps is None else self._start_steps(steps, opts, blocks)
+
+    def _start_steps(self, steps: Steps, opts: Any, blocks: bool) -> Collective:
+        """Put a collective into its group's queue. The caller holds the lock."""
+        collective = Collective(self._number, steps, self._choose_timeout_s(opts))
+        (self._progress.run_locked if blocks else self._progress.start_locked)(collective)
+        return collective
 
     def _choose_timeout_s(self, opts: Any) -> float:
         own_s = opts.timeout.total_seconds()  # negative unless the caller has set it

@@ -1,8 +1,8 @@
-"""A shortcut for the most frequent collective: a blocking all-reduce that takes one round.
+"""A shortcut for the most frequent collective: an all-reduce that takes one round.
 
 Its time is nearly all Python's. Training reduces the same memory at every step, so all views are made once, and it
 enters no queue unless another rank is late. On the board it does what `collectives.all_reduce` does, so each rank may
-take either way.
+take either way. An asynchronous call also spins briefly, which costs less than waking the progress thread would.
 """
 
 import numpy as np
@@ -10,7 +10,7 @@ import numpy as np
 from hardware.real.transport.board import Board
 from hardware.real.transport.buffers import DTYPES, Reduction, view_address
 from hardware.real.transport.collectives import Steps, label_all_reduce
-from hardware.real.transport.progress import Collective, Progress
+from hardware.real.transport.progress import Progress
 
 
 class ShortSum:
@@ -29,21 +29,20 @@ class ShortSum:
             for terms in self._terms:
                 terms[board.rank] = self._result
 
-    def run(self, progress: Progress, group: int, timeout_s: float) -> bool:
-        """Reduce the memory and return True; return False if the group's earlier collectives have not all succeeded."""
-        board = self._board
-        with progress.lock:
-            if not progress.is_ready(group):
-                return False
-            side = board.next_side
-            self._own_slots[side][:] = self._data
-            is_complete = board.arrive(self._label) or progress.spin_briefly(board.is_complete)
-            if not (is_complete and board.do_labels_agree()):
-                progress.run_locked(Collective(group, self._finish(side), timeout_s))
-            else:
-                self._reduction.fold(self._result, *self._terms[side])
-        return True
+    def begin(self, progress: Progress, owner: object) -> Steps | None:
+        """Reduce the memory and return None; or return the remaining steps, which keep `owner` alive.
 
-    def _finish(self, side: int) -> Steps:
+        The caller holds the lock, and the group has no pending collective.
+        """
+        board = self._board
+        side = board.next_side
+        self._own_slots[side][:] = self._data
+        is_complete = board.arrive(self._label) or progress.spin_briefly(board.is_complete)
+        if not (is_complete and board.do_labels_agree()):
+            return self._finish(side, owner)
+        self._reduction.fold(self._result, *self._terms[side])
+        return None
+
+    def _finish(self, side: int, owner: object) -> Steps:
         yield from self._board.wait_for_round()
         self._reduction.fold(self._result, *self._terms[side])
