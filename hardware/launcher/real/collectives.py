@@ -46,6 +46,7 @@ OPERATORS = {  # torch's name -> the name in a timeline, and the position of the
     "recv_any_source_": ("recv", 0),
 }
 _ROOT_GIVES = {"broadcast": True, "scatter": True, "reduce": False, "gather": False}
+_Entry = tuple[Log, int, bool]  # an operation's log, its place there, and whether it is asynchronous
 _Key = torch.DispatchKey
 _IS_GPU = {_Key.CPU: False, _Key.SparseCPU: False, _Key.CUDA: True, _Key.SparseCUDA: True}  # others are not recorded
 
@@ -66,7 +67,7 @@ class Collectives:
         self._meter = meter
         self._on_gpu = on_gpu
         self._unknown = f"other waits of rank {rank}"
-        self._entries: WeakKeyDictionary[dist.Work, tuple[Log, int]] = WeakKeyDictionary()
+        self._entries: WeakKeyDictionary[dist.Work, _Entry] = WeakKeyDictionary()
         self._latest: dist.Work | None = None  # kept, so that the caller of its operator gets the same Python object
         self.sent = SentLog()
         self._ranks = dict[str, tuple[list[int], Group]]()
@@ -142,8 +143,8 @@ class Collectives:
             if work is None:  # NCCL returns no handle for an operation on the caller's own stream, or in a batch
                 meter.finish(log, place)
                 return result
-            self._entries[work] = log, place
             is_async = at_async is None or len(arguments) <= at_async or arguments[at_async]  # defaults are left out
+            self._entries[work] = log, place, is_async
             if is_async and log is not meter.messages:
                 meter.leave_running(log, place, kind)
                 with suppress(RuntimeError):  # some of gloo's operations have no future: they end when `wait` returns
@@ -156,8 +157,9 @@ class Collectives:
         meter = self._meter
 
         def timed(work: dist.Work, *arguments: Any, **options: Any) -> bool:
-            log, place = self._entries.pop(work) if work in self._entries else self._begin_unknown()
-            self._latest, blocked_s = None, meter.stopwatch.now()
+            log, place, is_async = self._entries.pop(work) if work in self._entries else self._begin_unknown()
+            self._latest = None
+            blocked_s = meter.stopwatch.now() if is_async else None  # a synchronous call blocks from its start
             try:
                 return wait(work, *arguments, **options)
             finally:
@@ -165,10 +167,10 @@ class Collectives:
 
         return timed
 
-    def _begin_unknown(self) -> tuple[Log, int]:
+    def _begin_unknown(self) -> _Entry:
         """Record a wait for a handle that no operator has returned, such as that of a batch of NCCL's messages."""
         log = self._log(self._unknown)
-        return log, self._meter.start(log, 0, ("wait", 0))
+        return log, self._meter.start(log, 0, ("wait", 0)), True
 
     def _ranks_of(self, group: dist.ProcessGroup) -> tuple[list[int], Group]:
         """Return the global ranks of a group, in its order and as a set."""

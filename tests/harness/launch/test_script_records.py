@@ -157,6 +157,7 @@ def test_a_real_collective_starts_while_gloo_frees_the_tensors_of_the_last_one(l
     """
     done = launch(text, "--hardware cpu --num-workers 2")
     assert done.status == 0 and done.summary["comm/bytes_total"] == 1000 * 3 * 32 + 2 * 4
+    assert done.summary["perf/overlap_frac"] == pytest.approx(0, abs=1e-6)  # all calls were synchronous
 
 
 @pytest.mark.ci
