@@ -143,6 +143,8 @@ def _simulate(
     with _one_thread(), old_objects_at_rest(), _ranks(simulation, options, life, shown) as ranks:
         began([rank.pid for rank in ranks])
         proxies = [Proxy(simulation, *each, gate) for each in zip(simulation.places, ranks, strict=True)]
+        for proxy in proxies:
+            proxy.keep_only_totals(proxies)
         lives = [proxy.live for proxy in proxies]
         if options.agent.max_restarts:
             lives = [partial(_noticing_death, *each, hardware) for each in zip(proxies, ranks, strict=True)]

@@ -22,9 +22,16 @@ MOST_UNWAITED = 256  # the most old exchanges that may still be waited for; DDP 
 
 
 class Packer:
-    """Packs the account of one device from time to time, except for the beginning that the timeline shows."""
+    """Packs the account of one device from time to time, except for the beginning that the timeline shows.
 
-    def __init__(self, device: Device, engine: Engine) -> None:
+    Args:
+        find_span_s: returns the times between which intervals may move now.
+    """
+
+    def __init__(
+        self, device: Device, engine: Engine, find_span_s: Callable[[], tuple[float, float]] = lambda: (0.0, inf)
+    ) -> None:
+        self._find_span_s = find_span_s
         self._device = device
         self._engine = engine
         self._open: dict[int, Part] = {}  # the exchanges that have not ended, by number
@@ -68,7 +75,9 @@ class Packer:
 
     def _pack_until(self, end_s: float) -> None:
         account = self._device.account
-        begin_s = account.packed_from_s
+        first_s, last_s = self._find_span_s()
+        begin_s = max(account.packed_from_s, first_s)
+        end_s = min(end_s, last_s)
         if end_s <= begin_s:
             return
         spans_s = [(begin_s, end_s), (account.origin_s, end_s)]

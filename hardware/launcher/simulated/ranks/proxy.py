@@ -2,7 +2,7 @@
 
 import pickle
 from array import array
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import timedelta
 from functools import cache, partial
 from math import inf
@@ -19,6 +19,7 @@ from hardware.launcher.simulated.ranks.processes import RankProcess
 from hardware.launcher.simulated.ranks.wire import Ended
 from hardware.simulated.communication.exchange import Part
 from hardware.simulated.communication.fabric import Channel
+from hardware.simulated.devices.packing import Packer
 from hardware.simulated.devices.shared_core import SharedCore
 from hardware.simulated.devices.streams import Stream, StreamDevice
 from hardware.simulated.engine.activity import Activity, Signal, TimedOut
@@ -27,6 +28,8 @@ from hardware.simulated.machine import Simulation
 from hardware.simulated.place import SimulatedPlace
 from hardware.simulated.torch_backend import values
 from hardware.simulated.torch_backend.values import Call
+
+STEPS_AHEAD = 128  # the most steps that a host is ahead of its GPU; CUDA's queue of launches is limited too
 
 _REDUCTIONS = {by.name: by for by in values.REDUCTIONS.values()}
 _Moved = tuple[int, int | None, dict[int, bytes] | None, bool]  # a number, a peer, and the arguments of `Parcel.unpack`
@@ -61,6 +64,7 @@ class Proxy:
         self._process = process
         self._views = Views(process.memory)
         self._where = CodePlace()
+        self._packer: Packer | None = None
         self.steps: list[tuple[Signal, int]] = []
         self.logged: list[Logged] = []
         self.told: dict[str, Any] = {}
@@ -112,6 +116,16 @@ class Proxy:
             self._place.finish_s = min(activity.local_s, activity.dies_s)
             self._views.close()
             self._process.show_output(last=True)
+
+    def keep_only_totals(self, proxies: Sequence["Proxy"]) -> None:
+        """Let the account forget when old intervals were, between the first and the last step of these ranks."""
+        self._packer = Packer(self._device, self._engine, partial(_find_measured_span_s, proxies))
+        self._device.on_exchange = self._packer.watch_exchange
+
+    def find_steps_span_s(self) -> tuple[float, float] | None:
+        """Return the ends of the first and the latest step that the device has finished; None if there is none."""
+        latest = next((end for end, _ in reversed(self.steps) if end.happened), None)
+        return None if latest is None else (self.steps[0][0].at_s, latest.at_s)
 
     @property
     def _accelerator(self) -> StreamDevice:
@@ -175,6 +189,10 @@ class Proxy:
         self._fabric.sent[self._place.rank].cut()
         if len(account.steps) < account.events_kept:
             account.steps.append(ended)
+        if self._streams and len(self.steps) > STEPS_AHEAD:  # otherwise the pending work would fill the memory
+            self._accelerator.block(self.steps[-1 - STEPS_AHEAD][0])
+        if self._packer is not None:
+            self._packer.count_event()
 
     def _on_logged(self, time_s: float, values: dict[str, float]) -> None:
         self.logged.append(Logged(time_s, len(self.steps), values))
@@ -298,6 +316,12 @@ class Proxy:
         self._device.synchronize()
         self._activity.now()
         self.has_finished = True
+
+
+def _find_measured_span_s(proxies: Sequence[Proxy]) -> tuple[float, float]:
+    """Return a span inside the one that `Attempt.workers` will cover. It is empty until all ranks have taken a step."""
+    spans_s = [proxy.find_steps_span_s() or (inf, 0.0) for proxy in proxies]
+    return max(first_s for first_s, _ in spans_s), max(latest_s for _, latest_s in spans_s)
 
 
 @cache
