@@ -64,7 +64,7 @@ class Sized(Problem):
 
     parameters: Positive
     layers: Count
-    step_s: Positive | None
+    step_s: float | None
     batch_size: Count
     samples: Count
 
@@ -75,6 +75,8 @@ class Sized(Problem):
         require(is_whole and self.parameters >= 2 * self.layers, "problem.parameters", rule, self.parameters)
         if self.step_s is None:
             raise UserError("a sized model needs the time of its step on one device: add measured.step_s=SECONDS")
+        if not self.step_s > 0:
+            raise UserError(f"measured.step_s must be > 0, got {self.step_s}")
 
     @property
     @override

@@ -91,6 +91,11 @@ def test_a_step_that_communication_decides_is_refused(measured_s):
         solve_factor(lambda factor: 1 + 0.05 * factor, measured_s)
 
 
+def test_the_error_of_a_sized_model_names_the_setting_that_was_typed():
+    with pytest.raises(UserError, match=r"^measured\.step_s must be > 0, got -1"):
+        setup(*SIZED, "algorithm=ddp", "measured.step_s=-1")
+
+
 MISTAKES = {
     "needs a layout": ("measured.step_s=1",),
     "whole command": ("measured.step_s=1", "measured.settings=hardware.num_workers=8"),
