@@ -27,6 +27,7 @@ from harness.compare.table import BYTES, UNITS
 from harness.errors import UserError
 from harness.terminal.summary import written
 
+MOST_SHARE = 5  # if a part differs this many times as much as the whole step, parts cancel and shares mean nothing
 TOP = 10  # the number of differences to show
 
 
@@ -169,8 +170,9 @@ def grid(pair: Pair) -> Grid:
         found.add_column(f"{label}\n{'virtual ' if timeline.run.clock == 'virtual' else ''}{unit}", justify="right")
     found.add_column("difference", justify="right")
     found.add_column("share of it", justify="right")
+    has_shares = all(abs(each.seconds) < MOST_SHARE * abs(whole.seconds) for _, each in rows)
     for name, each in rows:
-        share = f"{100 * each.seconds / whole.seconds:.0f}%" if whole.seconds else ""
+        share = f"{100 * each.seconds / whole.seconds:.0f}%" if has_shares else ""
         times = (_number(seconds / UNITS[unit]) for seconds in (each.first_s, each.second_s, each.seconds))
         found.add_row(name, *times, share)
     return found
