@@ -46,9 +46,12 @@ def build_setups(hardware: str, num_workers: int) -> dict[str, Setup]:
     words = {"sgd": ["algorithm=sgd", "algorithm.batch_size=1", "hardware.num_workers=1"]}
     for sharing in SHARINGS:
         words[sharing] = ["algorithm=hogwild", f"algorithm.sharing={sharing}", f"hardware.num_workers={num_workers}"]
-    return {
-        name: build_setup(composed([*RUN, f"hardware={hardware}", *own], as_hydra=True)) for name, own in words.items()
+    # Hogwild is built first, since it may complete the calibration, which all twins must share.
+    built = {
+        name: build_setup(composed([*RUN, f"hardware={hardware}", *words[name]], as_hydra=True))
+        for name in reversed(words)
     }
+    return {name: built[name] for name in words}
 
 
 def time_epoch_s(setup: Setup, problem: Problem, epochs: int) -> float:
