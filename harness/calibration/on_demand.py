@@ -9,11 +9,11 @@ from harness.calibration.constant import Constant
 from harness.calibration.files import Stored
 from harness.calibration.storing import lock_calibration, seats, store_calibration
 from harness.records import stored_calibration
+from harness.records.stored_calibration import ASSUMED
 from harness.terminal.commands import typed
 from harness.terminal.progress import Progress
 
 FRESH_S = 30.0  # a calibration that was measured or checked less than this long ago is not checked
-ASSUMED = "assumed until a command needs it"
 # With the memory of sim_cpu, these let the hardware be built before they are measured. No time depends much on them.
 PLACEHOLDERS = {
     "flops_per_s.float32": 1e11,
@@ -34,7 +34,7 @@ PLACEHOLDERS = {
 
 
 def create_calibration(progress: Progress) -> None:
-    """Store a calibration without measurements, which has this machine's sizes, unless there is one.
+    """Store a calibration without measurements, which has this machine's sizes, unless there is a usable one.
 
     Raises:
         UserError: if the file cannot be written, or this system cannot be measured.
@@ -42,8 +42,12 @@ def create_calibration(progress: Progress) -> None:
     memory.check_system()
     files.check_folder(stored_calibration.path().parent, stored_calibration.VARIABLE)
     with lock_calibration(progress):
-        if not stored_calibration.path().is_file():
-            store_calibration(_make_blank())
+        if stored_calibration.is_usable():
+            return
+        if (file := stored_calibration.path()).is_file():
+            kept = file.replace(file.with_suffix(".damaged"))
+            progress.say(f"note: the stored calibration is damaged, and is measured again; its text is now in {kept}")
+        store_calibration(_make_blank())
 
 
 def update_calibration(needed: Set[str], unchecked: Set[str], progress: Progress) -> None:

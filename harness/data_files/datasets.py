@@ -19,6 +19,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from harness.data_files.unpacking import SUFFIXES
+from harness.environment.seals import is_cut_off, seal_file
 from harness.errors import UserError
 
 _SILENCE_S = 30.0  # time without a byte from the server after which a download fails
@@ -52,8 +53,11 @@ def find(path: str, download: bool, field: str = "problem.path") -> Path:
     places = _places(path)
     for place in places:
         for candidate in _spellings(place):
-            if candidate.is_file():
+            if candidate.is_file() and not is_cut_off(candidate):
                 return candidate
+            if candidate.is_file() and not (address and download):
+                fix = "set problem.download=true to fetch it again"
+                raise UserError(f"{field}={path!r} is cut off in the cache, at {candidate}: {fix}")
     if address and download:
         return _fetch(address, cache() / _cached_name(path, address), field)
     looked = ", ".join(str(place) for place in places)
@@ -143,6 +147,7 @@ def _fetch(address: str, place: Path, field: str) -> Path:
         if announced is not None and int(announced) != partial.stat().st_size:
             raise OSError(f"the connection broke after {partial.stat().st_size} of {announced} bytes")
         partial.replace(place)
+        seal_file(place)
     except (OSError, http.client.HTTPException) as error:
         if isinstance(error, urllib.error.HTTPError):
             error.close()  # an HTTP error keeps its connection open

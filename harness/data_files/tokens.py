@@ -19,6 +19,7 @@ import numpy as np
 
 from harness.data_files.datasets import cache
 from harness.data_files.resumed_file import complete_file
+from harness.environment.seals import has_seal, is_intact, seal_file
 from harness.errors import UserError, find_remedy
 
 _HEADER_BYTES = 1024
@@ -123,7 +124,7 @@ def _of_numpy(path: Path) -> Shard:
 def cached_shard(key: str, parts: Iterable[Part], most: int | None = None) -> Shard:
     """Return a token file in the user's cache. It is written from `parts` unless one with this key is there.
 
-    A file that an earlier process has left half written is continued.
+    A file that an earlier process has left half written is continued, and a damaged one is written again.
 
     Args:
         most: the number of tokens after which no further part is computed; None for all.
@@ -138,7 +139,11 @@ def cached_shard(key: str, parts: Iterable[Part], most: int | None = None) -> Sh
         return np.array(part() if callable(part) else part, dtype).tobytes()
 
     try:
-        complete_file(path, (partial(bytes_of, part) for part in parts), most and most * dtype.itemsize)
+        if not is_intact(path):
+            if has_seal(path):  # a file without one has just been written, or is of an earlier version
+                path.unlink(missing_ok=True)
+            complete_file(path, (partial(bytes_of, part) for part in parts), most and most * dtype.itemsize)
+            seal_file(path)
     except OSError as error:
         fix = f"{find_remedy(error)}set XDG_CACHE_HOME to another folder"
         raise UserError(f"tokens cannot be written to {path.parent} ({error.strerror}): {fix}") from error

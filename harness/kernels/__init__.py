@@ -7,7 +7,7 @@ access.py   how workers update a shared model: lock-free, atomically, or under l
 numbers.py  how a coordinate is read and added to: floats, rounded numbers, replicas of the hottest coordinates
 merge.py    the merge of a replica into a common model
 native.py   instructions that numba lacks
-cache.py    the folder of compiled kernels
+cache.py    the folder of compiled kernels; cache_files.py checks its files
 """
 
 from hashlib import sha256
@@ -16,6 +16,7 @@ from pathlib import Path
 import numba
 
 from harness.kernels.cache import cache_folder
+from harness.kernels.cache_files import check_cache_files
 
 
 def _version() -> str:
@@ -33,3 +34,4 @@ def _version() -> str:
 
 
 numba.config.CACHE_DIR = str(cache_folder() / _version())
+check_cache_files()

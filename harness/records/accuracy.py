@@ -46,9 +46,10 @@ def sentence(hardware: str, algorithm: str, problem: str, num_workers: int) -> s
     """
     if hardware != TWIN:
         return UNKNOWN
-    if not path().is_file():
+    try:
+        cases = [Case(**case) for case in json.loads(path().read_text())]
+    except (OSError, ValueError):  # the file is missing or damaged
         return f"unknown: `{typed('fidelity')}` measures it on this machine"
-    cases = [Case(**case) for case in json.loads(path().read_text())]
 
     def distance(case: Case) -> tuple:
         return case.algorithm != algorithm, case.problem != problem, abs(math.log(case.num_workers / num_workers))

@@ -16,6 +16,8 @@ from pathlib import Path
 from typing import Any, Final, get_args
 
 from omegaconf import DictConfig, OmegaConf
+from omegaconf.errors import OmegaConfBaseException
+from yaml import YAMLError
 
 from hardware.real.transport.choice import TransportSetting, find_default_transport
 from harness.data_files import datasets
@@ -29,6 +31,8 @@ COPY_VARIABLE = "TWINCLOCK_CALIBRATION_COPY"  # the jobs of a sweep find its cop
 FORMAT = 6  # the file format; increase it when a constant is added, or when workers have become faster
 SHARED: Final = "shared_memory"  # the transport whose network and protocol have a group of their own in the file
 REFERENCE = "${calibrated:"  # the prefix with which settings refer to the constants
+ASSUMED = "assumed until a command needs it"  # the comment of a placeholder
+_GROUPS = ("memory", "compute", "network", "protocol", "machine")
 
 
 def path() -> Path:
@@ -51,6 +55,21 @@ def is_fixed() -> bool:
 def path_in_use() -> Path:
     """Return the file that constants are read from."""
     return path() if is_named() else Path(os.environ.get(COPY_VARIABLE) or path())
+
+
+def is_usable() -> bool:
+    """Return whether the calibration in use exists. The stored one must also be whole, since it can be replaced."""
+    file = path_in_use()
+    if not file.is_file() or is_fixed():
+        return file.is_file()
+    try:
+        content = _read(file, file.stat().st_mtime_ns)
+    except UserError:
+        return False
+    text = file.read_text()
+    if "measured" in content or SHARED in content or ASSUMED in text:
+        return OmegaConf.select(content, "measured.was_disturbed") in (True, False)  # this is the last line
+    return text.endswith("\n") and all(content.get(group) for group in _GROUPS)  # earlier versions wrote only these
 
 
 def at(file: Path) -> AbstractContextManager[None]:
@@ -119,7 +138,10 @@ def _choose_transport(setting: str, content: DictConfig) -> str:
 @cache
 def _read(file: Path, changed_ns: int) -> DictConfig:
     """Read a file; the result is cached until the file changes."""
-    node = OmegaConf.load(file)
+    try:
+        node = OmegaConf.load(file)
+    except (OmegaConfBaseException, YAMLError, UnicodeDecodeError):
+        node = None
     if not isinstance(node, DictConfig):
         raise UserError(f"{file} is not a calibration: run `{typed('calibrate')}` to make one")
     return node

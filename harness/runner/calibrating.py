@@ -39,7 +39,7 @@ def is_calibrated(hardware: DictConfig) -> bool:
 
 def open_calibration(progress: Progress) -> None:
     """Make sure that there is a calibration from which hardware can be built. A new named one is measured whole."""
-    if stored_calibration.path_in_use().is_file():
+    if stored_calibration.is_usable():
         return
     if stored_calibration.is_named():
         from harness.calibration.everything import calibrate_once  # noqa: PLC0415 - takes seconds

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import torch
 
+from harness.environment.seals import is_intact, seal_file
 from harness.kernels.cache import cache_folder
 
 
@@ -39,14 +40,14 @@ def compiled(name: str, sources: Sequence[Path]) -> Path:
         sources: its files, with the headers.
 
     Raises:
-        NoCompiler, CompilerFailed: if it is not there and cannot be built.
+        NoCompiler, CompilerFailed: if it is missing or damaged, and cannot be built.
     """
     file = library_file(name, sources)
-    if not file.exists():
+    if not is_intact(file):
         file.parent.mkdir(parents=True, exist_ok=True)
         with open(file.with_name(f"{name}.lock"), "w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            if not file.exists():
+            if not is_intact(file):
                 _compile(sources, file)
     return file
 
@@ -73,3 +74,4 @@ def _compile(sources: Sequence[Path], file: Path) -> None:
         reason = next((line for line in done.stderr.splitlines() if "error" in line), f"status {done.returncode}")
         raise CompilerFailed(compiler, reason)
     unfinished.rename(file)
+    seal_file(file)

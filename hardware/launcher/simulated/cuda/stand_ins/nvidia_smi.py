@@ -23,9 +23,9 @@ def install(cache: Path, description: str) -> None:
     text = f'#!/bin/sh\nexec {shlex.join([sys.executable, "-I", "-S", __file__])} "$@"\n'
     program = cache / f"programs-{zlib.crc32(text.encode()):08x}" / "nvidia-smi"
     with suppress(OSError):  # scripts that do not call it need no folder that can be written
-        if not program.exists():
+        if not program.exists() or program.read_bytes() != text.encode():
             program.parent.mkdir(parents=True, exist_ok=True)
-            (unfinished := program.with_suffix(f".{os.getpid()}")).write_text(text)
+            (unfinished := program.with_suffix(f".{os.getpid()}")).write_bytes(text.encode())
             unfinished.chmod(0o755)
             unfinished.rename(program)
     os.environ.update({"PATH": os.pathsep.join([str(program.parent), *os.get_exec_path()]), _HOST: description})
