@@ -3,6 +3,7 @@
 `twinclock_imports` explains how the packages are found.
 """
 
+import runpy
 import shutil
 from pathlib import Path
 
@@ -14,10 +15,22 @@ HERE = Path(__file__).parent.absolute()
 FOLDERS = ("algorithms", "conf", "experiments", "hardware", "harness")
 SUFFIXES = (".py", ".yaml", ".cpp", ".h")  # the C++ files are compiled where they are first needed
 AT_START = "import sys, twinclock_imports; del sys.modules['twinclock_imports']"
+EDITABLE_MODULE = '''"""Loads `twinclock` from the clone. Without this file, Pyright warns that the stubs have no source."""
+
+import sys
+from importlib.machinery import PathFinder
+from importlib.util import module_from_spec
+
+spec = PathFinder.find_spec(__name__, [{home!a}])
+if spec is None:
+    raise ModuleNotFoundError("the clone of Twinclock has moved: run `pip install -e .` in it", name=__name__)
+sys.modules[__name__] = module_from_spec(spec)
+spec.loader.exec_module(sys.modules[__name__])
+'''
 
 
 class Build(build_py):
-    """Adds the folder `twinclock_source` and the file `twinclock.pth` to a wheel."""
+    """Adds the folders `twinclock_source` and `twinclock-stubs` and the file `twinclock.pth` to a wheel."""
 
     refers_to_clone = False
 
@@ -28,6 +41,7 @@ class Build(build_py):
         shutil.rmtree(built, ignore_errors=True)  # it may have files of an earlier version
         if self.refers_to_clone:
             shutil.copytree("hydra_plugins", built / "hydra_plugins", ignore=shutil.ignore_patterns("__pycache__"))
+            (built / "twinclock.py").write_text(EDITABLE_MODULE.format(home=str(HERE)))
             line = f"import sys; sys.path.insert(0, {str(HERE)!a}); {AT_START}; del sys.path[0]"
             needed += f" and os.path.isdir({str(HERE / 'twinclock_imports')!a})"
         else:
@@ -35,6 +49,7 @@ class Build(build_py):
             for file in self._hidden_files():
                 (built / "twinclock_source" / file).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copyfile(file, built / "twinclock_source" / file)
+        runpy.run_path(str(HERE / "twinclock_imports/stubs.py"))["write_stubs"](HERE, built / "twinclock-stubs")
         (built / "twinclock.pth").write_text(f"import os, sys; {needed} and exec({line!r})\n")
 
     def get_source_files(self) -> list[str]:

@@ -7,6 +7,7 @@ else has. It must import nothing that Python has not loaded yet.
     shared_names.py  lets a user's package and Twinclock's have the same name in one process
     users_modules.py finds a user's modules with such names, and refuses those that cannot be imported
     own_process.py   is the first import of the processes that Twinclock starts
+    stubs.py         writes the stubs in which type checkers and editors find the public names
 
 The command, `import twinclock` and Twinclock's own processes add the finder themselves, since `pip install --target`
 reads no `.pth` file. Pickles and `_target_`s name modules, so neither side's packages can be renamed at import. With a

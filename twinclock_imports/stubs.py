@@ -1,0 +1,89 @@
+"""Writes the stub package (PEP 561) in which type checkers and editors find the types and docstrings of `twinclock`.
+
+These tools execute no `.pth` file, and would take a user's `algorithms` for Twinclock's. So the stubs are copies of the
+modules that the public names need, without the bodies of functions, in the package `twinclock._internal`. That package
+exists only in the stubs. `setup.py` calls this module, which therefore imports only Python's own.
+"""
+
+import ast
+from collections.abc import Iterator
+from pathlib import Path
+
+INTERNAL = "twinclock._internal"
+
+
+def write_stubs(root: Path, folder: Path) -> None:
+    """Write the stubs for the source in `root` into a new folder."""
+    tree = ast.parse((root / "twinclock.py").read_bytes())
+    (for_types,) = (node for node in tree.body if isinstance(node, ast.If))
+    imports = [node for node in for_types.body if isinstance(node, ast.ImportFrom)]
+    names = sorted(alias.asname or alias.name for node in imports for alias in node.names)
+    tree.body = [tree.body[0], *imports, *ast.parse(f"__all__ = {names}").body]
+
+    pending = {folder / "__init__.pyi": tree}
+    while pending:
+        stub, tree = pending.popitem()
+        needed = [*_redirect_imports(tree, root)]
+        stub.parent.mkdir(parents=True, exist_ok=True)
+        stub.write_text(ast.unparse(tree) + "\n", encoding="utf-8")
+        for source in needed:
+            other = folder / "_internal" / source.relative_to(root).with_suffix(".pyi")
+            if not other.exists() and other not in pending:
+                pending[other] = _read_interface(source)
+    for package in [path for path in folder.rglob("*") if path.is_dir()]:
+        (package / "__init__.pyi").touch()
+
+
+def _read_interface(source: Path) -> ast.Module:
+    """Return a module without the bodies of its functions, and without the imports that only they need."""
+    tree = ast.parse(source.read_bytes())
+    for node in ast.walk(tree):
+        if isinstance(node, ast.FunctionDef) and not _declares_attributes(node):
+            docstring = node.body[:1] if ast.get_docstring(node) else []
+            node.body = [*docstring, ast.Expr(ast.Constant(...))]
+    used = set(_list_names(tree))
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Module | ast.If):
+            node.body = [each for each in node.body if _prune_import(each, used)] or [ast.Pass()]
+    return tree
+
+
+def _declares_attributes(function: ast.FunctionDef) -> bool:
+    """Return whether a function is a constructor, from whose body a type checker infers the types of attributes."""
+    return function.name in ("__init__", "__post_init__")
+
+
+def _list_names(tree: ast.AST) -> Iterator[str]:
+    """Yield the names that a module uses, also in quoted annotations and in `__all__`."""
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Name):
+            yield node.id
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str) and not node.value.rstrip().endswith("."):
+            yield from "".join(each if each.isalnum() or each == "_" else " " for each in node.value).split()
+
+
+def _prune_import(statement: ast.stmt, used: set[str]) -> bool:
+    """Remove the unused names of an import, and return whether the statement is still needed."""
+    if not isinstance(statement, ast.Import | ast.ImportFrom) or getattr(statement, "module", "") == "__future__":
+        return True
+    statement.names = [each for each in statement.names if (each.asname or each.name).partition(".")[0] in used]
+    for alias in statement.names if isinstance(statement, ast.ImportFrom) else ():
+        alias.asname = alias.asname or alias.name  # in a stub, only this form lets others import the name
+    return bool(statement.names)
+
+
+def _redirect_imports(tree: ast.Module, root: Path) -> Iterator[Path]:
+    """Let a module import Twinclock's other modules from the stubs, and yield their source files."""
+    for node in ast.walk(tree):
+        if isinstance(node, ast.ImportFrom) and node.module and node.module != "twinclock":
+            modules = [node.module, *(f"{node.module}.{alias.name}" for alias in node.names)]
+            if sources := [source for module in modules for source in _find_source(module, root)]:
+                node.module = f"{INTERNAL}.{node.module}"
+                yield from sources
+
+
+def _find_source(module: str, root: Path) -> list[Path]:
+    """Return the file of one of Twinclock's modules in a list, which is empty for any other name."""
+    path = root.joinpath(*module.split("."))
+    candidates = (path.with_suffix(".py"), path / "__init__.py")
+    return [each for each in candidates if path.name.islower() and each.is_file()]  # macOS ignores the case of names
