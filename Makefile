@@ -1,10 +1,12 @@
 # make run [ARGS="algorithm=sgd hardware=cpu"]   make test   make test-ci   make test-all   make tiers   make check   make docs
 PYTHON ?= python3
+# The Pythons for which the packages of constraints.txt have wheels.
+PYTHONS := 3.11 3.12 3.13 3.14
 ARGS ?= algorithm=hogwild hardware=numa2
 # The build of torch in a new .venv: auto for the one that fits the NVIDIA driver and the GPUs, cpu, cuda, or cu126 etc.
 TORCH = auto
 PIP := .venv/bin/python -m pip --disable-pip-version-check
-PACKAGING := pyproject.toml setup.py hydra_plugins/twinclock_sweeper.py
+PACKAGING := pyproject.toml setup.py twinclock.py hydra_plugins/twinclock_sweeper.py
 
 .PHONY: run test test-ci test-all tiers check docs
 
@@ -41,10 +43,17 @@ docs: .venv/docs
 	rm -rf build/site
 	.venv/bin/python -m sphinx --quiet --fail-on-warning --conf-dir docs/site . build/site
 
+# .venv is made anew if its Python is not one of PYTHONS, or if the command line names another one.
+describe = $(shell $(1) -c 'import os, sys; print("%d.%d" % sys.version_info[:2], os.path.realpath(sys.base_prefix))' 2> /dev/null)
+INSTALLED := $(call describe,.venv/bin/python)
+WANTED := $(if $(filter command line,$(origin PYTHON)),$(call describe,$(PYTHON)),$(INSTALLED))
+ifneq ($(if $(filter $(PYTHONS),$(INSTALLED)),$(INSTALLED),unusable),$(WANTED))
+.PHONY: .venv/bin/python
+endif
 .venv/bin/python:
-	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Twinclock needs Python >= 3.11, this is " + sys.version.split()[0] + ": name another one, as in make run PYTHON=python3.13")'
-	$(PYTHON) -B -c 'import harness'  # refuses Windows
-	$(PYTHON) -m venv .venv
+	@$(PYTHON) -c 'import sys; v = "%d.%d" % sys.version_info[:2]; sys.exit(None if v in "$(PYTHONS)".split() else "error: PYTHON=$(PYTHON) is Python " + v + ", but the pinned packages need one of $(PYTHONS): name one, as in make run PYTHON=python3.13")'
+	@$(PYTHON) -B -c 'import harness'  # refuses Windows
+	$(PYTHON) -m venv --clear .venv || { rm -rf .venv; false; }
 
 # A build that TORCH names is compared with the installed one every time.
 .PHONY: named-torch
