@@ -262,7 +262,7 @@ class Problem(Component, ABC):
         """How the loss adds up over the parts of a batch. For a user's loss, trial passes find this out."""
         if self.is_fake or not self.runs_user_code:
             return LossTerms()
-        assert self.traits  # this refuses a model that cannot be trained
+        _ = self.traits  # this refuses a model that cannot be trained
         with (
             suppress(*([torch.OutOfMemoryError] if self.is_large else [])),
             trial_model(self, needs_values=True) as model,
@@ -356,7 +356,7 @@ class Problem(Component, ABC):
 
     def for_loaders(self) -> Self:
         """Return the problem with its data loaded, which loader processes then share."""
-        assert self.num_samples
+        _ = self.num_samples
         return self
 
     def as_batch(self, rows: tuple[torch.Tensor, ...], size: int) -> Batch:

@@ -62,7 +62,7 @@ def check_setup(setup: Setup) -> tuple[Setup, list[str]]:
     _check_options(setup)
 
     setup = replace(setup, problem=setup.problem.for_workers_on(setup.hardware.device_for_trials()))
-    assert setup.problem.num_samples > 0  # loads the data, so that missing files are reported before anything starts
+    _ = setup.problem.num_samples  # loads the data, so that missing files are reported before anything starts
     _check_weights(setup)
     notes = [*filter(None, setup.suited.values()), *large_model_notes, *torch_versions.notes()]
     notes += warn_about_kernels(setup)
@@ -128,7 +128,7 @@ def _ask_algorithm(setup: Setup) -> None:
     """Let the algorithm refuse the run. If it cannot train the problem, name the problems that it can train."""
     try:
         setup.machine.check_size()
-        assert setup.preflight
+        _ = setup.preflight
     except Unfit as reason:
         pair = f"algorithm={setup.choices['algorithm']} cannot do problem={setup.choices['problem']}"
         able = names_of("problem", lambda problem: _can_train(setup, problem))
@@ -148,7 +148,8 @@ def _can_train(setup: Setup, problem: Problem) -> bool:
                 break
             if num_workers == 1 or isinstance(error, Unfit):
                 return False
-    assert not problem.runs_user_code or problem.traits  # this raises if the model or its data cannot be made
+    if problem.runs_user_code:
+        _ = problem.traits  # this raises if the model or its data cannot be made
     return not problem.is_fake or not setup.hardware.why_no_fake_tensors
 
 
@@ -172,7 +173,7 @@ def _check_weights(setup: Setup) -> None:
     require(not setup.problem.is_fake, "weights.load", rule, path)
     rule = f"must be null with algorithm={setup.choices['algorithm']}, which starts from zeros"
     require(not setup.algorithm.starts_from_zeros, "weights.load", rule, path)
-    assert setup.problem.model_facts  # this loads the weights
+    _ = setup.problem.model_facts  # this loads the weights
 
 
 def _check_values(setup: Setup) -> None:

@@ -20,7 +20,7 @@ def fit_workers_to_layers(setup: Setup) -> tuple[Setup, list[str]]:
 
 def _refuses_workers(setup: Setup) -> bool:
     try:
-        assert setup.preflight
+        _ = setup.preflight
     except UserError as error:
         return str(error).startswith(WORKERS)
     return False

@@ -100,7 +100,7 @@ class WithClients(GradientAlgorithm, ABC):
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        assert self.compressor
+        _ = self.compressor  # this refuses a compression that clients cannot use
         rule = f"must be at most the {problem.num_samples} samples of the training set"
         require(self.num_clients <= problem.num_samples, "algorithm.num_clients", rule, self.num_clients)
         self.partition.check_labels(problem, "algorithm/partition", "algorithm/partition=iid")

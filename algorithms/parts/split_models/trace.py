@@ -74,7 +74,7 @@ def trace_of(problem: Problem) -> Trace:
     if problem.is_fake and type(shapes_of(problem)) is nn.Sequential:
         return Trace()
     # Compute both properties now: their passes load the data, which must not be recorded as a branch.
-    assert problem.traits and problem.loss_terms
+    _ = problem.traits, problem.loss_terms
     with trial_model(problem) as model:
         skipped = skip_equal_blocks_(model) if problem.is_fake else {}
         trace = record_trace(problem, model)

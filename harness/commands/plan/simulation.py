@@ -96,7 +96,7 @@ class Prediction:
 def refusal(question: Question, layout: Layout) -> str:
     """Return why `twinclock run` refuses a layout; "" if it does not."""
     try:
-        assert _setup(question, layout).preflight
+        _ = _setup(question, layout).preflight
     except UserError as error:
         return str(error)
     return ""

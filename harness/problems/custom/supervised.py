@@ -135,7 +135,7 @@ class Supervised(Layered):
     def for_loaders(self) -> Self:
         unread = copy.copy(self) if self._made else self  # a dataset may open a connection when it is first read
         unread.__dict__["_made"] = _PerProcess()
-        assert unread._batches()
+        unread._batches()
         return unread
 
     @override
@@ -180,7 +180,7 @@ class Supervised(Layered):
 
     @override
     def notices(self) -> list[str]:
-        assert self._metrics is not None  # build the metrics now, so that a mistake is reported before the run
+        _ = self._metrics  # build the metrics now, so that a mistake is reported before the run
         notes = self._note_untested_samples()
         tested = self._batches("test_dataset").dataset if self.test_dataset and not self.is_fake else None
         if isinstance(tested, Stream) and not tested.is_repeatable:

@@ -272,5 +272,5 @@ class CausalLM(NextToken):
     @cached_property
     def _corpus(self) -> Corpus:
         # Load the model's config first, so that a mistake shows before a long text is tokenized.
-        assert self._vocabulary
+        _ = self._vocabulary
         return load_corpus(self) if self.training_stream is None else streamed_corpus(self, self.training_stream)

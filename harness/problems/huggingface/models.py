@@ -80,7 +80,7 @@ class ModelSource:
 
     def version(self) -> str:
         """Return the stamp of the files in the model's folder, or its commit on the Hub."""
-        assert self.config  # loading the config puts it into the cache, in a folder named after the commit
+        _ = self.config  # loading the config puts it into the cache, in a folder named after the commit
         if self.adapted is None:
             return _version(self._name, self._problem.revision, "config.json")
         return f"{_version(self._name, self._problem.revision, CONFIG)} {_version(self.adapted, None, 'config.json')}"
@@ -95,7 +95,7 @@ class ModelSource:
                 return self._with_lora(self._fresh(config))
         if not problem.pretrained:
             return self._with_lora(self._fresh(config))
-        assert self._first_load
+        _ = self._first_load
         model = self._pretrained(local_files_only=True)[0]
         for parameter in model.parameters():  # otherwise memory-mapped weights would be read during the timed run
             parameter.data = parameter.data.clone()
