@@ -1,15 +1,14 @@
 """Finds the user's own lines in a traceback, since an error in their component is rarely the fault of ours."""
 
 import os
-import sysconfig
 import traceback
 from itertools import dropwhile
 from pathlib import Path
 from typing import NamedTuple
 
+from harness.environment.libraries import LIBRARIES
 from twinclock_imports import PACKAGES
 
-LIBRARIES = (sysconfig.get_path("stdlib"), sysconfig.get_path("purelib"), "<")  # the prefixes of libraries' file names
 _ROOT = Path(__file__).parents[1]
 _PROJECT = tuple(f"{_ROOT / name}{os.sep}" for name in (*PACKAGES, "twinclock_imports"))
 _NOT_THE_USERS = (*_PROJECT, str(_ROOT / "run.py"), *LIBRARIES)

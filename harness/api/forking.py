@@ -18,8 +18,9 @@ from multiprocessing.connection import Connection
 from typing import IO, Any
 
 from harness.api.server import as_socket
-from harness.data_files.reads import INSTALLED, OWN
+from harness.data_files.reads import OWN
 from harness.data_files.stamps import joined, tree_stamp
+from harness.environment.libraries import FOLDERS
 from harness.environment.system import is_linux
 from harness.records.manifest import folder_stamps
 from twinclock_imports import ROOT
@@ -36,7 +37,7 @@ def surroundings(path: list[str]) -> str:
     # Search all of `path`, since the user's packages may have the same names as ours.
     packages = [os.path.join(folder, name) for folder in dict.fromkeys([ROOT, *path]) for name in OWN]
     code = [tree_stamp(package, skipped=os.devnull) for package in packages]
-    return joined([json.dumps(inherited), *code, folder_stamps(INSTALLED)])
+    return joined([json.dumps(inherited), *code, folder_stamps(FOLDERS)])
 
 
 def note_finished(stamp: str) -> None:

@@ -6,9 +6,7 @@ The hook is installed only when a setting names code from outside the project.
 
 import json
 import os
-import site
 import sys
-import sysconfig
 import tempfile
 from contextlib import suppress
 from importlib.util import source_from_cache
@@ -18,6 +16,7 @@ from types import FrameType
 
 from harness.data_files.stamps import file_stamp, listing_stamp
 from harness.environment.json_lines import parse_lines, write_line
+from harness.environment.libraries import LIBRARIES
 from harness.environment.system import is_linux
 from twinclock_imports import HOME, ROOT
 from twinclock_imports.users_modules import is_ours
@@ -25,8 +24,6 @@ from twinclock_imports.users_modules import is_ours
 OWN = ("algorithms", "harness", "hardware")
 _OWN_FOLDERS = tuple(f"{ROOT}/{package}/" for package in OWN)
 _FINDERS = f"{HOME}/twinclock_imports/"
-INSTALLED = tuple(f"{folder}/" for folder in (*site.getsitepackages(), site.getusersitepackages()))
-LIBRARIES = (*INSTALLED, f"{sysconfig.get_path('stdlib')}/", "<")
 VOLATILE = ("/proc/", "/sys/", "/dev/fd/", "/dev/std", "/dev/null")
 _VARIABLE = "TWINCLOCK_READS"
 _KINDS = {

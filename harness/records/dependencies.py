@@ -32,6 +32,7 @@ from typing import Any
 from harness.data_files import reads
 from harness.data_files.stamps import UNKNOWN, file_stamp, joined, listing_stamp, tree_stamp
 from harness.environment.hidden import scrubbed, unscrubbed
+from harness.environment.libraries import FOLDERS, LIBRARIES
 from harness.records.mentions import existing, texts_in, texts_in_source
 from harness.records.record import Record
 from twinclock_imports import HOME
@@ -119,7 +120,7 @@ class Dependencies:
 @cache
 def installed_packages() -> list[str]:
     """Return the name and version of every installed package, with the time of its installation."""
-    folders = {*reads.INSTALLED, *filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))}
+    folders = {*FOLDERS, *filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))}
     found = (each for folder in folders for each in Path(folder).glob("*.*-info"))
     return sorted(f"{each.name} {file_stamp(str(each / 'RECORD'))}" for each in found)
 
@@ -144,7 +145,7 @@ def _modules_of(component: Any) -> Iterator[str]:
 
 def _is_loose(file: str) -> bool:
     """Return whether a file belongs to no installed package, or to an editable one other than this project."""
-    return os.path.isabs(file) and not file.startswith((*reads.LIBRARIES, *_PROJECT))
+    return os.path.isabs(file) and not file.startswith((*LIBRARIES, *_PROJECT))
 
 
 def _module_files() -> Iterator[tuple[str, str]]:

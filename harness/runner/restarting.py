@@ -15,6 +15,7 @@ from typing_extensions import override
 from hardware.real.world.world import SRUN, find_world
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.data_files import reads
+from harness.environment.libraries import LIBRARIES
 from harness.errors import TooManyFaults, UserError, require
 from harness.records import users_code
 from harness.records.canonical import differences, list_settings_kept_off, plain, state_old_behaviour
@@ -186,7 +187,7 @@ def describe_resumable(setup: Setup, config: Mapping[str, Any], directory: Path,
         earlier: the hashes of the user's code that the manifest has so far.
     """
     opened = (entry.partition(":")[2] for entry in reads.first_stamps())
-    own = islice((path for path in opened if not path.startswith(reads.LIBRARIES)), MOST_FILES)
+    own = islice((path for path in opened if not path.startswith(LIBRARIES)), MOST_FILES)
     settings = texts_in({key: config.get(key) for key in ("problem", "algorithm", "weights")})
     places = places_entry(directory, _list_users_folders(setup.invocation), settings, own)
     return {"arguments": _drop_resume(setup.invocation.arguments), "code": users_code.hashes(earlier)} | places

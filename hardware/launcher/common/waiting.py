@@ -9,7 +9,6 @@ import _thread
 import os
 import signal
 import sys
-import sysconfig
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -20,6 +19,7 @@ from typing import Any
 import torch
 
 from hardware.launcher.common.guard import descendants
+from harness.environment.libraries import INSTALLED, STANDARD, find_package
 from harness.environment.patching import patch
 
 STILL_S = 2.0  # host seconds without new memory, after which a script that has read its rank is taken to wait
@@ -30,11 +30,9 @@ _GROWTH_PAGES = 64  # a waiting loop may keep a few objects
 _RANK_VARIABLES = frozenset({"RANK", "LOCAL_RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE"})
 _NODE_VARIABLES = frozenset({"NODE_RANK", "GROUP_RANK"})
 _TEST_RUNNERS = ("pytest", "py.test", "unittest")
-_INSTALLED = os.path.join(sysconfig.get_path("purelib"), "")
-_STANDARD = os.path.join(sysconfig.get_path("stdlib"), "")
 _OURS = tuple(os.path.join(Path(__file__).parents[3], name, "") for name in ("hardware", "harness"))
-_TOOLS = (*_OURS, os.path.join(os.path.dirname(torch.__file__), ""), os.path.join(_INSTALLED, "wandb", ""))
-_MAPPINGS = ("<frozen", os.__file__, os.path.join(_STANDARD, "_collections_abc.py"))  # the code of `os.environ.get`
+_TOOLS = (*_OURS, os.path.join(os.path.dirname(torch.__file__), ""), *find_package("wandb"))
+_MAPPINGS = ("<frozen", os.__file__, os.path.join(STANDARD, "_collections_abc.py"))  # the code of `os.environ.get`
 
 
 class Waiting:
@@ -82,7 +80,7 @@ class Waiting:
         """Note that the calling code is about to sleep."""
         frame = _find_caller(sys._getframe(), _OURS)
         path = frame.f_code.co_filename
-        is_loop = (path, frame.f_lineno) in self._slept_at and not path.startswith(_INSTALLED) and not runs_tests()
+        is_loop = (path, frame.f_lineno) in self._slept_at and not path.startswith(INSTALLED) and not runs_tests()
         self._slept_at.add((path, frame.f_lineno))
         if _is_of_script(path) and (self.knows_rank or is_loop):
             self._waits()
@@ -91,7 +89,7 @@ class Waiting:
         is_copy = (self._last_name, name) in zip(os.environ, [*os.environ][1:], strict=False)  # it reads them in order
         if _is_of_script(path) and not is_copy:
             self.knows_rank |= name in _RANK_VARIABLES
-            self.knows_node |= name in _NODE_VARIABLES and not path.startswith(_INSTALLED)
+            self.knows_node |= name in _NODE_VARIABLES and not path.startswith(INSTALLED)
 
     def _look_repeatedly(self) -> None:
         signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
@@ -129,7 +127,7 @@ def _find_caller(frame: FrameType, skipped: tuple[str, ...]) -> FrameType:
 
 def _is_of_script(path: str) -> bool:
     """Return whether a file is the user's or a package's, other than Python's own, torch, W&B and Twinclock."""
-    return not path.startswith(_TOOLS) and (path.startswith(_INSTALLED) or not path.startswith(_STANDARD))
+    return not path.startswith(_TOOLS) and (path.startswith(INSTALLED) or not path.startswith(STANDARD))
 
 
 def _measure_usage() -> tuple[int, float]:

@@ -25,19 +25,20 @@ import torch
 
 from hardware.launcher.simulated.ranks.engine import RankEngine, in_main_thread
 from hardware.simulated.torch_backend.replaced import replaced
+from harness.environment.libraries import INSTALLED, find_package
 from harness.environment.patching import patch
 
 _TORCH = os.path.dirname(torch.__file__)
 _ROOT = Path(__file__).parents[3]
 _CLOCKS = (  # the longest beginning of a file's path decides
     *[(os.path.join(sysconfig.get_path(name), ""), False) for name in ("stdlib", "platstdlib")],
-    *[(os.path.join(sysconfig.get_path(name), ""), True) for name in ("purelib", "platlib")],
+    *[(beginning, True) for beginning in INSTALLED],
     *[(os.path.join(_ROOT, part, ""), False) for part in ("hardware", "harness")],
     (os.path.join(_TORCH, ""), False),
     (os.path.join(_TORCH, "distributed", ""), True),
     (os.path.join(_TORCH, "utils", ""), True),
     (logging.__file__, True),
-    (os.path.join(sysconfig.get_path("purelib"), "wandb", ""), False),  # sleeps while it waits for its own process
+    *[(folder, False) for folder in find_package("wandb")],  # sleeps while it waits for its own process
 )
 
 
@@ -49,7 +50,7 @@ def has_virtual_time(path: str) -> bool:
     (True, False, True)
     """
     known = [(len(beginning), virtual) for beginning, virtual in _CLOCKS if path.startswith(beginning)]
-    return max(known)[1] if known else True
+    return max(known, key=lambda each: (each[0], not each[1]))[1] if known else True  # of equal ones, real time wins
 
 
 def _caller_has(depth: int) -> bool:

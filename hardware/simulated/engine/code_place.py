@@ -9,9 +9,10 @@ from types import FrameType
 
 from hardware.simulated.engine.activity import Activity, TimedOut
 from harness.core import worker as harness_worker
+from harness.environment.libraries import LIBRARIES
 from harness.errors import TwinclockError, WorkerFailed
 from harness.problems import fake_tensors
-from harness.tracebacks import LIBRARIES, CodePlace, shortened
+from harness.tracebacks import CodePlace, shortened
 
 _OURS = (Path(__file__).parents[2], Path(harness_worker.__file__).parent, fake_tensors.__file__)
 _NOT_THE_USERS = (*map(str, _OURS), *LIBRARIES)

@@ -12,11 +12,12 @@ from hydra.errors import InstantiationException
 from hydra.utils import instantiate
 
 from harness.data_files import reads
+from harness.environment.libraries import LIBRARIES
 from harness.errors import TwinclockError, UserError, require
 from twinclock_imports.users_modules import NameClash
 
 Target = dict[str, Any] | str | None  # a mapping with `_target_` and arguments, or only the dotted name
-_LIBRARIES = (*reads.LIBRARIES, f"{Path(__file__).parents[2]}/")
+_LIBRARIES = (*LIBRARIES, f"{Path(__file__).parents[2]}/")
 
 
 def imported(target: Target, field: str) -> dict[str, Any]:

@@ -5,7 +5,6 @@ import io
 import os
 import pickle
 import sys
-import sysconfig
 from collections.abc import Callable
 from functools import partial, wraps
 from pathlib import Path
@@ -17,12 +16,11 @@ import torch
 from hardware.launcher.common.importing import after_import
 from hardware.launcher.common.steps import Stopped
 from hardware.launcher.simulated.fake import values
+from harness.environment.libraries import INSTALLED, STANDARD, shorten_path
 from harness.environment.patching import patch
 from harness.environment.torch_private import _disable_current_modes
 from harness.errors import UserError
 
-_PACKAGES = os.path.join(sysconfig.get_path("purelib"), "")
-_STANDARD = sysconfig.get_path("stdlib")
 _UNNAMED = (*(os.path.join(each, "") for each in (Path(torch.__file__).parent, Path(__file__).parents[3])), "<")
 _SAVING = {  # module -> the functions in it that write tensors to files
     "safetensors.torch": ("save_file",),
@@ -90,9 +88,9 @@ def _place(frame: FrameType | None) -> str:
     library = ""
     while frame is not None:
         path = frame.f_code.co_filename
-        if path.startswith(_PACKAGES) and not path.startswith(_UNNAMED):
-            library = library or f"{path.removeprefix(_PACKAGES)}:{frame.f_lineno}"
-        elif not path.startswith((*_UNNAMED, _STANDARD)):
+        if path.startswith(INSTALLED) and not path.startswith(_UNNAMED):
+            library = library or f"{shorten_path(path)}:{frame.f_lineno}"
+        elif not path.startswith((*_UNNAMED, STANDARD)):
             own = f"{os.path.relpath(path)}:{frame.f_lineno}"
             return f"{library}, called at {own}," if library else own
         if frame.f_code.co_name == "<module>" and frame.f_globals.get("__name__") == "__main__":
