@@ -15,7 +15,7 @@ HERE = Path(__file__).parent.absolute()
 FOLDERS = ("algorithms", "conf", "experiments", "hardware", "harness")
 SUFFIXES = (".py", ".yaml", ".cpp", ".h")  # the C++ files are compiled where they are first needed
 AT_START = "import sys, twinclock_imports; del sys.modules['twinclock_imports']"
-EDITABLE_MODULE = '''"""Loads `twinclock` from the clone. Without this file, Pyright warns that the stubs have no source."""
+EDITABLE_MODULE = '''"""Loads `twinclock` from the clone. Without this file, Pyright finds no source for the stubs."""
 
 import sys
 from importlib.machinery import PathFinder

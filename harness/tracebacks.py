@@ -6,7 +6,7 @@ from itertools import dropwhile
 from pathlib import Path
 from typing import NamedTuple
 
-from harness.environment.libraries import LIBRARIES
+from harness.libraries import LIBRARIES
 from twinclock_imports import PACKAGES
 
 _ROOT = Path(__file__).parents[1]

@@ -37,14 +37,15 @@ def write_stubs(root: Path, folder: Path) -> None:
 def _read_interface(source: Path) -> ast.Module:
     """Return a module without the bodies of its functions, and without the imports that only they need."""
     tree = ast.parse(source.read_bytes())
+    used = set(_list_names(tree))
     for node in ast.walk(tree):
         if isinstance(node, ast.FunctionDef) and not _declares_attributes(node):
             docstring = node.body[:1] if ast.get_docstring(node) else []
             node.body = [*docstring, ast.Expr(ast.Constant(...))]
-    used = set(_list_names(tree))
+    needless = used - set(_list_names(tree))
     for node in ast.walk(tree):
         if isinstance(node, ast.Module | ast.If):
-            node.body = [each for each in node.body if _prune_import(each, used)] or [ast.Pass()]
+            node.body = [each for each in node.body if _prune_import(each, needless)] or [ast.Pass()]
     return tree
 
 
@@ -62,11 +63,11 @@ def _list_names(tree: ast.AST) -> Iterator[str]:
             yield from "".join(each if each.isalnum() or each == "_" else " " for each in node.value).split()
 
 
-def _prune_import(statement: ast.stmt, used: set[str]) -> bool:
-    """Remove the unused names of an import, and return whether the statement is still needed."""
+def _prune_import(statement: ast.stmt, needless: set[str]) -> bool:
+    """Remove the needless names from an import, and return whether the statement is still needed."""
     if not isinstance(statement, ast.Import | ast.ImportFrom) or getattr(statement, "module", "") == "__future__":
         return True
-    statement.names = [each for each in statement.names if (each.asname or each.name).partition(".")[0] in used]
+    statement.names = [each for each in statement.names if (each.asname or each.name).split(".")[0] not in needless]
     for alias in statement.names if isinstance(statement, ast.ImportFrom) else ():
         alias.asname = alias.asname or alias.name  # in a stub, only this form lets others import the name
     return bool(statement.names)

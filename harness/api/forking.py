@@ -20,8 +20,8 @@ from typing import IO, Any
 from harness.api.server import as_socket
 from harness.data_files.reads import OWN
 from harness.data_files.stamps import joined, tree_stamp
-from harness.environment.libraries import FOLDERS
 from harness.environment.system import is_linux
+from harness.libraries import FOLDERS
 from harness.records.manifest import folder_stamps
 from twinclock_imports import ROOT
 from twinclock_imports.shared_names import BEGIN

@@ -3,7 +3,7 @@
 Three to five seeds are usual. A bootstrap of so few gives intervals that are far too narrow: with 3 runs, only 75 of
 100 intervals of the percentile bootstrap hold the true value, instead of 95. Intervals by Student's t on logarithms do
 hold it 95 times, as long as the logarithms are roughly normal, which is true of times that vary by factors;
-`tests/harness/compare/test_statistics.py` measures both.
+`tests/unit/harness/compare/test_statistics.py` measures both.
 
 The few functions here are written out because importing SciPy takes longer than a whole comparison.
 """

@@ -16,8 +16,8 @@ from types import FrameType
 
 from harness.data_files.stamps import file_stamp, listing_stamp
 from harness.environment.json_lines import parse_lines, write_line
-from harness.environment.libraries import LIBRARIES
 from harness.environment.system import is_linux
+from harness.libraries import LIBRARIES
 from twinclock_imports import HOME, ROOT
 from twinclock_imports.users_modules import is_ours
 

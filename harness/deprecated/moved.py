@@ -571,7 +571,7 @@ MOVED = {
     "harness.dashboard": "harness.commands.dashboard",
     "harness.data": "harness.sampling.policies",
     "harness.data:ORDERS": "harness.deprecated.choices:ORDERS",
-    "harness.data_files.reads:INSTALLED": "harness.environment.libraries:INSTALLED",
+    "harness.data_files.reads:INSTALLED": "harness.libraries:INSTALLED",
     "harness.datasets": "harness.data_files.datasets",
     "harness.datasets:read": "harness.data_files.libsvm:read",
     "harness.datasets:read_text": "harness.deprecated.files:read_text",

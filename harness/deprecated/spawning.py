@@ -12,8 +12,8 @@ import torch.distributed as dist
 
 from hardware.launcher.common.options import Options
 from hardware.launcher.common.spawning import RAN_IN_EVERY_RANK
-from harness.environment.libraries import LIBRARIES
 from harness.errors import UserError
+from harness.libraries import LIBRARIES
 
 _STARTS = re.compile(r"\b(ddp_)?spawn\b|\bstart_processes\b|(?<!psutil\.)\bProcess[()]")
 _IMPORTS = re.compile(r"^\s*(?:from\s+(\.*)([\w.]*)\s+import\s+\(?\s*(\w+)|import\s+([\w.]+))", re.M)

@@ -1,12 +1,11 @@
 """What Twinclock runs on: the operating system, its limits, and the build and version of torch.
 
-These utilities exist only here. `tests/test_one_of_each.py` searches the source for second versions.
+These utilities exist only here. `tests/package/test_one_of_each.py` searches the source for second versions.
 
     process_pool   runs jobs on all cores
     parent         ends a process with its parent. The launcher has a guard process instead, since it must also end
                    what a user's script has started
     json_lines     writes and reads JSON Lines
-    libraries      tells the files of libraries from the user's code
     seals          detects damaged files in caches
     patching       changes a library's module or class
     dispatch_mode  sees torch's operators, without importing torch's compiler

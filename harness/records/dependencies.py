@@ -32,7 +32,7 @@ from typing import Any
 from harness.data_files import reads
 from harness.data_files.stamps import UNKNOWN, file_stamp, joined, listing_stamp, tree_stamp
 from harness.environment.hidden import scrubbed, unscrubbed
-from harness.environment.libraries import FOLDERS, LIBRARIES
+from harness.libraries import FOLDERS, LIBRARIES
 from harness.records.mentions import existing, texts_in, texts_in_source
 from harness.records.record import Record
 from twinclock_imports import HOME

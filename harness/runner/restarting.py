@@ -15,8 +15,8 @@ from typing_extensions import override
 from hardware.real.world.world import SRUN, find_world
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.data_files import reads
-from harness.environment.libraries import LIBRARIES
 from harness.errors import TooManyFaults, UserError, require
+from harness.libraries import LIBRARIES
 from harness.records import users_code
 from harness.records.canonical import differences, list_settings_kept_off, plain, state_old_behaviour
 from harness.records.jobs import AUTO, Command, Job, jobs_of

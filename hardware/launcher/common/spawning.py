@@ -21,8 +21,8 @@ from typing import Any
 import torch.distributed as dist
 import torch.multiprocessing
 
-from harness.environment.libraries import LIBRARIES
 from harness.environment.patching import patch
+from harness.libraries import LIBRARIES
 
 RAN_IN_EVERY_RANK = (
     "the script ran in every rank until it started its own, and from there on once, since it had made a group, slept "

@@ -19,8 +19,8 @@ from typing import Any
 import torch
 
 from hardware.launcher.common.guard import descendants
-from harness.environment.libraries import INSTALLED, STANDARD, find_package
 from harness.environment.patching import patch
+from harness.libraries import INSTALLED, STANDARD, find_package
 
 STILL_S = 2.0  # host seconds without new memory, after which a script that has read its rank is taken to wait
 IDLE_S = 5.0  # host seconds without processor time, after which any script is

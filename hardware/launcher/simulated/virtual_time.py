@@ -25,8 +25,8 @@ import torch
 
 from hardware.launcher.simulated.ranks.engine import RankEngine, in_main_thread
 from hardware.simulated.torch_backend.replaced import replaced
-from harness.environment.libraries import INSTALLED, find_package
 from harness.environment.patching import patch
+from harness.libraries import INSTALLED, find_package
 
 _TORCH = os.path.dirname(torch.__file__)
 _ROOT = Path(__file__).parents[3]

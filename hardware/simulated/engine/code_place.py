@@ -9,8 +9,8 @@ from types import FrameType
 
 from hardware.simulated.engine.activity import Activity, TimedOut
 from harness.core import worker as harness_worker
-from harness.environment.libraries import LIBRARIES
 from harness.errors import TwinclockError, WorkerFailed
+from harness.libraries import LIBRARIES
 from harness.problems import fake_tensors
 from harness.tracebacks import CodePlace, shortened
 

@@ -12,8 +12,8 @@ from hydra.errors import InstantiationException
 from hydra.utils import instantiate
 
 from harness.data_files import reads
-from harness.environment.libraries import LIBRARIES
 from harness.errors import TwinclockError, UserError, require
+from harness.libraries import LIBRARIES
 from twinclock_imports.users_modules import NameClash
 
 Target = dict[str, Any] | str | None  # a mapping with `_target_` and arguments, or only the dotted name

@@ -16,10 +16,10 @@ import torch
 from hardware.launcher.common.importing import after_import
 from hardware.launcher.common.steps import Stopped
 from hardware.launcher.simulated.fake import values
-from harness.environment.libraries import INSTALLED, STANDARD, shorten_path
 from harness.environment.patching import patch
 from harness.environment.torch_private import _disable_current_modes
 from harness.errors import UserError
+from harness.libraries import INSTALLED, STANDARD, shorten_path
 
 _UNNAMED = (*(os.path.join(each, "") for each in (Path(torch.__file__).parent, Path(__file__).parents[3])), "<")
 _SAVING = {  # module -> the functions in it that write tensors to files
