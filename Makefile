@@ -1,37 +1,39 @@
-# make run [ARGS="algorithm=sgd hardware=cpu"]   make test   make test-ci   make test-all   make tiers   make check   make docs
+# make run [ARGS="algorithm=sgd hardware=cpu"]   make test   make test-ci   make test-slow   make test-all   make check   make docs
 PYTHON ?= python3
 # The Pythons for which the packages of constraints.txt have wheels.
 PYTHONS := 3.11 3.12 3.13 3.14
 ARGS ?= algorithm=hogwild hardware=numa2
 # The build of torch in a new .venv: auto for the one that fits the NVIDIA driver and the GPUs, cpu, cuda, or cu126 etc.
 TORCH = auto
+# The second torch of `make test-slow`.
+OTHER_TORCH := 2.14.1
 PIP := .venv/bin/python -m pip --disable-pip-version-check
 PACKAGING := pyproject.toml setup.py twinclock.py hydra_plugins/twinclock_sweeper.py
 
-.PHONY: run test test-ci test-all tiers check docs
+.PHONY: run test test-ci test-slow test-all check docs
 
 run: .venv/run
 	.venv/bin/python run.py $(ARGS)
 
 # After a restart xdist would run a crashed test again, or hang.
 PYTEST = .venv/bin/python -m pytest --dist loadfile --no-loadscope-reorder --max-worker-restart 0
-ANYWHERE := -m 'not (numa or gpu or netns)'
+QUICK := tests/families tests/unit
 
-test: .venv/test
-	$(PYTEST) -n 2 --tier test $(ANYWHERE) $(ARGS_TEST)
+test: .venv/run
+	$(MAKE) --jobs 2 .venv/test .venv/usual-kernels
+	$(PYTEST) -n 2 $(QUICK) $(ARGS_TEST)
 
-# three processes on two cores, since many of these tests wait
-test-ci: .venv/ci
-	$(PYTEST) -n 3 --tier ci $(ANYWHERE) $(ARGS_TEST)
+# The other folders, in three processes on two cores, since many of their tests wait.
+test-ci: .venv/ci .venv/all-kernels
+	$(PYTEST) -n 3 $(addprefix --ignore=,$(QUICK)) $(ARGS_TEST)
 
-test-all: .venv/ci
+test-slow: .venv/ci .venv/all-kernels
+	$(PYTEST) -n 3 -m 'slow and not (gpu or numa or netns)' --first-cases $(ARGS_TEST)
+	.ci/torch $(OTHER_TORCH)
+
+test-all: .venv/ci .venv/all-kernels
 	$(PYTEST) -n 3 -m '' -o faulthandler_timeout=3600 $(ARGS_TEST)
-
-# Measures the cases as if there were no table yet, and writes tests/tiers/cases.tsv.
-tiers: .venv/ci
-	rm -rf build/measured
-	$(PYTEST) -n 3 -p tiers.measuring --tier test --tier ci --tier-table /dev/null $(ANYWHERE) $(ARGS_TEST)
-	cd tests && ../.venv/bin/python -m tiers.choosing
+	.ci/torch $(OTHER_TORCH)
 
 check: .venv/dev
 	.venv/bin/ruff check .
@@ -73,7 +75,7 @@ endif
 
 .venv/test: .venv/torch $(PACKAGING)
 	$(PIP) install --quiet -c constraints.txt -e '.[test]'
-	touch $@
+	touch .venv/run $@
 
 .venv/docs: .venv/torch $(PACKAGING)
 	$(PIP) install --quiet -c constraints.txt -e '.[docs]'
@@ -85,4 +87,9 @@ endif
 
 .venv/ci: .venv/test
 	$(PIP) install --quiet -c constraints.txt -e '.[ci]'
+	touch $@
+
+KERNELS := tests/support/compile_kernels.py $(wildcard harness/kernels/*.py hardware/simulated/shared_memory/*.py)
+.venv/usual-kernels .venv/all-kernels: .venv/%-kernels: $(KERNELS) | .venv/run
+	PYTHONPATH=.$${PYTHONPATH:+:$$PYTHONPATH} .venv/bin/python tests/support/compile_kernels.py $*
 	touch $@

@@ -27,7 +27,7 @@ settings.load_profile("repeatable")
 SETTLE_S = 30.0  # a process that has been told to end may take this long to be gone on busy cores
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or hundreds of processes would compile every module that they import
 sys.dont_write_bytecode = False
-os.environ["TWINCLOCK_CALIBRATION"] = str(Path(__file__).with_name("calibration.yaml"))  # of hardware=sim_here
+os.environ["TWINCLOCK_CALIBRATION"] = str(Path(__file__).parent / "support/calibration.yaml")  # of hardware=sim_here
 os.environ["OMP_WAIT_POLICY"] = "passive"  # idle threads of torch would spin on cores that other tests need
 os.environ["OPENBLAS_NUM_THREADS"] = "1"  # and so would numpy's
 caches.cache_yaml()

@@ -13,7 +13,7 @@ from harness.commands.dispatch import COMMANDS
 from harness.commands.run.help_page import description, help_page
 from harness.settings.folders import CONF, GROUPS
 
-PUBLIC_API = Path(__file__).parents[2] / "tests/public_api.txt"
+PUBLIC_API = Path(__file__).parents[2] / "tests/compatibility/public_api.txt"
 
 
 def commands() -> str:

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-pytest.register_assert_rewrite("combinations.rules")
+pytest.register_assert_rewrite("tests.combinations.rules")
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

@@ -2,7 +2,7 @@
 
 import re
 
-from combinations.drawing import Draw, Settings, list_drawn
+from tests.combinations.drawing import Draw, Settings, list_drawn
 
 KEY = r"(?:algorithm|hardware|problem|data|budget|target|checkpoint|faults|weights|evaluate_on)(?:[./@]\w+)*"
 OVERRIDE = re.compile(rf"(?<![\w./])({KEY})=([\w.|\[\]-]*[\w\]])")

@@ -7,8 +7,6 @@ from pathlib import Path
 
 import pytest
 import torch
-from combinations.drawing import Settings, find_class
-from combinations.running import Case, Run
 from omegaconf import OmegaConf
 from safetensors.torch import load_file
 
@@ -17,6 +15,8 @@ from harness.commands.tune.cases import rows_of
 from harness.problems.base import Problem
 from harness.settings.build import build
 from harness.settings.invocation import restored
+from tests.combinations.drawing import Settings, find_class
+from tests.combinations.running import Case, Run
 
 # The relative error of a mean of about 50 losses that is summed in another order: some roundings of the dtype.
 TOLERANCES = {"float64": 1e-12, "float32": 1e-5, "bfloat16": 2e-2}

@@ -11,9 +11,10 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from combinations.drawing import Draw, Settings, find_class, format_overrides, is_simulated
-from combinations.refusals import find_fix
 from commands import CALIBRATION, command
+
+from tests.combinations.drawing import Draw, Settings, find_class, format_overrides, is_simulated
+from tests.combinations.refusals import find_fix
 
 MOST_FIXES = 5  # a careless draw may have several mistakes, and each refusal names one
 TROUBLES = (

@@ -12,9 +12,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from combinations.drawing import draw_run, list_options
-from combinations.rules import RULES
-from combinations.running import Case
+
+from tests.combinations.drawing import draw_run, list_options
+from tests.combinations.rules import RULES
+from tests.combinations.running import Case
 
 SEED, COUNT = map(int, os.environ.get("COMBINATIONS", f"0:{len(list_options('algorithm'))}").split(":"))
 

@@ -1,7 +1,6 @@
 """For every algorithm that is predicted, a step takes the same virtual time with fake tensors as with values."""
 
 import pytest
-from cases import only
 from composed import CONF, execution, unchecked
 
 MODEL = ["problem=digits_mlp", "problem.hidden_sizes=[256,256,256]", "algorithm.batch_size=64", "target.loss=null"]
@@ -15,8 +14,8 @@ FAMILIES = ["all_reduce", "ddp", "gossip", "local_sgd", "parameter_server", "fsd
 SHORTER = {"bucket_bytes": 200000, "period": 4, "local_epochs": 1, "participation": 0.08}
 
 
-@pytest.mark.ci
-@pytest.mark.parametrize("name", only(FAMILIES, ALGORITHMS))
+@pytest.mark.slow(except_for=["gossip", "local_sgd"])
+@pytest.mark.parametrize("name", ALGORITHMS)
 def test_a_predicted_step_takes_as_long_as_a_step_with_values(name):
     algorithm = unchecked(f"algorithm={name}").algorithm
     if not algorithm.supports_fake_tensors:

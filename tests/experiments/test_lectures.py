@@ -5,7 +5,6 @@ from importlib import import_module
 from pathlib import Path
 
 import pytest
-from cases import only
 
 from experiments.lectures.__main__ import NAMES, listed, main, title
 from experiments.lectures.amdahl import LECTURE, lesson
@@ -160,7 +159,8 @@ def test_a_mistake_is_one_sentence():
 SHORT = "amdahl hardware.num_workers=1,4 problem.hidden_sizes=[4]"
 
 
-@pytest.mark.parametrize("typed", only([SHORT], among=[SHORT, *NAMES]))
+@pytest.mark.slow(except_for=["amdahl hardware.num_workers=1,4 problem.hidden_sizes=[4]"])
+@pytest.mark.parametrize("typed", [SHORT, *NAMES])
 def test_a_lecture_ends_with_its_sentence_and_its_picture(typed, capfd, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     assert main(typed.split()) == 0

@@ -24,6 +24,7 @@ def counted(capsys, *overrides):
     return json.loads(capsys.readouterr().out)
 
 
+@pytest.mark.slow
 def test_a_simulated_run_counts_its_lost_updates(capsys):
     line = counted(capsys, "hardware=sim_numa2")
     assert 0 < line["lost"] < line["additions"]
@@ -37,6 +38,7 @@ def test_lost_updates_of_a_real_run_are_counted(capsys):
     assert "async/lost_frac" not in line
 
 
+@pytest.mark.slow(except_for=["algorithm.locking=atomic", "algorithm.sharing=replica_per_worker"])
 @pytest.mark.parametrize(
     "lossless", ["algorithm.locking=atomic", "algorithm.locking=round_robin", "algorithm.sharing=replica_per_worker"]
 )

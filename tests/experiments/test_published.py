@@ -92,12 +92,14 @@ def staleness_row(situation, method, *overrides):
     return run("bounded_staleness", *overrides, situation=situation, method=method, **labels)
 
 
+@pytest.mark.slow
 def test_ssp_beats_bsp_under_jitter():
     rows = [staleness_row("jitter", f"SSP {s}", *SOON) for s in (0, 3)]
     assert rows[0]["target/time_s"] > 1.5 * rows[1]["target/time_s"]
     assert rows[1]["stat/epochs_to_target"] < 1.05 * rows[0]["stat/epochs_to_target"]
 
 
+@pytest.mark.slow
 def test_only_asynchronous_methods_escape_a_permanent_straggler():
     bsp_s, backup_s, gossip_s = (
         staleness_row("straggler", method, *SOON)["target/time_s"] for method in ("SSP 0", "backup 1", "AD-PSGD")
@@ -105,6 +107,7 @@ def test_only_asynchronous_methods_escape_a_permanent_straggler():
     assert bsp_s > 2 * max(backup_s, gossip_s)
 
 
+@pytest.mark.slow
 def test_ssp_gains_on_a_permanent_straggler_only_once_and_not_every_epoch():
     def gained_s(epochs):
         length = f"budget.epochs={epochs}", "budget.observations=1"
@@ -123,6 +126,7 @@ def test_strong_scaling_speeds_up_and_then_slows_down():
     assert few < peak > many
 
 
+@pytest.mark.slow
 def test_parameter_servers_beat_a_ring_only_at_high_latency():
     def samples_per_s(latency_s, method):
         return run("sharded_servers", latency_s=latency_s, method=method)["perf/samples_per_s"]
@@ -136,6 +140,7 @@ def gossip(method, latency_s, bandwidth):
     return run("gossip_crossover", method=method, latency_s=latency_s, bandwidth_bytes_per_s=bandwidth)
 
 
+@pytest.mark.slow
 def test_gossip_wins_in_throughput_at_high_latency_but_not_in_epochs():
     ours, theirs = (gossip(name, 1e-3, 1.25e9)["perf/samples_per_s"] for name in ("D-PSGD", "all-reduce"))
     assert ours > 3 * theirs
@@ -146,6 +151,7 @@ def test_gossip_wins_in_throughput_at_high_latency_but_not_in_epochs():
     assert epochs[0] > epochs[1]
 
 
+@pytest.mark.slow
 def test_gossip_hides_messages_only_if_they_take_no_longer_than_its_computing():
     def gain(method, bandwidth):
         ours, theirs = (gossip(name, 1e-6, bandwidth)["perf/samples_per_s"] for name in (method, "all-reduce"))
@@ -155,6 +161,7 @@ def test_gossip_hides_messages_only_if_they_take_no_longer_than_its_computing():
     assert gain("D-PSGD", 1.25e6) < 1
 
 
+@pytest.mark.slow
 def test_the_best_period_grows_as_bandwidth_falls():
     def epoch_s(bandwidth, period):
         return run("local_period", bandwidth_bytes_per_s=bandwidth, period=period)["perf/time_per_epoch_s"]
@@ -167,6 +174,7 @@ def test_the_best_period_grows_as_bandwidth_falls():
         assert min(epochs, key=lambda period: epochs[period] * epoch_s(bandwidth, period)) == best
 
 
+@pytest.mark.slow
 def test_local_steps_keep_more_statistical_efficiency_than_large_batches():
     loose = ("target.loss=1",)
     labels = {"period": 8, "learning_rate": 0.8, "seed": 0}
@@ -178,6 +186,7 @@ def test_local_steps_keep_more_statistical_efficiency_than_large_batches():
     assert small < local < large / 1.5
 
 
+@pytest.mark.slow
 def test_fedbuff_takes_more_rounds_and_less_time():
     loose = ("target.loss=1.5", "budget.epochs=8")
     rounds, buffered = (
@@ -190,6 +199,7 @@ def test_fedbuff_takes_more_rounds_and_less_time():
     )  # a round is ten clients' changes in both
 
 
+@pytest.mark.slow
 def test_ddp_sends_less_than_fsdp_and_fsdp_less_than_tensor_parallelism():
     step = ("problem.samples=16", "budget.epochs=1", "problem.width=64", "problem.hidden=176", "problem.context=32")
     copies, shards, split = (
@@ -199,6 +209,7 @@ def test_ddp_sends_less_than_fsdp_and_fsdp_less_than_tensor_parallelism():
     assert copies > 1.3 * shards > 1.3 * split
 
 
+@pytest.mark.slow
 def test_more_micro_batches_are_faster_until_they_are_too_small():
     one_batch = ("budget.epochs=0.7",)
     whole, some, tiny = (
@@ -217,6 +228,7 @@ def test_schedules_with_smaller_bubbles_win():
     assert pace == sorted(pace)  # test_stored_results.py has the margins, which depend on the cost of an operator
 
 
+@pytest.mark.slow
 def test_sharding_divides_memory_and_checkpointing_frees_activations():
     whole, optimizer, sharded, forgetful = (
         run("sharding_memory", "problem.layers=2", "problem.samples=4", method=method, workers=2)
@@ -229,6 +241,7 @@ def test_sharding_divides_memory_and_checkpointing_frees_activations():
     assert forgetful["mem/activation_bytes_max"] < sharded["mem/activation_bytes_max"] / 4
 
 
+@pytest.mark.slow
 def test_computing_hides_communication_until_communication_takes_longer():
     def row(method, bandwidth):
         return run("overlap_limit", "problem.samples=16", method=method, bandwidth=bandwidth)
@@ -240,6 +253,7 @@ def test_computing_hides_communication_until_communication_takes_longer():
     assert plain["perf/overlap_frac"] == 0 and plain["perf/compute_frac"] < fast["perf/compute_frac"]
 
 
+@pytest.mark.slow
 def test_a_shared_model_stops_scaling_across_sockets_and_replicas_do_not():
     def speed(sharing, workers):
         short = ("problem.synthetic_samples=4000", "budget.epochs=4", "budget.observations=4")
@@ -251,6 +265,7 @@ def test_a_shared_model_stops_scaling_across_sockets_and_replicas_do_not():
     assert speed("shared", 16) < speed("replica_per_node", 16) < speed("replica_per_worker", 16)
 
 
+@pytest.mark.slow
 def test_a_mesh_without_tensor_parallelism_exposes_less_communication():
     def row(tensor):
         small = ("problem.layers=2", "problem.vocabulary=1024", "hardware.num_workers=16", "problem.samples=16")

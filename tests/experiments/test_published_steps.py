@@ -10,8 +10,6 @@ from experiments.benchmarks import gpu_operators, published_steps
 from experiments.benchmarks.predictions import setup_of
 from experiments.benchmarks.published_runs import settings_of
 
-pytestmark = pytest.mark.ci
-
 HEADER = "# a comment\ngpus\tlayers\twidth\theads\tseq\tglobal_batch\ttp\tframework\tstatus\tstep_s\tallocated_gib\n"
 
 

@@ -14,7 +14,7 @@ from experiments import sweeping
 from experiments.sweeping import where
 
 ROOT = Path(__file__).parents[2]
-CI, SLOW = pytest.mark.ci, pytest.mark.slow
+SLOW = pytest.mark.slow
 
 
 def row(name, marks=(), **labels):
@@ -25,16 +25,16 @@ def row(name, marks=(), **labels):
 # rates amplify rounding. The rows that have a target are of a convex problem, or their epochs move by less than 0.1 %
 # if the initial weights are off by 1e-5, a hundred times the rounding of float32.
 ROWS = [
-    row("best_mesh", CI, tensor=1, pipeline=1, checkpointing=True),
+    row("best_mesh", tensor=1, pipeline=1, checkpointing=True),
     row("best_mesh", SLOW, tensor=8, pipeline=2, checkpointing=False),
     row("bounded_staleness", situation="jitter", method="backup 1", step=0.07, seed=0),
     row("bounded_staleness", SLOW, situation="jitter", method="AD-PSGD", step=0.07, seed=0),
     row("bounded_staleness", SLOW, situation="straggler", method="SSP 3", seed=1),
-    row("buffered_federated", CI, devices="classes", method="FedBuff, K = 5", seed=2),
+    row("buffered_federated", devices="classes", method="FedBuff, K = 5", seed=2),
     row("buffered_federated", SLOW, devices="equal", method="FedAvg", seed=0),
     row("communication_bound", latency_s=5e-5, workers=8),
     row("communication_bound", SLOW, latency_s=2e-4, workers=16),
-    row("four_sites", CI, method="data parallel", gigabits=1),
+    row("four_sites", method="data parallel", gigabits=1),
     row("four_sites", SLOW, method="data parallel", trains=True),
     row("four_sites", SLOW, method="Streaming DiLoCo", gigabits=3),
     row("gossip_crossover", method="D-PSGD", latency_s=1e-6, bandwidth_bytes_per_s=2.5e7),
@@ -44,7 +44,7 @@ ROWS = [
     row("large_batches", SLOW, method="all-reduce", period=1, learning_rate=0.4, seed=0),
     row("local_period", bandwidth_bytes_per_s=1.25e6, period=64),
     row("local_period", SLOW, period=32, learning_rate=0.4, seed=0),
-    row("overlap_limit", CI, method="DDP", bandwidth=1e9),
+    row("overlap_limit", method="DDP", bandwidth=1e9),
     row("overlap_limit", SLOW, method="FSDP", bandwidth=5e8),
     row("overlap_limit", SLOW, method="FSDP without overlap", bandwidth=4e9),
     row("pipeline_depth", order="GPipe"),
@@ -58,7 +58,7 @@ ROWS = [
     row("sockets", sharing="replica_per_worker", workers=4),
     row("sockets", SLOW, sharing="replica_per_node", workers=8),
     row("sockets", SLOW, sharing="shared", workers=2),
-    row("splitting_and_bandwidth", CI, method="tensor, sequence", bandwidth_bytes_per_s=1.25e10),
+    row("splitting_and_bandwidth", method="tensor, sequence", bandwidth_bytes_per_s=1.25e10),
     row("splitting_and_bandwidth", SLOW, method="FSDP", bandwidth_bytes_per_s=1.25e9),
     row("splitting_and_bandwidth", SLOW, method="DDP", bandwidth_bytes_per_s=3.75e8),
 ]
@@ -71,6 +71,7 @@ def near(key, value):
     return pytest.approx(value, rel=0.01, abs=1e-3 if key.endswith("_frac") else 0)
 
 
+@pytest.mark.slow(except_for=["gossip_crossover-D-PSGD-1e-06-25000000.0"])
 @pytest.mark.parametrize(("name", "labels"), ROWS)
 def test_running_a_stored_case_again_gives_its_stored_row(name, labels, monkeypatch):
     monkeypatch.setattr(sweeping, "composed", lambda chosen, as_hydra: config(*chosen))

@@ -1,0 +1,39 @@
+"""These tests start processes or take seconds. The file of this name in tests/unit has the others."""
+
+import pytest
+import torch
+from composed import execution, setup
+
+from tests.unit.algorithms.test_federated import ALL, DIFFERENT, EXACT, SHORT, SQUARES, final
+
+
+@pytest.mark.parametrize("hardware", ["cpu", "sim_ethernet"])
+def test_one_client_per_worker_with_one_local_step_equals_all_reduce(hardware):
+    whole = [*SQUARES, f"hardware={hardware}", "hardware.num_workers=2", "budget.epochs=5", "algorithm.batch_size=120"]
+    federated = final(*whole, *ALL, "algorithm.num_clients=2")
+    all_reduce = execution("algorithm=all_reduce", *SHORT[1:-1], *whole).observations[-1].parameters
+    torch.testing.assert_close(federated, all_reduce, **EXACT)
+
+
+@pytest.mark.parametrize(("clients", "control_variates"), [(6, False), (7, True)])
+def test_three_rounds_of_clients_whose_data_differ_follow_the_update_rule(clients, control_variates):
+    """The rules are FedAvg and option II of SCAFFOLD (Karimireddy et al., ICML 2020). Seven clients differ in size."""
+    chosen = [*DIFFERENT, "budget.epochs=30", f"algorithm.num_clients={clients}"]
+    chosen += [f"algorithm.control_variates={control_variates}"]
+    composed = setup(*SHORT, *chosen)
+    problem = composed.problem
+    parts = composed.algorithm.partition.split(problem, clients, seed=0)
+    shares = torch.tensor([len(part) for part in parts], dtype=torch.float64) / 240
+    common = torch.zeros(4, dtype=torch.float64)
+    controls = torch.zeros(clients, 4, dtype=torch.float64)
+    for _ in range(3):
+        control = shares @ controls
+        models = common.repeat(clients, 1)
+        for weights, own, part in zip(models, controls, parts, strict=True):
+            matrix, labels = problem.matrix[part], problem.labels[part]
+            for _ in range(10):
+                weights -= 0.2 * (matrix.T @ (matrix @ weights - labels) / len(part) + control - own)
+        if control_variates:
+            controls += (common - models) / (10 * 0.2) - control
+        common = shares @ models
+    torch.testing.assert_close(final(*chosen), common, **EXACT)

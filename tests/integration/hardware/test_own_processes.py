@@ -1,0 +1,91 @@
+"""The fork server runs no module of a user, and no process of a run on one host listens beyond loopback."""
+
+import json
+import os
+import subprocess
+import sys
+from types import ModuleType
+
+import pytest
+import sklearn.metrics
+import torch
+from commands import ROOT
+from patience import PATIENCE_S
+from worlds import clean_environment, free_port
+
+from algorithms.ddp import DDP
+from hardware.real.workers.fork_server import _preloaded
+
+LISTED = """
+import json, os
+from leftovers import listening_at
+
+
+def note(folder):
+    found = [address for pid in (os.getpid(), os.getppid()) for address, _ in listening_at(pid)]
+    with open(f"{folder}/listens-{os.getpid()}", "w") as file:
+        json.dump({"addresses": found, "nccl": os.environ.get("NCCL_SOCKET_IFNAME"), "parent": os.getppid()}, file)
+"""
+ALGORITHM = """
+import os
+from listed import note
+from algorithms.all_reduce import AllReduce
+
+open(f"{os.path.dirname(__file__)}/imported-{os.getpid()}", "w").close()
+
+
+class Mine(AllReduce):
+    def train(self, worker, problem):
+        note(os.path.dirname(__file__))
+        super().train(worker, problem)
+"""
+SCRIPT = """
+import os
+import torch.distributed as dist
+from listed import note
+
+dist.init_process_group("gloo")
+note(os.path.dirname(__file__))
+dist.barrier()
+dist.destroy_process_group()
+"""
+
+
+def test_the_fork_server_preloads_only_twinclock_and_known_libraries_of_a_users_imports(monkeypatch):
+    mine, helper = ModuleType("mine"), ModuleType("my_helper")
+    vars(mine).update(helper=helper, DDP=DDP, nn=torch.nn, metrics=sklearn.metrics, pytest=pytest)
+    monkeypatch.setitem(sys.modules, "mine", mine)
+    monkeypatch.setitem(sys.modules, "my_helper", helper)
+    monkeypatch.setitem(sys.modules, "__main__", mine)
+    assert _preloaded(["mine", "algorithms.sgd"]) == ["algorithms.ddp", "sklearn.metrics", "torch.nn", "algorithms.sgd"]
+
+
+def noted(folder):
+    found = [json.loads(path.read_text()) for path in folder.glob("listens-*")]
+    assert len(found) == 2 and all({*each["addresses"]} == {"127.0.0.1"} for each in found), found
+    return found
+
+
+@pytest.mark.slow
+def test_workers_listen_on_loopback_and_import_the_users_module_themselves(tmp_path):
+    (tmp_path / "listed.py").write_text(LISTED)
+    (tmp_path / "mine.py").write_text(ALGORITHM)
+    chosen = ["algorithm=all_reduce", "algorithm._target_=mine.Mine", "hardware=cpu", "hardware.num_workers=2"]
+    chosen += ["problem=digits_mlp", "budget.epochs=0.1", "baseline=none", "tracking=none"]
+    environment = clean_environment() | {"PYTHONPATH": os.pathsep.join([str(ROOT), str(ROOT / "tests/support")])}
+    words = [sys.executable, ROOT / "run.py", "--config-dir", tmp_path, *chosen]
+    subprocess.run(words, env=environment, cwd=tmp_path, check=True, timeout=PATIENCE_S)  # with a new fork server
+    assert not (tmp_path / f"imported-{noted(tmp_path)[0]['parent']}").exists()
+    assert len([*tmp_path.glob("imported-*")]) == 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("flag", ["--standalone", "--master-port={}"])
+@pytest.mark.linux("the launcher")
+def test_a_launched_script_and_its_torchrun_listen_on_loopback(tmp_path, flag):
+    (tmp_path / "listed.py").write_text(f"import sys; sys.path += {[str(ROOT), str(ROOT / 'tests')]}\n{LISTED}")
+    (tmp_path / "script.py").write_text(SCRIPT)
+    flags = ["--hardware", "cpu", "--nproc-per-node", "2", flag.format(free_port()), "tracking=none"]
+    words = [sys.executable, "-m", "harness.commands.launch", *flags, tmp_path / "script.py"]
+    subprocess.run(words, env=clean_environment(), cwd=tmp_path, check=True, timeout=PATIENCE_S)
+    assert [(len(each["addresses"]), each["nccl"]) for each in noted(tmp_path)] == [(2, "=lo")] * 2

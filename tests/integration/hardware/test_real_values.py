@@ -1,0 +1,75 @@
+"""`hardware.values_on` changes where a simulation computes its values, and neither these nor virtual times."""
+
+import pickle
+from concurrent.futures import ProcessPoolExecutor
+
+import psutil
+import pytest
+import torch
+from composed import setup
+from pretended_gpus import simulate_with_gpu
+from simulated_ranks import results
+
+from hardware.real.workers.fork_server import start_fork_server
+from harness.environment.system import allowed_cpus
+from harness.errors import UserError
+
+RUN = (
+    *("algorithm=all_reduce", "hardware=sim_dgx", "hardware.num_workers=2", "budget.epochs=0.04", "tracking=none"),
+    *("problem=digits_mlp", "problem.hidden_sizes=[1024]", "problem.dtype=float64"),
+)
+
+
+def assert_as_on_one_thread(run_s, parameters, *words):
+    """The tolerance allows for float64 sums in another order."""
+    chosen = setup(*words)
+    done = chosen.machine.execute(chosen.program(), lambda samples: None)
+    assert run_s == done.run_s
+    torch.testing.assert_close(parameters, done.observations[-1].parameters, rtol=1e-10, atol=1e-10)
+
+
+def test_simulated_ranks_get_the_threads_of_values_on_and_all_cores():
+    before = torch.get_num_threads()
+    seen = results(lambda worker: (torch.get_num_threads(), allowed_cpus()), 2, values_on=3)
+    assert seen == [(3, allowed_cpus())] * 2 and torch.get_num_threads() == before
+
+
+def test_a_rank_that_waits_keeps_no_threads():
+    def count_threads(worker):
+        torch.ones(2**18).exp()
+        worker.barrier()
+        torch.ones(2**18).exp()
+        return psutil.Process().num_threads()
+
+    before = psutil.Process().num_threads()
+    assert (
+        max(results(count_threads, 4, values_on=8)) < before + 4 + 3 * 7
+    )  # torch has another pool; OpenMP alone would add 4 * 7
+
+
+def test_computing_values_on_several_threads_changes_no_result():
+    chosen = setup(*RUN, "hardware.values_on=2")
+    done = chosen.machine.execute(chosen.program(), lambda samples: None)
+    assert_as_on_one_thread(done.run_s, done.observations[-1].parameters, *RUN)
+
+
+@pytest.mark.parametrize("pretended", [True, pytest.param(False, marks=pytest.mark.gpu)])
+def test_computing_values_on_a_gpu_changes_no_result(pretended):
+    words = (*RUN[:5], "problem=cnn", "problem.dtype=float64")
+    chosen = setup(*words)
+    with ProcessPoolExecutor(1, start_fork_server([])) as pool:
+        run_s, parameters, gpu_bytes = pool.submit(
+            simulate_with_gpu, chosen.machine, pickle.dumps(chosen.program()), pretended
+        ).result()
+    assert gpu_bytes > 0
+    assert_as_on_one_thread(run_s, torch.from_numpy(parameters), *words)
+
+
+@pytest.mark.parametrize(
+    ("words", "sentence"),
+    [("0", "from 1 to"), ("gpu", "or cuda"), ("cuda", "sees no GPU"), ("2 hardware/compute=measured", "must be 1")],
+)
+def test_invalid_values_on_settings_are_refused(words, sentence, monkeypatch):
+    monkeypatch.setattr(torch.cuda, "is_available", bool)
+    with pytest.raises(UserError, match=rf"hardware\.values_on.*{sentence}"):
+        setup(*RUN, *f"hardware.values_on={words}".split())

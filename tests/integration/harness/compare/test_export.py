@@ -1,0 +1,49 @@
+"""Figures as files for papers."""
+
+import struct
+import sys
+from xml.etree import ElementTree
+
+import pytest
+from studies import write_study
+
+from harness.compare.plots.lines import Line, lines
+from harness.compare.plots.style import Axis
+from harness.compare.reports.export import save, write_figures
+from harness.compare.runs import read_runs
+from harness.errors import UserError
+
+
+def figure():
+    hidden = Line([1, 2], [2, 1], "another", shown=False)
+    return lines([Line([1, 2], [1, 2], "a line"), hidden], Axis("x"), Axis("y"), "A < B")
+
+
+@pytest.mark.slow
+def test_one_browser_exports_both_bitmap_and_vector_figures(browser, tmp_path):
+    paths = [tmp_path / "figure.svg", tmp_path / "figure.png", tmp_path / "figure.pdf"]
+    save(dict.fromkeys(paths, figure()))
+    words = "".join(ElementTree.parse(paths[0]).getroot().itertext())
+    assert "A < B" in words and "a line" in words and "another" not in words
+    width, _ = struct.unpack(">II", paths[1].read_bytes()[16:24])  # of a PNG
+    assert width == 3 * 460
+    assert paths[2].read_bytes().startswith(b"%PDF")
+
+
+def test_a_missing_export_dependency_is_reported_with_its_install_command(monkeypatch, tmp_path):
+    monkeypatch.setenv("BROWSER_PATH", "/no/browser")
+    with pytest.raises(UserError, match=r"install.*/no/browser"):
+        save({tmp_path / "figure.svg": figure()})
+    monkeypatch.setitem(sys.modules, "kaleido", None)
+    with pytest.raises(UserError, match="pip install"):
+        save({tmp_path / "figure.svg": figure()})
+    assert not list(tmp_path.iterdir())
+
+
+def test_every_figure_has_a_file_of_its_own(monkeypatch, tmp_path):
+    asked = {}
+    monkeypatch.setattr("harness.compare.reports.export.save", asked.update)
+    runs, _ = read_runs([write_study(tmp_path / "runs", ("all_reduce",), seeds=(0,), rows=3)])
+    write_figures(runs, tmp_path / "new" / "figures")
+    assert len(asked) > 20 and {path.suffix for path in asked} == {".pdf", ".svg", ".png"}
+    assert "because nothing was sent: all_reduce, 1 worker" in (tmp_path / "new/figures/captions.txt").read_text()

@@ -1,0 +1,104 @@
+"""The HTML report: complete without scripts, and in a browser without a network."""
+
+import re
+from html import unescape
+
+import pytest
+from devtools import opened
+from patience import wait_for
+from run_folders import write_run
+from studies import write_planted, write_study
+
+from harness.compare.ranking import tables
+from harness.compare.reports.report import html
+from harness.compare.runs import read_runs
+from harness.compare.table import parts
+
+TYPED = "x<b>bold</b>&lt;'\"</script><img src=x onerror=crash>"
+DRAWN = "document.querySelectorAll('.figures .js-plotly-plot .xaxislayer-above').length"
+UNFOLD = "document.querySelectorAll('details').forEach(each => each.open = true)"
+PLOTS = "[...document.querySelectorAll('.js-plotly-plot')]"
+
+
+def report(folder, path):
+    path.write_text(html(*read_runs([folder])), encoding="utf-8")
+    return path
+
+
+def number_of_figures(path):
+    return path.read_text().count("<figure>")
+
+
+def in_one_line(text):
+    """Names beside bars are broken at spaces, which a picture does not keep."""
+    return text.replace(" ", "")
+
+
+def middle_of(page, selector):
+    """The place in the window of the middle of the first such element, once the page has scrolled to it."""
+    page.run(f"document.querySelector('{selector}').scrollIntoView({{block: 'center'}})")
+    box = f"document.querySelector('{selector}').getBoundingClientRect()"
+    return page.run(f"[{box}.x + {box}.width / 2, {box}.y + {box}.height / 2]")
+
+
+@pytest.mark.slow
+def test_every_figure_is_drawn_and_responds_to_the_mouse(browser, tmp_path):
+    study = write_study(tmp_path / "runs", workers=(1, 2, 4, 8), seeds=(0, 1), rows=5)
+    path = report(study, tmp_path / "report.html")
+    figures = number_of_figures(path)
+    assert figures == 18
+    with opened(browser, path) as page:
+        wait_for(lambda: page.run(DRAWN) == 4)
+        page.run(UNFOLD)
+        wait_for(lambda: page.run(DRAWN) == figures)
+        traces = "[...plot.querySelectorAll('.overplot .trace path')]"  # lines, marks and bars; axes lie elsewhere
+        widths = page.run(f"{PLOTS}.map(plot => Math.max(...{traces}.map(each => each.getBBox().width)))")
+        assert min(widths) > 10
+        assert {"log", "linear"} <= set(page.run(f"{PLOTS}.map(plot => plot._fullLayout.yaxis.type)"))
+        page.click(*middle_of(page, "#figure2 .legendtoggle"))
+        wait_for(lambda: page.run("document.querySelector('#figure2').data.some(line => line.visible == 'legendonly')"))
+        page.move_to(*middle_of(page, "#figure0 .point:last-child"))
+        wait_for(lambda: page.run("document.querySelectorAll('#figure0 .hovertext').length"))
+        page.resize(390, 800, is_phone=True)
+        wait_for(lambda: page.run(f"Math.max(...{PLOTS}.map(plot => plot._fullLayout.width))") <= 390)
+        assert page.run("document.documentElement.scrollWidth") <= 390
+        assert page.complaints == []
+
+
+def test_user_text_in_the_report_is_escaped(browser, tmp_path):
+    for kind in ("real", "simulated"):
+        config = {"problem": {"data_path": TYPED}}
+        write_planted(tmp_path / f"{TYPED.replace('/', '')}{kind}", TYPED, 2, 0, kind, rows=5, config=config)
+        write_planted(tmp_path / f"z {kind}", "sgd", 2, 0, kind, rows=5, config={"problem": {"data_path": "y"}})
+    write_run(tmp_path / "failed <i>", run__status="failed", run__error=TYPED)
+    path = report(tmp_path, tmp_path / "report.html")
+    with opened(browser, path) as page:
+        wait_for(lambda: page.run(DRAWN))
+        page.run(UNFOLD)
+        wait_for(lambda: page.run(DRAWN) == number_of_figures(path))
+        assert page.run("document.querySelectorAll('b, i, img').length") == 0
+        for place in ("td", "h2", ".legendtext", ".ytick text", "li"):
+            texts = page.run(f"[...document.querySelectorAll('{place}')].map(each => each.textContent)")
+            assert any(in_one_line(TYPED) in in_one_line(text) for text in texts), place
+        page.move_to(*middle_of(page, ".barlayer .point"))
+        wait_for(lambda: TYPED in (page.run("document.querySelector('.hovertext')?.textContent") or ""))
+        assert page.complaints == []
+
+
+def test_the_html_tables_match_the_terminals_and_need_no_javascript(tmp_path):
+    study = write_study(tmp_path / "runs", ("all_reduce",), workers=(2,), seeds=(0, 1), rows=3)
+    text = report(study, tmp_path / "report.html").read_text().partition("<script")[0]
+    cells = [unescape(cell) for cell in re.findall(r"<td[^>]*>([^<]*)</td>", text)]
+    runs, _ = read_runs([study])
+    (table,) = tables(runs)
+    printed = [list(column.cells) for _, grid in parts(table) for column in grid.columns]
+    assert sorted(cells) == sorted(cell.plain for column in printed for cell in column)
+    assert text.index("fastest real") < text.index("Loss over run time") < text.index("<table>")
+
+
+@pytest.mark.parametrize(
+    ("seeds", "rows", "megabytes"), [(1, 500, 2.5), pytest.param(10, 500, 6, marks=pytest.mark.slow)]
+)
+def test_the_html_report_stays_below_its_size_limit(tmp_path, seeds, rows, megabytes):
+    study = write_study(tmp_path / "runs", ("all_reduce",), workers=(1, 2, 4, 8, 16), seeds=range(seeds), rows=rows)
+    assert report(study, tmp_path / "report.html").stat().st_size < megabytes * 1e6

@@ -1,0 +1,86 @@
+"""Short runs and their baselines are timed again. Virtual time, which repeats exactly, is the judge of the method."""
+
+import io
+import shutil
+
+import pytest
+from composed import setup
+from rich.console import Console
+
+from harness.compare.baselines import shared
+from harness.compare.runs import read_runs
+from harness.errors import WorkerFailed
+from harness.runner import retiming
+from harness.runner.identity import describe_run
+from harness.runner.run import execute_and_record
+from harness.terminal.progress import Progress
+
+SMALL = ["problem=digits_mlp", "problem.hidden_sizes=[16]", "budget.steps=24", "budget.observations=1"]
+SMALL += ["algorithm.learning_rate=0.5", "target.loss=2.0", "tracking=files", "hardware.num_workers=2"]
+SIMULATED = ["hardware=sim_ethernet", "hardware/compute=fixed"]
+
+
+def train(runs_dir, *overrides):
+    composed = setup(*SMALL, f"runs_dir={runs_dir}", *overrides)
+    progress = Progress(Console(file=io.StringIO()))
+    return execute_and_record(composed, describe_run(composed, {}, None), [], runs_dir / "day" / "run", progress)
+
+
+@pytest.fixture
+def _any_clock(monkeypatch):
+    monkeypatch.setattr(retiming, "_can_repeat", lambda setup: True)
+    monkeypatch.setattr(retiming, "MOST_PAIRS", 3)
+    monkeypatch.setattr(retiming, "ENOUGH_S", {})
+
+
+@pytest.mark.slow(except_for=["algorithm=all_reduce target.loss=null"])
+@pytest.mark.usefixtures("_any_clock")
+@pytest.mark.parametrize(
+    "chosen",
+    [
+        "algorithm=all_reduce target.loss=null",
+        "algorithm=local_sgd",
+        "algorithm=parameter_server",
+        "algorithm=federated budget.steps=200 algorithm.local_epochs=1 target.loss=2.25",
+    ],
+)
+def test_a_repetition_times_the_same_work_as_the_run(tmp_path, chosen):
+    summary = train(tmp_path, *SIMULATED, *chosen.split()).summary
+    assert summary["speedup/timing_factor"] == pytest.approx(1, rel=0.01)
+    assert summary["speedup/throughput_min"] == pytest.approx(summary["speedup/throughput_max"], rel=0.01)
+
+
+@pytest.mark.usefixtures("_any_clock")
+def test_the_speedup_is_the_median_of_the_pairs_also_in_a_comparison(tmp_path, monkeypatch):
+    slowdowns = iter([2.0, 1.0, 9.0, 2.0, 3.0])  # of the baseline, then of the run and the baseline in turns
+    monkeypatch.setattr(retiming._Span, "measure_slowdown", lambda span: next(slowdowns))
+    summary = train(tmp_path, *SIMULATED, "algorithm=all_reduce").summary
+    assert summary["speedup/time_to_target"] == pytest.approx(
+        2 * summary["speedup/baseline_s"] / summary["target/time_s"]
+    )
+    assert summary["speedup/throughput_max"] / summary["speedup/throughput_min"] == pytest.approx(9 / 1.5)
+    (compared,), _ = shared(read_runs([tmp_path])[0])
+    assert compared.summary["speedup/time_to_target"] == summary["speedup/time_to_target"]
+    shutil.rmtree(tmp_path / "baselines")
+    (compared,), _ = shared(read_runs([tmp_path])[0])
+    assert compared.summary["speedup/time_to_target"] == pytest.approx(summary["speedup/time_to_target"])
+
+
+@pytest.mark.usefixtures("_any_clock")
+@pytest.mark.parametrize("error", [KeyboardInterrupt(), WorkerFailed("worker 0 died")])
+def test_a_run_keeps_its_results_if_a_repetition_is_cut_short(tmp_path, monkeypatch, error):
+    def fail(span):
+        raise error
+
+    monkeypatch.setattr(retiming._Span, "measure_slowdown", fail)
+    outcome = train(tmp_path, *SIMULATED, "algorithm=all_reduce")
+    assert outcome.status == "finished"
+    assert outcome.was_told_to_stop == isinstance(error, KeyboardInterrupt)
+    assert {"speedup/time_to_target", "speedup/timings"} & outcome.summary.keys() == {"speedup/time_to_target"}
+
+
+@pytest.mark.slow
+def test_a_real_speedup_lies_within_its_spread(tmp_path):
+    summary = train(tmp_path, "hardware=cpu", "algorithm=all_reduce").summary
+    assert summary["speedup/timings"] >= 2
+    assert summary["speedup/throughput_min"] < summary["speedup/throughput"] < summary["speedup/throughput_max"]

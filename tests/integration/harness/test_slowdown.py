@@ -1,0 +1,119 @@
+"""A parallel run that is slower than its baseline names the cause, and its command is faster. Times are virtual."""
+
+import json
+import re
+import shlex
+
+import pytest
+from commands import command
+from composed import setup
+
+from harness.runner.remedies import merge_overrides, suggest_remedy
+from harness.runner.slowdown import find_causes, is_slower
+
+SPARSE = "hardware=sim_numa2 problem.synthetic_samples=20000 budget.epochs=2 target.loss=0.55"
+DIGITS = "hardware=sim_ethernet problem=digits_mlp budget.epochs=0.6 target.loss=2.1"
+FAR = f"{DIGITS} hardware.network.latency_s=1e-3"
+
+
+def summary_of(arguments, folder):
+    before = set(folder.glob("2*/*/summary.json"))
+    done = command(*arguments)
+    assert done.returncode == 0, done.stderr
+    (path,) = set(folder.glob("2*/*/summary.json")) - before
+    return json.loads(path.read_text()), done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("settings", "cause"),
+    [
+        (f"{SPARSE} algorithm=hogwild", "cache lines"),
+        (f"{FAR} algorithm=all_reduce algorithm.accumulate=2", "communication"),
+        (f"{DIGITS} algorithm=all_reduce", "epochs"),
+        (f"{DIGITS} algorithm=pipeline", "even one worker"),
+        (f"{DIGITS} algorithm=gossip hardware.stragglers={{1:20.0}}", "stragglers"),
+    ],
+)
+def test_the_printed_command_reaches_the_target_sooner(tmp_path, settings, cause):
+    common = ["hardware.num_workers=2", "budget.observations=6", "tracking=files", f"runs_dir={tmp_path}"]
+    slow, printed = summary_of([*settings.split(), *common], tmp_path)
+    assert slow["speedup/time_to_target"] < 1 and re.search(rf"slower +[^;\n]*{cause}", printed), printed
+    (line,) = re.findall(r"^  try +(.*)", printed, re.M)
+    better, _ = summary_of([*shlex.split(line)[2:], "baseline=none"], tmp_path)
+    assert better["target/time_s"] < slow["target/time_s"]
+
+
+@pytest.mark.parametrize(
+    ("measured", "kind"),
+    [
+        ({"perf/disturbed_frac": 0.15}, "contention"),
+        ({"perf/disturbed_frac": 0.5}, "disturbance"),
+        ({"perf/idle_frac": 0.7}, "waiting"),
+        ({"perf/comm_frac": 0.7}, "communication"),
+        ({"run/tags": ["oversubscribed"]}, "oversubscription"),
+    ],
+)
+def test_the_largest_cause_of_a_slowdown_is_listed_first(measured, kind):
+    alone = {"run/num_workers": 1, "perf/samples_per_s": 100}
+    run = {"run/num_workers": 2, "perf/samples_per_s": 58, "run/tags": []} | measured
+    assert find_causes(setup(*SPARSE.split()), run, alone, alone)[0].kind == kind
+
+
+ALONE = {"run/num_workers": 1, "perf/samples_per_s": 100, "stat/epochs_to_target": 1}
+INTERRUPTED = {"time/run_s": 10, "goodput/frac": 0.1}
+
+
+def summarize(comm=0.0, idle=0.0, longer=1.0):
+    """Return the summary of four workers that need three times the epochs of `ALONE`, and `longer` times its work."""
+    run = {"run/num_workers": 4, "run/tags": [], "target/reached": True, "progress/epoch": 3}
+    rate = 400 * (1 - comm - idle) / longer
+    return run | {"perf/comm_frac": comm, "perf/idle_frac": idle, "perf/samples_per_s": rate}
+
+
+@pytest.mark.parametrize(
+    ("settings", "run", "kind", "cost"),
+    [
+        ("", summarize(comm=0.5, idle=0.49), "communication", 51),
+        ("", summarize(comm=0.009, idle=0.99), "waiting", 100),
+        ("hardware.cores=2", summarize(comm=0.9, longer=2), "communication", 10),
+        ("hardware.cores=1", summarize(longer=4), "oversubscription", 4),
+        ("+hardware.stragglers={0:5.0}", summarize(idle=0.6, longer=2), "stragglers", 5),
+        ("+hardware.stragglers={0:5.0}", summarize(comm=0.9, idle=0.06, longer=2), "communication", 10),
+        ("", summarize(comm=0.9) | {"target/time_s": 5, "target/exchange_s": 4}, "exchange", 5),
+        ("", summarize(idle=0.9) | INTERRUPTED | {"goodput/save_s": 9}, "checkpoints", 10),
+        ("", summarize(comm=0.95) | INTERRUPTED | {"goodput/save_s": 0}, "faults", 10),
+        ("", summarize(comm=0.5), "epochs", 3),
+    ],
+)
+def test_a_cause_costs_the_speedup_from_removing_it(settings, run, kind, cost):
+    slow = setup(*f"{DIGITS} algorithm=all_reduce hardware.num_workers=4 {settings}".split())
+    first = find_causes(slow, run, ALONE, ALONE)[0]
+    assert (first.kind, first.cost) == (kind, pytest.approx(cost))
+
+
+@pytest.mark.parametrize(("steps", "advice"), [(1000, "algorithm.period=36"), (50, "algorithm=sgd")])
+def test_a_period_is_suggested_only_if_it_can_remove_the_communication(steps, advice):
+    slow = setup(*DIGITS.split(), "algorithm=all_reduce")
+    assert advice in suggest_remedy("communication", slow, True, False, cost=10, run={"stat/steps_to_target": steps})
+
+
+def test_equal_devices_replace_the_settings_of_slow_ones():
+    typed = ["algorithm=federated", "algorithm/devices=lognormal", "algorithm.devices.sigma=3"]
+    settings = suggest_remedy("devices", setup(*DIGITS.split(), *typed), reached=True, is_faster_alone=False)
+    assert merge_overrides(typed, settings) == ["algorithm=federated", "algorithm/devices=equal"]
+
+
+def test_a_missed_target_counts_as_slower_once_the_baseline_would_have_finished():
+    reached = {"target/time_s": 2, "time/run_s": 9, "perf/samples_per_s": 1}
+    early, late = ({"time/run_s": time_s, "perf/samples_per_s": 5} for time_s in (1, 3))
+    assert is_slower(late, reached) and not is_slower(early, reached) and not is_slower(reached, late)
+
+
+def test_advice_to_switch_algorithm_keeps_the_optimizer_and_drops_other_settings():
+    typed = [*DIGITS.split(), "algorithm=diloco", "algorithm.period=3", "algorithm.optimizer.weight_decay=0.3"]
+    slow = setup(*typed)
+    new = setup(*merge_overrides(typed, suggest_remedy("waiting", slow, reached=True, is_faster_alone=False)))
+    assert new.choices["algorithm"] == "sgd"
+    for key in ("optimizer", "learning_rate", "batch_size"):
+        assert getattr(new.algorithm, key) == getattr(slow.algorithm, key)

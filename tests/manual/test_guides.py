@@ -1,0 +1,134 @@
+"""The guides are followed: files are written as they are shown, and their commands run."""
+
+import json
+import re
+import shlex
+
+import pytest
+from commands import command, module
+from pages import arguments, page, shown, write_study
+
+QUICK = ["budget.observations=4", "tracking=files", "baseline=none"]
+ALGORITHMS, PROBLEMS, CLUSTERS = (f"docs/guides/{name}.md" for name in ("algorithms", "problems", "clusters"))
+COMPOSING = f"{ALGORITHMS}#Write an outer algorithm"
+STREAMS, TUNE = "docs/guides/data.md#Streams", "docs/guides/tune.md"
+
+
+@pytest.mark.slow(except_for=["--config-dir my_study algorithm=my_local_sgd problem=digits_mlp hardware=cpu"])
+@pytest.mark.parametrize("line", [line for line in shown(ALGORITHMS) if "my_local_sgd" in line])
+def test_own_algorithm_runs_from_its_own_folder(tmp_path, line):
+    assert 0 < write_study(ALGORITHMS, tmp_path)["my_study/my_local_sgd.py"] <= 32
+    little = ["budget.observations=4", "budget.epochs=0.2", "tracking=files"]
+    outcome = command(*arguments(line, tmp_path), *little, runs_dir=tmp_path / "runs")
+    assert outcome.returncode == 0, outcome.stderr
+    assert "my_local_sgd" in outcome.stdout and "speedup" in outcome.stdout
+
+
+@pytest.mark.slow
+def test_own_outer_algorithm_over_fsdp_is_diloco(tmp_path):
+    assert 0 < write_study(COMPOSING, tmp_path)["my_study/my_diloco.py"] <= 32
+    line, _ = (line for line in shown(COMPOSING) if "my_study" in line)
+    little = "-m", *arguments(line, tmp_path), *QUICK, "budget.steps=9", "problem.dtype=float64", "algorithm.period=4"
+    both = [word.replace("=my_diloco", "=my_diloco,diloco") for word in little]
+    outcome = command(*both, runs_dir=tmp_path / "runs")
+    assert outcome.returncode == 0, outcome.stderr
+    own, built_in = (
+        json.loads(path.read_text())["train/loss"] for path in tmp_path.glob("runs/sweeps/*/*/summary.json")
+    )
+    assert own == pytest.approx(built_in, rel=1e-12)
+
+
+@pytest.mark.slow
+def test_own_outer_algorithm_is_predicted_as_diloco_is(tmp_path):
+    write_study(COMPOSING, tmp_path)
+    _, line = (line for line in shown(COMPOSING) if "my_study" in line)
+    both = [word.replace("=my_diloco", "=my_diloco,diloco") for word in arguments(line, tmp_path)]
+    outcome = command("-m", *both, "tracking=files", "algorithm.period=8", runs_dir=tmp_path / "runs")
+    assert outcome.returncode == 0, outcome.stderr
+    own, built_in = (json.loads(path.read_text()) for path in tmp_path.glob("runs/sweeps/*/*/summary.json"))
+    assert own["predicted/step_s"] == pytest.approx(built_in["predicted/step_s"], rel=0.01)  # one more copy of a shard
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("line", shown(STREAMS))
+def test_own_stream_runs_from_its_own_folder(tmp_path, line):
+    write_study(STREAMS, tmp_path)
+    outcome = command(*arguments(line, tmp_path), *QUICK, runs_dir=tmp_path / "runs")
+    assert outcome.returncode == 0, outcome.stderr
+    assert "reached after" in outcome.stdout
+
+
+@pytest.mark.slow(except_for=["wine"])
+@pytest.mark.parametrize("line", shown(PROBLEMS), ids=["flowers", "wine"])
+def test_own_problem_runs_from_its_own_folder(tmp_path, line):
+    write_study(PROBLEMS, tmp_path)
+    outcome = command(*arguments(line, tmp_path), *QUICK, "budget.epochs=4", runs_dir=tmp_path / "runs")
+    assert outcome.returncode == 0, outcome.stderr
+    assert "reached after" in outcome.stdout
+
+
+def test_own_cluster_is_as_described(tmp_path):
+    write_study(CLUSTERS, tmp_path)
+    (line,) = [line for line in shown(CLUSTERS) if "my_study" in line]
+    outcome = command(*arguments(line, tmp_path), *QUICK, "budget.epochs=0.2", runs_dir=tmp_path / "runs")
+    assert outcome.returncode == 0, outcome.stderr
+    assert "sim-all_reduce-lab-w6-s0" in outcome.stdout
+
+
+def test_a_run_takes_the_guides_disturbances_and_ends_with_the_death(tmp_path):
+    settings = re.findall(r"^\| `'(hardware\..*)'` \|", page(CLUSTERS), re.M)
+    assert len(settings) == 5
+    chosen = ["algorithm=all_reduce", "problem=digits_mlp", "hardware=sim_ethernet"]
+    outcome = command(*chosen, *settings, *QUICK, runs_dir=tmp_path)
+    assert outcome.returncode == 1
+    assert "rank 3 died at 0.01 s" in outcome.stderr
+
+
+def test_own_metrics_are_recorded(tmp_path):
+    """That of the page's problem, and the line that it adds to the algorithm of another page."""
+    write_study(ALGORITHMS, tmp_path)
+    write_study(PROBLEMS, tmp_path)
+    (call,) = re.findall(r"`(worker\.measure\(.*)`", page(PROBLEMS))
+    measure = f"            {call}\n"
+    file = tmp_path / "my_study/my_local_sgd.py"
+    file.write_text(
+        file.read_text().replace("            gradient.zero_()\n", f"{measure}            gradient.zero_()\n")
+    )
+    (line,) = shown(f"{PROBLEMS}#A problem as a class")
+    own = [*arguments(line, tmp_path), "algorithm=my_local_sgd"]
+    outcome = command(*own, *QUICK, "budget.epochs=0.2", runs_dir=tmp_path / "runs")
+    assert outcome.returncode == 0, outcome.stderr
+    (found,) = (tmp_path / "runs").rglob("summary.json")
+    summary = json.loads(found.read_text())
+    assert summary["train/weight_norm"] > 0 and summary["train/gradient_norm_mean"] > 0
+
+
+def executed(line):
+    """Run the real command always, and the rest when asked for, because other tests do the like."""
+    return pytest.param(line, marks=() if "=cpu" in line else pytest.mark.slow)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("line", [executed(line) for line in shown(f"{TUNE}#Search within one run")])
+def test_the_search_commands_of_the_guide_run(tmp_path, line):
+    small = ["problem.hidden_sizes=[4]", "budget.epochs=0.5", *QUICK]
+    outcome = command(*shlex.split(line), *small, runs_dir=tmp_path)
+    assert outcome.returncode == 0, outcome.stderr
+    assert len([*tmp_path.rglob("summary.json")]) == 1
+
+
+LAUNCHES = [
+    (guide, line)
+    for guide in ("docs/guides/launcher.md", "docs/guides/full_size.md")
+    for line in re.findall(r"^twinclock launch ([^#\n]*)", page(guide), re.M)
+]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("guide", "line"), LAUNCHES)
+def test_the_guides_own_script_runs(tmp_path, guide, line):
+    write_study(guide, tmp_path)
+    words = arguments(line.replace("sim_here", "sim_cpu"), tmp_path)  # which needs no calibration
+    outcome = module("harness.commands.launch", "tracking=none", *words)
+    assert outcome.returncode == 0, outcome.stderr
+    assert " a step (median" in outcome.stderr

@@ -1,0 +1,55 @@
+"""The README and the pages for look-up are executed: commands, and tables of what there is."""
+
+import re
+import shlex
+
+import pytest
+from commands import command
+from composed import options
+from pages import page, shown
+
+from experiments.manual.examples import examples
+
+README = page("README.md")
+SELDOM = "budget.observations=4"  # to evaluate a model takes longer than to train it
+LITTLE = [SELDOM, "budget.epochs=0.2", "tracking=files", "baseline=none"]  # other tests have a baseline
+FIRST = "algorithm=hogwild hardware=numa2"
+
+
+def test_first_command_prints_the_lines_that_the_readme_shows(tmp_path):
+    assert f"ARGS ?= {FIRST}\n" in page("Makefile")
+    (example,) = (each for each in examples(README) if each.commands == f"python run.py {FIRST}")
+    outcome = command(*FIRST.split(), "hardware.num_workers=2", SELDOM, runs_dir=tmp_path)
+    assert outcome.returncode == 0, outcome.stderr
+    assert len(example.excerpt(outcome.stdout).splitlines()) == len(example.shown.splitlines()), outcome.stdout
+
+
+NOT_HERE = (  # these need files, a certain processor or many minutes
+    "my_study|finetune|calibrated|download|hardware.simd|hardware.pin_policy|transformer_70b"
+)
+SELDOM_RUN = "-m |transformer_"  # other tests do the like
+
+
+def executed(line):
+    return pytest.param(line, marks=pytest.mark.slow if re.search(SELDOM_RUN, line) else ())
+
+
+COMMANDS = shown("README.md", "docs/reference/options.md", "docs/guides/clusters.md", "docs/guides/hogwild.md")
+COMMANDS += [line for line in shown("docs/reference/metrics.md") if "budget." in line]
+COMMANDS.remove(FIRST)
+
+
+@pytest.mark.slow(except_for=["algorithm=ddp --help"])
+@pytest.mark.parametrize("line", [executed(line) for line in COMMANDS if not re.search(NOT_HERE, line)])
+def test_commands_run(tmp_path, line):
+    outcome = command(*shlex.split(line), *([] if "--help" in line else LITTLE), runs_dir=tmp_path)
+    assert outcome.returncode == 0, outcome.stderr
+
+
+def test_table_names_every_algorithm():
+    (table,) = re.findall(r"^\| family \| .*?\n\n", README, re.M | re.S)
+    assert sorted(set(re.findall(r"`(\w+)`", table))) == options("algorithm")
+
+
+def test_is_short():
+    assert len(README.splitlines()) <= 120

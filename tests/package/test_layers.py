@@ -1,0 +1,176 @@
+"""Dependencies point one way, and folders show it: the commands are the roof, and `harness/core` is the floor."""
+
+import ast
+import functools
+import re
+from graphlib import TopologicalSorter
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+FLOOR = ("environment", "state", "inspection", "kernels", "data_files", "problems", "sampling", "core")
+BETWEEN = ("terminal", "records", "settings", "calibration", "tuning", "runner", "compare")
+ROOF = ("commands", "api", "deprecated")
+HARNESS = (*FLOOR, *BETWEEN, *ROOF)  # each folder imports only from those before it
+ABOVE_FLOOR = (*(f"harness.{folder}" for folder in (*BETWEEN, *ROOF)), "experiments", "tests")
+FORBIDDEN = {  # package -> what of this project it may not import
+    "algorithms": (*ABOVE_FLOOR, "hardware"),
+    "hardware": (*ABOVE_FLOOR, "algorithms"),
+    "hardware/real": ("hardware.simulated", "hardware.launcher"),
+    "hardware/simulated": ("hardware.launcher",),
+    **{f"harness/{folder}": ("hardware", "algorithms") for folder in FLOOR},
+    "harness": ("experiments", "tests"),
+    "twinclock_imports": ("algorithms", "hardware", "harness", "experiments"),
+}
+FOR_TYPES = {"harness/core/worker/program.py": ["algorithms.base.Algorithm"]}  # what only type checkers import upwards
+INTO_DEPRECATED = {  # the three places at which live code enters harness/deprecated, and the module that each uses
+    "twinclock_imports/shared_names.py": "harness.deprecated.old_names",  # an old name is looked up
+    "harness/rules.py": "harness.deprecated.subclasses",  # a subclass defines an old hook
+    "harness/records/canonical.py": "harness.deprecated.manifests",  # a stored run is compared
+}
+ONLY_IN = {
+    "wandb": "harness/records/wandb_runs.py",
+    "wandb_workspaces": "harness/records/wandb_workspace.py",
+    "simpy": "hardware/simulated/",
+    "hydra": ("harness/", "run.py"),
+}
+
+
+@functools.cache
+def parsed(path):
+    return ast.parse(path.read_text())
+
+
+def imports(path, for_types=True):
+    """Return what a file imports, also inside functions, except for its entry in `INTO_DEPRECATED`.
+
+    `for_types` includes what only type checkers import.
+    """
+    found, nodes = [], [parsed(path)]
+    for node in nodes:
+        if isinstance(node, ast.Import):
+            found += [alias.name for alias in node.names]
+        elif isinstance(node, ast.ImportFrom) and node.module:
+            found += [f"{node.module}.{alias.name}" for alias in node.names]
+        elif for_types or not (isinstance(node, ast.If) and getattr(node.test, "id", "") == "TYPE_CHECKING"):
+            nodes += (each for each in ast.iter_child_nodes(node) if not isinstance(each, ast.expr))
+    entry = INTO_DEPRECATED.get(path.relative_to(ROOT).as_posix(), "")
+    return [module for module in found if not within(module, [entry])]
+
+
+def sources(package):
+    return [ROOT / package] if package.endswith(".py") else sorted((ROOT / package).rglob("*.py"))
+
+
+def within(module, names):
+    return any(module == name or module.startswith(name + ".") for name in names)
+
+
+@pytest.mark.slow(
+    except_for=[
+        "hardware/real",
+        "hardware/simulated",
+        "harness/environment",
+        "harness/state",
+        "harness/inspection",
+        "harness/kernels",
+        "harness/data_files",
+        "harness/sampling",
+        "harness/core",
+        "twinclock_imports",
+    ]
+)
+@pytest.mark.parametrize("package", FORBIDDEN)
+def test_layer_imports_nothing_above_it(package):
+    for path in sources(package):
+        if path.is_relative_to(ROOT / "harness/deprecated"):  # it has the old interfaces of the experiments too
+            continue
+        allowed = FOR_TYPES.get(path.relative_to(ROOT).as_posix(), [])
+        assert [module for module in imports(path) if within(module, FORBIDDEN[package])] in ([], allowed), path
+
+
+def test_folders_of_the_harness_import_only_from_those_below_them():
+    assert {path.parent.name for path in ROOT.glob("harness/*/__init__.py")} == set(HARNESS)
+    for index, folder in enumerate(HARNESS, 1):
+        above = [f"harness.{each}" for each in HARNESS[index:]]
+        for path in sources(f"harness/{folder}"):
+            assert not [module for module in imports(path) if within(module, above)], path
+
+
+def refuse_cycles_of_folders(package):
+    """Raise a CycleError if folders import each other. Folders inside folders count, and imports for types too."""
+    folders = {".".join(path.parent.relative_to(ROOT).parts) for path in sources(package)}
+    graph = {folder: set() for folder in folders}
+    for path in sources(package):
+        own = ".".join(path.parent.relative_to(ROOT).parts)
+        for module in imports(path):
+            around = [folder for folder in folders if within(module, [folder])]
+            graph[own] |= {max(around, key=len, default=own)} - {own}
+    TopologicalSorter(graph).prepare()  # its CycleError lists the folders
+
+
+def test_no_two_folders_of_the_harness_import_each_other():
+    refuse_cycles_of_folders("harness")
+
+
+def test_no_two_folders_of_the_parts_import_each_other():
+    refuse_cycles_of_folders("algorithms/parts")
+
+
+def test_no_part_imports_an_algorithm():
+    allowed = ["algorithms.parts", "algorithms.base", "algorithms.flat"]
+    found = [(path.name, module) for path in sources("algorithms/parts") for module in imports(path)]
+    assert not [each for each in found if within(each[1], ["algorithms", "twinclock"]) and not within(each[1], allowed)]
+
+
+@pytest.mark.parametrize("name", ["all_reduce", "local_sgd", "gossip", "hogwild", "parameter_server"])
+def test_the_basic_algorithms_import_only_public_names(name):
+    internal = ["algorithms", "hardware", "harness", "twinclock_imports"]
+    assert not [module for module in imports(ROOT / f"algorithms/{name}.py") if within(module, internal)]
+
+
+def test_live_code_enters_the_deprecated_folder_at_three_places():
+    """The text is searched, so that `import_module` counts too."""
+    live = ("algorithms", "hardware", "harness", "hydra_plugins", "twinclock_imports", "twinclock.py", "run.py")
+    paths = {path for package in live for path in sources(package)} - set(sources("harness/deprecated"))
+    found = {
+        (path.relative_to(ROOT).as_posix(), module)
+        for path in paths
+        for module in re.findall(r"harness(?:\.| import )deprecated[.\w]*", path.read_text())
+    }
+    assert found == set(INTO_DEPRECATED.items())
+
+
+def test_one_module_reads_the_global_configuration_of_hydra():
+    readers = [path for path in sources("harness") if "hydra.core.hydra_config.HydraConfig" in imports(path)]
+    assert readers == [ROOT / "harness/settings/invocation.py"]
+
+
+@pytest.mark.slow(except_for=["wandb_workspaces"])
+@pytest.mark.parametrize("module", ONLY_IN)
+def test_heavy_packages_are_imported_only_where_they_are_allowed(module):
+    for package in ("harness", "algorithms", "hardware", "run.py"):
+        for path in sources(package):
+            if module in {m.split(".")[0] for m in imports(path)}:
+                assert path.relative_to(ROOT).as_posix().startswith(ONLY_IN[module]), f"{path} imports {module}"
+
+
+def test_no_module_imports_itself_through_others():
+    paths = {
+        ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__"): path
+        for package in ("harness", "algorithms", "hardware", "experiments")
+        for path in sources(package)
+    }
+    graph = {}
+    for module, path in paths.items():
+        named = {name if name in paths else name.rpartition(".")[0] for name in imports(path, for_types=False)}
+        graph[module] = named & paths.keys() - {module}
+    TopologicalSorter(graph).prepare()  # its CycleError lists the modules
+
+
+def test_the_runner_never_probes_algorithms_or_hardware_with_getattr():
+    """What it needs of them is declared in their base classes."""
+    for path in sources("harness/runner"):
+        probes = re.findall(r'(?:get|has)attr\((?:\w+\.)?(?:algorithm|own|hardware), "\w+"', path.read_text())
+        assert not probes, path

@@ -1,0 +1,22 @@
+"""Imports what most processes of the tests need, in the servers that fork them.
+
+It computes nothing with torch, which would fix the vector instructions and start threads.
+"""
+
+import gc
+from importlib import import_module
+from pathlib import Path
+
+from caches import compile_once
+
+gc.disable()
+compile_once()
+for name in ("harness.commands.run.start", "hardware.real.machine", "sklearn.datasets", "torch._dynamo"):
+    import_module(name)
+for package in ("algorithms", "harness/problems"):
+    for path in sorted((Path(__file__).parents[2] / package).glob("[a-z]*.py")):
+        import_module(f"{package.replace('/', '.')}.{path.stem}")
+import_module("numba.core.registry").cpu_target.target_context.refresh()
+gc.freeze()  # so that no collection in a forked process touches, and so copies, these objects
+gc.set_threshold(20_000)
+gc.enable()

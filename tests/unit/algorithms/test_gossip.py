@@ -1,0 +1,96 @@
+"""Gossip: what one worker, the complete graph and push-sum come to."""
+
+from functools import cache
+from itertools import product
+
+import pytest
+import torch
+from composed import checked, execution, setup, typed_setup
+from simulated_ranks import results
+
+from algorithms.parts.mixing.graphs import Exponential, Star
+from algorithms.parts.mixing.matrices import Exchange
+from harness.errors import UserError
+from harness.runner.trial import average_snapshots
+
+SMALL = ["problem=least_squares", "problem.samples=240", "problem.features=10", "problem.condition=10.0"]
+SMALL += ["problem.dtype=float64", "budget.epochs=4", "budget.observations=3", "tracking=none"]
+STEP = ["algorithm.learning_rate=0.1", "algorithm.batch_size=6"]
+ALL = ["algorithm/mixing=complete", "algorithm.mixing.weighting=uniform", "algorithm.overlap=false"]
+
+
+@cache
+def models(*overrides):
+    """The average model at every milestone, shape (observations, parameters), and the consensus distances."""
+    composed = setup(*SMALL, *STEP, *overrides)
+    done = composed.machine.execute(composed.program(), lambda samples: None)
+    assert done.failure is None
+    observations, spreads = average_snapshots(done.observations, composed.num_workers)
+    return torch.stack([seen.parameters for seen in observations]), spreads
+
+
+@pytest.mark.slow(except_for=["sim_ethernet-stochastic_gradient_push"])
+@pytest.mark.parametrize(
+    ("hardware", "algorithm"),
+    [*product(["cpu", "sim_ethernet"], ["gossip", "stochastic_gradient_push"])],
+)
+def test_the_complete_graph_with_uniform_weights_is_all_reduce_sgd(algorithm, hardware):
+    there = [f"hardware={hardware}", "hardware.num_workers=3"]
+    expected, _ = models("algorithm=all_reduce", *there)
+    mine, spreads = models(f"algorithm={algorithm}", *ALL, *there)
+    # rtol 1e-12: the order of sums differs
+    torch.testing.assert_close(mine, expected, rtol=1e-12, atol=1e-13)
+    assert max(spread["stat/consensus_distance"] for spread in spreads) < 1e-24  # of rounding errors
+
+
+@pytest.mark.parametrize("mixing", [Star("uniform"), Exponential("uniform")], ids=["star", "exponential"])
+def test_push_sum_averages_to_the_true_mean(mixing):
+    workers, size = 5, 4
+    start = torch.randn(workers, size, dtype=torch.float64, generator=torch.Generator().manual_seed(0))
+
+    def push(worker):
+        pushed = torch.cat([start[worker.rank], torch.ones(1, dtype=torch.float64)])
+        (row,) = mixing.rows(workers, worker.rank)
+        for _ in range(80):
+            Exchange(pushed, row).finish()
+        return pushed[:-1] / pushed[-1], pushed[-1]
+
+    ends = results(push, workers)
+    for ratio, _ in ends:
+        torch.testing.assert_close(ratio, start.mean(dim=0), rtol=1e-9, atol=1e-12)
+    assert sum(weight.item() for _, weight in ends) == pytest.approx(workers, rel=1e-12)
+    unequal = max(weight.item() for _, weight in ends) > 1.5
+    assert unequal == isinstance(mixing, Star)  # there the sums alone would go elsewhere
+
+
+COMPRESSED = ["algorithm=stochastic_gradient_push", "algorithm/compression=qsgd", "algorithm/mixing=exponential"]
+
+
+def test_a_single_compressing_worker_sends_nothing():
+    alone, _ = models(*COMPRESSED, "hardware=sim_ethernet", "hardware.num_workers=1")
+    sequential, _ = models("algorithm=sgd", "hardware=sim_ethernet", "hardware.num_workers=1")
+    torch.testing.assert_close(alone, sequential, rtol=1e-12, atol=1e-13)
+
+
+def test_compressed_push_sum_refuses_a_changing_graph():
+    changing = [*COMPRESSED[:2], "algorithm/mixing=one_peer_exponential", "hardware=sim_ethernet"]
+    with pytest.raises(UserError, match="algorithm/mixing"):
+        typed_setup(*changing, "hardware.num_workers=4", *SMALL)
+    typed_setup(*changing, "hardware.num_workers=2", *SMALL)  # who have but one neighbour
+
+
+def test_consensus_step_without_compression_gets_a_note():
+    chosen = ["algorithm=stochastic_gradient_push", "algorithm.consensus_step=0.5", "hardware=sim_ethernet", *SMALL]
+    notice = "algorithm.consensus_step=0.5 has no effect with algorithm/compression=none"
+    assert notice in checked(*chosen)[1]
+    assert notice not in checked(*chosen, "algorithm/compression=half", "hardware.num_workers=2")[1]
+
+
+def test_bytes_sent_follow_the_number_of_neighbours():
+    done = execution("algorithm=gossip", *SMALL, *STEP, "hardware=sim_ethernet", "hardware.num_workers=5")
+    assert [report.sent_bytes for report in done.workers] == [240 * 4 // 30 * 2 * 10 * 8] * 5
+
+
+def test_the_summary_has_the_spectral_gap():
+    composed = setup("algorithm=gossip", *SMALL, "hardware=sim_ethernet", "hardware.num_workers=3")
+    assert composed.preflight.metrics == {"mixing/spectral_gap": pytest.approx(1)}

@@ -1,0 +1,176 @@
+import bz2
+import gzip
+import http.server
+import threading
+import unicodedata
+from functools import partial
+
+import pytest
+from patience import PATIENCE_S
+
+from harness.data_files.datasets import find, find_folder
+from harness.data_files.libsvm import read
+from harness.errors import UserError
+
+TEXT = b"+1 1:0.5 3:2\n-1 2:1\n+1 4:0.25\n"
+
+
+@pytest.fixture(autouse=True)
+def places(tmp_path, monkeypatch):
+    """A computer of its own: current folder, two data folders and a cache, all empty."""
+    for name in ("here", "one", "two", "cache"):
+        (tmp_path / name).mkdir()
+    monkeypatch.chdir(tmp_path / "here")
+    monkeypatch.setenv("TWINCLOCK_DATA", f"{tmp_path / 'one'}:{tmp_path / 'two'}")
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    for variable in ("http_proxy", "https_proxy", "HTTP_PROXY", "HTTPS_PROXY"):
+        monkeypatch.delenv(variable, raising=False)
+    return tmp_path
+
+
+class Handler(http.server.SimpleHTTPRequestHandler):
+    """Serves a folder; /short.txt breaks off."""
+
+    def log_message(self, format, *arguments):
+        pass
+
+    def do_GET(self):
+        if self.path != "/short.txt":
+            return super().do_GET()
+        self.send_response(200)
+        self.send_header("Content-Length", str(len(TEXT) + 100))
+        self.end_headers()
+        self.wfile.write(TEXT)
+
+
+@pytest.fixture
+def server(places):
+    (places / "served").mkdir()
+    handler = partial(Handler, directory=str(places / "served"))
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+        thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
+        thread.start()
+        yield places / "served", f"http://127.0.0.1:{server.server_port}"
+        server.shutdown()
+        thread.join(PATIENCE_S)
+
+
+@pytest.mark.parametrize("spelling", ["toy.txt", "toy.txt.gz", "toy.txt.zip"])
+@pytest.mark.parametrize("stored", ["toy.txt", "toy.txt.gz", "toy.txt.zip"])
+def test_names_match_with_and_without_compression(places, spelling, stored):
+    (places / "two" / stored).write_bytes(b"")
+    assert find(spelling, download=False) == places / "two" / stored
+
+
+def test_folders_are_searched_in_order(places):
+    order = ["here", "one", "two", "cache/twinclock"]
+    (places / "cache/twinclock").mkdir()
+    for folder in order:
+        (places / folder / "toy").write_bytes(b"")
+    for folder in order:
+        found = find("toy", download=False)
+        assert found == places / folder / "toy"
+        found.unlink()
+
+
+def test_absolute_path_is_taken_as_it_is(places):
+    (places / "elsewhere").write_bytes(b"")
+    (places / "elsewhere.gz").write_bytes(b"")
+    assert find(str(places / "elsewhere.gz"), download=False) == places / "elsewhere.gz"
+
+
+@pytest.mark.parametrize("forms", [("NFC", "NFD"), ("NFD", "NFC")])
+def test_names_match_in_either_unicode_normal_form(places, forms):
+    stored, typed = (unicodedata.normalize(form, "données.txt") for form in forms)
+    (places / "here" / stored).write_bytes(b"")
+    assert find(typed, download=False) == places / "here" / stored
+
+
+def test_an_archive_in_place_of_a_folder_is_refused(places):
+    (places / "here" / "cifar.tar.gz").write_bytes(b"")
+    with pytest.raises(UserError, match=r"^problem.path='cifar.tar.gz'"):
+        find_folder("cifar.tar.gz")
+
+
+def test_tilde_expands_to_the_home_folder(places, monkeypatch):
+    monkeypatch.setenv("HOME", str(places / "one"))
+    (places / "one" / "toy").write_bytes(b"")
+    assert find("~/toy", download=False) == places / "one" / "toy"
+
+
+def test_missing_file_names_every_place_and_the_fix(places):
+    with pytest.raises(UserError) as error:
+        find("toy.txt", download=True, field="problem.test_path")
+    tried = ", ".join(f"{places}/{folder}/toy.txt" for folder in ("here", "one", "two", "cache/twinclock"))
+    assert all(part in str(error.value) for part in ("problem.test_path='toy.txt'", tried, ".gz", "TWINCLOCK_DATA"))
+
+
+@pytest.mark.parametrize(
+    ("name", "file"),
+    [
+        ("a9a", "a9a"),
+        ("w8a.t", "w8a.t"),
+        ("rcv1_train.binary", "rcv1_train.binary.bz2"),
+        ("real-sim.bz2", "real-sim.bz2"),
+    ],
+)
+def test_a_well_known_dataset_is_not_downloaded_unasked(name, file):
+    page = "https://www.csie.ntu.edu.tw/~cjlin/libsvmtools/datasets/binary/"
+    with pytest.raises(UserError) as error:
+        find(name, download=False)
+    assert str(error.value).endswith(f"or set problem.download=true to fetch {page}{file}")
+
+
+def test_a_well_known_dataset_is_downloaded_once(server, places, monkeypatch):
+    folder, address = server
+    (folder / "rcv1_train.binary.bz2").write_bytes(bz2.compress(TEXT))
+    monkeypatch.setattr("harness.data_files.datasets._PAGE", address + "/")
+    fetched = find("rcv1_train.binary", download=True)
+    assert fetched == places / "cache/twinclock/rcv1_train.binary.bz2"
+    (folder / "rcv1_train.binary.bz2").unlink()
+    assert find("rcv1_train.binary", download=False) == fetched
+    assert len(read([fetched])[0][0]) == 3
+
+
+def test_urls_with_the_same_file_name_are_cached_separately(server):
+    folder, address = server
+    for name in ("a", "b"):
+        (folder / name).mkdir()
+        (folder / name / "toy.gz").write_bytes(gzip.compress(TEXT if name == "a" else b"+1 1:1\n-1 1:2\n"))
+    found = [find(f"{address}/{name}/toy.gz", download=True) for name in ("a", "b")]
+    assert [len(read([path])[0][0]) for path in found] == [3, 2]
+
+
+def test_a_url_is_not_downloaded_unasked(server):
+    folder, address = server
+    (folder / "toy").write_bytes(TEXT)
+    with pytest.raises(UserError, match=f"set problem.download=true to fetch {address}/toy$"):
+        find(f"{address}/toy", download=False)
+
+
+@pytest.mark.parametrize(
+    ("name", "reason"),
+    [("absent.txt", "404"), ("short.txt", f"broke after {len(TEXT)} of {len(TEXT) + 100} bytes")],
+)
+def test_a_failed_download_is_reported_in_one_sentence_and_leaves_no_file(server, places, name, reason):
+    with pytest.raises(UserError) as error:
+        find(f"{server[1]}/{name}", download=True)
+    message = str(error.value)
+    assert reason in message and f"check the network, or put the file at {places}/cache/twinclock/" in message
+    assert list((places / "cache/twinclock").iterdir()) == []
+
+
+def test_a_refused_connection_tells_the_user_to_check_the_network(places):
+    with http.server.HTTPServer(("127.0.0.1", 0), Handler) as closed:
+        port = closed.server_port
+    with pytest.raises(UserError, match=r"could not be fetched .*refused.*: check the network"):
+        find(f"http://127.0.0.1:{port}/toy", download=True)
+
+
+def test_a_download_that_was_cut_off_later_is_fetched_again_if_that_is_allowed(server):
+    folder, address = server
+    (folder / "toy").write_bytes(TEXT)
+    find(f"{address}/toy", download=True).write_bytes(TEXT.splitlines(keepends=True)[0])
+    with pytest.raises(UserError, match=r"is cut off .* problem.download=true"):
+        find(f"{address}/toy", download=False)
+    assert find(f"{address}/toy", download=True).read_bytes() == TEXT

@@ -1,0 +1,125 @@
+"""The help: one screen first, and every option and setting for those who ask."""
+
+import re
+from typing import get_args
+
+import pytest
+from commands import ROOT
+from composed import options
+
+from algorithms.parts.shared_memory.layout import LAYOUTS
+from algorithms.parts.shared_memory.precision import PRECISIONS
+from algorithms.parts.shared_memory.replicas import MERGES, SHARING
+from harness.commands.run.help_page import GROUPS, WIDTH, description, help_page
+from harness.kernels.access import LOCKING
+from harness.rules import hints_of
+from harness.sampling.policies import DataPolicy
+from harness.settings.commented_yaml import settings
+from harness.terminal.commands import typed
+
+OWN = """# Mine: an algorithm of my own.
+defaults:
+  - ddp
+  - optimizer@second: adam
+  - _self_
+
+# samples that I like
+batch_size: 7
+period: 'on'  # of mine
+"""
+
+
+def flat(text):
+    """Its words, wherever lines are broken."""
+    return " ".join(text.split())
+
+
+def test_the_first_screen_fits_and_lists_all_options():
+    lines = help_page(["--help"]).splitlines()
+    assert len(lines) <= 45 and max(map(len, lines)) <= WIDTH
+    words = flat(" ".join(lines)).split()
+    missing = {name for group in GROUPS if "/" not in group for name in options(group)} - set(words)
+    assert not missing
+
+
+def test_each_help_command_on_the_first_screen_shows_a_different_page():
+    asked = re.findall(rf"^  {typed('run')} (.*--help)", help_page(["--help"]), re.M)
+    assert len({help_page(each.split()) for each in asked}) == len(asked) == 5
+
+
+def test_every_option_has_a_description():
+    text = flat(help_page(["all", "--help"]))
+    for group in GROUPS:
+        for option in options(group):
+            assert flat(f"{group}={option} {description(ROOT / 'conf' / group / f'{option}.yaml')}") in text
+
+
+@pytest.mark.parametrize(
+    ("setting", "values"),
+    [
+        ("algorithm.sharing=shared", SHARING),
+        ("algorithm.merge=delta_sum", MERGES),
+        ("algorithm.locking=none", LOCKING),
+        ("algorithm.layout=as_given", LAYOUTS),
+        ("algorithm.precision=full", PRECISIONS),
+        ("data.order=index", get_args(hints_of(DataPolicy)["order"])),
+    ],
+)
+def test_help_for_several_options_lists_their_settings_values(setting, values):
+    text = flat(help_page(["algorithm=hogwild", "data=partitioned", "--help"]))
+    comment = text.partition(f"{setting} ")[2].partition("=")[0]
+    assert [value for value in values if value not in comment] == []
+
+
+def test_parts_are_listed_with_their_settings_and_alternatives():
+    text = flat(help_page(["algorithm=diloco", "--help"]))
+    assert "algorithm/optimizer@algorithm.outer=nesterov" in text and "algorithm.outer.momentum=0.9" in text
+    (part,) = re.findall(r"algorithm/optimizer=adamw (.*?) algorithm\.", text)
+    assert [name for name in options("algorithm/optimizer") if name != "adamw" and name not in part] == []
+
+
+def test_a_users_own_option_is_listed_with_what_it_changes(tmp_path, monkeypatch):
+    (tmp_path / "algorithm").mkdir()
+    (tmp_path / "algorithm/mine.yaml").write_text(OWN)
+    arguments = ["--config-dir", str(tmp_path), "--help"]
+    monkeypatch.setattr("sys.argv", ["run.py", *arguments])
+    assert " mine " in flat(help_page(arguments))
+    text = flat(help_page([*arguments, "algorithm=mine"]))
+    for row in (
+        "Mine: an algorithm of my own.",
+        "algorithm.batch_size=7 samples that I like",
+        "algorithm.period='on' of mine",
+        "algorithm.bucket_bytes=26214400",
+        "algorithm/optimizer@algorithm.second=adam",
+        "algorithm.second.beta1=0.9",
+    ):
+        assert row in text
+
+
+def test_an_experiment_shows_what_it_sets():
+    text = help_page(["experiment=smallest", "--help"])
+    assert "\n  problem=least_squares " in text and "\n  budget.epochs=1.0" in text
+
+
+def test_values_keep_their_quotes_and_lists_are_shown_on_one_line():
+    text = "a: 'on'\nb:\n  - [1, 2.0]\n  - x  # é\nc: {}  # none\nd: ${a}\n"
+    assert {each.name: each.value for each in settings(text)} == {
+        "a": "'on'",
+        "b": "[[1, 2.0], x]",
+        "c": "{}",
+        "d": "${a}",
+    }
+
+
+def test_hints_name_the_command_in_a_form_that_works_in_the_users_shell(tmp_path, monkeypatch):
+    script = tmp_path / ".venv/bin/twinclock"
+    monkeypatch.setattr("harness.terminal.commands.SCRIPT", script)
+    monkeypatch.chdir(ROOT)
+    assert (typed("run"), typed("tune")) == ("python run.py", "python -m harness.commands.tune")  # not installed
+    script.parent.mkdir(parents=True)
+    script.touch(0o755)
+    monkeypatch.chdir(tmp_path)
+    assert typed("tune") == ".venv/bin/twinclock tune"
+    assert max(map(len, help_page(["--help"]).splitlines())) <= WIDTH
+    monkeypatch.setenv("PATH", str(script.parent))
+    assert typed("tune") == "twinclock tune"

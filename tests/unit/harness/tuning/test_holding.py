@@ -1,0 +1,106 @@
+"""A run that only touches its target wins nothing, and the sequential baseline can win."""
+
+import math
+from dataclasses import replace
+
+import pytest
+from trained_runs import curve, write_baseline, write_trained
+
+import twinclock
+from harness.commands.tune import lines
+from harness.commands.tune.answer import Contest
+from harness.commands.tune.cases import baselines_of, rows_of
+from harness.commands.tune.study import Winner
+from harness.records.record import Record
+from harness.runner.objective import read_objective
+from harness.runner.tuned import try_setup
+from harness.target import HOLDING_GROWTH, Target
+from harness.tuning.learning_rate import RateSearch
+from harness.tuning.trials import BATCH, RATE, Result, driven
+
+ACCURATE = Target(None, "eval/accuracy", 0.84)
+
+
+def make_rows(*accuracies):
+    steps = curve(1, epochs=len(accuracies), rows=len(accuracies), batch=1000)
+    return [row | {"eval/accuracy": each} for row, each in zip(steps, (0.1, *accuracies), strict=True)]
+
+
+@pytest.fixture(scope="module")
+def row():
+    problem = "problem=least_squares", "problem.samples=400", "problem.features=4", "problem.condition=4"
+    workers = "hardware=sim_ethernet", "hardware.num_workers=2", "algorithm.batch_size=8"
+    return rows_of(["algorithm=all_reduce", *problem, *workers, "target.loss=0.1", "tracking=files"], [], None)[0][0]
+
+
+def make_winner(folder, row, curves, *settings):
+    runs = {
+        seed: Result(1.0, 1.0, record=str(write_trained(folder / f"{seed}", "sgd", rows, seed=seed)), spent_epochs=1.0)
+        for seed, rows in enumerate(curves)
+    }
+    return Winner(row, None, (*settings, (RATE, 0.1)), runs)
+
+
+@pytest.mark.parametrize(
+    ("accuracies", "steps"),
+    [
+        ((0.84, 0.83, 0.85, 0.82, 0.86), 1),
+        ((0.84, 0.85, 0.85, 0.85, 0.79, 0.86), 1),
+        ((0.84, 0.47, 0.84, 0.85, 0.85, 0.85, 0.85), 3),
+        ((0.84, 0.8, 0.8, 0.8, 0.84, 0.85, 0.85, 0.85, 0.85), 5),
+    ],
+)
+def test_the_first_crossing_that_later_probes_confirm_counts(accuracies, steps):
+    initial, *probes = make_rows(*accuracies)
+    found = ACCURATE.summary([initial, probes[-1]], probes)
+    assert found["stat/steps_to_target"] == pytest.approx(steps) and "target/lost" not in found
+    assert ACCURATE.is_confirmed(initial, probes) and not ACCURATE.is_confirmed(initial, probes[:-1])
+
+
+def test_a_trial_trains_on_until_it_has_held_its_target(row):
+    whole = try_setup(row.setup, 0, 100.0)
+    cut = try_setup(row.setup, 0, 1.05 * whole.epochs)
+    assert whole.spent_epochs >= HOLDING_GROWTH * whole.epochs and not whole.is_cut_short
+    assert cut.epochs == whole.epochs and cut.is_cut_short
+
+
+def test_the_search_does_not_follow_a_rate_whose_trial_ended_while_it_touched_the_target():
+    def run(trial):
+        rate = dict(trial.settings)[RATE]
+        missed = Result(left=0.5, spent_epochs=trial.stop_epochs)
+        if rate > 1:
+            return replace(missed, epochs=0.9, is_cut_short=True) if trial.stop_epochs == 1 else missed
+        return replace(missed, epochs=2 / rate) if trial.stop_epochs >= 2 / rate else missed
+
+    best = driven(RateSearch("", ()).run(1.0, 1.0, is_near=False), lambda trials: [*map(run, trials)])
+    assert best.rate == 1 and best.epochs == pytest.approx(2)
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_a_comparison_ranks_a_run_that_falls_back_as_a_miss(tmp_path, is_old):
+    record = Record(write_trained(tmp_path / "a", "touching", make_rows(0.84, 0.85, 0.47), target=ACCURATE))
+    assert read_objective(record.summary(), "target/time_s") == math.inf
+    if is_old:
+        record.finish({key: each for key, each in record.summary().items() if key != "target/lost"}, "finished")
+    assert "no run held the target" in repr(twinclock.compare(tmp_path))
+    write_trained(tmp_path / "b", "steady", make_rows(0.5, 0.85, 0.83), target=ACCURATE)
+    text = repr(twinclock.compare(tmp_path))
+    assert "fastest simulated: steady" in text and "not held: 1 run" in text
+
+
+@pytest.mark.parametrize(("needs", "fastest"), [(1, "the sequential baseline, in about 1 virtual s: 2"), (3, "ddp")])
+def test_the_baseline_can_win_a_comparison(tmp_path, needs, fastest):
+    write_trained(tmp_path / "run", "ddp", curve(2), write_baseline(tmp_path, "sgd", curve(needs)))
+    assert f"fastest simulated: {fastest}" in repr(twinclock.compare(tmp_path))
+
+
+def test_the_answer_of_a_tuning_has_a_winning_baseline_a_wide_interval_and_the_cause_of_an_efficiency(tmp_path, row):
+    (sequential,) = baselines_of([row])
+    baseline = make_winner(tmp_path / "baseline", sequential, [curve(4, epoch_s=0.25)] * 2, (BATCH, 64))
+    contest = Contest([baseline, make_winner(tmp_path / "row", row, [curve(1), curve(4)])])
+    said = dict(lines.sentences(contest, []))
+    assert said["fastest"].startswith("the sequential baseline, 1 virtual s: 2x as fast as all_reduce")
+    assert said["efficiency"].startswith("2.00 for all_reduce") and "larger batch, 64" in said["efficiency"]
+    (cells,) = lines.table(contest)
+    assert " to " in cells["95% interval"] and " to " in cells["its interval"]
+    assert contest.entry(contest.rows[0])["loses_to_baseline"]
