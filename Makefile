@@ -92,4 +92,4 @@ endif
 KERNELS := tests/support/compile_kernels.py $(wildcard harness/kernels/*.py hardware/simulated/shared_memory/*.py)
 .venv/usual-kernels .venv/all-kernels: .venv/%-kernels: $(KERNELS) | .venv/run
 	PYTHONPATH=.$${PYTHONPATH:+:$$PYTHONPATH} .venv/bin/python tests/support/compile_kernels.py $*
-	touch $@
+	touch .venv/usual-kernels $@

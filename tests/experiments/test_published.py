@@ -117,6 +117,7 @@ def test_ssp_gains_on_a_permanent_straggler_only_once_and_not_every_epoch():
     assert gained_s(6) < 1.2 * gained_s(2)
 
 
+@pytest.mark.slow
 def test_strong_scaling_speeds_up_and_then_slows_down():
     short = ("budget.epochs=0.5", "budget.observations=1")
     few, peak, many = (

@@ -13,6 +13,7 @@ from experiments.benchmarks.published_runs import settings_of
 HEADER = "# a comment\ngpus\tlayers\twidth\theads\tseq\tglobal_batch\ttp\tframework\tstatus\tstep_s\tallocated_gib\n"
 
 
+@pytest.mark.slow
 def test_errors_are_relative_to_published_figures_and_unmodelled_rows_are_counted(tmp_path, monkeypatch, capsys):
     row = dict(zip(HEADER.split()[3:10], map(str, (2, 1, 64, 2, 32, 2, 2)), strict=True)) | {"vocabulary": "256"}
     found, cells = published_steps.compared(row, []), "\t".join([*row.values()][:-1])

@@ -92,6 +92,7 @@ def test_a_block_mask_too_large_to_compute_has_its_true_blocks(launch):
     assert done.words.count("BlockMask without true values") == 1 and "timed for 100.0% of all blocks" in done.words
 
 
+@pytest.mark.slow
 def test_a_scripts_own_fake_tensors_take_memory_and_their_dtensors_communicate(launch):
     text = f"""{START}
     from torch._subclasses.fake_tensor import FakeTensorMode

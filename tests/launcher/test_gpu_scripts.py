@@ -125,6 +125,7 @@ def test_gpu_properties_match_the_hardware_file(launch):
     assert said[4].startswith("CUDA out of memory. Tried to allocate 1024.00 MiB. GPU 0 has a total capacity of 953.67")
 
 
+@pytest.mark.slow
 def test_gpu_host_and_copies_are_all_timed(launch):
     lines = launch(
         """
@@ -296,6 +297,7 @@ def test_spawn_calls_the_function_once_in_each_rank(launch):
     assert launch(script) == ["[rank0] 0 cuda:0", "[rank1] 1 cuda:1"]
 
 
+@pytest.mark.slow
 def test_a_script_without_cuda_calls_is_timed_on_the_accelerator(launch):
     script = """
         import time, torch

@@ -45,6 +45,7 @@ def test_messages_keep_the_order_of_nccl(group, lines, error, tmp_path, capsys):
     assert failure is None if error is None else error in failure
 
 
+@pytest.mark.slow
 def test_indices_and_generators_must_be_on_the_gpu(tmp_path, capsys):
     text = """
 import pytest, torch

@@ -58,6 +58,7 @@ def test_a_launcher_that_does_more_is_refused_with_a_command_that_is_accepted(co
     assert launches(shlex.split(typed.partition("twinclock launch")[2]))
 
 
+@pytest.mark.slow
 def test_a_script_cannot_start_a_launcher(launch):
     done = launch(
         """

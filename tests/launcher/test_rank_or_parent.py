@@ -55,7 +55,7 @@ WAITS = {
 }
 
 
-@pytest.mark.slow(except_for=["cpu-event"])
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hardware", "wait"),
     [*product([SIMULATED, REAL], WAITS)],
@@ -69,6 +69,7 @@ def test_rank_0_can_wait_for_the_file_of_another_rank(launch, hardware, wait):
     assert_ran_in_both_ranks(launch(HEAD + script, f"--hardware {hardware} --num-workers 2"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pause", ["time.sleep(0.01)", "threading.Event().wait(0.1)"])
 def test_a_script_that_never_reads_its_rank_can_wait_too(launch, monkeypatch, pause):
     monkeypatch.setattr(waiting, "IDLE_S", 0.5)
@@ -81,7 +82,7 @@ def test_a_script_that_never_reads_its_rank_can_wait_too(launch, monkeypatch, pa
     assert_ran_in_both_ranks(launch(HEAD + script, "--num-workers 2"))
 
 
-@pytest.mark.slow(except_for=["cpu-fork"])
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hardware", "method"),
     [*product([SIMULATED, REAL], ["fork", "spawn", "forkserver"])],

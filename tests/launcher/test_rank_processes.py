@@ -52,7 +52,7 @@ def launch(tmp_path, capsys):
     return run
 
 
-@pytest.mark.slow(except_for=["longer_buffer", "only_master_prints"])
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore")  # those of other packages
 @pytest.mark.parametrize("name", [pytest.param(name, marks=NEEDS.get(name, ())) for name in RIGHT])
 def test_scripts_that_rely_on_separate_processes_work(launch, name, tmp_path, monkeypatch):
@@ -237,6 +237,7 @@ def test_pdb_stops_in_the_rank_that_is_shown(tmp_path):
     assert "(Pdb) 42\n" in printed and "[rank1] after 7\n" in printed
 
 
+@pytest.mark.slow
 def test_a_rank_forks_unless_its_script_sets_another_start_method(launch, monkeypatch):
     as_in_python_3_14 = {"_default_context": multiprocessing.get_context("forkserver"), "_actual_context": None}
     for name, value in as_in_python_3_14.items():
@@ -268,6 +269,7 @@ def test_async_save_works_during_training(launch, tmp_path):
     assert lines == [f"[rank{rank}] [5.0, 5.0, 5.0]" for rank in range(2)]
 
 
+@pytest.mark.slow
 def test_the_users_number_of_threads_stays(launch, monkeypatch):
     monkeypatch.setenv("OMP_NUM_THREADS", "3")
     names = ("OMP_NUM_THREADS", "ROLE_NAME", "TORCHELASTIC_RESTART_COUNT", "TORCHELASTIC_MAX_RESTARTS")

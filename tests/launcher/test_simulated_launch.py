@@ -180,7 +180,7 @@ def test_any_backend_gives_torchs_error_after_a_death(script, launch, backend, h
     assert lines[0].startswith(f"[rank0] {words}") and "rank 1 died at 2 s" in lines[0]
 
 
-@pytest.mark.slow(except_for=['"nccl"-600'])
+@pytest.mark.slow
 @pytest.mark.parametrize(("backend", "after_s"), [('"nccl"', 600), ('"gloo"', 1800), ("", 1800)])
 def test_the_default_timeout_is_torchs(script, launch, backend, after_s):
     path = script(f"""
@@ -208,7 +208,7 @@ STORES = {
 }
 
 
-@pytest.mark.slow(except_for=["default"])
+@pytest.mark.slow
 @pytest.mark.parametrize("made", STORES.values(), ids=STORES)
 def test_a_rank_that_waits_for_a_key_lets_the_others_run(script, launch, made):
     path = script(f"""
@@ -235,6 +235,7 @@ def test_a_rank_that_waits_for_a_key_lets_the_others_run(script, launch, made):
     assert lines.count("[rank1] True False False") == 1 and "[rank0] b'other' [b'other', b'3']" in lines
 
 
+@pytest.mark.slow
 def test_a_key_deleted_before_it_is_set_is_waited_for(script, launch):
     path = script("""
         import time
@@ -325,6 +326,7 @@ def test_a_distributed_checkpoint_is_saved_and_loaded(script, launch, tmp_path):
     assert status == 0 and [line for line in lines if line.endswith("True")] == [f"[rank{i}] True" for i in range(3)]
 
 
+@pytest.mark.slow
 def test_a_device_mesh_makes_its_groups(script, launch):
     path = script("""
         import torch, torch.distributed as dist
@@ -452,6 +454,7 @@ def virtual_s(words):
     return float(value) * {"s": 1, "ms": 1e-3, "µs": 1e-6}[unit]
 
 
+@pytest.mark.slow
 def test_compiled_code_runs_operator_by_operator(script):
     lines, words = launched(script(COMPILED))
     assert lines == ["[rank0] 16.0 1.0", "[rank1] 16.0 1.0"]
@@ -501,6 +504,7 @@ def test_a_loop_that_polls_ends(script, launch):
         assert status == 0 and [line[8:] for line in lines] == ["True True"] * 2, lines
 
 
+@pytest.mark.slow
 def test_a_loop_that_sleeps_can_be_interrupted(script):
     path = script("""
         import sys, time
@@ -575,6 +579,7 @@ def test_a_forked_worker_has_the_clock_and_the_cores_of_the_host(script, launch)
     assert launch(path, workers=1)[1][-1] == "[rank0] True"
 
 
+@pytest.mark.slow
 def test_a_process_that_is_not_recognised_as_a_rank_makes_no_group(script, launch):
     path = script("""
         import multiprocessing
@@ -608,6 +613,7 @@ def test_a_rank_or_world_size_that_contradicts_the_launcher_is_refused(script, l
     assert re.search("rank [01] of 2", errors) and "RANK and WORLD_SIZE, at " in errors
 
 
+@pytest.mark.slow
 def test_a_rank_has_signals_and_a_profiler_of_its_own(script, launch):
     path = script("""
         import os, signal
@@ -622,7 +628,7 @@ def test_a_rank_has_signals_and_a_profiler_of_its_own(script, launch):
     assert lines == ["[rank0] heard 0", "[rank0] True", "[rank1] heard 1", "[rank1] True"]
 
 
-@pytest.mark.slow(except_for=["torch.ones(3, device='cuda')"])
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["torch.cuda.set_device(0)", "torch.ones(3, device='cuda')", "torch.ones(3).cuda()"])
 def test_a_cuda_script_on_cpu_hardware_gets_advice(script, launch, line):
     path = script(f"import torch; assert not torch.cuda.is_available()\n{line}")
@@ -676,6 +682,7 @@ def test_random_numbers_are_per_rank(script, launch):
     assert launch(path, log="0")[1] == shown[0]
 
 
+@pytest.mark.slow
 def test_default_dtype_and_directory_are_per_rank(script, launch):
     path = script("""
         import os
@@ -697,6 +704,7 @@ def test_default_dtype_and_directory_are_per_rank(script, launch):
     assert torch.get_default_dtype() is torch.float32 and os.getcwd() == before
 
 
+@pytest.mark.slow
 def test_a_rank_begins_as_the_launcher_was_started(script, launch, monkeypatch, tmp_path):
     path = script("""
         import os, random
@@ -714,6 +722,7 @@ def test_a_rank_begins_as_the_launcher_was_started(script, launch, monkeypatch, 
     assert torch.get_default_dtype() is torch.float32 and os.getcwd() == str(tmp_path)
 
 
+@pytest.mark.slow
 def test_installed_packages_are_per_rank(script, launch, tmp_path):
     packages = tmp_path / ".venv" / "lib" / "site-packages"
     packages.mkdir(parents=True)
@@ -755,6 +764,7 @@ def test_folders_without_init_are_per_rank(script, launch, tmp_path):
     assert "own" not in sys.modules
 
 
+@pytest.mark.slow
 def test_a_module_removed_from_sys_modules_is_imported_again(script, launch):
     path = script(
         """
@@ -786,6 +796,7 @@ def test_a_module_removed_from_sys_modules_is_imported_again(script, launch):
     assert sorted(lines) == ["[rank0] 0", "[rank0] False None", "[rank1] 1", "[rank1] False None"]
 
 
+@pytest.mark.slow
 def test_a_module_may_communicate_while_it_is_imported(script, launch):
     module = """
         import torch
@@ -883,6 +894,7 @@ def test_all_patches_are_undone(script, launch, monkeypatch, tmp_path):
         assert state() == before
 
 
+@pytest.mark.slow
 def test_a_timeline_can_be_read(script, capsys, tmp_path):
     path = script("""
         import torch, torch.distributed as dist
@@ -903,6 +915,7 @@ def test_a_timeline_can_be_read(script, capsys, tmp_path):
     assert " virtual " in (words := capsys.readouterr().err) and "begin before" not in words
 
 
+@pytest.mark.slow
 def test_a_timeline_cut_short_says_so(script, capsys, tmp_path, monkeypatch):
     path = script("""
         import torch, torch.distributed as dist
@@ -935,10 +948,12 @@ def test_a_truncated_timeline_ends_with_the_recorded_collectives(tmp_path):
     assert timeline.write(tmp_path / "timeline.json.gz", accounts) == (4 + 5, inf)
 
 
+@pytest.mark.slow
 def test_a_run_of_zero_time_reports_no_time_fractions(script, launch):
     assert "time  " not in launch(script("pass"))[2]
 
 
+@pytest.mark.slow
 def test_a_custom_cluster_file_is_used(script, launch, tmp_path):
     (tmp_path / "hardware").mkdir()
     text = (CONF / "hardware" / "sim_ring.yaml").read_text()
@@ -949,6 +964,7 @@ def test_a_custom_cluster_file_is_used(script, launch, tmp_path):
         main(["--config", str(tmp_path), "--hardware", "mine", path])  # no abbreviations
 
 
+@pytest.mark.slow
 def test_two_dashes_come_before_the_script(script, launch):
     path = script("import sys; print(sys.argv[1:])")
     assert launch("hardware.stragglers={1: 2.0}", "--", path, "--", "-x", workers=2, log="0")[1] == [
@@ -1000,6 +1016,7 @@ def test_a_full_disk_loses_the_timeline_alone(script, capsys, tmp_path):
     assert "error: --timeline /dev/full" in seen.err and "No space left on device" in seen.err
 
 
+@pytest.mark.slow
 def test_help_does_not_import_torch():
     code = "import sys, harness.deprecated.launch_command; sys.exit('torch' in sys.modules)"
     subprocess.run([sys.executable, "-c", code], check=True)
@@ -1035,6 +1052,7 @@ def test_a_folder_without_init_is_per_rank_too(script, launch, tmp_path):
     assert sorted(launch(path)[1]) == ["[rank0] 0", "[rank1] 1"]
 
 
+@pytest.mark.slow
 def test_the_script_may_follow_a_double_dash(script, launch):
     assert launch("--", script("print('here')"), log="0")[:2] == (0, ["[rank0] here"])
     with pytest.raises(SystemExit):
@@ -1117,7 +1135,7 @@ DIES_IN_BACKWARD = """
 """
 
 
-@pytest.mark.slow(except_for=["join-sim_ethernet", "plain-sim_ethernet"])
+@pytest.mark.slow
 @pytest.mark.parametrize("hardware", ["sim_ethernet", pytest.param("sim_dgx", marks=pytest.mark.slow)])
 @pytest.mark.parametrize(
     ("hook", "join"), [(False, True), (True, False), (False, False)], ids=["join", "hook", "plain"]

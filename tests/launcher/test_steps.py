@@ -66,6 +66,7 @@ def test_only_marks_count_from_the_first_one_on(steps):
     assert steps.count == 3
 
 
+@pytest.mark.slow
 def test_fake_stops_a_script_without_an_optimizer(launch, monkeypatch):
     monkeypatch.setattr(counting, "has_optimizer", lambda: False)  # ranks inherit those of other tests
     done = launch(OWN_UPDATES, "--num-workers 1 --fake")

@@ -61,6 +61,7 @@ def test_stragglers_are_refused_on_real_hardware(launch):
     assert done.status == 1 and "hardware.stragglers" in done.words and "{}" in done.words
 
 
+@pytest.mark.slow
 def test_a_module_finds_the_nodes_and_the_rendezvous_of_its_command_line(launch):
     flags = "--hardware sim_edges --nnodes 2 --nproc_per_node 1 --rdzv-id job --master_port=1234 --role trainer"
     text = PRINTS.format(f"{NAMES} TORCHELASTIC_RUN_ID MASTER_PORT ROLE_NAME")

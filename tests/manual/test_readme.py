@@ -39,7 +39,7 @@ COMMANDS += [line for line in shown("docs/reference/metrics.md") if "budget." in
 COMMANDS.remove(FIRST)
 
 
-@pytest.mark.slow(except_for=["algorithm=ddp --help"])
+@pytest.mark.slow
 @pytest.mark.parametrize("line", [executed(line) for line in COMMANDS if not re.search(NOT_HERE, line)])
 def test_commands_run(tmp_path, line):
     outcome = command(*shlex.split(line), *([] if "--help" in line else LITTLE), runs_dir=tmp_path)

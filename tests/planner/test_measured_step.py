@@ -39,6 +39,7 @@ def test_a_step_on_one_device_scales_the_computing_and_not_the_network():
     assert scaled["predicted/step_s"] == pytest.approx(0.5 + sending_s, rel=0.1)  # the host works ahead meanwhile
 
 
+@pytest.mark.slow
 def test_a_step_and_a_number_of_parameters_compare_the_families():
     given = (*SIZED, *SLOW, "measured.step_s=0.2")
     composed = setup("algorithm=all_reduce", *given)
@@ -52,6 +53,7 @@ def test_a_step_and_a_number_of_parameters_compare_the_families():
     assert 0.2 < predict_run("algorithm=ddp", *given)["predicted/step_s"] < 0.95 * blocking_s
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["all_reduce", "gossip"])
 def test_a_small_model_is_timed_as_the_measured_one(algorithm):
     own = (f"algorithm={algorithm}", *SLOW, "measured.step_s=0.2")
@@ -142,6 +144,7 @@ def test_a_doubtful_pipeline_gives_way_to_ties_that_have_room():
     assert [*preferred(standings, 0.05)] == [1, 0, 2, 3]
 
 
+@pytest.mark.slow
 def test_a_large_plan_prefers_the_tie_that_a_slower_network_hurts_least_and_says_so():
     question = asked((*LLAMA, "hardware.num_workers=128"), 128, None, None)
     assert question.doubts_network and not question.with_gpus(64).doubts_network

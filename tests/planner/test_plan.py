@@ -229,7 +229,7 @@ def decoder(folder, kind, **more):
     return "problem=huggingface", f"problem.model={folder / 'config.json'}", "hardware.num_workers=4"
 
 
-@pytest.mark.slow(except_for=["gpt2"])
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["llama", "qwen3", "gemma2", "mistral", "gpt2"])
 def test_a_decoder_is_predicted_from_its_configuration_alone(tmp_path, kind):
     pytest.importorskip("peft")

@@ -138,7 +138,7 @@ def peak_and_kept_bytes(*overrides):
     return [float(gib) * 2**30 for gib in needs.groups()]
 
 
-@pytest.mark.slow(except_for=["4-1180672"])
+@pytest.mark.slow
 @pytest.mark.parametrize(("workers", "fullest"), [(2, 3 * BLOCK + 512 * 256 + 256), (4, 2 * BLOCK)])
 def test_more_stages_need_less_memory_each(workers, fullest):
     """Of plain SGD on one token: weights and gradients of the fullest stage, and two matrices at the peak."""

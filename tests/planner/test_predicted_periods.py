@@ -54,6 +54,7 @@ def model_bytes():
     return run(setup_of("algorithm=all_reduce", *TWO))["memory/weights_bytes"]
 
 
+@pytest.mark.slow
 def test_the_time_of_a_period_is_its_inner_steps_plus_one_synchronization(model_bytes):
     found = run(setup_of(*DILOCO, *SLOW))
     assert (found["period"], found["steps"], found["simulated_ranks"]) == (5, 5, 1)

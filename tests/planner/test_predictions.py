@@ -76,6 +76,7 @@ def test_cached_operator_results_match_torch(overrides, monkeypatch):
     assert predicted(*overrides) == remembered
 
 
+@pytest.mark.slow
 def test_workers_with_different_tensors_are_all_simulated():
     """Torch's ZeRO-1 broadcasts new parameters from who has them: 1.5 times the traffic of an all-reduce."""
     found = predicted("algorithm=zero1", *COPIES)

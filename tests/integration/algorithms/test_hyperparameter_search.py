@@ -119,6 +119,7 @@ def test_diverged_trials_are_recorded_as_results():
     assert [len(each) for each in done.metrics["search/results"]] == [4, 3]  # of the other, no loss
 
 
+@pytest.mark.slow
 def test_the_summary_reports_the_best_trial_and_its_time(tmp_path):
     chosen = [each for each in SEARCH if each != "tracking=none"]
     outcome = command(*chosen, ETHERNET, "hardware.num_workers=4", "tracking=files", runs_dir=tmp_path)

@@ -75,7 +75,7 @@ def test_sharded_gradients_are_reduce_scattered():
     assert shards == 2 * whole  # of n bytes on 2 workers: n scattered, n / 2 gathered twice, against n reduced
 
 
-@pytest.mark.slow(except_for=["gpipe"])
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [(), INTERLEAVED], ids=["gpipe", "interleaved"])
 def test_a_single_stage_all_gathers_per_micro_batch_under_any_schedule(order):
     once, twice = (

@@ -141,7 +141,7 @@ def test_a_step_matches_the_formula():
     torch.testing.assert_close(weights, expected, rtol=1e-12, atol=1e-14)
 
 
-@pytest.mark.slow(except_for=["cpu"])
+@pytest.mark.slow
 @pytest.mark.parametrize("hardware", ["cpu", "sim_numa2"])
 def test_a_quantized_model_comes_near_the_optimum(hardware):
     """bfloat16 keeps 8 bits, so that 20 weights below 1 are each off by 2^-9, and f by a few times 20 * 2^-18."""

@@ -122,6 +122,7 @@ def test_shards_know_their_indices_in_the_unsplit_model(group):
     assert down.shape == (WIDTH, 24 // 4)  # columns: no piece of the whole
 
 
+@pytest.mark.slow
 def test_a_model_of_fake_tensors_is_split(group):
     problem = unchecked("problem=transformer_405b", "problem.layers=2").problem
     with FakeTensorMode():

@@ -169,6 +169,7 @@ def rows(num_samples, nonzeros, features, seed=0):
     return SparseLinearKernel(data, torch.ones(num_samples), SQUARES)
 
 
+@pytest.mark.slow
 def test_cache_misses_overlap_and_clashing_writes_overlap_less():
     lines = caches(num_lines=10, outstanding_misses=4, outstanding_clashes=2)
     shift, one, touched = np.uint64(4), np.uint64(1), np.arange(0, 160, 16, dtype=np.int32)  # of float32, a line each

@@ -48,7 +48,6 @@ PRESETS = sorted({path.stem for path in (CONF / "hardware" / "memory").glob("*.y
 
 @pytest.mark.slow(
     except_for=[
-        "none-epyc_7742",
         "atomic-epyc_7742",
         "global_spin-epyc_7742",
         "global_mutex-epyc_7742",
@@ -121,7 +120,7 @@ def test_no_block_update_is_lost_under_locks(locking):
     assert made == found and metrics["async/lost_frac"] == 0.0
 
 
-@pytest.mark.slow(except_for=["global_spin", "global_mutex", "per_coordinate", "round_robin"])
+@pytest.mark.slow(except_for=["global_mutex", "per_coordinate", "round_robin"])
 @pytest.mark.parametrize("locking", [each for each in LOCKING if each != "none"])
 def test_locks_lose_no_updates_with_hot_replicas(locking):
     kernel, words = CountKernel(ROWS, 64, 2), lock_words(locking, 64)

@@ -102,6 +102,7 @@ def test_workers_that_share_a_core_of_the_twin_compute_more_slowly():
     assert factors == pytest.approx([2, 1, 2])
 
 
+@pytest.mark.slow
 def test_kernels_on_one_core_of_the_twin_take_turns():
     one, four = (execution(*twin("hogwild", workers, cores=1), "budget.epochs=400") for workers in (1, 4))
     assert four.metrics["async/staleness_max"] == 0

@@ -51,7 +51,7 @@ def test_a_straggler_has_stale_gradients_and_barely_affects_the_others(factor):
     assert counts == [100 * factor - 99, 99, *[0] * (factor - 2), 100]
 
 
-@pytest.mark.slow(except_for=["2"])
+@pytest.mark.slow
 @pytest.mark.parametrize("workers", [2, 4])
 def test_with_exponential_costs_staleness_is_geometric(workers):
     """Writes of the others are a Poisson process of rate P - 1, intervals exponential: P(k) = (1 - 1/P)^k / P.

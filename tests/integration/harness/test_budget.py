@@ -67,6 +67,7 @@ def test_a_native_kernel_crosses_its_target_between_close_probes_with_any_budget
     assert len(short.rows) == 151 and not is_rough(short.summary) and not is_rough(long.summary)
 
 
+@pytest.mark.slow
 def test_a_native_kernel_is_probed_within_its_first_chunk():
     run = "algorithm=sgd", *ROWS, "target.loss=0.66", "budget.epochs=0.5"
     exact = outcome_of(*run, "budget.observations=200", "target.resolution=null")

@@ -38,6 +38,7 @@ def test_device_files_are_written_and_used(quick, tmp_path, capsys):
     assert done.failure is None and done.run_s > 0
 
 
+@pytest.mark.slow
 @needs_two_cores
 @pytest.mark.alone
 def test_updates_of_shared_and_private_cache_lines_are_timed():

@@ -17,6 +17,7 @@ def values(constants):
     return {constant.name: constant.value for constant in constants}
 
 
+@pytest.mark.slow
 def test_dispatch_overhead_is_fitted_from_steps():
     known = {"operator_overhead_s": 9e-6, "backward_overhead_s": -3e-6, "view_s": 2e-6}
     known |= {"backward_start_s": 6e-5, "batch_overhead_s": 4e-5}
@@ -53,6 +54,7 @@ def test_communication_is_measured_among_pairs_of_workers(cores, crews):
     assert messages.crews(cores) == crews
 
 
+@pytest.mark.slow
 def test_per_operator_costs_are_fitted():
     passes = operator_calls.recorded()
     known = {"operator_launch_s.convolution": 2e-5, "operator_efficiency.convolution": 0.3}

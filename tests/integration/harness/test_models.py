@@ -107,6 +107,7 @@ def test_parameters_that_cannot_be_trained_are_refused(layers, message):
         trial_pass(model := nn.Sequential(*layers()), lambda: model(torch.ones(2, 1)).sum())
 
 
+@pytest.mark.slow
 def test_the_guide_names_a_torch_optimizer_in_yaml(tmp_path):
     write_study("docs/guides/optimizers.md", tmp_path)
     (line,) = shown("docs/guides/optimizers.md#Optimizers")

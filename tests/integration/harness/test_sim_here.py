@@ -62,6 +62,7 @@ def test_the_first_run_calibrates_and_the_next_one_does_not(uncalibrated, capsys
     assert OmegaConf.load(file) == OmegaConf.load(STORED)
 
 
+@pytest.mark.slow
 def test_other_hardware_needs_no_calibration(uncalibrated):
     assert setup("hardware=sim_cpu", *HERE[1:]).hardware.memory is not None
     with pytest.raises(UserError, match="use hardware=cpu") as refused:

@@ -222,7 +222,7 @@ def lose_the_service(tmp_path, moment):
     (tmp_path / "said.json").write_text(json.dumps(said))
 
 
-@pytest.mark.slow(except_for=["finish"])
+@pytest.mark.slow
 @pytest.mark.parametrize("moment", ["log", "finish"])
 def test_a_wandb_service_that_dies_causes_one_warning(tmp_path, moment):
     # In a process of its own: what wandb leaves of a killed service lasts until the process ends.
@@ -349,6 +349,7 @@ def test_a_changed_run_is_to_be_uploaded_again_and_an_unchanged_one_is_not(tmp_p
     assert unsent(settings, "ab12") == folders(settings, "ab12") == [folder]
 
 
+@pytest.mark.slow
 def test_wandb_has_the_status_and_the_error_of_a_run_that_raises(tmp_path):
     record = Record(tmp_path / "record")
     with pytest.raises(UserError), wandb(tmp_path).open(INFO) as tracker, reporting_errors(tracker, record, "ab12"):

@@ -96,6 +96,7 @@ def test_the_html_tables_match_the_terminals_and_need_no_javascript(tmp_path):
     assert text.index("fastest real") < text.index("Loss over run time") < text.index("<table>")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("seeds", "rows", "megabytes"), [(1, 500, 2.5), pytest.param(10, 500, 6, marks=pytest.mark.slow)]
 )

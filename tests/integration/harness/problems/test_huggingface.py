@@ -129,6 +129,7 @@ def test_a_text_starts_with_the_tokens_that_the_tokenizer_prepends(expects, add_
     assert tokens(problem(tokenizer="tokenizer", add_bos=add_bos))[:9] == ids[:9]
 
 
+@pytest.mark.slow
 def test_max_samples_limits_what_is_tokenized(folder):
     for name in ("a.txt", "b.txt"):
         (folder / name).write_text(TEXT * 1000)

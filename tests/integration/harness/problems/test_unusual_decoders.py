@@ -33,6 +33,7 @@ def predict(folder, kind, config, algorithm="ddp"):
     return run, execution
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", HEADS)
 def test_heads_of_different_sizes_are_predicted_and_counted(tmp_path, kind):
     config, sliding_size, full_size = HEADS[kind]

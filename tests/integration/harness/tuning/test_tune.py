@@ -119,6 +119,7 @@ def test_a_resumed_tuning_runs_only_the_trials_that_it_lacks(tuning):
     assert len(path.read_text().splitlines()) == len(rest) + 2
 
 
+@pytest.mark.slow
 def test_synchronous_algorithms_share_their_trials_among_machines_and_asynchronous_ones_do_not():
     rows, refused = rows_of(
         ["algorithm=gossip,ad_psgd", "hardware=cpu,sim_wan", "hardware.num_workers=2", *EASY], [], None

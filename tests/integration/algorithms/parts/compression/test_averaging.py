@@ -169,7 +169,7 @@ def test_compressed_all_reduce_solves_a_convex_problem(compression):
     assert reached < target
 
 
-@pytest.mark.slow(except_for=["top_k-asynchronous"])
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("compression", "consistency"),
     [*((each, "synchronous") for each in MESSAGES), ("top_k", "asynchronous")],

@@ -84,15 +84,7 @@ def test_coordinate_locks_follow_the_memory_layout(hardware, layout, locking):
     assert_as_given(found, one_worker("cpu"), layout)
 
 
-@pytest.mark.slow(
-    except_for=[
-        "cpu-scattered-options0",
-        "cpu-by_heat-options9",
-        "cpu-padded-options11",
-        "sim_numa2-scattered-options18",
-        "sim_numa2-by_heat-options22",
-    ]
-)
+@pytest.mark.slow(except_for=["cpu-scattered-options0", "cpu-by_heat-options9", "sim_numa2-scattered-options18"])
 @pytest.mark.parametrize(
     ("hardware", "layout", "options"),
     [
