@@ -83,7 +83,7 @@ def test_workers_listen_on_loopback_and_import_the_users_module_themselves(tmp_p
 @pytest.mark.parametrize("flag", ["--standalone", "--master-port={}"])
 @pytest.mark.linux("the launcher")
 def test_a_launched_script_and_its_torchrun_listen_on_loopback(tmp_path, flag):
-    (tmp_path / "listed.py").write_text(f"import sys; sys.path += {[str(ROOT), str(ROOT / 'tests')]}\n{LISTED}")
+    (tmp_path / "listed.py").write_text(f"import sys; sys.path += {[str(ROOT), str(ROOT / 'tests/support')]}\n{LISTED}")
     (tmp_path / "script.py").write_text(SCRIPT)
     flags = ["--hardware", "cpu", "--nproc-per-node", "2", flag.format(free_port()), "tracking=none"]
     words = [sys.executable, "-m", "harness.commands.launch", *flags, tmp_path / "script.py"]

@@ -7,6 +7,7 @@ import psutil
 import pytest
 
 from harness.environment import limits
+from harness.environment.system import OFF_LINUX
 
 GROUPS = {  # /proc/self/cgroup, files below /sys/fs/cgroup, CPUs, bytes allowed, bytes free
     "none": ("0::/", {"cgroup.procs": ""}, None, None, 8_000_000 * 1024),
@@ -102,5 +103,6 @@ def test_the_default_number_of_workers_follows_the_cpu_quota(monkeypatch):
 
     monkeypatch.setattr("hardware.real.machine.cpu_quota", lambda: 1.5)
     assert setup("hardware=cpu").hardware.workers_offered == 1
-    (notice,) = setup("hardware=cpu", "hardware.num_workers=2").hardware.check()
+    notices = setup("hardware=cpu", "hardware.num_workers=2").hardware.check()
+    (notice,) = (each for each in notices if OFF_LINUX not in each)
     assert "hardware.num_workers=2" in notice and "1.5 CPUs" in notice
