@@ -143,6 +143,7 @@ def test_max_samples_limits_what_is_tokenized(folder):
     ("line", "words"),
     [(b'{"text": "c",}', "is not JSON"), (b'{"text": 5}', "has no text"), (b"[1]", "is not a JSON o")],
 )
+@needs("datasets")
 def test_a_bad_line_of_a_dataset_is_named(folder, monkeypatch, line, words):
     monkeypatch.setattr("datasets.config.HF_DATASETS_CACHE", folder / "datasets")
     monkeypatch.setattr("datasets.config.HF_HUB_OFFLINE", True)
