@@ -50,8 +50,8 @@ if TYPE_CHECKING:  # for editors and type checkers
     from harness.kernels.base import Kernel
     from harness.problems.base import Problem
     from harness.problems.batch import Samples
+    from harness.problems.built_in.mlp import DigitsMLP
     from harness.problems.layered import Layered
-    from harness.problems.mlp import DigitsMLP
     from harness.records.tracker import Tracker
     from harness.rules import Count, Fraction, Natural, NonNegative, Positive, optional
 
@@ -91,7 +91,7 @@ _NAMES = {
     "harness.problems.base": ("Problem",),
     "harness.problems.batch": ("Samples",),
     "harness.problems.layered": ("Layered",),
-    "harness.problems.mlp": ("DigitsMLP",),
+    "harness.problems.built_in.mlp": ("DigitsMLP",),
     "harness.records.tracker": ("Tracker",),
     "harness.rules": ("Count", "Fraction", "Natural", "NonNegative", "Positive", "optional"),
 }

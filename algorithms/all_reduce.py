@@ -28,7 +28,6 @@ class AllReduce(DataParallel):
     tracks_state: ClassVar[bool] = True
     uses_standard_step: ClassVar[bool] = True
     supports_sparse_gradients: ClassVar[bool] = True  # `gradient` has only the used rows of a sparse embedding
-    reshards: ClassVar[bool] = True
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:

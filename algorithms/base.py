@@ -16,6 +16,7 @@
                 worker.observe(weights, samples=len(batch))
 
 An algorithm needs `synchronous`, perhaps `decentralised`, its settings and `train`. Everything else has a default.
+The guide's table "Declare what it can do" says when to set each class attribute.
 """
 
 from __future__ import annotations
@@ -104,9 +105,8 @@ class Algorithm(Component, ABC):
     is_sgd: ClassVar[bool] = True  # whether a run with one worker equals sequential SGD with the same settings
     max_workers: ClassVar[int | None] = None
     tracks_state: ClassVar[bool] = False  # whether all state is registered with `worker.state.track`; not inherited
-    # whether the algorithm takes plain steps of one model and calls `worker.state.track_model`, so that a resume may
-    # reshard
     reshards: ClassVar[bool] = False
+    """Whether a resume may change the layout. It follows from the other flags, unless a class sets it."""
     # whether the algorithm plans the run from the budget and the learning rate, so that a resume cannot change them
     plans_by_budget: ClassVar[bool] = False
     observes_optimizer: ClassVar[bool] = False  # whether only `optimizer` changes the weights that are evaluated
@@ -134,12 +134,17 @@ class Algorithm(Component, ABC):
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
-        cls.tracks_state = vars(cls).get("tracks_state", False)  # a subclass may have more state
-        cls.reshards = vars(cls).get("reshards", False)  # a subclass may take its steps differently
-        cls.supports_sparse_gradients = vars(cls).get("supports_sparse_gradients", False)
+        own = vars(cls)
+        cls.tracks_state = own.get("tracks_state", False)  # a subclass may have more state
+        cls.supports_sparse_gradients = own.get("supports_sparse_gradients", False)
         nearest = next(each for each in cls.__mro__ if vars(each).keys() & {"train", "uses_standard_step"})
         if "uses_standard_step" not in vars(nearest):
             cls.uses_standard_step = False
+        # If only the optimizer changes one model in lockstep, its weights and that state fit any layout.
+        has_plain_steps = getattr(cls, "synchronous", False) and cls.uses_standard_step and cls.observes_optimizer
+        cls.reshards = own.get("reshards", bool(has_plain_steps and cls.tracks_state and not cls.decentralised))
+        if cls.compared_with != "sgd":
+            cls.is_sgd = own.get("is_sgd", False)
 
     @property
     def known_settings(self) -> KnownSettings:
@@ -178,15 +183,15 @@ class Algorithm(Component, ABC):
     def check_again(
         self, problem: Problem, num_workers: int, epochs: float, buffers: Sequence[str], counters: Counters
     ) -> None:
-        """Repeat the checks of `preflight` on a split model as it is after the run; see `retrial.py`."""
-        from algorithms.parts.split_models.retrial import as_after_run  # noqa: PLC0415 - few runs need it
+        """Repeat the checks of `preflight` on a split model as it is after the run; see `after_run.py`."""
+        from algorithms.parts.split_models.after_run import as_after_run  # noqa: PLC0415 - few runs need it
 
         try:
             later = as_after_run(problem, buffers, counters)
             if later is not None:
                 self.preflight(later, num_workers, epochs)
         except UserError as error:
-            raise UserError(f"the model has changed since its trial pass, and now {error}") from error
+            raise UserError(f"the model has changed since its dry run, and now {error}") from error
         except (TypeError, AttributeError, RuntimeError, IndexError):
             return  # the model's counter marks a cache as filled, and the newly built model lacks that cache
 

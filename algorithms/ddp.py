@@ -46,7 +46,6 @@ class DDP(DataParallel, Float8Settings):
     tracks_state: ClassVar[bool] = True
     uses_standard_step: ClassVar[bool] = True
     supports_sparse_gradients: ClassVar[bool] = True
-    reshards: ClassVar[bool] = True
 
     bucket_bytes: Count
 

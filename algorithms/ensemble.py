@@ -40,7 +40,6 @@ class Ensemble(GradientAlgorithm):
 
     synchronous: ClassVar[bool] = False  # no worker waits for another
     decentralised: ClassVar[bool] = True
-    is_sgd: ClassVar[bool] = False
     takes: ClassVar[Takes] = "own"
     compared_with: ClassVar[Baseline] = "itself"
     tracks_state: ClassVar[bool] = True

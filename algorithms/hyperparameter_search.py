@@ -67,7 +67,6 @@ class HyperparameterSearch(GradientAlgorithm):
     """
 
     synchronous: ClassVar[bool] = False
-    is_sgd: ClassVar[bool] = False
     takes: ClassVar[Takes] = "own"
     compared_with: ClassVar[Baseline] = "itself"
     tracks_state: ClassVar[bool] = True

@@ -143,7 +143,6 @@ class Primitives(Algorithm):
     """
 
     synchronous: ClassVar[bool] = True
-    is_sgd: ClassVar[bool] = False
     compared_with: ClassVar[Baseline] = "nothing"
     learning_rate: ClassVar[float] = 1.0  # type: ignore[misc]  # not a setting here, since nothing is trained
     batch_size: ClassVar[int] = 1  # type: ignore[misc]  # not a setting here either

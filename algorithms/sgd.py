@@ -41,7 +41,6 @@ class SGD(GradientAlgorithm):
     tracks_state: ClassVar[bool] = True
     uses_standard_step: ClassVar[bool] = True
     supports_sparse_gradients: ClassVar[bool] = True
-    reshards: ClassVar[bool] = True
     observes_optimizer: ClassVar[bool] = True
     why_no_fake_tensors: ClassVar[str] = "its step is that of all_reduce on one worker"
 

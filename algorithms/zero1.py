@@ -37,7 +37,6 @@ class Zero1(ShardedOptimizerState):
 
     tracks_state: ClassVar[bool] = True
     uses_standard_step: ClassVar[bool] = True
-    reshards: ClassVar[bool] = True
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:

@@ -29,7 +29,6 @@ class PlainZero1(ShardedOptimizerState):
 
     tracks_state: ClassVar[bool] = True
     uses_standard_step: ClassVar[bool] = True
-    reshards: ClassVar[bool] = True
 
     @property
     @override

@@ -26,10 +26,10 @@ from experiments.pictures import save
 from harness.commands.run.hydra_main import MISTAKES, sentence
 from harness.commands.sweeps.pool import in_parallel
 from harness.errors import Diverged, UserError
+from harness.runner.build import build_setup
 from harness.runner.check import check_setup
+from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
-from harness.runner.setup import build_setup
-from harness.runner.trial import execute_setup
 from harness.settings.composing import composed
 from harness.terminal.progress import Progress
 

@@ -190,8 +190,8 @@ class Hardware(Component, ABC):
         """The number of ranks whose memory this host provides."""
         return self.workers_offered
 
-    def device_for_trials(self) -> str:
-        """Return the device on which this process runs trial passes, without initializing the device."""
+    def device_for_dry_runs(self) -> str:
+        """Return the device on which this process runs dry runs, without initializing the device."""
         return "cuda:0" if self.kind == "real" and self.device_per_rank else "cpu"
 
     @property

@@ -2,9 +2,11 @@
 
     TwinclockError
     ├── UserError (ValueError)   a setting that cannot work: the message names field, value, rule and fix
-    │   └── Unfit                a problem that an algorithm cannot train; the command line lists those it can
+    │   ├── Unfit                a problem that an algorithm cannot train; the command line lists those it can
+    │   └── DoesNotFit           a prediction needs more memory than a simulated device has
     ├── Diverged                 the loss or the model is no longer finite
     └── WorkerFailed             a worker raised, was killed or hung; what was observed until then is kept
+        ├── RanOutOfMemory       an allocation failed, or a process was killed as Linux does when memory runs out
         ├── TooManyFaults        injected faults killed workers more often than faults.max_restarts allows
         ├── WaitedInVain         it timed out waiting for other workers, or lost the connection to one
         └── Unexpected           any other error: a bug in this project or in a user's own component
@@ -23,6 +25,8 @@ REMEDIES = {
     errno.EFBIG: "raise the limit of file sizes (`ulimit -f`), or ",
 }
 NOT_A_BUCKET = "on a disk or a network file system, not on a mounted bucket"
+# torch, CUDA's libraries and C++ raise a plain RuntimeError for most failed allocations.
+_NO_MEMORY = re.compile(r"out of memory|can(no|')t allocate memory|_ALLOC_FAILED|bad_alloc", re.IGNORECASE)
 
 
 class TwinclockError(Exception):
@@ -45,6 +49,18 @@ class Unfit(UserError):
     """An algorithm cannot train this problem. The message says why; the command line adds the names of both."""
 
 
+class DoesNotFit(UserError):
+    """A prediction needs more memory than a simulated device has.
+
+    Args:
+        peak_bytes: the memory that the fullest device needs.
+    """
+
+    def __init__(self, message: str = "", peak_bytes: float = 0.0) -> None:
+        super().__init__(message)
+        self.peak_bytes = peak_bytes
+
+
 class Diverged(TwinclockError):
     """The loss or the model is nan or infinite."""
 
@@ -65,6 +81,10 @@ class WorkerFailed(TwinclockError):
         return type(self), (str(self), self.details)
 
 
+class RanOutOfMemory(WorkerFailed):
+    """An allocation failed, or a process got SIGKILL, which Linux sends when the host has no memory left."""
+
+
 class TooManyFaults(WorkerFailed):
     """Injected faults have killed workers more often than `faults.max_restarts` allows."""
 
@@ -81,13 +101,26 @@ class Unexpected(WorkerFailed):
     """An unforeseen error in the parent process, with its traceback."""
 
     @classmethod
-    def of(cls, error: Exception) -> "Unexpected":
+    def of(cls, error: Exception) -> WorkerFailed:
         """Wrap any exception, with its traceback."""
         if isinstance(error, MemoryError) or "can't allocate memory" in str(error):
             size = re.search(r"allocate ([\d.]+ \w+)", str(error))
             asked = f" when {size[1]} were asked for" if size else ""
-            return cls(f"memory has run out{asked}: take a smaller model, less data or fewer workers", shortened(error))
-        return cls(f"unexpected {type(error).__name__}: {error}", shortened(error))
+            fix = "take a smaller model, less data or fewer workers"
+            return RanOutOfMemory(f"memory has run out{asked}: {fix}", shortened(error))
+        kind = RanOutOfMemory if is_failed_allocation(error) else cls
+        return kind(f"unexpected {type(error).__name__}: {error}", shortened(error))
+
+
+def is_failed_allocation(error: BaseException) -> bool:
+    """Return whether an error of Python or of a library says that memory has run out."""
+    return isinstance(error, MemoryError) or bool(_NO_MEMORY.search(str(error)))
+
+
+def wrap_failure(message: str, error: BaseException) -> WorkerFailed:
+    """Return the failure of a worker that has raised an error of Python or of a library, with its traceback."""
+    kind = RanOutOfMemory if is_failed_allocation(error) else WorkerFailed
+    return kind(message, shortened(error))
 
 
 def require(condition: bool, field: str, rule: str, value: object) -> None:

@@ -1,5 +1,5 @@
 # Your own model, dataset and loss, each named by `_target_`. Begin your file with `defaults: [custom, _self_]`.
-_target_: harness.problems.custom.supervised.Supervised
+_target_: harness.problems.users.custom.supervised.Supervised
 model: null  # a torch.nn.Module, or a function that returns one, with its arguments
 dataset: null  # a map-style dataset or an IterableDataset, or a function that returns one, with its arguments
 loss: null  # a class or function; loss(outputs, targets) is that of a batch. Or `model` for the model's own (docs/reference/models.md)

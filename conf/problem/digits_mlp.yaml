@@ -1,5 +1,5 @@
 # A multilayer perceptron on scikit-learn's handwritten digits: small and not convex, in torch alone.
-_target_: harness.problems.mlp.DigitsMLP
+_target_: harness.problems.built_in.mlp.DigitsMLP
 hidden_sizes: [64]  # units of each hidden layer
 test_fraction: 0.2  # fraction of the 1,797 images held out
 seed: 0  # seed of the split; the initial model comes from the seed of the run

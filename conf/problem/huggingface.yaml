@@ -1,5 +1,5 @@
 # A causal language model of Hugging Face, pretrained or fresh, on a text file, token files or a dataset of `datasets`.
-_target_: harness.problems.huggingface.causal_lm.CausalLM
+_target_: harness.problems.users.huggingface.causal_lm.CausalLM
 model: distilbert/distilgpt2  # a name on the Hub, which is downloaded; a model's folder; or a config.json
 revision: null  # a branch, tag or commit on the Hub; null for main
 pretrained: true  # start from the model's weights; false for random ones, from the seed of the run

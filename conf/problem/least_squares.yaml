@@ -1,5 +1,5 @@
 # Dense least squares with a known optimum, 1/2n |Aw - b|^2: small, convex, exact.
-_target_: harness.problems.least_squares.LeastSquares
+_target_: harness.problems.built_in.least_squares.LeastSquares
 samples: 10000  # rows of A
 features: 100  # columns of A
 condition: 100.0  # exact condition number of the Hessian A'A/n

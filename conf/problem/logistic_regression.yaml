@@ -1,5 +1,5 @@
 # Logistic regression on sparse rows: RCV1-like synthetic ones, or a LIBSVM file.
-_target_: harness.problems.logistic_regression.LogisticRegression
+_target_: harness.problems.built_in.logistic_regression.LogisticRegression
 path: null  # LIBSVM text: a file, an http(s) address or a name such as a9a or rcv1_train.binary; null for synthetic rows
 test_path: null  # test set, like path; null to hold out the last rows
 download: false  # download missing files into the user's cache

@@ -1,5 +1,5 @@
 # Matrix completion: low-rank factors of ratings, synthetic ones or a file of MovieLens, as in Hogwild! and Jellyfish.
-_target_: harness.problems.matrix_completion.MatrixCompletion
+_target_: harness.problems.built_in.matrix_completion.MatrixCompletion
 path: null  # ratings.csv, u.data or ratings.dat of MovieLens, or lines like theirs: a file or an http(s) address; null for synthetic ones
 download: false  # download missing files into the user's cache
 center: true  # subtract the mean of the training ratings of a file; synthetic ones have mean 0

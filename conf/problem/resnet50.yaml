@@ -1,5 +1,5 @@
 # ResNet-50: 25.6e6 parameters as fake tensors, on images of ImageNet's size; step time and memory are predicted.
-_target_: harness.problems.imagenet.BottleneckResNet
+_target_: harness.problems.built_in.imagenet.BottleneckResNet
 stages: [3, 4, 6, 3]  # blocks of each stage; ResNet-101 has [3, 4, 23, 3], and ResNet-152 [3, 8, 36, 3]
 channels: 64  # channels of the first convolution
 image_size: 224  # rows and columns of an image

@@ -1,5 +1,5 @@
 # A model known only by problem.parameters and measured.step_s, its step on one device; predicted, nothing is trained.
-_target_: harness.problems.sized.Sized
+_target_: harness.problems.built_in.sized.Sized
 parameters: ???  # number of parameters, such as 25.6e6
 layers: 16  # equal layers, whose gradients become ready one after the other; assumed
 step_s: ${measured.step_s}  # s of a step on one device

@@ -1,5 +1,5 @@
 # A multilayer perceptron that predicts one column of a table from the others: classes or numbers.
-_target_: harness.problems.table.Table
+_target_: harness.problems.users.table.problem.Table
 path: null  # a CSV, Parquet or JSON Lines file, or its http(s) address
 label: null  # the column to predict: its name, or its position from 0; -1 is the last
 header: null  # whether a CSV file has a header; null to tell it from the first rows

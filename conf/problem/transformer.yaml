@@ -1,5 +1,5 @@
 # A transformer that predicts the next character of a text: a file, or a seeded chain of made-up words.
-_target_: harness.problems.text.CharacterTransformer
+_target_: harness.problems.built_in.text.CharacterTransformer
 path: null  # a text file in UTF-8, or its http(s) address, plain or compressed; null for a synthetic text
 download: false  # download missing files into the user's cache
 test_fraction: 0.1  # fraction of the text held out: its end

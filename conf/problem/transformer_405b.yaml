@@ -1,5 +1,5 @@
 # Llama 3 405B: 405.9e9 parameters as fake tensors; step time and memory are predicted, nothing is trained.
-_target_: harness.problems.llama.Llama
+_target_: harness.problems.built_in.llama.Llama
 layers: 126  # this and the sizes below: Llama 3's table 3 (arXiv:2407.21783)
 width: 16384  # model dimension (embedding size)
 hidden: 53248  # units of a feed-forward layer

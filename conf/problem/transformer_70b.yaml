@@ -1,5 +1,5 @@
 # Llama 3 70B: 70.6e9 parameters as fake tensors; step time and memory are predicted, nothing is trained.
-_target_: harness.problems.llama.Llama
+_target_: harness.problems.built_in.llama.Llama
 layers: 80  # this and the sizes below: Llama 3's table 3 (arXiv:2407.21783)
 width: 8192  # model dimension (embedding size)
 hidden: 28672  # units of a feed-forward layer

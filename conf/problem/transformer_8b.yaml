@@ -1,5 +1,5 @@
 # Llama 3 8B: 8.03e9 parameters as fake tensors; step time and memory are predicted, nothing is trained.
-_target_: harness.problems.llama.Llama
+_target_: harness.problems.built_in.llama.Llama
 layers: 32  # this and the sizes below: Llama 3's table 3 (arXiv:2407.21783)
 width: 4096  # model dimension (embedding size)
 hidden: 14336  # units of a feed-forward layer

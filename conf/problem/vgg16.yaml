@@ -1,5 +1,5 @@
 # VGG-16: 138e6 parameters as fake tensors, on images of ImageNet's size; step time and memory are predicted.
-_target_: harness.problems.imagenet.VGG16
+_target_: harness.problems.built_in.imagenet.VGG16
 hidden: 4096  # units of each of the two hidden linear layers
 channels: 64  # channels of the first convolution
 image_size: 224  # rows and columns of an image

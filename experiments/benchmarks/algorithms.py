@@ -26,8 +26,9 @@ import torch
 from omegaconf import DictConfig, OmegaConf
 
 from experiments.benchmarks import references
+from harness.runner.build import build_setup
 from harness.runner.check import check_setup
-from harness.runner.setup import build_setup
+from harness.runner.program.making import make_program
 from harness.settings.composing import composed
 from harness.settings.folders import CONF
 
@@ -100,7 +101,7 @@ def harness_s(name: str, settings: tuple[str, ...], workers: int, hardware: str,
     epochs = steps * references.BATCH * workers / check_setup(build_setup(config))[0].problem.num_samples
     config.budget.epochs = epochs
     setup, _ = check_setup(build_setup(config))
-    program = setup.program()
+    program = make_program(setup)
     begin_s = time.perf_counter()
     execution = setup.machine.execute(program, lambda samples: None)
     if execution.failure is not None:

@@ -15,8 +15,9 @@ import torch
 from torch import nn
 from torch.utils.data import DataLoader, Dataset
 
+from harness.runner.build import build_setup
 from harness.runner.check import check_setup
-from harness.runner.setup import build_setup
+from harness.runner.program.making import make_program
 from harness.settings.composing import composed
 
 BATCH = 32
@@ -76,7 +77,7 @@ def twinclock(num_workers: int, steps: int, on_gpu: bool) -> tuple[float, float]
     words += [f"hardware={'gpus' if on_gpu else 'cpu'}", "hardware.num_workers=1", f"loader.num_workers={num_workers}"]
     words += [f"budget.steps={steps}", f"budget.observations={PARTS}", "problem.counting=never"]
     setup, _ = check_setup(build_setup(composed(words, as_hydra=True)))
-    execution = setup.machine.execute(setup.program(), lambda samples: None)
+    execution = setup.machine.execute(make_program(setup), lambda samples: None)
     if execution.failure is not None:
         raise execution.failure
     first = execution.observations[0]

@@ -18,11 +18,12 @@ from rich.console import Console
 
 from experiments.lectures.goodput import exact_goodput
 from harness.records.record import Record
+from harness.runner.build import build_setup
 from harness.runner.check import check_setup
-from harness.runner.curves import Curves
+from harness.runner.evaluation.curves import Curves
+from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
-from harness.runner.setup import Setup, build_setup
-from harness.runner.trial import execute_setup
+from harness.runner.setup import Setup
 from harness.settings.composing import composed
 from harness.terminal.progress import Progress
 

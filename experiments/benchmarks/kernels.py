@@ -25,7 +25,7 @@ from sklearn.linear_model import SGDClassifier
 from harness.kernels.loop import AHEAD, FURTHER_AHEAD
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
 from harness.kernels.sparse_rows import SparseRows
-from harness.problems.synthetic import sparse_rows
+from harness.problems.built_in.synthetic import sparse_rows
 
 SAMPLES = 100_000
 FEATURES = 47_236

@@ -16,11 +16,11 @@ from collections.abc import Sequence
 from rich.console import Console
 
 from harness.records.metrics import Row
+from harness.runner.build import build_setup
 from harness.runner.check import check_setup
-from harness.runner.curves import Curves
+from harness.runner.evaluation.curves import Curves
+from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
-from harness.runner.setup import build_setup
-from harness.runner.trial import execute_setup
 from harness.settings.composing import composed
 from harness.terminal.progress import Progress
 

@@ -14,8 +14,10 @@ import sys
 
 import torch
 
+from harness.runner.build import build_setup
 from harness.runner.check import check_setup
-from harness.runner.setup import Setup, build_setup
+from harness.runner.program.making import make_program
+from harness.runner.setup import Setup
 from harness.settings.composing import composed
 
 PROBLEMS = {"logistic_regression": 10, "svm": 10, "least_squares": 100, "matrix_completion": 3}  # with their epochs
@@ -32,7 +34,7 @@ def set_up_run(problem: str, hardware: str, overrides: list[str]) -> Setup:
 
 def time_sample_s(setup: Setup) -> float:
     """Run a setup, and return the seconds of a sample on its own clock."""
-    program = setup.program()
+    program = make_program(setup)
     execution = setup.machine.execute(program, lambda samples: None)
     if execution.failure is not None:
         raise execution.failure

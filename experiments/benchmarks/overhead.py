@@ -25,8 +25,10 @@ from experiments.benchmarks import overhead_script
 from experiments.benchmarks.overhead_script import BATCH, CASES, PARTS, SIZES, WORKERS
 from harness.core.worker.program import Program
 from harness.environment.parent import die_with_parent
+from harness.runner.build import build_setup
 from harness.runner.check import check_setup
-from harness.runner.setup import Setup, build_setup
+from harness.runner.program.making import make_program
+from harness.runner.setup import Setup
 from harness.settings.composing import composed
 
 PAIRS = 7
@@ -56,13 +58,13 @@ def setup(algorithm: str, hidden_sizes: list[int], steps: int) -> Setup:
 
 def program(algorithm: str, hidden_sizes: list[int], steps: int) -> Program:
     """Return what workers execute in such a run."""
-    return setup(algorithm, hidden_sizes, steps).program()
+    return make_program(setup(algorithm, hidden_sizes, steps))
 
 
 def harness_s(algorithm: str, size: str, steps: int) -> float:
     """Return the seconds of a step through the harness, as it reports them."""
     run = setup(algorithm, SIZES[size], steps)
-    execution = run.machine.execute(run.program(), lambda samples: None)
+    execution = run.machine.execute(make_program(run), lambda samples: None)
     if execution.failure is not None:
         raise execution.failure
     first, *_, last = execution.observations

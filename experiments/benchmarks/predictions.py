@@ -16,8 +16,10 @@ import sys
 import time
 from importlib import import_module
 
+from harness.runner.build import build_setup
 from harness.runner.check import check_setup
-from harness.runner.setup import Setup, build_setup
+from harness.runner.program.making import make_program
+from harness.runner.setup import Setup
 from harness.settings.composing import composed
 
 SHARDED = ("algorithm=fsdp", "algorithm.checkpointing=true", "algorithm/optimizer=adamw", "problem=transformer_8b")
@@ -53,7 +55,7 @@ def setup_of(overrides: tuple[str, ...]) -> Setup:
 def predicted(setup: Setup) -> dict[str, object]:
     """Return the prediction of one run, and the host's time for it."""
     begin_s = time.perf_counter()
-    execution = setup.machine.execute(setup.program(), lambda samples: None)
+    execution = setup.machine.execute(make_program(setup), lambda samples: None)
     host_s = round(time.perf_counter() - begin_s, 1)
     found = {key.removeprefix("predicted/"): each for key, each in execution.metrics.items() if "predicted/" in key}
     rounded = {key: float(f"{value:.4g}") if isinstance(value, float) else value for key, value in found.items()}

@@ -8,7 +8,7 @@ from torch import nn
 from torch.nn.functional import dropout, gelu, scaled_dot_product_attention
 from typing_extensions import override
 
-from harness.problems.llama import Llama
+from harness.problems.built_in.llama import Llama
 from harness.rules import BelowOne
 
 

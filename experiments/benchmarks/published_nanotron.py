@@ -15,9 +15,9 @@ from torch.nn.functional import scaled_dot_product_attention, silu
 from typing_extensions import override
 
 from experiments.benchmarks.published_models import TiedLlama
+from harness.problems.built_in.llama import Llama
 from harness.problems.layered import FeatureSplit
-from harness.problems.llama import Llama
-from harness.problems.transformer_layers import Block
+from harness.problems.tokens.transformer_layers import Block
 
 
 def _joined(*parts: nn.Linear) -> nn.Linear:

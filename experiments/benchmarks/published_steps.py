@@ -70,6 +70,7 @@ from experiments.benchmarks.published_runs import Unsupported, global_batch, set
 from experiments.benchmarks.tables import Row, errors_of, read_table
 from harness.core.contract.memory_use import GIB
 from harness.errors import UserError
+from harness.runner.program.making import make_program
 
 
 class Compared(NamedTuple):
@@ -99,7 +100,7 @@ def compared(row: Row, settings: list[str]) -> Compared:
 def compared_with(row: Row, settings: list[str]) -> Compared:
     """Compare what a row has measured with the prediction of a whole command line."""
     setup: Any = setup_of((*settings,))
-    execution = setup.machine.execute(setup.program(), lambda samples: None)
+    execution = setup.machine.execute(make_program(setup), lambda samples: None)
     if "predicted/step_s" not in execution.metrics:
         raise execution.failure
     step_s, peak_bytes = (execution.metrics[f"predicted/{key}"] for key in ("step_s", "peak_memory_bytes_max"))

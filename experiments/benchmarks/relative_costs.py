@@ -23,7 +23,7 @@ from harness.kernels.coordinate_descent import DualKernel, PrimalKernel
 from harness.kernels.langevin import LangevinKernel
 from harness.kernels.sparse_linear import HINGE, LOGISTIC, SparseLinearKernel
 from harness.kernels.variance_reduced import FullGradientKernel, VarianceReducedKernel
-from harness.problems.synthetic import sparse_rows
+from harness.problems.built_in.synthetic import sparse_rows
 
 SAMPLES = 50_000
 FEATURES = 47_236

@@ -19,9 +19,10 @@ import torch
 from harness.calibration import probes
 from harness.calibration.memory import cache_size
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
-from harness.problems.synthetic import sparse_rows
+from harness.problems.built_in.synthetic import sparse_rows
+from harness.runner.build import build_setup
 from harness.runner.check import check_setup
-from harness.runner.setup import build_setup
+from harness.runner.program.making import make_program
 from harness.settings.composing import composed
 
 FEATURES, NONZEROS, ROW_BYTES = 47_236, 75.0, 612  # ROW_BYTES: 75 nonzeros of 8 bytes, and the row's beginning
@@ -80,7 +81,7 @@ def simulated(size: int, constants: dict[str, float]) -> float:
         budget = [f"budget.epochs={epochs}", "budget.observations=1"]
         config = composed(["algorithm=sgd", "hardware=sim_cpu", *problem, *budget, *settings], as_hydra=True)
         setup, _ = check_setup(build_setup(config))
-        run_s.append(setup.machine.execute(setup.program(), lambda samples: None).run_s)
+        run_s.append(setup.machine.execute(make_program(setup), lambda samples: None).run_s)
     kernel = setup.problem.kernel
     assert kernel is not None
     return (run_s[1] - run_s[0]) / len(kernel.indices)

@@ -23,7 +23,7 @@ from algorithms.parts.shared_memory.layout import laid_out
 from experiments.benchmarks.kernels import FEATURES, LEARNING_RATE, NONZEROS, SAMPLES, in_c
 from harness.kernels.base import Kernel, Model, SplitModel
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
-from harness.problems.synthetic import sparse_rows
+from harness.problems.built_in.synthetic import sparse_rows
 
 ROUNDS = 41
 HOT_COORDINATES = (1024, 4096, 16384)

@@ -35,7 +35,7 @@ from harness.core.worker import Worker
 from harness.core.worker.program import Program
 from harness.problems.base import Problem
 from harness.records.metrics import history, to_target
-from harness.runner.trial import evaluate_snapshots
+from harness.runner.evaluation.snapshots import evaluate_snapshots
 from harness.settings.build import build
 from harness.settings.composing import composed
 

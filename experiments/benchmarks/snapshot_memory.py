@@ -24,10 +24,11 @@ from torch import nn
 
 from harness.core.worker.program import Program
 from harness.problems.layered import Layered
+from harness.runner.build import build_setup
 from harness.runner.check import check_setup
+from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
-from harness.runner.setup import build_setup
-from harness.runner.trial import execute_setup
+from harness.runner.program.making import make_program
 from harness.settings.composing import composed
 from harness.terminal.progress import Progress
 
@@ -82,7 +83,7 @@ def train(algorithm: str, width: int, points: int) -> None:
         outcome = execute_setup(setup, describe_run(setup, {}, None), "", Progress(Console(file=io.StringIO())))
         failure = outcome.failure
     else:
-        failure = setup.machine.execute(Unobserved(**vars(setup.program())), lambda samples: None).failure
+        failure = setup.machine.execute(Unobserved(**vars(make_program(setup))), lambda samples: None).failure
     if failure is not None:
         raise failure
     if points and outcome.weights is not None:

@@ -15,8 +15,10 @@ import sys
 
 from experiments.benchmarks import sparse_script
 from experiments.benchmarks.sparse_script import BATCH, LEARNING_RATE, ROWS, STEPS, WORKERS
+from harness.runner.build import build_setup
 from harness.runner.check import check_setup
-from harness.runner.setup import Setup, build_setup
+from harness.runner.program.making import make_program
+from harness.runner.setup import Setup
 from harness.settings.composing import composed
 
 PAIRS = 5
@@ -38,7 +40,7 @@ def set_up_run(algorithm: str, hardware: str, rows: int, steps: int) -> Setup:
 
 def time_harness_s(setup: Setup) -> float:
     """Run a setup, and return the seconds of a worker's step on its own clock."""
-    execution = setup.machine.execute(setup.program(), lambda samples: None)
+    execution = setup.machine.execute(make_program(setup), lambda samples: None)
     if execution.failure is not None:
         raise execution.failure
     first, last = execution.observations

@@ -7,7 +7,7 @@ are then resumed in turns for one more step. The time is that of the whole call 
 Most of it is start-up, so the records that a resumed run reads are counted too.
 
 Bytes: four ranks of torchrun train for one epoch. Each process counts all that it reads from the stream's files, also
-for trial passes and evaluation. `data=partitioned`, which reads the whole stream everywhere, is the control.
+for dry runs and evaluation. `data=partitioned`, which reads the whole stream everywhere, is the control.
 """
 
 import json

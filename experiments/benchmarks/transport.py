@@ -10,8 +10,9 @@ import json
 import statistics
 
 from harness.environment.system import allowed_cpus, pin
+from harness.runner.build import build_setup
 from harness.runner.check import check_setup
-from harness.runner.setup import build_setup
+from harness.runner.program.making import make_program
 from harness.settings.composing import composed
 
 PAIRS = 3
@@ -30,7 +31,7 @@ def measure_sample_s(settings: tuple[str, ...], num_workers: int, transport: str
     """Return the seconds per sample of one run."""
     hardware = [f"hardware.num_workers={num_workers}", f"hardware.transport={transport}"]
     run = check_setup(build_setup(composed([*COMMON, *settings, *hardware], as_hydra=True)))[0]
-    execution = run.machine.execute(run.program(), lambda samples: None)
+    execution = run.machine.execute(make_program(run), lambda samples: None)
     if execution.failure is not None:
         raise execution.failure
     first, *_, last = execution.observations

@@ -25,7 +25,7 @@ from typing import Any
 from hardware.simulated.machine import Simulated
 from harness.commands.run.callbacks import Report
 from harness.commands.sweeps import plan
-from harness.problems.mlp import DigitsMLP
+from harness.problems.built_in.mlp import DigitsMLP
 
 ROOT = Path(__file__).parents[2]
 TRIALS = 12

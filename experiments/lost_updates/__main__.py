@@ -26,8 +26,8 @@ def main(arguments: Sequence[str]) -> int:
     try:
         config = composed(["algorithm=hogwild", "tracking=none", *given.overrides], given.config_dir, as_hydra=True)
         from experiments.lost_updates.counting import count  # noqa: PLC0415 - --help must not wait for torch
+        from harness.runner.build import build_setup  # noqa: PLC0415
         from harness.runner.check import check_setup  # noqa: PLC0415
-        from harness.runner.setup import build_setup  # noqa: PLC0415
 
         setup, _ = check_setup(build_setup(config))
         found = count(setup)

@@ -12,7 +12,8 @@ from harness.errors import UserError, require
 from harness.kernels.counting import CountingKernel
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
-from harness.runner.baseline import CONSTANT
+from harness.runner.baselines.setups import CONSTANT
+from harness.runner.program.making import make_program
 from harness.runner.setup import Setup
 
 EXACT = {"float32": 2**24, "float64": 2**53}  # the largest number up to which floats count exactly
@@ -70,7 +71,7 @@ def count(setup: Setup) -> dict[str, object]:
     made = int(expected(setup).sum())
     counting = replace(setup.algorithm, learning_rate=1.0, schedule=CONSTANT)  # type: ignore[call-arg]  # checked above
     setup = replace(setup, algorithm=counting, problem=Counting.of(setup.problem))
-    execution = setup.hardware.execute(setup.program(), lambda samples: None)
+    execution = setup.hardware.execute(make_program(setup), lambda samples: None)
     if execution.failure is not None:
         raise execution.failure
     lost = made - int(execution.observations[-1].parameters.double().sum())

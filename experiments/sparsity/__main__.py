@@ -26,7 +26,9 @@ from harness.compare.plots.panels import in_two_columns
 from harness.compare.plots.style import BLUE, GREY, RED, Axis
 from harness.errors import require
 from harness.problems.base import Problem
-from harness.runner.setup import Setup, build_setup
+from harness.runner.build import build_setup
+from harness.runner.program.making import make_program
+from harness.runner.setup import Setup
 from harness.settings.composing import composed
 from harness.terminal.console import status_of
 
@@ -58,7 +60,7 @@ def time_epoch_s(setup: Setup, problem: Problem, epochs: int) -> float:
     """Train on a problem, without looking for a target, and return the mean seconds of an epoch."""
     budget = replace(setup.settings.budget, epochs=epochs)
     setup = replace(setup, problem=problem, settings=replace(setup.settings, budget=budget))
-    execution = setup.machine.execute(setup.program(), lambda samples: None)
+    execution = setup.machine.execute(make_program(setup), lambda samples: None)
     if execution.failure is not None:
         raise execution.failure
     return execution.run_s / epochs

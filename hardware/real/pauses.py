@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 
 from hardware.real.cores.segment import Segment
-from hardware.real.timing.counters import Counters
+from hardware.real.counters import Counters
 from harness.core.contract.monitor import Monitor
 
 LOOK_S = 0.25  # seconds between two calls of the monitor

@@ -13,6 +13,7 @@ import torch
 
 from hardware.base import Execution
 from hardware.real.cores.placement import prove
+from hardware.real.counters import LocalCounters
 from hardware.real.faults import mortal
 from hardware.real.host_place import setup_span
 from hardware.real.interruptible import interruptible
@@ -23,7 +24,6 @@ from hardware.real.stragglers import Straggler
 from hardware.real.thread_place import PlacedTensor, ThreadPlace
 from hardware.real.timing import timeline
 from hardware.real.timing.breakdown import Ledger, break_down, shares_of
-from hardware.real.timing.counters import LocalCounters
 from hardware.real.timing.disturbance import CoreWatch, disturbance
 from hardware.real.timing.host_clock import HostClock
 from hardware.real.timing.thinning import describe_thinning

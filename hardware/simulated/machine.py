@@ -35,7 +35,7 @@ from hardware.simulated.place import SimulatedPlace
 from hardware.simulated.prediction.outcome import add_prediction
 from hardware.simulated.prediction.replay.device import TapedDevice
 from hardware.simulated.prediction.replay.run import Replay, can_replay
-from hardware.simulated.prediction.symmetry import HINT, Symmetry, joined
+from hardware.simulated.prediction.symmetry import CannotCollapse, Symmetry, joined
 from hardware.simulated.prediction.windows import ignore_statistics, longer
 from hardware.simulated.shared_memory.memory import SharedMemory
 from hardware.simulated.shared_memory.shared_models import SharedModels
@@ -48,9 +48,9 @@ from harness.core.worker import Worker
 from harness.core.worker.program import Program
 from harness.environment.cuda_switches import switched
 from harness.environment.sizes import SIMULATED_RANKS
-from harness.errors import UserError, require
+from harness.errors import require
 from harness.inspection.eager import eager
-from harness.problems.fake_tensors import FakeTensors
+from harness.problems.fake.tensors import FakeTensors
 from harness.rules import Count, NonNegative, Positive, optional
 
 
@@ -214,7 +214,7 @@ class Simulated(Hardware):
         """Run the program as `execute` does, and let `follower` watch the ranks."""
         with switched(self.tf32):
             execution = self._replayed(program, progress, follower)
-        if program.has_replicas and HINT in str(execution.failure) and self.collapse == "auto":
+        if program.has_replicas and isinstance(execution.failure, CannotCollapse) and self.collapse == "auto":
             return replace(self, collapse="none").followed(program, progress, follower)
         more = None if execution.failure else longer(program, execution.metrics, self.workers_offered)
         if more is None:
@@ -328,7 +328,7 @@ class Simulated(Hardware):
     @override
     def check_alike(self, axes: Sequence[Axis]) -> None:
         if self._collapses(axes) and self._uneven:
-            raise UserError(
+            raise CannotCollapse(
                 f"hardware.{self._uneven} makes ranks differ that collapse would simulate as one: set "
                 "hardware.collapse=none, or leave it out"
             )

@@ -11,7 +11,7 @@ from torch import nn
 
 from harness.core.checkpoints.export import checkpoint_at, export, is_of_format_1
 from harness.errors import UserError
-from harness.runner.checkpoint_weights import load_format_1
+from harness.runner.building.checkpoint_weights import load_format_1
 from harness.settings.build import build
 from harness.settings.from_environment import read_again
 from harness.state.random_streams import forked_generators

@@ -16,7 +16,7 @@ from harness.calibration import probes
 from harness.calibration.constant import LOW, Constant, repeated
 from harness.kernels.access import Access, lock_words
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
-from harness.problems.synthetic import sparse_rows
+from harness.problems.built_in.synthetic import sparse_rows
 
 SAMPLES, FEATURES, NONZEROS = 200_000, 47_236, 75.0  # rows of 120 MB, a model of 189 KB
 FEWER = 40_000  # the number of samples for models that are larger than a cache

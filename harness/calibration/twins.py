@@ -87,5 +87,5 @@ def small_network(hidden_layers: int, units: int) -> Problem:
     """Return a problem whose data are loaded once."""
     problem = option("problem/digits_mlp", hidden_sizes=[units] * hidden_layers)
     problem.gather(torch.arange(1))  # otherwise every worker would load the data
-    problem.traits, problem.loss_terms  # noqa: B018 - otherwise every worker would run the trial passes
+    problem.traits, problem.loss_terms  # noqa: B018 - otherwise every worker would run the dry runs
     return problem

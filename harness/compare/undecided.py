@@ -85,7 +85,7 @@ def _training(run: Run) -> tuple:
 
 
 def _can_end_early(run: Run) -> bool:
-    """Return False for the runs that are known to refuse an open budget (harness/runner/budget_check.py)."""
+    """Return False for the runs that are known to refuse an open budget (harness/runner/checks/budget.py)."""
     config = run.manifest["config"]
     return EPOCH not in run.summary or not (
         depends_on_length(config)

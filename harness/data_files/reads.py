@@ -115,7 +115,7 @@ def _is_for_user(frame: FrameType | None, path: str) -> bool:
             return False  # the import system's search, or a library's own setup
         if file.startswith(_OWN_FOLDERS):
             is_import = module == "harness.settings.build" and path.endswith(".py") and not path.startswith(LIBRARIES)
-            return is_import or module.startswith(("harness.problems.custom", "harness.problems.streams"))
+            return is_import or module.startswith(("harness.problems.users.custom", "harness.problems.streams"))
         if package in packages or not file.startswith((*LIBRARIES, _FINDERS)):
             return module != "__main__" or package in packages  # `__main__` may be run.py, which only calls Hydra
         frame = frame.f_back

@@ -19,7 +19,7 @@ from algorithms.parts.pipeline.stages import find_units
 from harness.errors import UserError
 from harness.problems.batch import Samples
 from harness.problems.layered import Layered
-from harness.problems.tensor_styles import COLUMN, SEQUENCE
+from harness.problems.structure.tensor_styles import COLUMN, SEQUENCE
 
 
 class Copies:

@@ -1,1 +1,1 @@
-"""Finds out what a user's model or dataset does, by trial passes before the run."""
+"""Finds out what a user's model or dataset does, by dry runs before the run."""

@@ -1,4 +1,4 @@
-"""Backward passes for trial passes, which never hold the gradients of a whole model at once."""
+"""Backward passes for dry runs, which never hold the gradients of a whole model at once."""
 
 from collections.abc import Iterable
 from contextlib import ExitStack
@@ -11,7 +11,7 @@ from torch import nn
 from harness.environment.dispatch_mode import DispatchMode
 from harness.state.parameters import trainable
 
-COMPARED = 2**14  # how many elements of each gradient the trial passes compare
+COMPARED = 2**14  # how many elements of each gradient the dry runs compare
 
 
 def backward_without_memory(model: nn.Module, losses: Iterable[torch.Tensor], kept: int = 0) -> dict[str, torch.Tensor]:

@@ -19,12 +19,12 @@ from harness.state.buffers import ChangedBuffers
 from harness.state.parameters import trainable
 from harness.state.random_streams import GeneratorStates, RandomStream
 
-TRIAL_SAMPLES = 2  # the smallest batch that BatchNorm accepts
+DRY_RUN_SAMPLES = 2  # the smallest batch that BatchNorm accepts
 
 
 @dataclass(frozen=True)
 class Traits:
-    """The properties of a model that a trial pass has shown.
+    """The properties of a model that a dry run has shown.
 
     Args:
         shapes: the shapes of the trainable parameters, by name.
@@ -78,11 +78,11 @@ class Traits:
         return stream.active() if self.is_random else nullcontext()
 
 
-def trial_pass(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
+def find_traits(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
     """Return the traits of a new model.
 
     Args:
-        loss: computes the model's loss on `TRIAL_SAMPLES` samples.
+        loss: computes the model's loss on `DRY_RUN_SAMPLES` samples.
 
     Raises:
         UserError: naming a parameter that cannot be trained.
@@ -91,7 +91,7 @@ def trial_pass(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
     batch_norms = list[str]()
 
     def note_batch_norm(name: str, layer: nn.Module, inputs: tuple[torch.Tensor, ...]) -> None:
-        if layer.training and inputs[0].numel() == TRIAL_SAMPLES * inputs[0].shape[1]:
+        if layer.training and inputs[0].numel() == DRY_RUN_SAMPLES * inputs[0].shape[1]:
             batch_norms.append(name)
 
     for name, module in model.named_modules():

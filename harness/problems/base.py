@@ -39,14 +39,14 @@ from torch import nn
 
 from harness.environment.sizes import LARGE_MODEL_BYTES
 from harness.errors import require
+from harness.inspection.losses.dry_runs import Inspected
+from harness.inspection.losses.finding import find_terms
 from harness.inspection.losses.terms import LossTerms
-from harness.inspection.losses.trial import find_terms
-from harness.inspection.losses.trial_passes import Inspected
-from harness.inspection.traits import TRIAL_SAMPLES, Traits, trial_pass
+from harness.inspection.traits import DRY_RUN_SAMPLES, Traits, find_traits
 from harness.kernels.base import Kernel
 from harness.problems.batch import Batch, Layout, Samples, read_rows
+from harness.problems.dry_runs import choose_dry_run_mode, dry_run_model, on_dry_run_device
 from harness.problems.on_meta import ModelFacts, examine
-from harness.problems.trial_model import on_trial_device, trial_model, trial_way
 from harness.rules import Component, Count, Positive
 from harness.state.building import building_unwatched, seeded_and_watched
 from harness.state.pretrained import tokenizer_beside
@@ -58,7 +58,7 @@ if TYPE_CHECKING:
 
 INSPECTED_SAMPLES = 4096
 _OF_THE_RUN = ("_large_bytes", "_run_device", "_has_old_shards", "has_test_target")
-_FINDINGS = (*_OF_THE_RUN, "model_facts", "traits", "loss_terms", "_trials")
+_FINDINGS = (*_OF_THE_RUN, "model_facts", "traits", "loss_terms", "_dry_runs")
 
 
 @dataclass(frozen=True)
@@ -120,11 +120,11 @@ class Problem(Component, ABC):
         return self.with_findings({"_has_old_shards": True})
 
     def with_test_target(self) -> Self:
-        """Return a copy of the problem that evaluates its whole test set (harness/problems/tested_samples.py)."""
+        """Return a copy of the problem that evaluates its whole test set (evaluation/tested_samples.py)."""
         return self.with_findings({"has_test_target": True})
 
     def for_workers_on(self, device: str) -> Self:
-        """Return a copy of the problem whose trial passes may use the kind of device that the run's workers use."""
+        """Return a copy of the problem whose dry runs may use the kind of device that the run's workers use."""
         return self if device == self._run_device else self.with_findings({"_run_device": device})
 
     def without_data(self) -> Self:
@@ -132,7 +132,7 @@ class Problem(Component, ABC):
         return replace(self).starting_from(self._weights_file).with_findings(self.findings())
 
     def findings(self) -> dict[str, Any]:
-        """Return the results of trial passes and their settings, so that no other rank has to repeat them."""
+        """Return the results of dry runs and their settings, so that no other rank has to repeat them."""
         return {name: vars(self)[name] for name in _FINDINGS if name in vars(self)}
 
     def with_findings(self, findings: Mapping[str, Any]) -> Self:
@@ -186,9 +186,9 @@ class Problem(Component, ABC):
         return not (self.is_fake or has_kernel) and self.model_facts.total_bytes >= max(self._large_bytes, 1)
 
     @property
-    def trial_device(self) -> torch.device:
-        """The device of trial passes: the CPU, unless the model runs only on the workers' devices."""
-        return torch.device(trial_way(self).device)
+    def dry_run_device(self) -> torch.device:
+        """The device of dry runs: the CPU, unless the model runs only on the workers' devices."""
+        return torch.device(choose_dry_run_mode(self).device)
 
     @property
     def tokens_per_sample(self) -> int | None:
@@ -245,34 +245,34 @@ class Problem(Component, ABC):
 
     @cached_property
     def traits(self) -> Traits:
-        """The model's properties that one trial pass reveals, such as unused parameters; defaults for fake tensors.
+        """The model's properties that one dry run reveals, such as unused parameters; defaults for fake tensors.
 
         Raises:
             UserError: if a parameter cannot be trained. The message names it.
         """
         if self.is_fake:
             return Traits()
-        samples = torch.arange(TRIAL_SAMPLES, dtype=torch.int32) % self.num_samples
-        with trial_model(self) as model:
-            found = trial_pass(model, lambda: self.loss(model, on_trial_device(samples)))
+        samples = torch.arange(DRY_RUN_SAMPLES, dtype=torch.int32) % self.num_samples
+        with dry_run_model(self) as model:
+            found = find_traits(model, lambda: self.loss(model, on_dry_run_device(samples)))
         return replace(found, is_random=found.is_random or self.runs_user_code)
 
     @cached_property
     def loss_terms(self) -> LossTerms:
-        """How the loss adds up over the parts of a batch. For a user's loss, trial passes find this out."""
+        """How the loss adds up over the parts of a batch. For a user's loss, dry runs find this out."""
         if self.is_fake or not self.runs_user_code:
             return LossTerms()
         _ = self.traits  # this refuses a model that cannot be trained
         with (
             suppress(*([torch.OutOfMemoryError] if self.is_large else [])),
-            trial_model(self, needs_values=True) as model,
+            dry_run_model(self, needs_values=True) as model,
         ):
             return find_terms(cast(Inspected, self), model)
-        with trial_model(self) as model:  # the terms are still found, though not tested
+        with dry_run_model(self) as model:  # the terms are still found, though not tested
             return find_terms(cast(Inspected, self), model, has_values=False)
 
     def samples_to_inspect(self) -> torch.Tensor:
-        """Return the samples whose labels are inspected before a run, in order. The first four are a trial batch."""
+        """Return the samples whose labels are inspected before a run, in order. Dry runs take the first four."""
         at_hand = self.num_samples if self.training_stream is None else len(self.training_stream)
         count = min(at_hand, INSPECTED_SAMPLES)
         order = torch.randperm(count, generator=torch.Generator().manual_seed(0))

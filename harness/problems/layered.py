@@ -15,7 +15,7 @@ from harness.inspection.losses.reductions import outside_of_loss
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
 from harness.problems.outline import Outline, shapes_of
-from harness.problems.tensor_styles import transformers_heads, transformers_plan
+from harness.problems.structure.tensor_styles import transformers_heads, transformers_plan
 from twinclock_imports.users_modules import is_ours
 
 
@@ -122,7 +122,7 @@ class Layered(Problem):
         """Return how tensor parallelism splits the model (Shoeybi et al., arXiv:1909.08053, section 3).
 
         Returns:
-            a style of harness/problems/tensor_styles.py by module name, such as {"blocks.*.up": "column"}.
+            a style of harness/problems/structure/tensor_styles.py by module name, such as {"blocks.*.up": "column"}.
             Other modules are replicated. The default is the plan of a Hugging Face model, and empty for other models.
         """
         return transformers_plan(shapes_of(self))

@@ -11,11 +11,11 @@ from torch.utils.flop_counter import FlopCounterMode
 
 from harness.environment.torch_private import _disable_current_modes
 from harness.problems.base import Problem
-from harness.problems.chain import chain_of
+from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
 from harness.problems.experts.grouped import load_evenly_
-from harness.problems.fake_models import assume_whole_sequences, copy_of
+from harness.problems.fake.models import assume_whole_sequences, copy_of
 from harness.problems.on_meta import CPU, all_on_meta, on_meta
-from harness.problems.trial_model import cached_on_problem, first_samples, trial_model
+from harness.problems.structure.chain import chain_of
 from harness.state.building import unwatched
 from harness.state.parameters import Slot, layout_of
 
@@ -110,9 +110,9 @@ def _on_meta(problem: "Layered", samples: int) -> list[Outline]:
 
 @cached_on_problem
 def _of_two_and_three(problem: "Layered", autocast: str | None) -> list[tuple[Outline, Outline]]:
-    """Return each layer's outlines for batches of two and three samples, from a trial model that may read values."""
+    """Return each layer's outlines for batches of two and three samples, from a dry run that may read values."""
     # The flop counter misses the CPU's fused attention.
-    with trial_model(problem) as model, sdpa_kernel(SDPBackend.MATH):
+    with dry_run_model(problem) as model, sdpa_kernel(SDPBackend.MATH):
         inputs = problem.gather(first_samples(problem, 3))[0]
         precision = torch.autocast(inputs.device.type, getattr(torch, autocast)) if autocast else nullcontext()
         with precision, torch.no_grad():

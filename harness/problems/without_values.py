@@ -13,11 +13,11 @@ from harness.environment.torch_private import _disable_current_modes
 from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.problems.batch import Layout
+from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
 from harness.problems.experts.grouped import GROUPED_FLOPS
 from harness.problems.experts.modules import notes_of_even_load
-from harness.problems.fake_models import give_memory_
+from harness.problems.fake.models import give_memory_
 from harness.problems.outline import shapes_of
-from harness.problems.trial_model import cached_on_problem, first_samples, trial_model
 
 
 def without_values(problem: Problem) -> Problem:
@@ -45,7 +45,7 @@ def _class_without_values(kind: Any) -> Any:
             return [((len(samples), *row.shape[1:]), row.dtype) for row in self._real_row]
 
         def notices(self) -> list[str]:
-            check_trial_step(self)
+            check_fake_step(self)
             return [*notes_of_even_load(shapes_of(self)), *super().notices()]
 
         def model_size(self) -> None:
@@ -57,7 +57,7 @@ def _class_without_values(kind: Any) -> Any:
 
         @property
         def flops_per_sample(self) -> float:
-            return super().flops_per_sample or check_trial_step(self)
+            return super().flops_per_sample or check_fake_step(self)
 
         @property
         def _first_row(self) -> tuple[torch.Tensor, ...]:
@@ -80,7 +80,7 @@ def empty_rows(layout: Layout, device: torch.device) -> tuple[torch.Tensor, ...]
 
 
 @cached_on_problem
-def check_trial_step(problem: Problem) -> float:
+def check_fake_step(problem: Problem) -> float:
     """Return the flops per sample of a forward and backward pass, by torch's flop counter.
 
     Raises:
@@ -88,7 +88,7 @@ def check_trial_step(problem: Problem) -> float:
     """
     counter = FlopCounterMode(display=False, custom_mapping=GROUPED_FLOPS)
     try:
-        with trial_model(problem) as model, sdpa_kernel(SDPBackend.MATH), counter:
+        with dry_run_model(problem) as model, sdpa_kernel(SDPBackend.MATH), counter:
             problem.loss(model, samples := first_samples(problem)).backward()
     except UserError:
         raise

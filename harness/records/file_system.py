@@ -25,8 +25,8 @@ def _try_operations(folder: Path, name: str) -> None:
     with ExitStack() as stack:
         try:
             existing = next(each for each in (folder, *folder.absolute().parents) if each.exists())
-            trial = tempfile.TemporaryDirectory(prefix=".trial-", dir=existing, ignore_cleanup_errors=True)
-            first = Path(stack.enter_context(trial), "first")
+            temporary = tempfile.TemporaryDirectory(prefix=".check-", dir=existing, ignore_cleanup_errors=True)
+            first = Path(stack.enter_context(temporary), "first")
             second = first.with_name("second")
             for path in (first, second):
                 path.write_bytes(b"{}\n")

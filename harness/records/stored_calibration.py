@@ -2,7 +2,7 @@
 
 The file is named after the processor, the CPUs that this process may use and the version of torch, so that a change of
 one of them needs a new calibration. The environment variable TWINCLOCK_CALIBRATION may name another file instead, such
-as another machine's calibration. `harness/runner/calibrating.py` decides when the stored file changes.
+as another machine's calibration. `harness/calibration/in_use.py` decides when the stored file changes.
 """
 
 import math

@@ -19,9 +19,7 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
         config: the composed configuration, in plain types.
         group: the sweep that the run belongs to, or None.
     """
-    components = (setup.algorithm, setup.problem, setup.data, setup.data.at_hand())
-    algorithm, problem, data, at_hand = ([type(each).__qualname__, given_settings(each)] for each in components)
-    problem += setup.settings.weights.version()
+    algorithm = _describe_component(setup.algorithm)
     cast(dict, algorithm[1]).pop("queue_clients", None)  # it only decides the number of workers, and twins differ in it
     for key in ("all_reduce_gradients", "overlap_gradients"):  # they change no value, and a recipe has gained them
         cast(dict, algorithm[1]).pop(key, None)
@@ -31,8 +29,6 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
     varied = setup.invocation.varied if group else {}
     own, machine, more = _name_details(setup, varied)
     timed = [] if setup.timed_as is None else [f"timed_as={choices['timed_as']}"]
-    if setup.timed_as is not None:
-        problem += [type(setup.timed_as).__qualname__, given_settings(setup.timed_as)]
     details = own, machine, [*dict.fromkeys([*more, *timed])]
     return RunInfo(
         id=new_run_id(),
@@ -41,8 +37,8 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
         clock_kind=setup.hardware.clock_kind,
         num_workers=setup.num_workers,
         seed=seed,
-        pair_id=pair_id(algorithm, problem, data, setup.num_workers, seed),
-        problem_id=digest([problem, setup.problem.data_version(), at_hand, seed]),
+        pair_id=pair_id(algorithm, _describe_problem(setup), _describe_component(setup.data), setup.num_workers, seed),
+        problem_id=identify_problem(setup),
         group=group,
         calibration=setup.calibration,
         tags=[choices["algorithm"], choices["hardware"], choices["problem"], *timed],
@@ -50,6 +46,21 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
         varied=varied,
         suited=[*setup.suited],
     )
+
+
+def identify_problem(setup: Setup) -> str:
+    """Return the key that runs share if they have the same problem, data, initial model and seed."""
+    data = _describe_component(setup.data.at_hand())
+    return digest([_describe_problem(setup), setup.problem.data_version(), data, setup.settings.seed])
+
+
+def _describe_problem(setup: Setup) -> list[Any]:
+    large = [] if setup.timed_as is None else _describe_component(setup.timed_as)
+    return [*_describe_component(setup.problem), *setup.settings.weights.version(), *large]
+
+
+def _describe_component(component: Any) -> list[Any]:
+    return [type(component).__qualname__, given_settings(component)]
 
 
 def _name_details(setup: Setup, varied: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any], list[str]]:

@@ -106,7 +106,7 @@ def read_collectives(measured: Measurements, num_hosts: int) -> Scaling:
     """Return the scaling by the measured collectives alone, for a run on this many hosts."""
     if not measured.collectives:
         return Scaling(asdict(measured))
-    from harness.runner.nccl_tests import read_timings  # noqa: PLC0415 - real runs need no simulator
+    from hardware.simulated.network.nccl_tests import read_timings  # noqa: PLC0415 - real runs need no simulator
 
     found = read_timings(Path(measured.collectives).expanduser())
     kinds = ", ".join(dict.fromkeys(each.kind for each in found))

@@ -2,17 +2,19 @@
 
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Literal
 
+from harness.budget import Budget
 from harness.core.checkpoints.attempt import Checkpointing
+from harness.core.checkpoints.faults import Faults
 from harness.core.contract.loading import Loader
 from harness.data_files.stamps import stamp
 from harness.rules import Component, Natural
-from harness.runner.budget import Budget
-from harness.runner.evaluation_place import EvaluateOn
-from harness.runner.faults import Faults
 from harness.runner.scaling import Measurements
 from harness.state.weights import file_in, files_of
 from harness.target import Target
+
+EvaluateOn = Literal["auto", "workers", "main"]
 
 
 @dataclass(frozen=True)

@@ -1,51 +1,26 @@
 """One run, composed from its algorithm, problem, hardware, data policy, tracking and settings."""
 
 import math
-import sys
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import cached_property, partial
-from pathlib import Path
-from typing import Any, cast
-
-from omegaconf import DictConfig, OmegaConf
+from functools import cached_property
+from typing import Any
 
 from algorithms.base import Algorithm, Preflight
 from algorithms.parts.step.gradient import GradientAlgorithm
 from hardware.base import Hardware
-from harness.calibration.parts import STEPS, find_needed_parts
-from harness.core.checkpoints.attempt import Checkpointing
-from harness.core.contract.interleaving import FILE, Interleaving, read
-from harness.core.contract.loading import Loader
-from harness.core.worker.program import Ending, Program
-from harness.errors import UserError, require
+from harness.budget import USUAL_EPOCHS, USUAL_OBSERVATIONS, Budget
+from harness.core.worker.index_sampler import chunk_size
 from harness.problems.base import Problem
 from harness.problems.experts.modules import experts_in
 from harness.problems.outline import model_to_look_at
 from harness.records.tracking import Tracking
-from harness.runner.budget import USUAL_EPOCHS, Budget
-from harness.runner.calibrating import describe_calibration, is_calibrated, open_calibration, prepare_calibration
-from harness.runner.checkpoint_weights import copy_weights
-from harness.runner.default_workers import WORKERS, suit_workers_
-from harness.runner.evaluation_place import check_own_models, is_on_workers
-from harness.runner.faults import Faults
-from harness.runner.prediction import estimate_needed_samples, find_sample_limit
-from harness.runner.probing import add_kernel_probes, add_probes, find_usual_chunk
-from harness.runner.scaling import Measurements, Scaling, read_collectives, read_stored_scaling
-from harness.runner.settings import Settings, Weights
-from harness.runner.sparse_check import find_sparse_tables
-from harness.runner.stable_rate import suit_rate_to_data_
-from harness.runner.stream_division import divide_stream
-from harness.runner.suiting import BATCH, EPOCHS, RATE, suit_options_, suit_training_
+from harness.runner.scaling import Scaling
+from harness.runner.settings import Settings
 from harness.sampling.policies import DataPolicy, Partitioned
-from harness.settings.build import build, instantiate
-from harness.settings.defaults import Defaults
-from harness.settings.fake_problem import built_large_problem, built_problem
-from harness.settings.from_environment import FromEnvironment, settings_from_environment, with_types
+from harness.settings.from_environment import FromEnvironment
 from harness.settings.invocation import Invocation
 from harness.target import Target
-from harness.terminal.console import Terminal
-from harness.terminal.progress import Progress
 
 
 @dataclass(frozen=True)
@@ -159,24 +134,6 @@ class Setup:
         place = self.algorithm.known_settings.servers_on
         return machine if place == "devices" else machine.move_servers(servers, place == "own_hosts")
 
-    @cached_property
-    def sparse_tables(self) -> tuple[str, ...]:
-        """The names of the parameters whose gradients stay sparse in this run."""
-        return find_sparse_tables(self)
-
-    @cached_property
-    def evaluates_on_workers(self) -> bool:
-        """Whether the workers evaluate and save the model, so that this process needs no copy of it.
-
-        Raises:
-            UserError: if `evaluate_on=workers`, and the workers cannot evaluate.
-        """
-        if self.settings.evaluate_replicas and self.algorithm.decentralised:
-            check_own_models(self.settings.evaluate_on, self.algorithm)
-            return False
-        parts = self.algorithm, self.problem, self.data, self.hardware
-        return is_on_workers(self.settings.evaluate_on, *parts, self.choices)
-
     def with_workers(self, num_workers: int) -> "Setup":
         """Return the same run with another number of workers."""
         return replace(self, hardware=replace(self.hardware, num_workers=num_workers), has_default_workers=False)
@@ -205,176 +162,8 @@ class Setup:
         optimizer = parts.get("algorithm/optimizer")
         return found | ({"predicted/optimizer": optimizer} if optimizer else {})
 
-    def program(self, probes: bool = False) -> Program:
-        """Return the program that the hardware executes. This loads the data.
 
-        Args:
-            probes: whether workers take probes, if the run has a target.
-        """
-        limits = self.settings.budget
-        target = self.settings.target
-        budget = max(1, round(self.epochs * self.problem.num_samples))
-        if self.problem.is_fake:
-            most = find_sample_limit(self, budget)
-            budget = min(most, estimate_needed_samples(self))
-        milestones = limits.milestones(budget, self.stride)
-        replay = self._read_replay() if self.settings.replay else ()
-        parts = self.algorithm, self.problem, self.data
-        program = Program(
-            *parts, self.settings.seed, budget, milestones, replay, self.preflight, loader=self.settings.loader
-        )
-        if self.problem.is_fake:
-            return replace(program, savings=partial(self.algorithm.suggest_savings, self.problem), most_samples=most)
-        program = replace(program, evaluates_on_workers=self.evaluates_on_workers, sparse_tables=self.sparse_tables)
-        program = replace(program, division=divide_stream(self))
-        if self.timed_as is not None:
-            program = replace(program, timed_as=self.large().program())
-        if limits.may_end_early:
-            program = replace(program, ending=Ending(limits.seconds or math.inf, limits.until_target, self.stop_epochs))
-        if not probes or self.problem.is_fake or target.level is None or target.resolution is None:
-            return program
-        if self.algorithm.releases_gil(self.problem):
-            return add_kernel_probes(program, self.num_workers, target.resolution)
-        return add_probes(program, self.step_samples, target.resolution)
-
-    def _read_replay(self) -> list[Interleaving]:
-        """Return the timing decisions of the run to replay, by rank.
-
-        Raises:
-            UserError: if there is no such run, or it had another number of ranks.
-        """
-        field = f"replay={self.settings.replay}"
-        directory = Path(str(self.settings.replay))
-        decided = read(directory / FILE)
-        rule = f"must name a run of {self.num_workers} workers and {self.num_servers} servers, as this one has"
-        require(len(decided) == self.num_workers + self.num_servers, field, rule, f"{len(decided)} ranks")
-        return decided
-
-
-GROUPS = {"algorithm": Algorithm, "hardware": Hardware, "problem": Problem, "data": DataPolicy, "tracking": Tracking}
-SECTIONS = {"budget": Budget, "target": Target, "weights": Weights, "checkpoint": Checkpointing, "faults": Faults}
-SECTIONS |= {"loader": Loader, "measured": Measurements}
-
-
-def build_setup(config: DictConfig, kept: Collection[str] = ()) -> Setup:
-    """Build every component of the composed configuration. Their modules may lie in the folder given by --config-dir.
-
-    Defaults that do not suit the chosen options are replaced in `config`, except the settings in `kept`.
-
-    Raises:
-        UserError: naming the field that cannot be built.
-    """
-    try:
-        defaults = Defaults(config, Invocation.current(), kept)
-        suit_options_(defaults)
-        setup = _build_components(config)
-        hardware = suit_workers_(defaults, setup.algorithm, setup.hardware, setup.num_servers - setup.num_colocated)
-        setup = _suit_training(replace(setup, hardware=hardware), defaults)
-        return _scale_setup(setup, _find_scaling(setup))
-    except Exception:
-        with_types(settings_from_environment(config), {})  # the error may quote a value from the environment
-        raise
-
-
-def rebuild_setup(config: DictConfig, earlier: Setup) -> Setup:
-    """Build the components after `config` has got the stored values of a resumed run. No value gives way."""
-    setup = replace(_build_components(config), suited=earlier.suited, has_default_workers=earlier.has_default_workers)
-    return _scale_setup(setup, earlier.scaling)
-
-
-def _scale_setup(setup: Setup, scaling: Scaling) -> Setup:
-    return replace(setup, hardware=scaling.scale_hardware(setup.hardware), scaling=scaling) if scaling.note else setup
-
-
-def _find_scaling(setup: Setup) -> Scaling:
-    """Return the result of the user's measurements. A resumed run keeps the one that it has had."""
-    measured = setup.settings.measured
-    if not (measured.has_step or measured.collectives):
-        return Scaling()
-    rule = "must be simulated, such as sim_dgx, to be scaled by the settings measured.*"
-    require(setup.hardware.kind == "simulated", "hardware", rule, setup.choices["hardware"])
-    from harness.runner.measured_step import add_step, name_device  # noqa: PLC0415 - few runs need it
-
-    stored = read_stored_scaling(measured, setup.invocation)
-    if stored is not None and stored.device in ("", name_device(setup)):
-        return stored
-    scaling = read_collectives(measured, len({*setup.hardware.hosts}))
-    return add_step(setup, scaling, build_setup) if measured.has_step else scaling
-
-
-def _suit_training(setup: Setup, defaults: Defaults) -> Setup:
-    """Return the setup with a default batch size, learning rate and budget that suit its optimizer and hardware."""
-    algorithm = setup.algorithm
-    budget = setup.settings.budget
-    config = defaults.config
-    suit_training_(defaults, algorithm, setup.hardware, lambda: setup.num_workers)
-    suit_rate_to_data_(defaults, algorithm, setup.problem)
-    if WORKERS in defaults.notes:
-        setup = replace(setup, hardware=_build_component(config, "hardware", Hardware))
-    if RATE in defaults.notes:
-        algorithm = replace(algorithm, learning_rate=config.algorithm.learning_rate)
-    if BATCH in defaults.notes:
-        algorithm = replace(algorithm, batch_size=config.algorithm.batch_size)
-    if EPOCHS in defaults.notes:
-        budget = replace(budget, epochs=config.budget.epochs)
-    setup = replace(setup, algorithm=algorithm, settings=replace(setup.settings, budget=budget), suited=defaults.notes)
-    is_free = algorithm.splits_model and not setup.hardware.joins_world and defaults.has(WORKERS)
-    return replace(setup, has_default_workers=is_free)
-
-
-def _build_components(config: DictConfig) -> Setup:
-    invocation = Invocation.current()
-    sys.path += [folder for folder in invocation.config_dirs if folder not in sys.path]
-    if is_calibrated(config.hardware):
-        open_calibration(Progress(Terminal()))
-    components = {group: _build_component(config, group, base) for group, base in GROUPS.items()}
-    top = {key: config[key] for key in ("seed", "baseline", "replay", "runs_dir")}
-    # A user's copy of an earlier config.yaml may lack settings that were added later.
-    top["evaluate_on"] = config.get("evaluate_on", "auto")
-    top["evaluate_replicas"] = config.get("evaluate_replicas", False)
-    top |= {key: instantiate(cls, _resolve_group(config, key), key) for key, cls in SECTIONS.items() if key in config}
-    settings = instantiate(Settings, top, "")
-    if settings.weights.load is not None and not components["problem"].is_fake:
-        given = Path(settings.weights.load).expanduser().absolute(), components["problem"], Path(settings.runs_dir)
-        copy = copy_weights(*given)
-        if copy is not None:
-            settings = replace(settings, weights=replace(settings.weights, load=str(copy)))
-    if settings.weights.file is not None:
-        components["problem"] = components["problem"].starting_from(settings.weights.file)
-    if settings.weights.large_bytes is not None:
-        components["problem"] = components["problem"].large_from(settings.weights.large_bytes)
-    if settings.target.metric.startswith("eval/"):
-        components["problem"] = components["problem"].with_test_target()
-    choices = {group: option for group, option in invocation.choices.items() if group in GROUPS}
-    if config.get("timed_as") is not None:
-        choices["timed_as"] = invocation.choices.get("problem@timed_as") or "another model"
-        components["timed_as"] = built_large_problem(config.timed_as)
-    read = with_types(settings_from_environment(config), top | components | {"seed": settings.seed})
-    setup = Setup(settings=settings, choices=choices, invocation=invocation, from_environment=read, **components)
-    return _calibrate_hardware(setup, config) if is_calibrated(config.hardware) else setup
-
-
-def _calibrate_hardware(setup: Setup, config: DictConfig) -> Setup:
-    """Return the setup with hardware whose calibration is checked, and has all that the run needs."""
-    needed = find_needed_parts(setup.algorithm, setup.problem, setup.hardware, setup.num_workers + setup.num_servers)
-    if setup.settings.baseline == "tuned":  # it tries minibatches
-        needed.add(STEPS)
-    if prepare_calibration(needed, Progress(Terminal())):
-        setup = replace(setup, hardware=_build_component(config, "hardware", Hardware))
-    return replace(setup, calibration=describe_calibration(config.hardware))
-
-
-def _build_component(config: DictConfig, group: str, base: type) -> Any:
-    node = config[group]
-    if not isinstance(node, DictConfig) or "_target_" not in node:
-        other = ", or `defaults: [custom, _self_]` to name a model, a dataset and a loss" if group == "problem" else ""
-        raise UserError(f"{group} names no class: its YAML file needs a line `_target_: module.Class`{other}")
-    component = built_problem(node) if group == "problem" else build(node, group)
-    if not isinstance(component, base):
-        path = f"{base.__module__}.{base.__name__}"
-        raise UserError(f"{group}._target_={node['_target_']} is of another kind: derive it from {path}")
-    return component
-
-
-def _resolve_group(config: DictConfig, key: str) -> dict[str, Any]:
-    return {str(k): v for k, v in cast(dict, OmegaConf.to_container(config[key], resolve=True)).items()}
+def find_usual_chunk(num_samples: int, num_workers: int) -> int:
+    """Return the chunk size of a native kernel in a run with the default budget."""
+    samples = USUAL_EPOCHS * num_samples
+    return chunk_size(samples, num_workers, round(samples / USUAL_OBSERVATIONS))

@@ -1,4 +1,4 @@
-"""Detects during a run that a model modifies its own parameters. A trial pass sees only the first step.
+"""Detects during a run that a model modifies its own parameters. A dry run sees only the first step.
 
 An in-place write increments the version counter of the tensor used for it. `parameter.data` is a new tensor with a
 version of its own, so `nn.Parameter.data` is wrapped, to track the aliases that it returns. No check reads the values
@@ -22,7 +22,7 @@ from harness.state.buffers import checksum
 
 Kind = Literal["trainable", "frozen"]
 
-_LATE = "after its trial pass"
+_LATE = "after its dry run"
 _FIXES = {
     "trainable": "use torch.nn.utils.parametrize, or algorithm=ddp",
     "frozen": "make it a buffer, or use algorithm=ddp",
@@ -46,7 +46,7 @@ class WatchedParameters:
 
     Args:
         lost: the kinds of parameters for which the algorithm would lose a write in the forward pass.
-        rewritten: returns the frozen parameters that a trial pass has changed. They are not watched, since the
+        rewritten: returns the frozen parameters that a dry run has changed. They are not watched, since the
             algorithm either preserves their changes or refuses the model.
     """
 

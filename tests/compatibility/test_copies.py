@@ -24,7 +24,7 @@ class Misbehaving(nn.Linear):
         self.passes = itertools.count()  # a pipeline would refuse a plain counter before the run
 
     def forward(self, x):
-        if self.training and next(self.passes) >= 2:  # after the trial pass
+        if self.training and next(self.passes) >= 2:  # after the dry run
             self.weight.data = self.weight.data.clamp(-0.05, 0.05)
         return super().forward(x)
 

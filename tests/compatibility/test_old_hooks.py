@@ -12,6 +12,7 @@ from algorithms.ddp import DDP
 from harness.compare.labels import settings
 from harness.core.contract.memory_use import MemoryUse, Saving
 from harness.records.canonical import normalize_manifest
+from harness.runner.program.making import make_program
 from twinclock import DataParallel
 
 pytestmark = pytest.mark.filterwarnings("ignore:.* is deprecated, use :DeprecationWarning")
@@ -83,7 +84,7 @@ def test_the_average_of_a_mixin_is_used_by_the_inherited_loop(base, option):
 
     setup = composed.setup(f"algorithm={option}", *SMALL)
     setup = replace(setup, algorithm=OwnTrain(**vars(setup.algorithm)))
-    setup.machine.execute(setup.program(), lambda samples: None)
+    setup.machine.execute(make_program(setup), lambda samples: None)
     assert sorted(calls) == ["average"] * 4 + ["train"] * 2
 
 

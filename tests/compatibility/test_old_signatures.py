@@ -25,6 +25,7 @@ from worlds import by_hand, clean_environment, free_port
 from harness.core.contract.codec import Decoder, encode
 from harness.deprecated.moved import MOVED
 from harness.errors import UserError
+from harness.runner.program.making import make_program
 
 pytestmark = pytest.mark.filterwarnings("ignore:.* is deprecated, use :DeprecationWarning")
 SMALL = ("problem=digits_mlp", "hardware=sim_ethernet", "hardware.num_workers=1", "algorithm=all_reduce")
@@ -70,7 +71,7 @@ def test_old_positions_reach_the_fields_that_they_meant():
 
 def test_parts_of_a_worker_deal_the_whole_budget(monkeypatch):
     setup = composed.setup(*SMALL, "budget.epochs=2")
-    program = setup.program()
+    program = make_program(setup)
     rows = setup.problem.num_samples
     found = {}
 
@@ -128,8 +129,8 @@ def test_a_prediction_takes_its_device_late(monkeypatch):
     setup, execution = predicting.executed("algorithm=ddp")
     old = look_up("hardware.simulated.prediction:Predicted")(*made.call_args.args[:4])
     roofline = setup.hardware.compute
-    assert old.metrics(setup.program(), roofline)["predicted/mfu"] == execution.metrics["predicted/mfu"]
-    assert "out of modelled memory" in str(old.shortage(setup.program(), replace(roofline, memory_bytes=1000)))
+    assert old.metrics(make_program(setup), roofline)["predicted/mfu"] == execution.metrics["predicted/mfu"]
+    assert "out of modelled memory" in str(old.shortage(make_program(setup), replace(roofline, memory_bytes=1000)))
 
 
 def test_the_planners_model():
@@ -151,7 +152,7 @@ def test_the_planners_model():
 def test_a_job_keeps_its_pickle_to_itself(monkeypatch):
     from hardware.real.world import member
 
-    program = composed.setup(*SMALL).program()
+    program = make_program(composed.setup(*SMALL))
     crew = look_up("hardware.real.crew:Crew")([[0]], [0], [0], False, [0], "first_touch", 1, None, 1.0)
     pickled = pickle.dumps(program)
     job = member.Job(crew, ["mine"], pickled, [], ["clock"])
@@ -201,7 +202,7 @@ def test_worker_processes_start_and_conclude_in_the_old_way(monkeypatch):
     monkeypatch.setattr(processes, "conclude", lambda *given: conclusion.conclude(*given[:4]))
     monkeypatch.setattr(overhead, "STEPS", 40)
     old = import_module("experiments.benchmarks.overhead")
-    problem = look_up("harness.problems.mlp:DigitsMLP")(**old.PROBLEM, **old.HINTS)
+    problem = look_up("harness.problems.built_in.mlp:DigitsMLP")(**old.PROBLEM, **old.HINTS)
     assert old.harness_s(problem, 1) > 0
 
 

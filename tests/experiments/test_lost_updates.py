@@ -10,7 +10,7 @@ from patience import PATIENCE_S
 from experiments.lost_updates.__main__ import main
 
 MINE = """
-from harness.problems.logistic_regression import LogisticRegression
+from harness.problems.built_in.logistic_regression import LogisticRegression
 
 
 class Mine(LogisticRegression):

@@ -98,12 +98,18 @@ def test_folders_of_the_harness_import_only_from_those_below_them():
             assert not [module for module in imports(path) if within(module, above)], path
 
 
+def name_layer(path):
+    """Return the dotted name of a file's folder. Each file of the runner itself is a layer, as its folders are."""
+    is_step = path.parent == ROOT / "harness/runner" and path.stem != "__init__"
+    return ".".join((path.with_suffix("") if is_step else path.parent).relative_to(ROOT).parts)
+
+
 def refuse_cycles_of_folders(package):
     """Raise a CycleError if folders import each other. Folders inside folders count, and imports for types too."""
-    folders = {".".join(path.parent.relative_to(ROOT).parts) for path in sources(package)}
+    folders = {name_layer(path) for path in sources(package)}
     graph = {folder: set() for folder in folders}
     for path in sources(package):
-        own = ".".join(path.parent.relative_to(ROOT).parts)
+        own = name_layer(path)
         for module in imports(path):
             around = [folder for folder in folders if within(module, [folder])]
             graph[own] |= {max(around, key=len, default=own)} - {own}
@@ -174,3 +180,8 @@ def test_the_runner_never_probes_algorithms_or_hardware_with_getattr():
     for path in sources("harness/runner"):
         probes = re.findall(r'(?:get|has)attr\((?:\w+\.)?(?:algorithm|own|hardware), "\w+"', path.read_text())
         assert not probes, path
+
+
+def test_no_module_of_the_runner_imports_another_for_types_only():
+    """Such an import hides a cycle."""
+    assert not [path for path in sources("harness/runner") if "TYPE_CHECKING" in path.read_text()]

@@ -11,8 +11,8 @@ from hardware.simulated.communication.plan_cache import PlanCache
 from hardware.simulated.network.collapsed import _Quiet
 from hardware.simulated.network.links import Links
 from hardware.simulated.network.measured import KINDS
+from hardware.simulated.network.nccl_tests import read_timings
 from harness.errors import UserError
-from harness.runner.nccl_tests import read_timings
 
 MIB = 2**20
 TIMES_S = {1024: 1e-4, MIB: 3e-4, 256 * MIB: 1e-2}

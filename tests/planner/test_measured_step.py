@@ -17,7 +17,8 @@ from harness.commands.plan.simulation import KINDS, Prediction, predict
 from harness.errors import UserError
 from harness.problems.outline import shapes_of
 from harness.records.record import Record
-from harness.runner.measured_step import TOLERANCE, solve_factor
+from harness.runner.building.measured_step import TOLERANCE, solve_factor
+from harness.runner.program.making import make_program
 
 SLOW = ("hardware=sim_dgx", "hardware.num_workers=2", "hardware.network.inside_bandwidth_bytes_per_s=1e9")
 SIZED = ("problem=sized", "problem.parameters=25557032", "problem.layers=4")
@@ -26,7 +27,7 @@ SHARDED = " ".join(("algorithm=fsdp", "hardware=sim_dgx", *LLAMA, "hardware.num_
 
 def predict_run(*overrides):
     composed = setup(*overrides)
-    return composed.machine.execute(composed.program(), lambda samples: None).metrics
+    return composed.machine.execute(make_program(composed), lambda samples: None).metrics
 
 
 def test_a_step_on_one_device_scales_the_computing_and_not_the_network():
@@ -59,7 +60,7 @@ def test_a_small_model_is_timed_as_the_measured_one(algorithm):
     own = (f"algorithm={algorithm}", *SLOW, "measured.step_s=0.2")
     large = [each.replace("problem", "timed_as") for each in SIZED]
     composed = setup(*own, "problem=digits_mlp", *large, "budget.steps=20")
-    run_s = composed.machine.execute(composed.program(), lambda samples: None).run_s
+    run_s = composed.machine.execute(make_program(composed), lambda samples: None).run_s
     assert run_s / 20 == pytest.approx(predict_run(*own, *SIZED)["predicted/step_s"], rel=0.05)  # one step of 20
 
 

@@ -20,6 +20,7 @@ from harness.commands.plan.preference import Standing, preferred
 from harness.commands.plan.question import asked
 from harness.commands.plan.simulation import predict
 from harness.errors import UserError
+from harness.runner.program.making import make_program
 from harness.terminal.progress import Progress
 
 FOUR = (*LLAMA, "hardware.num_workers=4")
@@ -44,7 +45,7 @@ def run_of(command):
 
 def metrics_of(*settings):
     composed = setup(*settings)
-    return composed.machine.execute(composed.program(), lambda samples: None).metrics
+    return composed.machine.execute(make_program(composed), lambda samples: None).metrics
 
 
 def test_layouts_divide_the_gpus_and_the_batch_and_keep_what_the_user_has_set():

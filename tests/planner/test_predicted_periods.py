@@ -11,7 +11,8 @@ from algorithms.base import Algorithm
 from algorithms.flat import flatten_
 from algorithms.local_sgd import LocalSGD
 from harness.errors import UserError
-from harness.runner.prediction import add_predicted_rates
+from harness.runner.program.making import make_program
+from harness.runner.program.prediction import add_predicted_rates
 from harness.terminal import predicted as lines
 
 BYTES_PER_S = 1e7
@@ -40,7 +41,7 @@ class Rare(Algorithm):
 
 
 def run(setup):
-    execution = setup.machine.execute(setup.program(), lambda samples: None)
+    execution = setup.machine.execute(make_program(setup), lambda samples: None)
     assert execution.failure is None, execution.failure
     return {key.removeprefix("predicted/"): value for key, value in execution.metrics.items()}
 

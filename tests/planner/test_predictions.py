@@ -4,9 +4,10 @@ import pytest
 from predicting import executed, setup_of
 from torch._subclasses.fake_tensor import FakeTensorMode
 
-from hardware.simulated.prediction.known_error import Cluster, beyond_dense, classify_model, known_error
+from hardware.simulated.prediction.known_error import Cluster, Feature, classify_model, find_beyond_dense, known_error
 from harness.errors import UserError
-from harness.problems.fake_tensors import FakeTensors
+from harness.problems.fake.tensors import FakeTensors
+from harness.runner.program.making import make_program
 
 SHARDED = ("algorithm=fsdp", "algorithm/optimizer=adamw", "hardware.network.devices_per_host=2")
 SPLIT = ("algorithm=tensor_parallel", "hardware.num_workers=2", "hardware.network.devices_per_host=2")
@@ -100,18 +101,20 @@ def test_an_error_is_stated_only_for_runs_of_a_measured_kind():
         devices = [setup_of(*SHARDED, f"hardware/compute={gpu}").hardware.compute]
         return known_error(devices, (), 0.0, **kind)["predicted/error_basis"]
 
-    assert classify_model(setup_of(*SHARDED).program()) == "transformer"
+    assert classify_model(make_program(setup_of(*SHARDED))) == "transformer"
     assert "given another" in find_basis(cluster=Cluster(has_step=True))
     assert "convolutional networks in one host" in find_basis(model="convolutional")
-    assert "Ethernet" in find_basis(model="convolutional", unchecked="slow links", cluster=Cluster(4, uses_tcp=True))
-    for kind in ({"gpu": "gb200"}, {"beyond": "experts"}, {"model": ""}):
+    assert "Ethernet" in find_basis(
+        model="convolutional", unchecked=[Feature.SLOW_LINKS], cluster=Cluster(4, uses_tcp=True)
+    )
+    for kind in ({"gpu": "gb200"}, {"beyond": [Feature.EXPERTS]}, {"model": ""}):
         assert find_basis(**kind).startswith("unknown")
 
 
 def test_the_known_error_names_features_that_the_measured_steps_lacked():
-    assert beyond_dense(setup_of(*SHARDED).program()) == ""
-    assert beyond_dense(setup_of(*SHARDED, "algorithm.float8=true").program()) == "float8"
-    found = known_error([setup_of(*SHARDED).hardware.compute], (), 0.0, beyond="float8")
+    assert find_beyond_dense(make_program(setup_of(*SHARDED))) == []
+    assert find_beyond_dense(make_program(setup_of(*SHARDED, "algorithm.float8=true"))) == [Feature.FLOAT8]
+    found = known_error([setup_of(*SHARDED).hardware.compute], (), 0.0, beyond=[Feature.FLOAT8])
     assert "with float8 or context parallelism" in found["predicted/error_basis"]
     dense = known_error([setup_of(*SHARDED).hardware.compute], (), 0.0)
     assert found["predicted/step_error_frac_high"] > dense["predicted/step_error_frac_high"]

@@ -11,7 +11,8 @@ from torch import nn
 
 from hardware.simulated.prediction.replay import links
 from hardware.simulated.prediction.replay.links import ReservedLinks
-from harness.problems.llama import Llama
+from harness.problems.built_in.llama import Llama
+from harness.runner.program.making import make_program
 
 FOUR = "algorithm.batch_size=4"
 MESH = ("algorithm=parallel_3d", FOUR, "algorithm.micro_batches=4", "algorithm/optimizer=adamw")
@@ -52,7 +53,7 @@ CASES = {
 def results(setup, replays):
     machine = replace(setup.machine, replay_equal_work=replays)
     anew = replace(setup, problem=replace(setup.problem))  # a problem keeps the first sample that a run has read
-    execution = machine.execute(anew.program(), lambda samples: None)
+    execution = machine.execute(make_program(anew), lambda samples: None)
     assert execution.failure is None, vars(execution.failure)
     found = {key: value for key, value in execution.metrics.items() if key not in ("sim/events_per_s", "sim/slowdown")}
     for report in execution.workers:
@@ -209,6 +210,6 @@ def test_blocks_that_only_look_equal_are_not_taken_for_each_other(block):
 def test_progress_moves_within_a_step(monkeypatch):
     monkeypatch.setattr("hardware.simulated.engine.engine.LOOK_S", 1e-3)
     setup, seen = setup_of(*TENSOR, "problem.layers=1"), []
-    setup.machine.execute(program := setup.program(), seen.append)
+    setup.machine.execute(program := make_program(setup), seen.append)
     assert seen == sorted(seen) and seen[-1] == program.budget_samples
     assert any(samples % 16 for samples in seen)  # four replicas take four samples each in a step

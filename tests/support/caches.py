@@ -56,7 +56,7 @@ def compile_once():
 
 def cache_default_data():
     """Generate large synthetic data sets once. Small ones are left alone, for the tests of their seeds."""
-    from harness.problems import matrix_completion, sparse_linear
+    from harness.problems.built_in import matrix_completion, sparse_linear
 
     sparse_linear.sparse_rows = _cached_if(sparse_linear.sparse_rows, lambda samples, *_: samples >= 100_000)
     matrix_completion.low_rank_ratings = _cached_if(matrix_completion.low_rank_ratings, lambda users, *_: users > 6000)

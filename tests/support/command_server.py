@@ -49,8 +49,8 @@ def warm_up():
         OmegaConf.load(path)
         sys.modules["harness.settings.options"].plain(path)
     importlib.import_module("harness.settings.composing").composed(["algorithm=ddp", "budget.epochs=0.5", "+a=[1,b]"])
-    sys.modules["harness.problems.image_files"]._load_digits()
-    sys.modules["harness.runner.baseline"]._hash_own_code()
+    sys.modules["harness.data_files.image_files"]._load_digits()
+    sys.modules["harness.runner.baselines.origin"]._hash_own_code()
     compose_once()
     for finalizer in list(weakref.finalize._registry):  # or every command would unregister torch's operators at its end
         finalizer.atexit = False

@@ -11,8 +11,10 @@ from hydra.core.hydra_config import HydraConfig
 from hydra.core.override_parser.overrides_parser import OverridesParser
 from omegaconf import DictConfig, OmegaConf, open_dict, read_write
 
-from harness.runner import check as harness_check
-from harness.runner import setup as harness_setup
+from harness.runner.build import build_setup
+from harness.runner.building.components import GROUPS
+from harness.runner.check import check_setup
+from harness.runner.program.making import make_program
 from harness.settings import composing
 
 CONF = Path(__file__).parents[2] / "conf"
@@ -26,17 +28,17 @@ def setup(*overrides):
 
 def typed_setup(*overrides):
     """The same, composed slowly by Hydra itself, so that a typed value which equals a default does not give way."""
-    return harness_check.check_setup(harness_setup.build_setup(composing.composed(overrides, as_hydra=True)))[0]
+    return check_setup(build_setup(composing.composed(overrides, as_hydra=True)))[0]
 
 
 def checked(*overrides):
     """The same, and what it would notice."""
-    return harness_check.check_setup(unchecked(*overrides))
+    return check_setup(unchecked(*overrides))
 
 
 def unchecked(*overrides):
     """The same, whether or not it can be run here."""
-    return harness_setup.build_setup(config(*overrides))
+    return build_setup(config(*overrides))
 
 
 def config(*overrides):
@@ -53,7 +55,7 @@ def _with_choices(choices):
     groups = {_group(each): [] for each in choices}
     for each in choices:
         groups[_group(each)].append(each)
-    if not groups.keys() <= harness_setup.GROUPS.keys():  # an experiment chooses in several
+    if not groups.keys() <= GROUPS.keys():  # an experiment chooses in several
         whole, HydraConfig.instance().cfg = _chosen(*choices)
         return copy.deepcopy(whole)
     usual, hydra = _chosen()
@@ -124,4 +126,4 @@ def options(group):
 def execution(*overrides):
     """What the hardware returns for `python run.py *overrides`."""
     composed = setup(*overrides)
-    return composed.machine.execute(composed.program(), lambda samples: None)
+    return composed.machine.execute(make_program(composed), lambda samples: None)

@@ -9,8 +9,8 @@ from pathlib import Path
 import torch.distributed as dist
 
 from harness.problems.base import Problem
-from harness.problems.least_squares import LeastSquares
-from harness.problems.mlp import DigitsMLP
+from harness.problems.built_in.least_squares import LeastSquares
+from harness.problems.built_in.mlp import DigitsMLP
 
 
 @dataclass(frozen=True)

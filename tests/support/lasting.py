@@ -8,10 +8,10 @@ from rich.console import Console
 
 from harness.records.manifest import manifest
 from harness.records.record import Record
-from harness.runner.curves import Curves
+from harness.runner.evaluation.curves import Curves
+from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
-from harness.runner.resuming import describe_identity, prepare_resume
-from harness.runner.trial import execute_setup
+from harness.runner.resume.preparation import describe_identity, prepare_resume
 from harness.settings.build import class_path
 from harness.terminal.progress import Progress
 

@@ -9,7 +9,7 @@ from torch import nn
 from torch.nn import functional as F
 from torch.utils.data import TensorDataset
 
-from harness.problems.custom.supervised import Supervised
+from harness.problems.users.custom.supervised import Supervised
 
 STEPS, TOKENS, CLASSES = 3, 5, 4
 SAMPLES, WEIGHTS = GLOBAL_BATCH * STEPS, torch.tensor([1.0, 9.0, 0.5, 2.0], dtype=torch.float64)

@@ -14,7 +14,8 @@ from torch.nn.functional import cross_entropy
 
 from harness.problems.layered import Layered
 from harness.runner.check import check_setup
-from harness.runner.evaluation import average_snapshots, restore_models
+from harness.runner.evaluation.snapshots import average_snapshots, restore_models
+from harness.runner.program.making import make_program
 
 GLOBAL_BATCH, STEPS, LEARNING_RATE, CLASSES = 12, 5, 0.015, 4
 ADAMW = ["algorithm/optimizer=adamw", "algorithm.optimizer.weight_decay=0.1"]
@@ -125,7 +126,7 @@ def checked(problem, *overrides, workers=2, replicas=None):
 def executed(problem, *overrides, **sizes):
     """The execution, and the models that are evaluated at its end: one, or the members of an ensemble."""
     setup, _ = checked(problem, *overrides, **sizes)
-    execution = setup.machine.execute(setup.program(), lambda samples: None)
+    execution = setup.machine.execute(make_program(setup), lambda samples: None)
     assert execution.failure is None, (execution.failure, getattr(execution.failure, "details", ""))
     return execution, next(
         restore_models(problem, 0, average_snapshots(execution.observations, setup.num_workers)[0][-1:])

@@ -2,6 +2,8 @@
 
 from composed import setup
 
+from harness.runner.program.making import make_program
+
 SMALL = ("layers=2", "width=256", "hidden=512", "heads=4", "key_value_heads=2", "context=128", "vocabulary=512")
 LLAMA = ("problem=transformer_8b", *(f"problem.{each}" for each in SMALL))
 
@@ -14,4 +16,4 @@ def setup_of(*overrides):
 def executed(*overrides):
     """The setup, and what came of it."""
     composed = setup_of(*overrides)
-    return composed, composed.machine.execute(composed.program(), lambda samples: None)
+    return composed, composed.machine.execute(make_program(composed), lambda samples: None)

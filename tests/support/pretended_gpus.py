@@ -97,7 +97,7 @@ def open_gpu(init=torch.cuda.init):
 
 
 def pretend(assign=setattr, count=COUNT):
-    """Let hardware=gpus find GPUs. This process itself gets none, unless a trial pass opens one."""
+    """Let hardware=gpus find GPUs. This process itself gets none, unless a dry run opens one."""
     assign(torch.cuda, "init", open_gpu)
     assign(cuda, "devices", lambda: [cuda.CudaDevice("Pretended", MEMORY_BYTES, "9.0")] * count)
     assign(cuda, "has_nccl", lambda: True)

@@ -12,7 +12,8 @@ from composed import options, setup
 from small_runs import COMMON, NATIVE, UNTRAINED, briefly, settings
 from split_models import SPLITS
 
-from harness.runner.evaluation import average_snapshots
+from harness.runner.evaluation.snapshots import average_snapshots
+from harness.runner.program.making import make_program
 
 STORED = Path(__file__).parents[1] / "compatibility/reference_runs.json"
 MLP = "problem=digits_mlp problem.hidden_sizes=[12,12,12] budget.epochs=0.1 algorithm.batch_size=10"
@@ -64,7 +65,7 @@ def compose_run(name, *overrides):
 
 def measure_run(composed):
     """Return three projections of the final weights, the bytes that each rank has sent, and the virtual time."""
-    execution = composed.machine.execute(composed.program(), lambda samples: None)
+    execution = composed.machine.execute(make_program(composed), lambda samples: None)
     assert execution.failure is None, execution.failure
     observations, _ = average_snapshots(execution.observations, composed.num_workers)
     weights = observations[-1].parameters.flatten()

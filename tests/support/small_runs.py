@@ -7,6 +7,7 @@ import pytest
 from composed import options, setup, unchecked
 
 from harness.errors import UserError
+from harness.runner.program.making import make_program
 
 NATIVE = ("sgd", "hogwild", "svrg", "sgld", "dual_coordinate_descent", "coordinate_descent")
 SILENT = ("ensemble",)  # whose workers have nothing to say to each other
@@ -106,7 +107,7 @@ def _done(algorithm, hardware, *chosen):
         known = "needs memory that all workers share", f"native kernel, which hardware={hardware} does not run"
         assert any(words in str(refusal) for words in known)  # any other refusal is a defect
         pytest.skip(f"refused: {refusal}")
-    program = composed.program()
+    program = make_program(composed)
     execution = composed.machine.execute(program, lambda samples: None)
     assert execution.failure is None, execution.failure
     return composed, program, execution

@@ -57,7 +57,7 @@ class TiedHead(OnlyTables):
 
 
 class SometimesWhole(OnlyTables):
-    """Uses a whole table in some batches, but not in the trial pass."""
+    """Uses a whole table in some batches, but not in the dry run."""
 
     def forward(self, indices):
         uses_whole = (indices[:, :1] == RARE) & (indices[:, 3:] == RARE)

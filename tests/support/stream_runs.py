@@ -5,7 +5,8 @@ from dataclasses import replace
 from composed import checked
 from own_streams import GLOBAL_BATCH, LEARNING_RATE, STEPS
 
-from harness.runner.evaluation import average_snapshots, restore_models
+from harness.runner.evaluation.snapshots import average_snapshots, restore_models
+from harness.runner.program.making import make_program
 
 REPLICAS = {"sgd": 1, "ddp": 3, "fsdp": 2, "pipeline": 1, "tensor_parallel": 1, "all_reduce data=streamed": 2}
 WORKERS = REPLICAS | {"pipeline": 2, "tensor_parallel": 2}
@@ -27,7 +28,7 @@ def composed(kind, algorithm="ddp", *more):
 
 
 def executed(setup, **changes):
-    return setup.machine.execute(replace(setup.program(), **changes), lambda samples: None)
+    return setup.machine.execute(replace(make_program(setup), **changes), lambda samples: None)
 
 
 def weights(setup, **changes):

@@ -6,7 +6,7 @@ from pathlib import Path
 import torch
 from torch.nn.utils import parameters_to_vector
 
-from harness.problems.mlp import DigitsMLP
+from harness.problems.built_in.mlp import DigitsMLP
 
 
 @dataclass(frozen=True)

@@ -24,7 +24,7 @@ from hardware.real.world.job import COMPONENTS, Job
 from hardware.real.world.leader import dismiss
 from hardware.real.world.world import find_world
 from hardware.real.world.world_store import store_of
-from harness.runner.joining import TRIAL_RESULTS
+from harness.commands.run.joining import DRY_RUN_RESULTS
 
 
 def free_port():
@@ -89,7 +89,7 @@ def _be(world, file):
     def own(job):
         sys.path[:], components = pickle.loads(Path(file).read_bytes())
         components = pickle.loads(components)
-        components["problem"] = job.informed(components["problem"], TRIAL_RESULTS)
+        components["problem"] = job.informed(components["problem"], DRY_RUN_RESULTS)
         return job.program(world.rank, **components)
 
     os._exit(follow(world, own))

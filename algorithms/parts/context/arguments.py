@@ -21,7 +21,7 @@ from torch import Tensor, nn
 
 from algorithms.parts.context.chunks import Chunks
 from harness.environment.torch_private import tree_map_only
-from harness.problems.chain import Arguments
+from harness.problems.structure.chain import Arguments
 
 POSITIONS = "positions_of"  # the attribute of a module that numbers positions itself
 

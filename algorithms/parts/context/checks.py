@@ -1,6 +1,6 @@
 """Checks that context parallelism can split a model and its sequences.
 
-A prediction has no values for `trial.py` to compare. It only checks that a decoder's blocks call
+A prediction has no values for `dry_run.py` to compare. It only checks that a decoder's blocks call
 `scaled_dot_product_attention`.
 """
 
@@ -9,16 +9,16 @@ from typing import Any
 from torch import nn
 
 from algorithms.parts.context.chunks import Chunks
+from algorithms.parts.context.dry_run import Sizes, find_sizes
 from algorithms.parts.context.plan import ContextRefused, context_plan, is_built_in, refuse_context
-from algorithms.parts.context.trial import Sizes, run_trial_pass
 from algorithms.parts.split_models.mesh import MeshSizes
 from algorithms.parts.split_models.setting_names import ALGORITHM_NAMES, SettingNames
 from algorithms.parts.split_models.trace import trace_of
 from harness.environment.torch_private import require
 from harness.errors import UserError
 from harness.problems.base import Problem
-from harness.problems.decoders import list_layer_values
 from harness.problems.outline import shapes_of
+from harness.problems.structure.decoders import list_layer_values
 
 # the fewest positions per rank worth splitting; published runs with context parallelism have as many or more
 _LONG = 8192
@@ -55,7 +55,7 @@ def check_context(
         plan = context_plan(problem)
         if not is_built_in(problem):
             _check_trace(problem, field)
-        sizes = _known_sizes(problem) if problem.is_fake or is_built_in(problem) else run_trial_pass(problem, chunks)
+        sizes = _known_sizes(problem) if problem.is_fake or is_built_in(problem) else find_sizes(problem, chunks)
     except ContextRefused as error:
         refuse_context(error.needs, error.fix, field)
     if sizes is not None:

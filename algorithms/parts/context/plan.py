@@ -19,12 +19,12 @@ from algorithms.parts.pipeline.chain_checks import why_no_chain
 from algorithms.parts.split_models.trace import Trace, record_trace, trace_of
 from harness.errors import UserError
 from harness.problems.base import Problem
-from harness.problems.chain import decoder_of
-from harness.problems.decoders import decoder_names
-from harness.problems.language import LanguageModel, NextToken
+from harness.problems.dry_runs import cached_on_problem, dry_run_model
 from harness.problems.outline import shapes_of
-from harness.problems.transformer_layers import Block, Head
-from harness.problems.trial_model import cached_on_problem, trial_model
+from harness.problems.structure.chain import decoder_of
+from harness.problems.structure.decoders import decoder_names
+from harness.problems.tokens.next_token import LanguageModel, NextToken
+from harness.problems.tokens.transformer_layers import Block, Head
 
 
 class ContextRefused(UserError):
@@ -40,7 +40,7 @@ class ContextRefused(UserError):
 
 
 def refuse_context(needs: str, fix: str = "", field: str = "algorithm.mesh.context") -> NoReturn:
-    """Raise `ContextRefused`. Trial passes are cached for any settings, so `check_context` puts in their `field`."""
+    """Raise `ContextRefused`. Dry runs are cached for any settings, so `check_context` puts in their `field`."""
     ways = f"{fix}, or set {field}=1" if fix else f"set {field}=1"
     error = ContextRefused(f"{field} needs {needs}: {ways}")
     error.needs = needs
@@ -64,7 +64,7 @@ class ContextPlan(NamedTuple):
 
 
 def is_built_in(problem: Problem) -> bool:
-    """Return whether the model is the built-in transformer, which needs no trial pass."""
+    """Return whether the model is the built-in transformer, which needs no dry run."""
     if not isinstance(problem, LanguageModel) or type(model := shapes_of(problem)) is not nn.Sequential:
         return False
     return type(problem).build_model is LanguageModel.build_model and all(type(each) in _BUILT_IN for each in model)
@@ -83,7 +83,7 @@ def context_plan(problem: Problem) -> ContextPlan:
         return ContextPlan(names, _is_mean_of_tokens(problem))
     trace = trace_of(problem)
     if not trace.called:  # a fake `nn.Sequential` is not traced
-        with trial_model(problem) as tried:
+        with dry_run_model(problem) as tried:
             trace = record_trace(problem, tried)
     attending = {stack[-1] for stack in trace.attends if stack[-1:] not in ((), ("",))}
     if not attending:
@@ -93,7 +93,7 @@ def context_plan(problem: Problem) -> ContextPlan:
     names = tuple(decoder.blocks) if decoder else _blocks_around(attending, model, trace)
     for name in (
         names if problem.is_fake and hasattr(model, "base_model") else ()
-    ):  # such a block needs a trial pass, which fake tensors do not allow
+    ):  # such a block needs a dry run, which fake tensors do not allow
         if not any(name in stack for stack in trace.attends):
             needs = "scaled_dot_product_attention in every block of a prediction"
             refuse_context(f"{needs}, and {name} does not call it")

@@ -19,9 +19,9 @@ from algorithms.parts.tensor_parallel.randomness import ShardedRandomness
 from algorithms.parts.worker_mesh import WorkerMesh
 from harness.problems.base import Problem
 from harness.problems.batch import Batch, Samples
-from harness.problems.chain import Arguments, LearnedPositions, block_arguments, chain_of, decoder_of
+from harness.problems.dry_runs import first_samples
 from harness.problems.outline import shapes_of
-from harness.problems.trial_model import first_samples
+from harness.problems.structure.chain import Arguments, LearnedPositions, block_arguments, chain_of, decoder_of
 
 
 class ContextSplit:

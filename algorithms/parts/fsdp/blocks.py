@@ -20,10 +20,10 @@ from algorithms.parts.pipeline.chain_checks import why_no_chain
 from algorithms.parts.pipeline.stages import find_units
 from algorithms.parts.split_models.trace import Trace, trace_of
 from harness.problems.base import Problem
-from harness.problems.chunked_head import mark_head_
+from harness.problems.dry_runs import cached_on_problem
 from harness.problems.layered import Layered
 from harness.problems.outline import model_to_look_at
-from harness.problems.trial_model import cached_on_problem
+from harness.problems.tokens.chunked_head import mark_head_
 
 _CONTAINERS = (nn.ModuleList, nn.Sequential)
 

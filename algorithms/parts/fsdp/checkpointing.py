@@ -14,7 +14,7 @@ from algorithms.parts.fsdp.selective import recomputing_attention, selective_con
 from algorithms.parts.split_models.trace import Trace
 from harness.environment.torch_private import _disable_current_modes
 from harness.errors import require
-from harness.problems.chunked_head import CHUNKED
+from harness.problems.tokens.chunked_head import CHUNKED
 
 
 class ForwardState:

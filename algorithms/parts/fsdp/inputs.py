@@ -2,7 +2,7 @@
 
 Torch's FSDP rounds the inputs of every block: in bfloat16 the time step 998.4 becomes 1000 before the model has
 embedded it. Here data is rounded only when it reaches one of torch's layers with parameters. A module that combines
-data with its parameters itself may fail on the two dtypes, so trial passes decide for each argument of the model and of
+data with its parameters itself may fail on the two dtypes, so dry runs decide for each argument of the model and of
 its blocks. Activations, which require a gradient, are always rounded.
 """
 
@@ -22,8 +22,8 @@ from algorithms.parts.split_models.trace import trace_of
 from harness.environment.torch_private import tree_map_only
 from harness.inspection.gradients import backward_without_memory
 from harness.problems.base import Problem
-from harness.problems.language import NextToken
-from harness.problems.trial_model import cached_on_problem, first_samples, trial_model
+from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
+from harness.problems.tokens.next_token import NextToken
 
 # An input is named by its function, the position or keyword of its argument, and its number among that one's tensors.
 Input = tuple[str, int | str, int]
@@ -89,7 +89,7 @@ def plan_inputs(problem: Problem, param_dtype: str | None, autocast: str | None)
         return InputPlan()
     dtype = getattr(torch, str(param_dtype))
     trace_of(problem)  # `find_blocks` needs it, and would build a second model
-    with trial_model(problem, needs_values=not problem.is_fake) as built:
+    with dry_run_model(problem, needs_values=not problem.is_fake) as built:
         model, blocks = find_blocks(built, problem)
         _cast_parameters_(model, dtype)
         cast_outputs_(model, getattr(torch, problem.dtype))
@@ -131,7 +131,7 @@ def _is_torch_layer(module: nn.Module) -> bool:
 
 
 def _cast_parameters_(model: nn.Module, dtype: torch.dtype) -> None:
-    """Give a trial model the dtypes that FSDP gathers. Parameters of one shape share memory, as in a large model."""
+    """Give a model the dtypes that FSDP gathers. Parameters of one shape share memory, as in a large model."""
     by_shape: dict[torch.Size, torch.Tensor] = {}
     for each in model.parameters():
         if each.is_floating_point() and (each.ndim or not each.requires_grad):

@@ -24,8 +24,8 @@ from algorithms.parts.step.weighing import Loss, weighing_of
 from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.worker import Worker
 from harness.problems.batch import Samples
-from harness.problems.chain import chain_of
 from harness.problems.outline import META
+from harness.problems.structure.chain import chain_of
 from harness.state.parameters import Slot, flat_parameters, layout_of, trainable
 
 Weighted = Callable[[Callable[[], torch.Tensor]], torch.Tensor]

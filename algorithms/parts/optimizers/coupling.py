@@ -5,7 +5,7 @@ is large. So an optimizer gets a part of the model only if it `is_per_tensor`. A
 on each rank.
 
 ZeRO-1 then shards no state, and only one of several parameter servers works. The stages of a pipeline all-reduce the
-whole model in each step. A user's `per_tensor=true` is tested by trial steps before the run, and not later.
+whole model in each step. A user's `per_tensor=true` is tested by steps before the run, and not later.
 """
 
 import torch
@@ -43,7 +43,7 @@ def notes_of_coupling(optimizer: Optimizer, num_parts: int, effect: str) -> list
     """Return a warning if the optimizer will get the unsharded model in place of a shard.
 
     Raises:
-        UserError: if the optimizer is declared `is_per_tensor`, but a trial shows that it couples parameters.
+        UserError: if the optimizer is declared `is_per_tensor`, but a dry run shows that it couples parameters.
     """
     if num_parts == 1 or optimizer.is_elementwise:
         return []
@@ -59,13 +59,13 @@ def notes_of_coupling(optimizer: Optimizer, num_parts: int, effect: str) -> list
 
 
 def is_seen_to_couple(optimizer: Optimizer) -> bool:
-    """Return whether the steps of a trial matrix change when the gradients of a second matrix change."""
+    """Return whether the steps of a small matrix change when the gradients of a second matrix change."""
     with _disable_current_modes():
         return not torch.allclose(_tried(optimizer, 1e-3), _tried(optimizer, 1e3), 0, 0, equal_nan=True)
 
 
 def _tried(optimizer: Optimizer, other_scale: float) -> torch.Tensor:
-    """Return a trial matrix after a few optimizer steps along with a second matrix. Gradients keep their direction."""
+    """Return a small matrix after a few optimizer steps along with a second matrix. Gradients keep their direction."""
     with forked_generators(0):
         one = nn.Parameter(torch.randn(4, 4))
         other = nn.Parameter(torch.randn(4, 4))

@@ -17,10 +17,10 @@ from algorithms.parts.tensor_parallel.plan import shards_loss
 from harness.core.contract.preflight import WHOLE_STEP
 from harness.core.worker.compiler import Compiler
 from harness.problems.base import Problem
-from harness.problems.chunked_head import CHUNKED
 from harness.problems.experts.modules import experts_in
-from harness.problems.language import NextToken
 from harness.problems.outline import model_to_look_at
+from harness.problems.tokens.chunked_head import CHUNKED
+from harness.problems.tokens.next_token import NextToken
 
 
 def why_blocks_stay_eager(problem: Problem, settings: Parallelism) -> str:

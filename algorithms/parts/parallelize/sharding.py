@@ -14,7 +14,7 @@ from algorithms.parts.split_models.checks import paths_differ
 from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.worker import Worker
 from harness.problems.base import Problem
-from harness.problems.language import NextToken
+from harness.problems.tokens.next_token import NextToken
 
 
 def plan_sharding(

@@ -1,4 +1,4 @@
-"""Checks by trial passes that a model can be computed layer by layer, and cut into the stages of a pipeline."""
+"""Checks by dry runs that a model can be computed layer by layer, and cut into the stages of a pipeline."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -15,10 +15,10 @@ from algorithms.parts.split_models.trace import Trace, trace_of
 from harness.errors import Unfit, UserError
 from harness.inspection.gradients import backward_without_memory
 from harness.problems.base import Problem
-from harness.problems.chain import chain_of, decoder_of, is_chain
+from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
 from harness.problems.layered import Layered
 from harness.problems.outline import model_to_look_at, outlines, shapes_of
-from harness.problems.trial_model import cached_on_problem, first_samples, trial_model
+from harness.problems.structure.chain import chain_of, decoder_of, is_chain
 from harness.state.parameters import trainable
 from harness.state.random_streams import forked_generators
 
@@ -94,7 +94,7 @@ def _cut_off_parameter(problem: Layered) -> str:
     """Return a trainable parameter that gets no gradient because a later layer detaches its input; "" if none does."""
     if not problem.traits.unused:
         return ""
-    with trial_model(problem) as model:
+    with dry_run_model(problem) as model:
         outputs, targets = problem.gather(first_samples(problem))
         boundaries = []
         for unit in find_units(chain_of(model, outputs.shape[1:])):
@@ -125,7 +125,7 @@ def _why_not_separate(model: nn.Sequential, trace: Trace, has_own_code: bool) ->
 
 def _chain_has_the_graph(problem: Layered) -> bool:
     """Return whether the chain and the model record the same autograd operators. Fake losses cannot be compared."""
-    with trial_model(problem) as model:
+    with dry_run_model(problem) as model:
         inputs = problem.gather(first_samples(problem))[0]
         for block in [*decoder.blocks][1:] if (decoder := decoder_of(model)) else ():
             block.forward = lambda hidden, *_, **__: hidden  # the chain calls blocks just as the model does
@@ -145,11 +145,11 @@ def _operators(output: torch.Tensor) -> Counter[str]:
 def _chain_gives_the_loss(problem: Layered) -> bool:
     """Return whether the chain gives the model's outputs and loss. Both have the same rounding errors."""
     of_model: list[Any] = []
-    with trial_model(problem, needs_values=True) as model, forked_generators(0), torch.no_grad():
+    with dry_run_model(problem, needs_values=True) as model, forked_generators(0), torch.no_grad():
         model.register_forward_hook(lambda _, args, output: of_model.append(getattr(output, "logits", output)))
         samples = first_samples(problem)
         loss = problem.loss(model, samples)
-    with trial_model(problem, needs_values=True) as model, forked_generators(0), torch.no_grad():
+    with dry_run_model(problem, needs_values=True) as model, forked_generators(0), torch.no_grad():
         outputs, targets = problem.gather(samples)
         try:
             for layer in chain_of(model, outputs.shape[1:]):

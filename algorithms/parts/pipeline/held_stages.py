@@ -25,12 +25,12 @@ from algorithms.parts.tensor_parallel.layers import LayerSplit
 from harness.core.worker import Worker
 from harness.core.worker.shards import Part
 from harness.errors import UserError
-from harness.problems.chain import chain_of
-from harness.problems.chunked_head import mark_head_
-from harness.problems.fake_models import give_memory_
+from harness.problems.dry_runs import throw_away_model
+from harness.problems.fake.models import give_memory_
 from harness.problems.layered import Layered
 from harness.problems.outline import META, shapes_of
-from harness.problems.trial_model import throw_away_model
+from harness.problems.structure.chain import chain_of
+from harness.problems.tokens.chunked_head import mark_head_
 from harness.state.building import run_elsewhere, unwatched
 from harness.state.parameters import trainable
 from harness.state.random_streams import forked_generators

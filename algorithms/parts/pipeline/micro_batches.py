@@ -31,10 +31,10 @@ from harness.core.worker import Worker
 from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.problems.batch import Samples, move_to_device
-from harness.problems.chunked_head import postpone_gradients_
-from harness.problems.language import NextToken
 from harness.problems.layered import Layered
-from harness.problems.token_losses import IGNORED
+from harness.problems.tokens.chunked_head import postpone_gradients_
+from harness.problems.tokens.losses import IGNORED
+from harness.problems.tokens.next_token import NextToken
 
 
 class Passes:

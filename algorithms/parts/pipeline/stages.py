@@ -16,10 +16,10 @@ from algorithms.parts.split_models.setting_names import ALGORITHM_NAMES, Setting
 from harness.core.worker import Worker
 from harness.errors import Unfit, UserError, require
 from harness.problems.base import Problem
-from harness.problems.chain import chain_of, is_chain
+from harness.problems.dry_runs import cached_on_problem
 from harness.problems.layered import Layered
 from harness.problems.outline import outlines, shapes_of
-from harness.problems.trial_model import cached_on_problem
+from harness.problems.structure.chain import chain_of, is_chain
 
 
 def check_layered(problem: Problem) -> Layered:
@@ -68,7 +68,8 @@ def check_stages(
         remedy = f"set {', or '.join(ways)}" if ways else "use a deeper model"
         raise UserError(
             f"{field}={num_workers} needs {needed} layers with parameters, {stages_per_worker} per worker, and the "
-            f"model has {layers}: {remedy}"
+            f"model has {layers}: {remedy}",
+            field,
         )
 
 

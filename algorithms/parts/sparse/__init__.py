@@ -4,6 +4,6 @@
 all. A push to a parameter server has the gradient's rows, and a pull has those that changed since that worker's last
 pull.
 
-With `SparseAdam`, dense parameters get `Adam` with the same options. A user's optimizer gets sparse gradients if trial
+With `SparseAdam`, dense parameters get `Adam` with the same options. A user's optimizer gets sparse gradients if a few
 steps show that it changes no other rows, except on servers.
 """

@@ -63,9 +63,9 @@ def is_sparse_adam(optimizer: Optimizer | None) -> bool:
 def updates_only_given_rows(
     optimizer: Optimizer, shapes: Mapping[str, torch.Size], tables: Collection[str], learning_rate: float
 ) -> bool:
-    """Return whether trial steps on small parameters accept sparse gradients, and change no other rows of the tables.
+    """Return whether steps on small parameters accept sparse gradients, and change no other rows of the tables.
 
-    A trial decides, since the answer depends on the class, its options, the tables' groups and the schedule.
+    A dry run decides, since the answer depends on the class, its options, the tables' groups and the schedule.
     """
     small = {name: [2] * len(shape) for name, shape in shapes.items()}
     parameters = {name: nn.Parameter(torch.ones(shape, dtype=torch.float64)) for name, shape in small.items()}

@@ -6,8 +6,8 @@ from typing import Any
 
 from torch import nn
 
-from harness.problems.decoders import decoder_names
 from harness.problems.outline import kind_of
+from harness.problems.structure.decoders import decoder_names
 
 
 def skip_equal_blocks_(model: nn.Module) -> dict[str, str]:

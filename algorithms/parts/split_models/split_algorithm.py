@@ -12,8 +12,8 @@ from algorithms.parts.step.gradient import GradientAlgorithm
 class SplitAlgorithm(GradientAlgorithm, ABC):
     """An algorithm whose workers each hold a part of one model, and take every optimizer step together.
 
-    The first subclass that defines `train` also declares `tracks_state`, `reshards` and `uses_standard_step`,
-    unless it sets them itself.
+    The first subclass that defines `train` also declares `tracks_state` and `uses_standard_step`, unless it sets them
+    itself.
     """
 
     synchronous: ClassVar[bool] = True
@@ -24,6 +24,6 @@ class SplitAlgorithm(GradientAlgorithm, ABC):
     def __init_subclass__(cls, **options: Any) -> None:
         inherits_train = any("train" in vars(each) for each in cls.__mro__[1:] if each is not Algorithm)
         if not inherits_train:  # `Algorithm` does not let these flags be inherited
-            for flag in ("tracks_state", "reshards", "uses_standard_step"):
+            for flag in ("tracks_state", "uses_standard_step"):
                 setattr(cls, flag, vars(cls).get(flag, True))
         super().__init_subclass__(**options)

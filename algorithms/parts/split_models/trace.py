@@ -20,8 +20,8 @@ from algorithms.parts.split_models.equal_blocks import fill_in_, skip_equal_bloc
 from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.torch_private import FakeTensor, _disable_current_modes, tree_leaves
 from harness.problems.base import Problem
+from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
 from harness.problems.outline import shapes_of
-from harness.problems.trial_model import cached_on_problem, first_samples, trial_model
 from harness.state.attributes import counters
 from harness.state.buffers import ChangedBuffers
 from harness.state.random_streams import GeneratorStates
@@ -75,7 +75,7 @@ def trace_of(problem: Problem) -> Trace:
         return Trace()
     # Compute both properties now: their passes load the data, which must not be recorded as a branch.
     _ = problem.traits, problem.loss_terms
-    with trial_model(problem) as model:
+    with dry_run_model(problem) as model:
         skipped = skip_equal_blocks_(model) if problem.is_fake else {}
         trace = record_trace(problem, model)
         fill_in_(trace, skipped)
@@ -83,7 +83,7 @@ def trace_of(problem: Problem) -> Trace:
 
 
 def record_trace(problem: Problem, model: nn.Module) -> Trace:
-    """Return the trace of the loss of a trial model."""
+    """Return the trace of the loss of a dry run's model."""
     recorder = _Recorder(model)
     traced = copy.copy(problem)
     samples = first_samples(problem)

@@ -77,7 +77,7 @@ class NeverUsed(Stateful):
     every later step.
 
     Args:
-        candidates: the parameters that the trial pass has not used, the same on all workers.
+        candidates: the parameters that the dry run has not used, the same on all workers.
     """
 
     stateful = ("_names",)

@@ -151,7 +151,7 @@ class Weighing:
         return {site: found[site].count if site in found else 0.0 for site in self.terms.counted}
 
     def _check(self, number: int, found: Mapping[Site, Reduction], loss: torch.Tensor) -> None:
-        """Refuse to go on if the loss does something that the trial passes have not shown."""
+        """Refuse to go on if the loss does something that the dry runs have not shown."""
         assert self._counts is not None
         for site, count in self._counts_in(found).items():
             check_later(partial(self._refuse_other, site, loss.dtype), count, self._counts[number][site])
@@ -161,9 +161,7 @@ class Weighing:
             is_new = site not in self.terms.sites and site[:3] not in self.terms.loops and not self.terms.site_of(site)
             if is_new and each.node is not None and _needs_weight(each, size):
                 fix = "compute it without an `if`, since the mean of an empty tensor is 0 here"
-                unseen = (
-                    f"the term of the loss in {_at(site)} was not computed in the trial passes, so it has no weight"
-                )
+                unseen = f"the term of the loss in {_at(site)} was not computed in the dry runs, so it has no weight"
                 raise UserError(f"{unseen}: {fix}; or, to weight all terms by samples, {self._setting('never')}")
             if term and term.kind == "mean" and not term.is_counted and each.labelled:
                 check_later(partial(self._refuse_fewer, torch.float64), each.count, each.labelled.labels.numel())

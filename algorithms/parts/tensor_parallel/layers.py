@@ -27,6 +27,7 @@ from torch.distributed.tensor import DTensor, Shard
 from algorithms.parts.split_models.local_parameters import DimShard, LocalParameter, flat_indices, local_parameters
 from algorithms.parts.step.gradient import GradientAlgorithm, Loss
 from algorithms.parts.tensor_parallel.activations import Features, TensorGroup
+from algorithms.parts.tensor_parallel.dry_run import sharded_draws
 from algorithms.parts.tensor_parallel.fused_shards import shard_of
 from algorithms.parts.tensor_parallel.overlap import OverlappingGroup
 from algorithms.parts.tensor_parallel.parallel_linear import (
@@ -47,17 +48,16 @@ from algorithms.parts.tensor_parallel.plan import (
     sequence_layers,
     shards_loss,
 )
-from algorithms.parts.tensor_parallel.plan_trial import sharded_draws
 from algorithms.parts.tensor_parallel.randomness import ShardedRandomness
 from algorithms.parts.tensor_parallel.sequence_layers import cut_and_join_
 from harness.core.worker.compiler import Compiler
 from harness.problems.batch import Samples
-from harness.problems.chunked_head import SPLIT, HeadSplit, output_layer
-from harness.problems.decoders import decoder_names
 from harness.problems.experts.modules import is_divided
 from harness.problems.layered import Layered
 from harness.problems.outline import shapes_of
-from harness.problems.tensor_styles import COLUMN_OF_LATENT, LATENT, ROW
+from harness.problems.structure.decoders import decoder_names
+from harness.problems.structure.tensor_styles import COLUMN_OF_LATENT, LATENT, ROW
+from harness.problems.tokens.chunked_head import SPLIT, HeadSplit, output_layer
 from harness.state.contents import SHARDS
 
 _LARGE = 2**22  # a gradient this large, such as an expert's, gets its own all-reduce instead of being copied

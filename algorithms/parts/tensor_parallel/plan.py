@@ -14,12 +14,12 @@ from algorithms.parts.split_models.setting_names import ALGORITHM_NAMES, Setting
 from algorithms.parts.split_models.trace import trace_of
 from harness.errors import Unfit, UserError, require
 from harness.problems.base import Problem
-from harness.problems.decoders import decoder_names
+from harness.problems.dry_runs import cached_on_problem
 from harness.problems.experts.modules import experts_in
-from harness.problems.language import NextToken
 from harness.problems.layered import Layered
 from harness.problems.outline import shapes_of
-from harness.problems.tensor_styles import (
+from harness.problems.structure.decoders import decoder_names
+from harness.problems.structure.tensor_styles import (
     COLUMN,
     COLUMN_GATE_UP,
     COLUMN_OF_LATENT,
@@ -33,7 +33,7 @@ from harness.problems.tensor_styles import (
     matching,
     transformers_heads,
 )
-from harness.problems.trial_model import cached_on_problem
+from harness.problems.tokens.next_token import NextToken
 
 # the column-parallel styles, each with the number of matrices fused in its weight
 FUSED = {COLUMN: 1, COLUMN_OF_LATENT: 1, COLUMN_QKV: 3, COLUMN_GATE_UP: 2}
@@ -235,11 +235,15 @@ def check_degree(problem: Problem, degree: int, field: str, sequence_parallel: b
     fewer = max(number for number in range(1, degree + 1) if gcd(*sizes.values()) % number == 0)
     for name, size in sizes.items():
         if size % degree:
-            raise UserError(f"{field} must divide {name}={size}, which it splits, got {degree}: set {field}={fewer}")
+            raise UserError(
+                f"{field} must divide {name}={size}, which it splits, got {degree}: set {field}={fewer}", field
+            )
     for name in _vocabularies(problem):
         rows = len(shapes_of(problem).get_submodule(name).weight)
         if (degree - 1) * -(-rows // degree) >= rows:
-            raise UserError(f"{field}={degree} leaves a rank none of the {rows} tokens of {name}: set a smaller one")
+            raise UserError(
+                f"{field}={degree} leaves a rank none of the {rows} tokens of {name}: set a smaller one", field
+            )
 
 
 @cached_on_problem

@@ -4,6 +4,7 @@ from torch import nn
 
 from algorithms.parts.split_models.setting_names import ALGORITHM_NAMES, SettingNames
 from algorithms.parts.split_models.trace import trace_of
+from algorithms.parts.tensor_parallel.dry_run import sharded_draws, why_plan_is_wrong
 from algorithms.parts.tensor_parallel.plan import (
     FUSED,
     check_degree,
@@ -14,7 +15,6 @@ from algorithms.parts.tensor_parallel.plan import (
     sequence_layers,
     why_positions_stay_whole,
 )
-from algorithms.parts.tensor_parallel.plan_trial import sharded_draws, why_plan_is_wrong
 from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.problems.layered import Layered
@@ -44,7 +44,7 @@ def check_tensor_parallel(
         raise UserError(f"the problem's tensor_plan does not work with {field}={degree}: {reason}")
     mixed = [name or "the model" for name, kinds in sharded_draws(problem, degree).items() if len(kinds) > 1]
     note = "draws random numbers for sharded and replicated activations, so all shards get one mask: use nn.Dropout"
-    untested = "the tensor_plan is not tested, since its trial passes fit no device: try it on a smaller model"
+    untested = "the tensor_plan is not tested, since its dry runs fit no device: try it on a smaller model"
     return [f"{name} {note}" for name in mixed[:1]] + ([untested] if reason is None else [])
 
 

@@ -14,8 +14,8 @@ import torch
 from torch import nn
 
 from algorithms.parts.tensor_parallel.activations import TensorGroup
-from harness.problems.decoders import decoder_names
-from harness.problems.tensor_styles import is_attention
+from harness.problems.structure.decoders import decoder_names
+from harness.problems.structure.tensor_styles import is_attention
 
 _SHARD = "shard_of_positions"  # the attribute in which a stand-in holds the real shard
 

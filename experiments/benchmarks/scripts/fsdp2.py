@@ -15,7 +15,7 @@ from torch.distributed.checkpoint.state_dict import get_state_dict
 from torch.distributed.fsdp import fully_shard
 from torch.nn.functional import cross_entropy
 
-from harness.problems.transformer_layers import Sizes, transformer
+from harness.problems.tokens.transformer_layers import Sizes, transformer
 
 
 def main(folder: Path, steps: int, sizes: Sizes) -> None:

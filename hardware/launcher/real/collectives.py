@@ -19,8 +19,8 @@ from weakref import WeakKeyDictionary
 import torch
 import torch.distributed as dist
 
+from hardware.real.backend.metered_work import record_stalls, stop_recording_stalls
 from hardware.real.timing.meter import ANYONE, Log, Meter
-from hardware.real.timing.metered_work import record_stalls, stop_recording_stalls
 from harness.core.contract.periods import Group, SentLog
 from harness.environment.patching import patch
 

@@ -1,1 +1,1 @@
-"""Records the times of workers' events, which give a run's time breakdown and its timeline."""
+"""The clocks of real workers, and the records that give a run's time breakdown and its timeline."""

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 import torch
 
 from hardware.timeline import events_kept
-from harness.errors import LostConnection, TwinclockError, WaitedInVain, WorkerFailed
-from harness.tracebacks import own_place, shortened
+from harness.errors import LostConnection, TwinclockError, WaitedInVain, WorkerFailed, wrap_failure
+from harness.tracebacks import own_place
 
 
 @dataclass(frozen=True)
@@ -158,4 +158,4 @@ def as_failure(who: str, error: BaseException) -> Exception:
     if re.search(r"Connection (closed|reset) by|Broken pipe", str(error)):
         return LostConnection(f"{who} lost its connection to another rank, which has given up or ended")
     first_line = (str(error).splitlines() or [""])[0]
-    return WorkerFailed(f"{who} raised {type(error).__name__}: {first_line}".rstrip(": "), shortened(error))
+    return wrap_failure(f"{who} raised {type(error).__name__}: {first_line}".rstrip(": "), error)

@@ -35,7 +35,7 @@ from harness.core.worker.program import Program
 from harness.environment.parent import die_with_parent
 from harness.environment.processes import find_open_files
 from harness.environment.system import allowed_cpus, pin
-from harness.errors import TwinclockError, WorkerFailed
+from harness.errors import RanOutOfMemory, TwinclockError, WorkerFailed
 from harness.problems.base import Problem
 from harness.problems.streams.part import Chunk, Part
 from harness.state.random_streams import RandomStream
@@ -141,7 +141,8 @@ class _Process:
             try:
                 self._answers.recv_bytes()
             except EOFError:
-                raise WorkerFailed(self._describe_exit()) from None
+                is_killed = self._wait_for_exit_code() == -signal.SIGKILL
+                raise (RanOutOfMemory if is_killed else WorkerFailed)(self._describe_exit()) from None
             self._answered += 1
 
     def end(self) -> None:

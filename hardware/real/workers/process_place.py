@@ -12,9 +12,9 @@ from typing_extensions import override
 from hardware.real.cores.placement import apply_policy, prove, tensor_over
 from hardware.real.cores.segment import Segment
 from hardware.real.cores.shared_values import SharedValues
+from hardware.real.counters import SharedCounters
 from hardware.real.locks import SharedLocks
 from hardware.real.pauses import PauseFlag
-from hardware.real.timing.counters import SharedCounters
 from hardware.real.transport.progress import Progress
 from hardware.real.workers.crew import Crew
 from hardware.real.workers.gloo_threads import has_own_core

@@ -17,11 +17,11 @@ from typing import Any, Self
 from hardware.base import Execution
 from hardware.real.cores import simd
 from hardware.real.cores.segment import Segment
+from hardware.real.counters import SharedCounters, processed
 from hardware.real.interruptible import interruptible
 from hardware.real.pauses import PauseFlag, Pauses
 from hardware.real.signals import deaf, suspending, terminable
 from hardware.real.timing.breakdown import shares_of
-from hardware.real.timing.counters import SharedCounters, processed
 from hardware.real.transport.choice import Transport
 from hardware.real.transport.progress import create_segment
 from hardware.real.workers import worker_process
@@ -42,7 +42,7 @@ from harness.core.worker.program import Program
 from harness.data_files import reads
 from harness.environment.limits import allow_files_for
 from harness.environment.processes import is_stopped
-from harness.errors import WaitedInVain, WorkerFailed
+from harness.errors import RanOutOfMemory, WaitedInVain, WorkerFailed
 
 PROGRESS_S = 0.25  # seconds between two calls of `progress`
 LEAD_S = 0.001  # seconds from the answer to "start" until the clock starts
@@ -229,7 +229,8 @@ class _Parent:
         if self._open.pop(pipe, None) is not None and rank not in self._ended:
             self._processes[rank].join()
             # A death explains the broken connections of all other workers, which may have been reported first.
-            self.fail(WorkerFailed(self._describe_exit(rank)))
+            is_killed = self._processes[rank].exitcode == -signal.SIGKILL
+            self.fail((RanOutOfMemory if is_killed else WorkerFailed)(self._describe_exit(rank)))
 
     def _fail_if_stopped(self, looks: int) -> None:
         """Fail the run if `looks` checks in a row have found a worker's process stopped."""

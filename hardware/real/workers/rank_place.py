@@ -10,11 +10,11 @@ import torch
 import torch.distributed as dist
 from typing_extensions import override
 
+from hardware.real.backend.aside import AsideGroup
+from hardware.real.counters import Counters
 from hardware.real.host_place import HostPlace
 from hardware.real.locks import LocalLocks, Locks, held
 from hardware.real.pauses import PauseFlag
-from hardware.real.timing.aside import AsideGroup
-from hardware.real.timing.counters import Counters
 from hardware.real.timing.meter import Meter
 from hardware.real.timing.spending import spend
 from hardware.real.timing.stopwatch import HostStopwatch, Stopwatch

@@ -19,18 +19,18 @@ import torch.distributed as dist
 
 from hardware.averaging import evaluates_average, measure_averaging_s
 from hardware.real import namespaces
+from hardware.real.backend.aside import AsideGroup
+from hardware.real.backend.libraries import Connections
+from hardware.real.backend.metered_group import GroupOptions, MeteredGroup, init_metered_group
 from hardware.real.cores import simd
 from hardware.real.faults import mortal
 from hardware.real.stragglers import Straggler
-from hardware.real.timing.aside import AsideGroup
 from hardware.real.timing.breakdown import Details, Ledger
 from hardware.real.timing.cpu_time import read_cpu_time
 from hardware.real.timing.disturbance import CoreWatch
 from hardware.real.timing.host_clock import HostClock
 from hardware.real.timing.host_memory import MeteredHostMemory
-from hardware.real.timing.libraries import Connections
 from hardware.real.timing.meter import Meter
-from hardware.real.timing.metered_group import GroupOptions, MeteredGroup, init_metered_group
 from hardware.real.transport.progress import Progress
 from hardware.real.workers import gloo_threads
 from hardware.real.workers.crew import as_failure
@@ -118,7 +118,7 @@ def move_program(program: Program, device: torch.device) -> Program:
     if device.type == "cpu":
         return program
     torch.cuda.set_device(device)
-    torch.cuda.reset_peak_memory_stats(device)  # the peak includes the warm-up, but not the trial passes of rank 0
+    torch.cuda.reset_peak_memory_stats(device)  # the peak includes the warm-up, but not the dry runs of rank 0
     program = replace(program, problem=program.problem.without_kernel().to(device))
     sharing = math.prod(axis.size for axis in program.preflight.axes if not axis.own_batches)
     program.touch(device, samples=-(-_find_micro_batch_size(program) // sharing))

@@ -2,7 +2,7 @@
 
 The algorithm, the problem and the data policy are not sent, since their settings name code. Every rank builds its own,
 and compares their settings with those of rank 0. All other fields of the program are sent, and so are the results of
-the trial passes that rank 0 has run.
+the dry runs that rank 0 has run.
 
 The store has no authentication. So nothing from it is unpickled, no module that it names is imported, and it sees only
 hashes of the settings that are texts.
@@ -42,7 +42,7 @@ class Job:
         settings: the settings of rank 0's components, see `_described`.
         num_samples: the size of rank 0's training set.
         rest: the other fields of the program, encoded.
-        trials: each of `Problem.findings` with its key, encoded.
+        dry_runs: each of `Problem.findings` with its key, encoded.
         path: the folders in which rank 0 finds modules.
         clocks: the clock that each rank reads, see `WorldClock`.
         saves: whether the run saves checkpoints, also on SIGTERM.
@@ -53,7 +53,7 @@ class Job:
     settings: dict[str, str]
     num_samples: int
     rest: bytes
-    trials: list[bytes]
+    dry_runs: list[bytes]
     path: list[str]
     clocks: list[str]
     saves: bool
@@ -67,7 +67,7 @@ class Job:
             _settings({name: getattr(program, name) for name in COMPONENTS}),
             program.problem.num_samples,
             encode({name: getattr(program, name) for name in SENT}),
-            [*_trials(program.problem)],
+            [*_dry_runs(program.problem)],
             [os.path.abspath(folder) for folder in sys.path],
             clocks,
             program.attempt.folder is not None,
@@ -80,16 +80,16 @@ class Job:
         return None if folder is None else Path(folder.run)
 
     def informed(self, problem: Problem, results: Decoder) -> Problem:
-        """Return a rank's own problem with the results of rank 0's trial passes.
+        """Return a rank's own problem with the results of rank 0's dry runs.
 
-        A rank repeats a trial whose result `results` cannot decode.
+        A rank repeats a dry run whose result `results` cannot decode.
         """
-        found: dict[str, Any] = {"_trials": {}}
-        for message in self.trials:
+        found: dict[str, Any] = {"_dry_runs": {}}
+        for message in self.dry_runs:
             with suppress(NoData):
                 key, result = results.decode(message)
                 if isinstance(key, tuple):
-                    found["_trials"][key] = result
+                    found["_dry_runs"][key] = result
                 elif key != "loss_terms" or self._has_same_files(result.sites):
                     found[key] = result
         # the round trip through `findings` keeps every other attribute from being set
@@ -141,9 +141,9 @@ def _settings(components: Mapping[str, Any]) -> dict[str, str]:
     return found | _described(file.relative_to(here) if file and file.is_relative_to(here) else file, "weights.load")
 
 
-def _trials(problem: Problem) -> Iterator[bytes]:
+def _dry_runs(problem: Problem) -> Iterator[bytes]:
     findings = problem.findings()
-    trials = findings.pop("_trials", {})
-    for entry in [*findings.items(), *trials.items()]:
+    dry_runs = findings.pop("_dry_runs", {})
+    for entry in [*findings.items(), *dry_runs.items()]:
         with suppress(NoData):  # skip values that are not plain data, such as a model
             yield encode(entry)

@@ -10,9 +10,9 @@ import torch
 import torch.distributed as dist
 
 from hardware.base import Execution
+from hardware.real.counters import processed
 from hardware.real.pauses import LOOK_S, Pauses
 from hardware.real.timing.breakdown import shares_of
-from hardware.real.timing.counters import processed
 from hardware.real.workers.conclusion import conclude
 from hardware.real.workers.crew import Crew, as_failure
 from hardware.real.workers.messages import Failed, Finished, Measured, Message

@@ -184,7 +184,7 @@ def _wait_for(address: str, port: int) -> None:
 
 
 class StoreCounters:
-    """The counters of a run, see `hardware.real.timing.counters.Counters`."""
+    """The counters of a run, see `hardware.real.counters.Counters`."""
 
     def __init__(self, store: WorldStore) -> None:
         self._store = store

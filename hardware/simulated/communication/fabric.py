@@ -28,7 +28,7 @@ from hardware.simulated.network.links import Links
 from hardware.simulated.network.plans import Plan
 from hardware.simulated.network.protocol import Nccl, Protocol
 from hardware.simulated.prediction.replay.links import ReservedLinks
-from hardware.simulated.prediction.symmetry import HINT, Symmetry
+from hardware.simulated.prediction.symmetry import HINT, CannotCollapse, Symmetry
 from hardware.simulated.torch_backend.values import MADE_UP, Call, described, nbytes, unwatched
 from harness.core.contract.periods import SentLog
 from harness.errors import UserError, WorkerFailed
@@ -131,7 +131,9 @@ class Fabric:
             if isinstance(table, np.ndarray) and (table == table[0, 0]).all():
                 table = None  # the parts turn out to have equal sizes
             if isinstance(table, np.ndarray) and self.symmetry is not None:
-                self.engine.refuse(UserError(f"collapse: {kind} with parts of different sizes is not modelled: {HINT}"))
+                self.engine.refuse(
+                    CannotCollapse(f"collapse: {kind} with parts of different sizes is not modelled: {HINT}")
+                )
             plan = self._plans.get(GLOO if through_host else self.protocol, kind, payload_bytes, root, table, devices)
 
             def begin(_: object = None) -> None:
@@ -304,7 +306,9 @@ class Channel:
             (payload_bytes, size_bytes), unequal = size, False
         if kind in ROOTED and len(self._simulated) < len(self.ranks):
             if kind != "broadcast" or root not in self._places:  # in a broadcast all ranks hold equal tensors
-                engine.refuse(UserError(f"collapse: {call} has a root, which differs from the other ranks: {HINT}"))
+                engine.refuse(
+                    CannotCollapse(f"collapse: {call} has a root, which differs from the other ranks: {HINT}")
+                )
             size_bytes = size_bytes * len(self._simulated) // len(self.ranks)  # the root's class counts it together
         if number == 0:
             engine.at(engine.env.now, self.ranks[rank], partial(self._mailbox.join, rank))
@@ -346,7 +350,7 @@ class Channel:
         engine = self._fabric.engine
         if self._fabric.symmetry is not None and any(call.inputs or call.outputs for call in meeting.calls.values()):
             what = f"{meeting.description} needs values of ranks that are not simulated"
-            engine.refuse(UserError(f"collapse: {what}: {HINT}, or let its tensors be fake"))
+            engine.refuse(CannotCollapse(f"collapse: {what}: {HINT}, or let its tensors be fake"))
         calls = [meeting.calls[i] for i in sorted(meeting.calls)]
         tensors = [tensor for call in calls for tensor in (*call.inputs, *call.outputs)]
         sent = (tensor for call in calls if call.gives for tensor in call.inputs)
@@ -379,7 +383,7 @@ class Channel:
         fabric, engine, device = self._fabric, self._fabric.engine, None if peer is None else self.ranks[peer]
         if fabric.symmetry is not None and peer not in self._places:
             whom = "anyone" if peer is None else f"rank {device}, which is not simulated"
-            engine.refuse(UserError(f"collapse: rank {self.ranks[rank]} exchanges messages with {whom}: {HINT}"))
+            engine.refuse(CannotCollapse(f"collapse: rank {self.ranks[rank]} exchanges messages with {whom}: {HINT}"))
         other = "anyone" if device is None else engine.named(device)
         name = "send" if sends else "receive"
         words = f"{name} {described(tensor)} {'to' if sends else 'from'} {other}, tag {tag}"

@@ -17,7 +17,7 @@ from hardware.simulated.torch_backend.operators import ALIAS, wraps_others
 from hardware.simulated.torch_backend.optimizers import StepCounters
 from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.torch_private import FakeTensor
-from harness.problems.spending import SPEND
+from harness.problems.fake.spending import SPEND
 
 if TYPE_CHECKING:
     from hardware.simulated.costs.compute import Charge, Made, Roofline

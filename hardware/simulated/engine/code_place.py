@@ -9,10 +9,10 @@ from types import FrameType
 
 from hardware.simulated.engine.activity import Activity, TimedOut
 from harness.core import worker as harness_worker
-from harness.errors import TwinclockError, WorkerFailed
+from harness.errors import TwinclockError, WorkerFailed, wrap_failure
 from harness.libraries import LIBRARIES
-from harness.problems import fake_tensors
-from harness.tracebacks import CodePlace, shortened
+from harness.problems.fake import tensors as fake_tensors
+from harness.tracebacks import CodePlace
 
 _OURS = (Path(__file__).parents[2], Path(harness_worker.__file__).parent, fake_tensors.__file__)
 _NOT_THE_USERS = (*map(str, _OURS), *LIBRARIES)
@@ -78,4 +78,4 @@ def describe_failure(error: BaseException, what: str) -> TwinclockError:
         return error
     if isinstance(error, TimedOut):
         return WorkerFailed(f"{what}: {error.sentence()}")
-    return WorkerFailed(f"{what}: {read_of_values(error) or f'{type(error).__name__}: {error}'}", shortened(error))
+    return wrap_failure(f"{what}: {read_of_values(error) or f'{type(error).__name__}: {error}'}", error)

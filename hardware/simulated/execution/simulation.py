@@ -14,10 +14,11 @@ from hardware.simulated.execution.run_state import Machine
 from hardware.simulated.network.links import Links, Traffic
 from hardware.simulated.network.protocol import Nccl
 from hardware.simulated.place import SimulatedPlace
+from hardware.simulated.prediction.symmetry import CannotCollapse
 from hardware.simulated.torch_backend import torch_world
 from hardware.simulated.watchdog.stuck_ranks import Watchdog
 from hardware.timeline import events_kept
-from harness.errors import TwinclockError, UserError
+from harness.errors import TwinclockError
 
 
 class Simulation:
@@ -93,7 +94,7 @@ class Simulation:
         except (TwinclockError, KeyboardInterrupt) as failure:
             self.failure = failure
         if self.failure is None and (doubt := self.machine.fabric.links.verdict()):
-            self.failure = UserError(doubt)
+            self.failure = CannotCollapse(doubt)
 
     def reports(self) -> list[WorkerReport]:
         """Return how each rank spent its time. A collapsed rank gets the report of the rank that represents it."""

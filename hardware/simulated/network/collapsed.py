@@ -27,7 +27,7 @@ from hardware.simulated.network.links import Ended, Links, Traffic
 from hardware.simulated.network.plans import Plan, Step
 from hardware.simulated.network.program import Program
 from hardware.simulated.network.quotient import LinkKinds, quotient
-from hardware.simulated.prediction.symmetry import HINT, Symmetry, keeping
+from hardware.simulated.prediction.symmetry import HINT, CannotCollapse, Symmetry, keeping
 from harness.errors import UserError
 
 _SAME = 1e-11  # fraction of an exchange's duration below which two ends differ only by rounding
@@ -190,7 +190,7 @@ class CollapsedLinks:
             first = (on[:, :, None] == on[:, None, :]).argmax(2) if on.shape[1] <= 64 else _first_places(on)
             if (first != first[0]).any():
                 groups = f"symmetric groups, such as {siblings[0].tolist()[:4]} ..."
-                raise UserError(f"collapse: {groups}, are placed differently on {name}: {HINT}")
+                raise CannotCollapse(f"collapse: {groups}, are placed differently on {name}: {HINT}")
 
     def _on_links(self, plan: Plan, devices: np.ndarray, siblings: np.ndarray) -> _Prepared:
         classes = self._symmetry.classes[devices]
@@ -263,7 +263,7 @@ class CollapsedLinks:
             if prepared.program is not None and other.program is not None:
                 continue
             if len(np.intersect1d(prepared.links, other.links)):
-                raise UserError(
+                raise CannotCollapse(
                     f"collapse: an exchange whose ranks play different roles, such as one along a tree, overlaps with "
                     f"another on the same links, which is not modelled: {HINT}"
                 )

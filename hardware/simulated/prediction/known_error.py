@@ -1,6 +1,7 @@
 """The measured errors of predicted step times, by the kind of a prediction (docs/reference/measurements.md)."""
 
 from collections.abc import Collection, Sequence
+from enum import StrEnum
 from typing import Any, NamedTuple
 
 from torch import nn
@@ -11,6 +12,20 @@ from harness.core.worker.program import Program
 from harness.problems.experts.modules import experts_in
 from harness.problems.outline import model_to_look_at
 from twinclock_imports.users_modules import is_ours
+
+
+class Feature(StrEnum):
+    """A property of a run that most measured runs lacked. Its value names it in messages."""
+
+    OWN_ALGORITHM = "an algorithm of your own"
+    SERVERS = "such servers"
+    SERVERS_LIKE_BYTEPS = "servers for such a model or network"
+    REPLICAS = "separate replicas"
+    COMPRESSION = "compression"
+    SLOW_LINKS = "slow links"
+    FLOAT8 = "float8"
+    CONTEXT_PARALLELISM = "context parallelism"
+    EXPERTS = "experts"
 
 
 class KnownError(NamedTuple):
@@ -43,7 +58,6 @@ _GIVEN_STEP = _between(-0.05, 0.12, 0.04, "published steps of dense transformers
 _CONVOLUTIONS = _between(-0.16, 0.15, 0.10, "published steps of convolutional networks in one host")
 _CONVOLUTIONS_OVER_TCP = _between(-0.36, 0.04, 0.20, "published steps of convolutional networks over Ethernet")
 _SERVERS_OVER_TCP = _between(-0.36, -0.02, 0.16, "nine published steps of BytePS, predicted with 32 buckets")
-_LIKE_BYTEPS = "servers for such a model or network"
 _CONVOLUTION_GPUS = ("V100", "A100", "H100", "H200", "4090")  # parts of their names
 _TRANSFORMER = "transformer"
 _CONVOLUTIONAL = "convolutional"
@@ -57,29 +71,29 @@ def is_slow(wires: Wires, used: Collection[str]) -> bool:
     return any(wires.names[link] in used for link in slow.nonzero()[0])
 
 
-def why_unchecked(program: Program, period: float, has_slow_links: bool) -> str:
-    """Return what a run has that none of the measured runs had; "" if they were like it."""
+def find_unchecked(program: Program, period: float, has_slow_links: bool) -> list[Feature]:
+    """Return the features of a run's algorithm and network that the measured runs of transformers lacked."""
     algorithm = program.algorithm
     compression = getattr(program.algorithm, "compression", None)
     is_like_byteps = getattr(algorithm, "answers_buckets", False) and algorithm.known_settings.servers_on != "devices"
     found = {
-        "an algorithm of your own": not is_ours(type(algorithm).__module__),
-        _LIKE_BYTEPS if is_like_byteps else "such servers": algorithm.servers() > 0,
-        "separate replicas": not algorithm.servers() and (program.has_replicas or period > 1),
-        "compression": not getattr(compression, "is_exact", True),
-        "slow links": has_slow_links,
+        Feature.OWN_ALGORITHM: not is_ours(type(algorithm).__module__),
+        Feature.SERVERS_LIKE_BYTEPS if is_like_byteps else Feature.SERVERS: algorithm.servers() > 0,
+        Feature.REPLICAS: not algorithm.servers() and (program.has_replicas or period > 1),
+        Feature.COMPRESSION: not getattr(compression, "is_exact", True),
+        Feature.SLOW_LINKS: has_slow_links,
     }
-    return " or ".join(what for what, applies in found.items() if applies)
+    return [feature for feature, applies in found.items() if applies]
 
 
-def beyond_dense(program: Program) -> str:
-    """Return what a run has that the steps behind the known errors, of dense models in 16 bits, had not; else ""."""
+def find_beyond_dense(program: Program) -> list[Feature]:
+    """Return the features by which a run's step differs from that of a dense model in 16 bits."""
     found = {
-        "float8": bool(program.preflight.float8),
-        "context parallelism": any(axis.name == "context" and axis.size > 1 for axis in program.preflight.axes),
-        "experts": program.problem.is_fake and bool(experts_in(model_to_look_at(program.problem))),
+        Feature.FLOAT8: bool(program.preflight.float8),
+        Feature.CONTEXT_PARALLELISM: any(axis.name == "context" and axis.size > 1 for axis in program.preflight.axes),
+        Feature.EXPERTS: program.problem.is_fake and bool(experts_in(model_to_look_at(program.problem))),
     }
-    return " and ".join(what for what, applies in found.items() if applies)
+    return [feature for feature, applies in found.items() if applies]
 
 
 def classify_model(program: Program) -> str:
@@ -111,8 +125,8 @@ def known_error(
     devices: Sequence[Any],
     axes: Sequence[Axis],
     host_frac: float,
-    unchecked: str = "",
-    beyond: str = "",
+    unchecked: Sequence[Feature] = (),
+    beyond: Sequence[Feature] = (),
     model: str = _TRANSFORMER,
     cluster: Cluster = ONE_HOST,
 ) -> dict[str, Any]:
@@ -122,24 +136,24 @@ def known_error(
         devices: the `Roofline` of each simulated rank.
         axes: the mesh of the workers.
         host_frac: the fraction of a step in which devices wait for their hosts to issue work.
-        unchecked, beyond, model: the results of `why_unchecked`, `beyond_dense` and `classify_model`.
+        unchecked, beyond, model: the results of `find_unchecked`, `find_beyond_dense` and `classify_model`.
     """
     names = {each.gpu.name if each.kernels and each.gpu else "" for each in devices}
     is_split = any(axis.size > 1 and not axis.own_batches for axis in axes)
     known: KnownError | str
-    if unchecked == "separate replicas or slow links" and model == _CONVOLUTIONAL and cluster.uses_tcp:
+    if {*unchecked} == {Feature.REPLICAS, Feature.SLOW_LINKS} and model == _CONVOLUTIONAL and cluster.uses_tcp:
         return {"predicted/error_basis": "unknown: of separate replicas, only a few steps of gossip were checked"}
-    is_published = unchecked in ("slow links", f"{_LIKE_BYTEPS} or slow links")
+    is_published = {*unchecked} - {Feature.SERVERS_LIKE_BYTEPS} == {Feature.SLOW_LINKS}
     if unchecked and not (is_published and model == _CONVOLUTIONAL and cluster.uses_tcp):
-        known = unchecked
+        known = " or ".join(unchecked)
     elif len(names) > 1 or "" in names:
         known = "such devices"
-    elif "experts" in beyond:
+    elif Feature.EXPERTS in beyond:
         return {"predicted/error_basis": "unknown: too few predictions with experts were compared with measurements"}
     elif host_frac > _HOST_FRAC and not cluster.has_step:
         known = HOST_BOUND
     elif model == _CONVOLUTIONAL and not (is_split or beyond):
-        known = _find_for_convolutions(names.pop(), cluster, _LIKE_BYTEPS in unchecked)
+        known = _find_for_convolutions(names.pop(), cluster, Feature.SERVERS_LIKE_BYTEPS in unchecked)
     elif model == _TRANSFORMER:
         known = _find_for_transformers(names.pop(), is_split, beyond, cluster)
     else:
@@ -156,11 +170,11 @@ def known_error(
     }
 
 
-def _find_for_transformers(gpu: str, is_split: bool, beyond: str, cluster: Cluster) -> KnownError | str:
+def _find_for_transformers(gpu: str, is_split: bool, beyond: Sequence[Feature], cluster: Cluster) -> KnownError | str:
     """Return the error of a transformer without experts, or what none of the measured runs had."""
     is_hopper = "H100" in gpu or "H200" in gpu
     if beyond:
-        return _BEYOND_DENSE if is_hopper else f"{beyond} on these GPUs"
+        return _BEYOND_DENSE if is_hopper else f"{' and '.join(beyond)} on these GPUs"
     if not (is_hopper or "A100" in gpu):
         return "the preset of these GPUs"
     if cluster.has_step:
@@ -173,7 +187,7 @@ def _find_for_convolutions(gpu: str, cluster: Cluster, has_servers: bool) -> Kno
     if not any(part in gpu for part in _CONVOLUTION_GPUS):
         return "convolutions on these GPUs"
     if has_servers:
-        return _SERVERS_OVER_TCP if cluster.num_hosts > 1 else _LIKE_BYTEPS
+        return _SERVERS_OVER_TCP if cluster.num_hosts > 1 else Feature.SERVERS_LIKE_BYTEPS
     if cluster.num_hosts == 1:
         return _CONVOLUTIONS
     return _CONVOLUTIONS_OVER_TCP if cluster.uses_tcp else "convolutions on such a network"

@@ -12,17 +12,17 @@ from hardware.simulated.engine.activity import Signal
 from hardware.simulated.prediction.known_error import (
     ONE_HOST,
     Cluster,
-    beyond_dense,
     classify_model,
+    find_beyond_dense,
+    find_unchecked,
     known_error,
-    why_unchecked,
 )
 from hardware.simulated.prediction.symmetry import Symmetry
 from hardware.simulated.prediction.windows import Unknown, Window, period_of, windows_of
 from harness.core.contract.memory_use import GIB, MemoryUse
 from harness.core.contract.periods import SentLog
 from harness.core.worker.program import Program
-from harness.errors import UserError
+from harness.errors import DoesNotFit, UserError
 
 
 class Report(NamedTuple):
@@ -107,10 +107,10 @@ class Predicted:
         if not times:
             return {}
         found |= times | self._fractions(windows, program) | self._rates(times["predicted/step_s"], program)
-        unchecked = why_unchecked(program, times.get("predicted/period", 1), self.has_slow_links)
+        unchecked = find_unchecked(program, times.get("predicted/period", 1), self.has_slow_links)
         devices = [*map(self.device_of, self.steps)]
         host_frac = found["predicted/host_frac"]
-        beyond = beyond_dense(program)
+        beyond = find_beyond_dense(program)
         model = classify_model(program)
         return found | known_error(devices, program.preflight.axes, host_frac, unchecked, beyond, model, self.cluster)
 
@@ -220,4 +220,4 @@ class Predicted:
         needs = f"{memory.peak_bytes / GIB:.4g} GiB, of which {memory.kept_bytes / GIB:.4g} GiB stay from step to step"
         has = f"{use.missing_bytes / GIB:.4g} GiB more than hardware.compute.memory_bytes, {held / GIB:.4g} GiB"
         advice = use.advice(program.savings(program.workers(self.num_ranks), use))
-        return UserError(f"out of modelled memory: rank {rank} needs {needs}, {has}: {advice}")
+        return DoesNotFit(f"out of modelled memory: rank {rank} needs {needs}, {has}: {advice}", memory.peak_bytes)

@@ -20,6 +20,10 @@ from harness.errors import UserError
 HINT = "set hardware.collapse=none"
 
 
+class CannotCollapse(UserError):
+    """Ranks differ that a prediction would simulate as one. With `hardware.collapse=none` all are simulated."""
+
+
 class Symmetry:
     """The translations of a mesh.
 
@@ -71,14 +75,18 @@ class Symmetry:
         own = np.sort(elements[classes == classes[0]])
         for each in np.unique(classes):
             if not np.array_equal(np.sort(elements[classes == each]), own):
-                raise UserError(f"collapse: ranks {_some(group)} form a group that the mesh does not repeat: {HINT}")
+                raise CannotCollapse(
+                    f"collapse: ranks {_some(group)} form a group that the mesh does not repeat: {HINT}"
+                )
         if len(own) == self.size:
             return np.sort(group)[None]
         everywhere = np.arange(self.size)
         first = self._sum(everywhere[:, None], own[None, :]).min(1)
         distinct, counts = np.unique(first, return_counts=True)
         if own[0] != 0 or (counts != len(own)).any():
-            raise UserError(f"collapse: ranks {_some(group)} form a group that overlaps with an equivalent one: {HINT}")
+            raise CannotCollapse(
+                f"collapse: ranks {_some(group)} form a group that overlaps with an equivalent one: {HINT}"
+            )
         return np.sort(self.translated(group[None, :], distinct[:, None]), axis=1)
 
     def cut_for(self, group: np.ndarray) -> "Symmetry":

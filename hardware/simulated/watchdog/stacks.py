@@ -14,7 +14,7 @@ from harness.tracebacks import CodePlace
 
 # The packages and modules whose threads wake now and then to show progress, send logs or serve a notebook.
 _HOUSEKEEPERS = ["rich", "tqdm", "wandb", "sentry_sdk", "ipykernel", "IPython", "zmq", "debugpy", "execnet"]
-_HOUSEKEEPERS += ["pytest_timeout", "harness.api", "harness.commands", "harness.records", "harness.runner.lock"]
+_HOUSEKEEPERS += ["pytest_timeout", "harness.api", "harness.commands", "harness.records", "harness.runner.resume.lock"]
 
 
 def read_stacks() -> dict[int, FrameType]:

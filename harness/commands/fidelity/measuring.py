@@ -17,16 +17,16 @@ from rich.console import Console
 
 from hardware.real.transport.choice import find_default_transport
 from harness.calibration import everything, parts
+from harness.calibration.in_use import open_calibration, prepare_calibration
 from harness.commands.fidelity.errors import Result
 from harness.commands.fidelity.suites import Case, Suite
 from harness.records import stored_calibration
 from harness.records.accuracy import TWIN
 from harness.records.metrics import Summary
-from harness.runner.calibrating import open_calibration, prepare_calibration
+from harness.runner.build import build_setup
 from harness.runner.check import check_setup
 from harness.runner.identity import describe_run
 from harness.runner.run import execute_and_record
-from harness.runner.setup import build_setup
 from harness.settings.composing import composed
 from harness.terminal.progress import Progress
 

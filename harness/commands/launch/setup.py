@@ -17,13 +17,13 @@ from hardware.launcher.real import run as real
 from hardware.launcher.simulated import run as simulated
 from hardware.launcher.simulated.spawns.layout import MAX_RANKS
 from hardware.simulated.machine import Simulated
+from harness.calibration.in_use import is_calibrated, open_calibration, prepare_calibration
 from harness.calibration.parts import FOR_SCRIPTS
 from harness.environment import torch_versions
 from harness.errors import UserError, require
 from harness.records.canonical import digest
 from harness.records.manifest import RunInfo, new_run_id, run_name
 from harness.records.tracking import Tracking
-from harness.runner.calibrating import is_calibrated, open_calibration, prepare_calibration
 from harness.settings.build import build
 from harness.settings.composing import composed
 from harness.settings.from_environment import recorded_config, settings_from_environment, with_types

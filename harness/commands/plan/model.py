@@ -18,8 +18,8 @@ from harness.commands.plan.probes import PassMemory
 from harness.commands.plan.question import Question
 from harness.commands.plan.simulation import Prediction
 from harness.commands.plan.weights import Count, Weights, weights_of
-from harness.problems.chain import chain_of
 from harness.problems.outline import outlines, shapes_of
+from harness.problems.structure.chain import chain_of
 
 MORE_SAMPLES = 4  # the micro-batch size of the larger probe
 _OPTIMIZER_BYTES = 36  # memory traffic of a step for each trainable parameter, with AdamW in mixed precision

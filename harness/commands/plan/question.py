@@ -11,7 +11,8 @@ from hardware.simulated.machine import Simulated
 from hardware.simulated.prediction.replay.run import can_replay
 from harness.commands.plan.preference import MANY_GPUS
 from harness.errors import UserError, require
-from harness.runner.setup import Setup, build_setup
+from harness.runner.build import build_setup
+from harness.runner.setup import Setup
 from harness.settings.build import target_class
 from harness.settings.composing import composed
 from harness.settings.mistakes import MISTAKES, sentence

@@ -3,13 +3,15 @@
 from dataclasses import dataclass, replace
 from typing import Any
 
+from algorithms.parts.optimizers.embeddings import name_embeddings
+from hardware.simulated.prediction.symmetry import CannotCollapse
 from harness.commands.plan.layouts import Layout
 from harness.commands.plan.preference import USUAL_ERROR, Standing
 from harness.commands.plan.probes import PassMemory, Watcher
 from harness.commands.plan.question import Question
 from harness.errors import TwinclockError, UserError
-from harness.runner.eager_figures import predict_eagerly
-from harness.runner.embeddings import name_embeddings
+from harness.runner.program.eager_figures import predict_eagerly
+from harness.runner.program.making import make_program
 from harness.runner.setup import Setup
 
 KINDS = ("weights", "gradients", "optimizer", "activations")
@@ -107,7 +109,7 @@ def predict(question: Question, layout: Layout) -> Prediction | str:
     try:
         return (_probed if question.is_probe else _predicted)(_setup(question, layout), layout)
     except TwinclockError as error:
-        if "hardware.collapse=none" not in str(error) or question.gpus > _MOST_UNCOLLAPSED:
+        if not isinstance(error, CannotCollapse) or question.gpus > _MOST_UNCOLLAPSED:
             return str(error)
     whole = replace(question.setup, hardware=replace(question.hardware, collapse="none"))
     found = predict(replace(question, setup=whole), layout)
@@ -135,7 +137,7 @@ def _probed(setup: Setup, layout: Layout) -> Prediction:
 def _predicted(setup: Setup, layout: Layout) -> Prediction:
     machine = setup.machine
     machine.check_alike(setup.preflight.axes)
-    execution = machine.execute(setup.program(), lambda samples: None)
+    execution = machine.execute(make_program(setup), lambda samples: None)
     if "predicted/step_s" not in execution.metrics:
         raise execution.failure or UserError("the model has no operator that takes time: name another problem")
     return Prediction(layout, execution.metrics)

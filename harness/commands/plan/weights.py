@@ -9,10 +9,10 @@ from torch.distributed.tensor import Shard
 from algorithms.parts.tensor_parallel.plan import find_placement, plan_of
 from harness.errors import UserError
 from harness.problems.base import Problem
+from harness.problems.dry_runs import cached_on_problem
 from harness.problems.experts.modules import experts_in, sizes_of_experts
 from harness.problems.layered import Layered
 from harness.problems.outline import shapes_of
-from harness.problems.trial_model import cached_on_problem
 
 _USUALLY_CHOSEN = 2  # experts of a token, if no router has a `top_k`
 

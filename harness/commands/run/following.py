@@ -9,10 +9,10 @@ from omegaconf import OmegaConf
 from hardware.real.world.follower import follow
 from hardware.real.world.job import Job
 from hardware.real.world.world import World
+from harness.commands.run.joining import apply_recorded_settings, build_rank_program
 from harness.core.worker.program import Program
 from harness.errors import UserError
-from harness.runner.joining import apply_recorded_settings, build_rank_program
-from harness.runner.setup import build_setup
+from harness.runner.build import build_setup
 from harness.settings.invocation import make_current
 from harness.settings.mistakes import MISTAKES, sentence
 from harness.settings.outside_hydra import composed_as_typed, composed_command

@@ -22,7 +22,7 @@ from harness.environment.ending import end_quickly
 from harness.environment.importing import import_without_collecting
 from harness.environment.user_signals import as_sigterm
 from harness.errors import REMEDIES, UserError, unwritable
-from harness.runner.run_folder import delete_run_folder
+from harness.runner.resume.unused_folder import delete_run_folder
 from harness.settings.arguments import is_override, is_sweep, without_settings_of_swept
 from harness.settings.composing import quoted
 from harness.settings.invocation import Invocation

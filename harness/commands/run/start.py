@@ -4,7 +4,7 @@ from omegaconf import DictConfig
 
 from harness.commands.run.callbacks import Report
 from harness.commands.sweeps.job import run_job
-from harness.runner.objective import DEFAULT, read_objective
+from harness.commands.sweeps.objective import DEFAULT, read_objective
 from harness.runner.run import run_config
 from harness.settings.invocation import Invocation
 

@@ -13,11 +13,11 @@ from rich.console import Console
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.journal import Ended, Status
 from harness.commands.sweeps.log import LOG, redirect_output, terminal
+from harness.commands.sweeps.objective import DEFAULT, get_worst_objective, read_objective
 from harness.compare.quantities import step_samples
 from harness.environment.hidden import scrubbed
 from harness.environment.user_signals import as_sigterm
 from harness.records.metrics import Summary
-from harness.runner.objective import DEFAULT, get_worst_objective, read_objective
 from harness.runner.run import run_config
 from harness.settings.from_environment import unless_read
 from harness.settings.invocation import Invocation

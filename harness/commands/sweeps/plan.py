@@ -17,7 +17,7 @@ from harness.commands.sweeps.log import terminal
 from harness.environment.hidden import scrubbed
 from harness.environment.sizes import JOBS
 from harness.errors import UserError
-from harness.runner.setup import build_setup
+from harness.runner.build import build_setup
 from harness.settings.invocation import make_current, restored
 from harness.settings.mistakes import MISTAKES, sentence
 from harness.settings.varied import folder_name, label, num_values, parsed, settings_of

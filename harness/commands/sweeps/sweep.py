@@ -9,6 +9,7 @@ from hydra.core.utils import JobReturn
 from hydra.plugins.launcher import Launcher
 from omegaconf import DictConfig, OmegaConf
 
+from harness.calibration.in_use import share_calibration
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.job import is_local
 from harness.commands.sweeps.journal import Ended
@@ -16,8 +17,7 @@ from harness.commands.sweeps.plan import Job, choices, plan
 from harness.commands.sweeps.resume import begin, how_to_continue
 from harness.errors import require
 from harness.records.record import Record
-from harness.runner.calibrating import share_calibration
-from harness.runner.lock import lock_folder
+from harness.runner.resume.lock import lock_folder
 from harness.settings.varied import parsed, settings_of
 from harness.terminal.console import Terminal
 

@@ -27,10 +27,10 @@ from harness.compare.runs import Run
 from harness.compare.statistics import Interval, geometric_mean, ratio, unpaired_ratio
 from harness.records.metrics import Summary, compare
 from harness.records.record import Record
-from harness.runner.remedies import merge_overrides
-from harness.runner.stream_check import suggest_stream_length
-from harness.runner.timed_as import describe_sources
-from harness.runner.tuned import stop_at_target, why_missed
+from harness.runner.advice.remedies import merge_overrides
+from harness.runner.baselines.trials import stop_at_target, why_missed
+from harness.runner.checks.streams import suggest_stream_length
+from harness.runner.program.timed_as import describe_sources
 from harness.settings.folders import shown
 from harness.target import is_rough
 from harness.terminal.commands import typed

@@ -12,12 +12,14 @@ from harness.commands.sweeps.plan import combinations
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError, require
 from harness.records.canonical import digest
-from harness.runner.baseline import make_baseline
-from harness.runner.budget_check import why_length_matters
+from harness.runner.baselines.setups import make_baseline
+from harness.runner.baselines.trials import compute_step_epochs, why_not_tunable
+from harness.runner.baselines.tuned import pose_baseline_question
+from harness.runner.build import build_setup
 from harness.runner.check import check_setup
+from harness.runner.checks.budget import why_length_matters
 from harness.runner.identity import describe_run
-from harness.runner.setup import Setup, build_setup
-from harness.runner.tuned import compute_step_epochs, pose_baseline_question, why_not_tunable
+from harness.runner.setup import Setup
 from harness.settings.composing import composed, quoted
 from harness.settings.mistakes import MISTAKES, sentence
 from harness.tuning.settings import Question

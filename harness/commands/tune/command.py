@@ -23,8 +23,8 @@ from harness.errors import UserError, unwritable
 from harness.records.canonical import to_json
 from harness.records.record import Record
 from harness.records.tracking import WandB
-from harness.runner.lock import lock_folder
-from harness.runner.tuned import remember_baseline
+from harness.runner.baselines.tuned import remember_baseline
+from harness.runner.resume.lock import lock_folder
 from harness.settings.arguments import of_hydra
 from harness.settings.folders import shown
 from harness.terminal.commands import typed

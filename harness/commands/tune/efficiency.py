@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from harness.commands.tune.answer import Contest, Measured
 from harness.compare.sentences import counted
-from harness.runner.baseline import make_baseline
+from harness.runner.baselines.setups import make_baseline
 
 WELL_ABOVE = 1.2  # a statistical efficiency from this value on is explained; seeds alone often move it by 10%
 EPOCHS = "stat/epochs_to_target"

@@ -13,12 +13,13 @@ from harness.environment.hidden import scrubbed
 from harness.errors import UserError
 from harness.records.index import RunIndex
 from harness.records.tracking import Files
-from harness.runner.baseline import measure_baseline
+from harness.runner.baselines.search import measure_baseline
+from harness.runner.baselines.trials import score_trial, stop_at_target, try_setup
+from harness.runner.baselines.tuned import make_baseline_with, make_final_baseline
+from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
 from harness.runner.run import execute_and_record
 from harness.runner.setup import Setup
-from harness.runner.trial import execute_setup
-from harness.runner.tuned import make_baseline_with, make_final_baseline, score_trial, stop_at_target, try_setup
 from harness.terminal.progress import Progress
 from harness.tuning.trials import Result, Settings, Trial
 

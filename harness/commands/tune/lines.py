@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from harness.commands.tune.answer import Contest, Entry, Measured, why_not
 from harness.commands.tune.efficiency import explain_efficiencies
 from harness.commands.tune.scaling import Scaling
-from harness.runner.timed_as import describe_sources
+from harness.runner.program.timed_as import describe_sources
 from harness.terminal.numbers import seconds, written
 from harness.tuning.trials import RATE
 

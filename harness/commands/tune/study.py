@@ -18,7 +18,7 @@ from typing import TypeVar
 from harness.commands.tune.cases import Row, baselines_of
 from harness.commands.tune.executing import as_overrides
 from harness.commands.tune.forecast import Forecast
-from harness.runner.tuned import RESERVE
+from harness.runner.baselines.tuned import RESERVE
 from harness.tuning.learning_rate import point_of, rate_at
 from harness.tuning.settings import Tuned, tuned
 from harness.tuning.trials import RATE, Result, Search, Settings, Trial, together

@@ -29,7 +29,7 @@ from harness.environment.patching import patch
 from harness.environment.whole_files import add_files
 from harness.inspection.eager import eager
 from harness.problems.base import Problem
-from harness.problems.evaluation_share import EvaluationShare
+from harness.problems.evaluation.share import EvaluationShare
 from harness.problems.on_meta import on_meta
 from harness.state.buffers import Buffers, joined_buffers, load_buffers_
 from harness.state.deferred.model import OnMeta, replace_parameters_
@@ -57,7 +57,7 @@ class WorkerEvaluator:
         self._seed = seed
         self._batch_size = batch_size
         self._should_stop = should_stop
-        stays_on_cpu = not problem.evaluates_on_device and problem.trial_device.type == "cpu"
+        stays_on_cpu = not problem.evaluates_on_device and problem.dry_run_device.type == "cpu"
         self._device = CPU if stays_on_cpu else place.device
         self._problem = problem if self._device == place.device else problem.to(CPU)
 

@@ -55,7 +55,7 @@ class Worker:
         asynchronous: receives from any rank, and runs background activities.
         timing: reads the clock for decisions, synchronizes the device, and adds artificial delays.
         state: what the rank saves in checkpoints.
-        watch: checks that the model behaves in training as it did in its trial passes.
+        watch: checks that the model behaves in training as it did in its dry runs.
         progress: reports progress between calls of `observe`.
     """
 

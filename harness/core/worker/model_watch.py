@@ -1,4 +1,4 @@
-"""Checks between a worker's batches that a user's model behaves as it did in its trial passes."""
+"""Checks between a worker's batches that a user's model behaves as it did in its dry runs."""
 
 from collections.abc import Iterator
 from typing import TypeVar
@@ -100,7 +100,7 @@ class ModelWatch:
         own = self._weight * (self._path % _HASHES) * _WORKERS + 1
         hashes, ended = divmod(self._place.add("paths", own) + own, _WORKERS)
         if hashes and ended == self._program.workers(self._place.num_workers):
-            what = "workers have used different modules or parameters in a step, which no trial pass showed"
+            what = "workers have used different modules or parameters in a step, which no dry run showed"
             raise UserError(
                 f"{what}, and FSDP has mixed up their shards: use one path on all ranks, or use algorithm=ddp"
             )

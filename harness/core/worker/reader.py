@@ -10,7 +10,7 @@ The rows do not depend on which process reads them, or when. Loader processes pr
 batches as were read of the last batch. If the algorithm asks for other slices, it waits longer, but gets the correct
 rows.
 
-A generator that the dataset keeps itself is seeded too, if a trial sample draws from it. Samples that an algorithm has
+A generator that the dataset keeps itself is seeded too, if a dry run draws from it. Samples that an algorithm has
 chosen or copied itself have no position, so their augmentation draws from the rank's or the client's random stream.
 """
 

@@ -14,8 +14,8 @@ from harness.environment.dispatch_mode import DispatchMode
 from harness.inspection.eager import eager
 from harness.inspection.gradients import backward_without_memory
 from harness.problems.base import Problem
+from harness.problems.fake.stand_ins import sharing_activations, with_one_layer
 from harness.problems.on_meta import on_meta
-from harness.problems.stand_ins import sharing_activations, with_one_layer
 
 
 class _Seen(DispatchMode):

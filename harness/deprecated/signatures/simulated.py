@@ -9,6 +9,7 @@ import torch
 from hardware.simulated.communication.exchange import Exchange, Part
 from hardware.simulated.execution.run_state import Machine
 from hardware.simulated.network import solver
+from hardware.simulated.prediction import known_error as errors
 from hardware.simulated.prediction.steps import Predicted, Steps
 from hardware.simulated.shared_memory.memory import SharedMemory
 from hardware.simulated.shared_memory.memory_records import Costs
@@ -110,3 +111,35 @@ def run_solver(s: Any, until_s: float) -> int:
 def start_job(s: Any, job: int, at_s: float) -> None:
     """Pass `s` on as `state`."""
     solver.start(s, job, at_s)
+
+
+def why_unchecked(program: Any, period: float, has_slow_links: bool) -> str:
+    """Return in words what a run has that none of the measured runs had."""
+    return " or ".join(errors.find_unchecked(program, period, has_slow_links))
+
+
+def beyond_dense(program: Any) -> str:
+    """Return in words how a run's step differs from that of a dense model in 16 bits."""
+    return " and ".join(errors.find_beyond_dense(program))
+
+
+def _read_features(words: str) -> list[errors.Feature]:
+    return [each for each in errors.Feature if each in words]
+
+
+def known_error(devices: Any, axes: Any, host_frac: float, unchecked: str = "", beyond: str = "") -> dict[str, Any]:
+    """Return the known error of a prediction whose features are given in words."""
+    return errors.known_error(devices, axes, host_frac, _read_features(unchecked), _read_features(beyond))
+
+
+vars(known_error)["recognizes"] = lambda given, named: any(type(each) is str for each in (*given, *named.values()))
+
+
+def init_recording(self: Any, is_trial: bool, is_step: bool = False) -> None:
+    """Build a recording whose first argument is given under its old name."""
+    type(self).__init__(self, is_trial, is_step)
+
+
+def recording(self: Any, is_trial: bool = False, is_step: bool = False) -> Any:
+    """Record the work of a block, with the first argument under its old name."""
+    return self.recording(is_trial, is_step)

@@ -29,6 +29,25 @@ def init_job(
     vars(self).update(vars(job), names=names, pickled=pickled, path=path, saves=saves)
 
 
+def init_job_with_trials(
+    self: Job,
+    crew: Crew,
+    names: Any,
+    settings: Any,
+    num_samples: int,
+    rest: bytes,
+    trials: Any,
+    path: Any,
+    clocks: Any,
+    saves: bool,
+) -> None:
+    """Build a job whose dry runs are given under their old name."""
+    Job.__init__(self, crew, names, settings, num_samples, rest, trials, path, clocks, saves)
+
+
+JOB_ADAPTERS = (init_job, init_job_with_trials)
+
+
 def unpack_program(self: Job) -> Program:
     """Return the program from which this process has built a job."""
     if "pickled" not in vars(self):

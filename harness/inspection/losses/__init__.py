@@ -1,6 +1,6 @@
 """Finds how a loss adds up over the parts of a batch, so that ranks, micro-batches and evaluation match one batch.
 
 `reductions` watches a loss compute its means and sums, and `sites` identifies their call sites. `terms` has the
-arithmetic of their weights, and `counts` the rules that count labels before a forward pass. `trial` finds the terms and
-rules before a run, by `trial_passes` on some `samples`. `whole_set` computes the loss of a whole data set.
+arithmetic of their weights, and `counts` the rules that count labels before a forward pass. `finding` finds the terms
+and rules before a run, by `dry_runs` on some `samples`. `whole_set` computes the loss of a whole data set.
 """

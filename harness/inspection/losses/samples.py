@@ -1,4 +1,4 @@
-"""Reads many samples before a run, to find those with missing labels and to choose an informative trial batch."""
+"""Reads many samples before a run, to find those with missing labels and to choose a batch for the dry runs."""
 
 from collections.abc import Callable, Iterator
 
@@ -6,7 +6,7 @@ import torch
 from torch import Tensor
 
 from harness.inspection.losses.counts import TASKS, Rows
-from harness.inspection.losses.trial_passes import Inspected
+from harness.inspection.losses.dry_runs import Inspected
 from harness.state.random_streams import GeneratorStates
 
 INSPECTED_BYTES = 2**25  # the most bytes of rows to read
@@ -46,7 +46,7 @@ class InspectedSamples:
         counts = self._summed(lambda targets: (targets == value) & (targets.dtype == torch.int64))
         return self.indices[int(counts.argmax())] if counts.any() else None
 
-    def trial_batches(self) -> Iterator[list[int]]:
+    def choose_batches(self) -> Iterator[list[int]]:
         """Yield batches of four samples. The first has the sample with the fewest labels, and three with the most.
 
         So both halves of that batch have labels, and their label counts differ if those of any samples do.

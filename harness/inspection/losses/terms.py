@@ -42,7 +42,7 @@ class Term:
 
 @dataclass(frozen=True)
 class LossTerms:
-    """The properties of a loss that trial passes have shown. The defaults are those of a mean over samples.
+    """The properties of a loss that dry runs have shown. The defaults are those of a mean over samples.
 
     Args:
         terms: the loss's reductions over samples.
@@ -56,7 +56,7 @@ class LossTerms:
         is_untested: whether that comparison was impossible, since the loss has noise or state, or its passes fit no
             device.
         needs_pairs: whether a batch of one sample has no gradient.
-        labelled: some samples that have labels, for other trial passes; empty if all inspected samples have labels.
+        labelled: some samples that have labels, for other dry runs; empty if all inspected samples have labels.
         takes_rows: whether the loss accepts the rows that were read for counting, so that they are not read again.
     """
 

@@ -106,7 +106,7 @@ def _term_by_term(
 
 
 def _is_term(terms: LossTerms, site: Site, reduction: Reduction, watcher: Reductions) -> bool:
-    """Return whether a reduction is a term: known from the trial, or a mean that only some batches or modes have."""
+    """Return whether a reduction is a term: known from the dry run, or a mean that only some batches or modes have."""
     is_new = site not in terms.sites and site[:3] not in terms.loops and reduction.kind == "mean"
     return bool(terms.site_of(site)) or (is_new and (reduction.is_loss or reduction.code in watcher.selecting))
 

@@ -27,7 +27,7 @@ _COMPARED = 32  # the number of first samples that are compared
 REPETITIONS = 3  # an unseeded shuffle of a few files often begins with the same one
 
 
-class _Trial(NamedTuple):
+class _DryRun(NamedTuple):
     """A part after its first samples, their fingerprints, and what the dataset has shown of itself."""
 
     part: Part
@@ -36,7 +36,7 @@ class _Trial(NamedTuple):
     has_state: bool
     draws: bool
 
-    def matches(self, other: "_Trial") -> bool:
+    def matches(self, other: "_DryRun") -> bool:
         return len(self.first) == len(other.first) and all(map(Fingerprint.matches, self.first, other.first))
 
 
@@ -47,36 +47,36 @@ def find_division(source: Source, is_repeatable: bool, workers: int, shares: int
         UserError: if different workers would get the same samples, or the ranks of a replica different ones.
     """
     division = Division("rank", shares, min(loaders, 1))
-    trial = _try_part(source, division, 0, 0)
+    dry_run = _try_part(source, division, 0, 0)
     unseeded = f"{source.field} differs each time that it is made"
     if workers > shares:
         again = (_try_part(source, division, 0, 0) for _ in range(REPETITIONS))
-        if not is_repeatable or not all(map(trial.matches, again)):
+        if not is_repeatable or not all(map(dry_run.matches, again)):
             raise UserError(f"{unseeded}, and the ranks that split a model need equal samples: {GIVE_A_SEED}")
-    if not is_repeatable and is_of_datasets(trial.part.dataset) and max(shares, loaders) > 1:
+    if not is_repeatable and is_of_datasets(dry_run.part.dataset) and max(shares, loaders) > 1:
         raise UserError(f"{unseeded}, so its readers may not agree on the order of its shards: {GIVE_A_SEED}")
     if shares > 1:
-        way = _compare_ways(source, division, trial) if is_repeatable else _guess_way(source, division, trial)
+        way = _compare_ways(source, division, dry_run) if is_repeatable else _guess_way(source, division, dry_run)
         division = replace(division, way=way)
     if loaders > 1 and _divides_among_loaders(source, replace(division, loaders=loaders), is_repeatable):
         division = replace(division, loaders=loaders)
-    dataset = Part(source, division, 0, 0).dataset if division.way == "library" else trial.part.dataset
+    dataset = Part(source, division, 0, 0).dataset if division.way == "library" else dry_run.part.dataset
     return replace(
         division,
-        resuming=_choose_resuming(trial, is_repeatable),
-        draws=trial.draws,
+        resuming=_choose_resuming(dry_run, is_repeatable),
+        draws=dry_run.draws,
         loses_buffer=has_shuffle_buffer(dataset),
         undivided_files=count_undivided_files(dataset),
     )
 
 
-def _compare_ways(source: Source, division: Division, trial: _Trial) -> Way:
+def _compare_ways(source: Source, division: Division, dry_run: _DryRun) -> Way:
     """Return the first way in which the first and the last share begin with different samples."""
-    has_library = isinstance(trial.part.dataset, SeededWebDataset) or is_of_datasets(trial.part.dataset)
+    has_library = isinstance(dry_run.part.dataset, SeededWebDataset) or is_of_datasets(dry_run.part.dataset)
     ways: list[Way] = ["rank", "library", "worker_info"] if has_library else ["rank", "worker_info"]
     for way in ways:
         tried = replace(division, way=way)
-        first = trial if way == "rank" else _try_part(source, tried, 0, 0)
+        first = dry_run if way == "rank" else _try_part(source, tried, 0, 0)
         asks_for_loader = first.part.info is not None and first.part.info.gave_id
         if (way == "rank" and not first.asks_for_rank) or (way == "worker_info" and not asks_for_loader):
             continue  # its samples could differ only by chance
@@ -91,11 +91,11 @@ def _compare_ways(source: Source, division: Division, trial: _Trial) -> Way:
     )
 
 
-def _guess_way(source: Source, division: Division, trial: _Trial) -> Way:
+def _guess_way(source: Source, division: Division, dry_run: _DryRun) -> Way:
     """Return the way for a stream that differs at every reading, by what it asks for."""
-    if isinstance(trial.part.dataset, SeededWebDataset):
+    if isinstance(dry_run.part.dataset, SeededWebDataset):
         return "library"
-    if trial.asks_for_rank:
+    if dry_run.asks_for_rank:
         return "rank"
     if _divides_among_loaders(source, replace(division, way="worker_info"), is_repeatable=False):
         return "worker_info"
@@ -111,16 +111,16 @@ def _divides_among_loaders(source: Source, division: Division, is_repeatable: bo
     return first.part.info.gave_id and not (is_repeatable and first.matches(_try_part(source, division, 0, 1)))
 
 
-def _choose_resuming(trial: _Trial, is_repeatable: bool) -> Resuming:
-    dataset = trial.part.dataset
-    if trial.has_state:
+def _choose_resuming(dry_run: _DryRun, is_repeatable: bool) -> Resuming:
+    dataset = dry_run.part.dataset
+    if dry_run.has_state:
         return "state"
     if not is_repeatable or (isinstance(dataset, SeededWebDataset) and dataset.is_resampled):
         return "anew"
     return "pass" if hasattr(dataset, "set_epoch") else "start"
 
 
-def _try_part(source: Source, division: Division, share: int, loader: int) -> _Trial:
+def _try_part(source: Source, division: Division, share: int, loader: int) -> _DryRun:
     with _watch_environment() as variables:
         part = Part(source, division, share, loader)
         if part.info is not None:
@@ -131,7 +131,7 @@ def _try_part(source: Source, division: Division, share: int, loader: int) -> _T
         if samples:
             samples += part.read(_COMPARED - 1).samples
     asks_for_rank = part.group.gave_rank or "RANK" in variables
-    return _Trial(part, [*map(Fingerprint.of, samples)], asks_for_rank, has_state, part.has_drawn_since(generators))
+    return _DryRun(part, [*map(Fingerprint.of, samples)], asks_for_rank, has_state, part.has_drawn_since(generators))
 
 
 @contextmanager

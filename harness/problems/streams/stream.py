@@ -4,7 +4,7 @@ Every process reads the whole stream and takes its own positions, so that ranks 
 copies must then yield the same samples. Only the first ones are compared.
 
 In a run that divides the stream, the indices from `(rank + 1) * SHARE_INDICES` on are the positions in that rank's
-share. Lower ones still mean the whole stream, whose first samples serve trial passes and evaluation.
+share. Lower ones still mean the whole stream, whose first samples serve dry runs and evaluation.
 """
 
 import threading

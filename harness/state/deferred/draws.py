@@ -68,7 +68,7 @@ def _jump_(generator: torch.Generator, count: int) -> None:
     torch.empty(count - jumped, dtype=torch.float32).uniform_(generator=generator)
 
 
-@lru_cache(2048)  # trials build the same model several times
+@lru_cache(2048)  # dry runs build the same model several times
 def _jumped(words: bytes, count: int) -> bytes:
     """Return the state `count` words later. States are summed `_DIGIT` at a time, from a table of all such sums."""
     sequence = _continued(np.frombuffer(words, np.uint32))

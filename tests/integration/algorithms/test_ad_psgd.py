@@ -13,8 +13,9 @@ from algorithms.ad_psgd import Averager
 from algorithms.parts.mixing.graphs import Complete, Ring, Star, Torus
 from algorithms.parts.mixing.pairs import assign_sides, expected_exchange
 from harness.errors import UserError
-from harness.runner import trial
+from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
+from harness.runner.program.making import make_program
 from harness.terminal.progress import Progress
 
 SMALL = ["problem=least_squares", "problem.samples=240", "problem.features=10", "problem.condition=10.0"]
@@ -90,7 +91,7 @@ def test_the_spectral_gap_is_that_of_pairwise_averaging():
 def test_the_summary_says_how_many_batches_each_worker_took():
     options = ["hardware=sim_ethernet", "hardware.num_workers=4", "hardware.stragglers={3: 9.0}", "tracking=none"]
     composed = setup("algorithm=ad_psgd", *SMALL, *options)
-    done = trial.execute_setup(composed, describe_run(composed, {}, None), "", Progress(Console(quiet=True)))
+    done = execute_setup(composed, describe_run(composed, {}, None), "", Progress(Console(quiet=True)))
     batches = done.summary["async/worker_batches"]
     assert sum(batches) == 80 and min(batches) == batches[3] < 10
 
@@ -109,7 +110,7 @@ def test_a_real_run_is_replayed_in_virtual_time():
     shared = ["algorithm=ad_psgd", "algorithm/mixing=complete", *SMALL, "hardware.num_workers=3", "tracking=none"]
     real, composed = execution(*shared, "hardware=cpu"), setup(*shared, "hardware=sim_ethernet")
     assert {turn for each in real.interleavings for turn in each.turns} == {0, 1}  # both sides took part
-    program = replace(composed.program(), replay=real.interleavings)
+    program = replace(make_program(composed), replay=real.interleavings)
     repeated = composed.machine.execute(program, lambda samples: None)
     torch.testing.assert_close(final_models(repeated), final_models(real), rtol=1e-12, atol=1e-13)
     assert [each.turns for each in repeated.interleavings] == [each.turns for each in real.interleavings]

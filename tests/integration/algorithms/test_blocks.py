@@ -16,7 +16,8 @@ from hardware.simulated.costs.compute import Roofline
 from harness.kernels.access import LOCKING, Access, lock_words
 from harness.kernels.base import SplitModel
 from harness.kernels.factorization import FactorizationKernel
-from harness.runner.trial import evaluate_snapshots
+from harness.runner.evaluation.snapshots import evaluate_snapshots
+from harness.runner.program.making import make_program
 
 NONZERO_S = 1e-9
 COMPUTE = Roofline("none", False, {"float32": 1e30, "float64": 1e30}, 1e30, 0.0, NONZERO_S)  # operators are free
@@ -207,7 +208,7 @@ def test_hot_coordinates_cover_the_most_visited_rows():
 
 def executed(*overrides):
     composed = setup("algorithm=hogwild", *SMALL, *ONCE, *overrides)
-    execution = composed.hardware.execute(composed.program(), lambda samples: None)
+    execution = composed.hardware.execute(make_program(composed), lambda samples: None)
     assert execution.failure is None
     return composed, execution
 

@@ -9,7 +9,7 @@ from composed import options
 from small_runs import NATIVE, SENDING, SILENT, UNTRAINED, briefly, run, settings
 
 from hardware.simulated.place import SimulatedPlace
-from harness.runner.trial import average_snapshots
+from harness.runner.evaluation.snapshots import average_snapshots
 
 TWO_SERVERS = "algorithm.num_servers=2"
 CONSISTENCIES = ("synchronous", "backup_workers", "asynchronous", "bounded_staleness")

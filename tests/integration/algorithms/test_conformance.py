@@ -8,7 +8,8 @@ from composed import options, setup
 from small_runs import ALIKE, COMMON, NATIVE, SENDING, UNTRAINED, briefly, run, settings
 from watching import Watching
 
-from harness.runner.trial import average_snapshots, evaluate_snapshots
+from harness.runner.evaluation.snapshots import average_snapshots, evaluate_snapshots
+from harness.runner.program.making import make_program
 
 DISTINCT = ("cpu", "sim_numa2", "sim_ethernet", "sim_dgx")  # other hardware differs from these in numbers alone
 
@@ -147,5 +148,5 @@ def test_worker_processes_import_nothing_while_the_run_is_timed(algorithm):
         "hardware=cpu",
         "hardware.num_workers=2",
     )
-    execution = composed.machine.execute(Watching(**vars(composed.program())), lambda samples: None)
+    execution = composed.machine.execute(Watching(**vars(make_program(composed))), lambda samples: None)
     assert execution.failure is None and execution.metrics["imports_max"] == 0

@@ -17,8 +17,9 @@ from harness.environment.system import allowed_cpus
 from harness.errors import UserError
 from harness.kernels.coordinate_descent import DualKernel, logistic_dual
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
-from harness.problems.synthetic import sparse_rows
-from harness.runner.trial import evaluate_snapshots
+from harness.problems.built_in.synthetic import sparse_rows
+from harness.runner.evaluation.snapshots import evaluate_snapshots
+from harness.runner.program.making import make_program
 
 L2 = 0.01
 ROWS = [
@@ -63,7 +64,7 @@ def liblinear(loss):
 
 def relative_gap(loss, *overrides):
     composed = setup(*LOSSES[loss], *ROWS, *overrides)
-    execution = composed.hardware.execute(composed.program(), lambda samples: None)
+    execution = composed.hardware.execute(make_program(composed), lambda samples: None)
     assert execution.failure is None
     (last,) = evaluate_snapshots(composed.problem, 0, execution.observations)
     return last["train/loss"] / liblinear(loss) - 1

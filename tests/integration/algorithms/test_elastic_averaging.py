@@ -7,6 +7,7 @@ import torch
 from composed import execution, setup
 
 from algorithms.flat import flatten_
+from harness.runner.program.making import make_program
 from harness.sampling.policies import Partitioned
 
 BATCH, PERIOD, ELASTICITY, STEP = 8, 3, 0.5, 0.1
@@ -20,7 +21,7 @@ def test_one_worker_matches_a_reference_of_the_papers_algorithm_1(decay):
     schedule = "algorithm/schedule=step_decay", f"algorithm.schedule.decay={decay}", "algorithm.schedule.every=0.05"
     done = execution(*CHOSEN, *schedule, "hardware=sim_ethernet", "hardware.num_workers=1")
     composed = setup(*CHOSEN)
-    problem, samples = composed.problem, composed.program().budget_samples
+    problem, samples = composed.problem, make_program(composed).budget_samples
     policy = Partitioned("index")
     order = policy.sequence(policy.share(problem.num_samples, samples, 0, (0,)), samples, seed=0)
     weights, gradient = flatten_(model := problem.build_model(torch.device("cpu"), 0))
@@ -52,9 +53,9 @@ def test_a_real_run_is_replayed_in_virtual_time(compression):
     real, simulated = (
         setup(*chosen, f"hardware={hardware}", "hardware.num_workers=2") for hardware in ("cpu", "sim_ethernet")
     )
-    first = real.machine.execute(real.program(), lambda samples: None)
+    first = real.machine.execute(make_program(real), lambda samples: None)
     assert first.failure is None and len(first.interleavings[2].sources) > 2  # the centre heard somebody
-    program = replace(simulated.program(), replay=first.interleavings)
+    program = replace(make_program(simulated), replay=first.interleavings)
     again = simulated.machine.execute(program, lambda samples: None)
     assert again.failure is None
     torch.testing.assert_close(

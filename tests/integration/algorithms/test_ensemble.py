@@ -9,7 +9,8 @@ from composed import execution, setup
 from torch.nn.functional import cross_entropy
 
 from harness.errors import Diverged, UserError, WorkerFailed
-from harness.runner.trial import average_snapshots, evaluate_snapshots, find_missing_model
+from harness.runner.evaluation.failures import find_missing_model
+from harness.runner.evaluation.snapshots import average_snapshots, evaluate_snapshots
 
 MLP = ["problem=digits_mlp", "problem.hidden_sizes=[8]", "problem.dtype=float64", "tracking=none"]
 ENSEMBLE = [

@@ -9,6 +9,7 @@ from small_runs import ALIKE, COMMON, SENDING, briefly, run, settings
 
 from hardware.real.workers import processes
 from harness.errors import Diverged, WorkerFailed
+from harness.runner.program.making import make_program
 
 SEARCH = "hyperparameter_search"  # observes when a trial ends, and takes divergence for a result
 SERVED = ("parameter_server", "elastic_averaging", "federated")
@@ -21,7 +22,7 @@ CONSISTENCIES = ("synchronous", "backup_workers", "bounded_staleness")
 def failing(algorithm, *extra):
     """What comes of a run of two workers that does not go well."""
     composed = setup(f"algorithm={algorithm}", *settings(algorithm), *COMMON, "hardware.num_workers=2", *extra)
-    return composed.machine.execute(composed.program(), lambda samples: None)
+    return composed.machine.execute(make_program(composed), lambda samples: None)
 
 
 @pytest.mark.slow(except_for=["pipeline-1", "elastic_averaging-2"])

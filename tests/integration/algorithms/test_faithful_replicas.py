@@ -6,7 +6,7 @@ from own_models import CLASSES, checked, executed
 from split_models import made
 from torch import nn
 
-from harness.runner.warning import find_warning
+from harness.runner.evaluation.warnings import find_warning
 
 MIXED = {
     "fsdp": ["algorithm=fsdp", "algorithm.param_dtype=bfloat16"],

@@ -9,7 +9,8 @@ from composed import execution, setup, typed_setup
 
 from algorithms import fedbuff
 from harness.errors import UserError, WorkerFailed
-from harness.runner.trial import evaluate_snapshots
+from harness.runner.evaluation.snapshots import evaluate_snapshots
+from harness.runner.program.making import make_program
 
 SQUARES = ["problem=least_squares", "problem.dtype=float64", "problem.samples=120", "problem.features=4"]
 SQUARES += ["algorithm.learning_rate=0.1", "algorithm.batch_size=8", "tracking=none", "budget.observations=1"]
@@ -75,9 +76,11 @@ def test_a_real_run_is_replayed_in_virtual_time():
         "algorithm/devices=lognormal",
     ]
     real, simulated = (setup(*chosen, f"hardware={hardware}") for hardware in ("cpu", "sim_ethernet"))
-    first = real.machine.execute(real.program(), lambda samples: None)
+    first = real.machine.execute(make_program(real), lambda samples: None)
     assert first.failure is None and len(first.interleavings[2].sources) > 20
-    again = simulated.machine.execute(replace(simulated.program(), replay=first.interleavings), lambda samples: None)
+    again = simulated.machine.execute(
+        replace(make_program(simulated), replay=first.interleavings), lambda samples: None
+    )
     assert again.failure is None
     torch.testing.assert_close(again.observations[-1].parameters, first.observations[-1].parameters, **EXACT)
     assert again.metrics["async/staleness_hist"] == first.metrics["async/staleness_hist"]
@@ -117,7 +120,7 @@ def test_fedbuff_takes_more_rounds_and_less_time_than_fedavg_on_unequal_devices(
 
     def to_target(*overrides):
         composed = setup(*overrides, *shared)
-        done = composed.machine.execute(composed.program(), lambda samples: None)
+        done = composed.machine.execute(make_program(composed), lambda samples: None)
         losses = [values["train/loss"] for values in evaluate_snapshots(composed.problem, 0, done.observations)]
         reached = next(seen for seen, loss in zip(done.observations, losses, strict=True) if loss < 1.7)
         return reached.updates, reached.time_s

@@ -12,8 +12,9 @@ from rich.console import Console
 from hardware.real.workers import processes
 from hardware.simulated.engine import engine
 from harness.errors import UserError, WorkerFailed
-from harness.runner import trial
+from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
+from harness.runner.program.making import make_program
 from harness.terminal.progress import Progress
 
 MLP = ["problem=digits_mlp", "problem.hidden_sizes=[8]", "problem.dtype=float64", "tracking=none"]
@@ -42,7 +43,7 @@ def test_a_trial_reports_progress(hardware, monkeypatch):
     monkeypatch.setattr(engine, "LOOK_S", 0.002)
     chosen = [*SEARCH, f"hardware={hardware}", "hardware.num_workers=1", "algorithm.trials=1"]
     composed, seen = setup(*chosen), []
-    done = composed.machine.execute(composed.program(), seen.append)
+    done = composed.machine.execute(make_program(composed), seen.append)
     assert done.failure is None and seen == sorted(seen) and seen[-1] == done.observations[-1].samples
     assert any(0 < each < seen[-1] for each in seen)
 
@@ -74,7 +75,7 @@ def test_real_and_simulated_searches_find_the_same_result():
 def test_asha_is_replayed_in_virtual_time():
     chosen = ["algorithm.strategy=asha", *PAIRS, "hardware.num_workers=2"]
     real, composed = run(*chosen, "hardware=cpu"), setup(*SEARCH, *chosen, ETHERNET)
-    program = composed.program()
+    program = make_program(composed)
     repeated = composed.machine.execute(
         type(program)(**{**vars(program), "replay": real.interleavings}), lambda samples: None
     )
@@ -168,7 +169,7 @@ def test_a_budget_below_one_sample_per_trial_is_refused():
 def test_a_search_without_a_finite_trial_diverges_and_names_the_setting_to_change():
     space = ["algorithm.space.learning_rate='log_uniform(1e200,1e202)'", "algorithm.trials=2", ETHERNET]
     composed = setup(*SEARCH, *space)
-    done = trial.execute_setup(composed, describe_run(composed, {}, None), "", Progress(Console(quiet=True)))
+    done = execute_setup(composed, describe_run(composed, {}, None), "", Progress(Console(quiet=True)))
     assert done.status == "diverged"
     assert str(done.failure).startswith(
         "all 2 trials of the search diverged: try smaller learning rates in algorithm.space.learning"

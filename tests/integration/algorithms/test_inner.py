@@ -12,8 +12,9 @@ from split_models import PLAN, hard_chain, made, with_batch_norm, with_dropout
 from algorithms.local_sgd import LocalSGD
 from algorithms.parts.replica.fragments import fragments_of
 from harness.errors import UserError
-from harness.runner.evaluation import average_snapshots
+from harness.runner.evaluation.snapshots import average_snapshots
 from harness.runner.identity import describe_run
+from harness.runner.program.making import make_program
 
 CLIP = 0.3
 
@@ -249,5 +250,5 @@ class WithoutReplica(LocalSGD):
 def test_a_subclass_that_builds_no_replica_cannot_have_an_inner_step():
     setup, _ = run(checked, made(with_dropout), "fsdp", "algorithm=local_sgd")
     setup = replace(setup, algorithm=WithoutReplica(**vars(setup.algorithm)))
-    failure = setup.machine.execute(setup.program(), lambda samples: None).failure
+    failure = setup.machine.execute(make_program(setup), lambda samples: None).failure
     assert "algorithm/inner would be ignored" in str(failure)

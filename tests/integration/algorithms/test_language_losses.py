@@ -14,7 +14,7 @@ from torch.utils.flop_counter import FlopCounterMode
 
 from algorithms.parts.pipeline.known_stage import KEPT_BYTES
 from harness.errors import UserError
-from harness.problems.llama import Llama
+from harness.problems.built_in.llama import Llama
 
 SIZES = "layers=2", "width=8", "hidden=12", "heads=2", "key_value_heads=2", "context=4", "dtype=float64"
 LLAMA = "problem=transformer_8b", "fake=false", "vocabulary=11", f"samples={2 * GLOBAL_BATCH + 3}", *SIZES

@@ -31,10 +31,11 @@ from torch import nn
 
 from algorithms.parts.split_models.trace import trace_of
 from harness.errors import UserError
-from harness.inspection.losses import trial
+from harness.inspection.losses import finding
+from harness.problems.dry_runs import choose_dry_run_mode, throw_away_model
 from harness.problems.on_meta import CPU, ModelFacts, on_meta
-from harness.problems.trial_model import throw_away_model, trial_way
-from harness.runner.room_check import check_room
+from harness.runner.checks.memory import check_room
+from harness.runner.program.making import make_program
 from harness.state.deferred.memory import Memory
 from harness.state.deferred.model import OnMeta
 from harness.state.random_streams import forked_generators
@@ -88,7 +89,7 @@ def test_a_rank_initializes_only_its_own_rows(monkeypatch):
     problem, initial, counts = large(with_dropout), OnMeta.initial, []
     setup = checked(problem, "algorithm=fsdp")[0]
     monkeypatch.setattr(OnMeta, "initial", lambda *given: counts.append((found := initial(*given)).numel()) or found)
-    assert setup.machine.execute(setup.program(), lambda samples: None).failure is None
+    assert setup.machine.execute(make_program(setup), lambda samples: None).failure is None
     assert sum(counts) == sum(each.numel() for each in with_dropout().parameters())
 
 
@@ -101,15 +102,15 @@ def with_inplace():
     ("make", "is_fake"),
     [(with_inplace, True), (with_dropout, True), pytest.param(with_batch_norm, False, marks=pytest.mark.slow)],
 )
-def test_trial_passes_of_a_large_model_find_the_traits_of_a_small_one(make, is_fake):
+def test_dry_runs_of_a_large_model_find_the_traits_of_a_small_one(make, is_fake):
     small, big = made(make), large(make)
-    assert trial_way(big).is_fake == is_fake
+    assert choose_dry_run_mode(big).is_fake == is_fake
     assert (big.traits, big.loss_terms) == (small.traits, small.loss_terms)
     for field in ("called", "branches", "readers", "leaky", "changed_buffers", "draws"):
         assert getattr(trace_of(big), field) == getattr(trace_of(small), field), field
 
 
-def test_a_trial_pass_with_real_tensors_needs_the_memory_of_one_layer():
+def test_a_dry_run_with_real_tensors_needs_the_memory_of_one_layer():
     model = throw_away_model(large(lambda: nn.Sequential(*(Block() for _ in range(5)))), CPU, 0)
     assert len({each.data_ptr() for each in model.parameters()}) == len([*Block().parameters()])
 
@@ -121,8 +122,8 @@ def test_a_wrong_tensor_plan_is_refused():
 
 
 @pytest.mark.slow
-def test_a_loss_whose_trial_pass_fits_no_device_is_still_weighted(monkeypatch):
-    def gradient(passes, *losses, real=trial.TrialPasses.gradient):
+def test_a_loss_whose_dry_run_fits_no_device_is_still_weighted(monkeypatch):
+    def gradient(passes, *losses, real=finding.DryRuns.gradient):
         if type(next(passes._model.parameters())) is nn.Parameter:
             raise torch.OutOfMemoryError
         return real(passes, *losses)
@@ -132,7 +133,7 @@ def test_a_loss_whose_trial_pass_fits_no_device_is_still_weighted(monkeypatch):
         own_losses.by_pytorch(*given),
         own_losses.problem_of("own_losses.tagger", *given[1:]).large_from(0),
     )
-    monkeypatch.setattr(trial.TrialPasses, "gradient", gradient)
+    monkeypatch.setattr(finding.DryRuns, "gradient", gradient)
     assert any("fit no device" in each for each in checked(problem, "algorithm=fsdp")[1])
     assert_equal(by_twinclock(problem, "algorithm=fsdp"), expected)
 
@@ -175,7 +176,7 @@ def test_a_model_whose_constructor_reads_its_values_is_built_once_for_all_ranks(
     setup, notes = checked(problem := large(lambda: builds.append(1) or make()), "algorithm=fsdp_plain")
     assert any("is built once on each host" in each for each in notes)
     builds.clear()
-    program = replace(setup.program(), seed=1)
+    program = replace(make_program(setup), seed=1)
     assert setup.machine.execute(program, lambda samples: None).failure is None
     assert len(builds) == 1
     assert_equal(by_twinclock(problem, "algorithm=fsdp_plain"), expected)
@@ -218,7 +219,7 @@ def test_hugging_face_models_train_when_built_as_large_models(kind, algorithm, t
     unchecked(*words, "problem.pretrained=false").problem.build_model(CPU, 5).bfloat16().save_pretrained(tmp_path)
     words += [f"problem.pretrained={kind != 'fresh'}", f"problem.lora_rank={2 * (kind == 'lora')}"]
     small, big = (unchecked(*words, *more).problem for more in ([], ["weights.large_bytes=0"]))
-    assert not big.model_facts.why_whole and trial_way(big).is_fake
+    assert not big.model_facts.why_whole and choose_dry_run_mode(big).is_fake
     with monkeypatch.context() as patch:
         sizes, computed = [], Memory.computed
         patch.setattr(Memory, "computed", lambda *given: sizes.append(len(given[2])) or computed(*given))
@@ -316,7 +317,7 @@ class Logged(Block):
 
 
 @pytest.mark.slow
-def test_under_torchrun_no_rank_makes_a_trial_pass_once_it_is_connected(tmp_path):
+def test_under_torchrun_no_rank_makes_a_dry_run_once_it_is_connected(tmp_path):
     model = f"problem.model={{_target_:{__name__}.Logged,path:{tmp_path / 'log'}}}"
     words = f"{CUSTOM} {BRIEFLY} {model} algorithm=fsdp hardware=torchrun hydra.run.dir={tmp_path / 'run'}"
     ranks = "--standalone", "--nproc-per-node=2", ROOT / "run.py"

@@ -1,4 +1,4 @@
-"""What a model does only after its trial pass is trained rightly, or ends the run with a sentence."""
+"""What a model does only after its dry run is trained rightly, or ends the run with a sentence."""
 
 from copy import deepcopy
 from itertools import product
@@ -12,6 +12,7 @@ from split_models import CHECKPOINTING, PIPEDREAM, PLAN, SPLITS, Block, Split, m
 from torch import nn
 
 from harness.errors import UserError
+from harness.runner.program.making import make_program
 
 ONE_CLIENT = "algorithm.num_clients=1", "algorithm.participation=1", "algorithm.local_epochs=1"
 ROUTES = {name: SPLITS[name] for name in ("fsdp", "fsdp_plain", "tensor_parallel", "gpipe", "3d_sharded")}
@@ -84,11 +85,11 @@ def chain(act, **when):
 
 def failure_of(problem, *overrides, **sizes):
     setup, _ = checked(problem, *overrides, **sizes)
-    return str(setup.machine.execute(setup.program(), lambda samples: None).failure)
+    return str(setup.machine.execute(make_program(setup), lambda samples: None).failure)
 
 
 @pytest.mark.parametrize("act", [through_data, assigned])
-def test_the_trial_pass_sees_a_write_that_changes_no_value(act):
+def test_the_dry_run_sees_a_write_that_changes_no_value(act):
     with pytest.raises(UserError, match=r"changes the parameter 1\.teacher\.weight"):
         ROUTES["fsdp"](checked, chain(act, at=1))
 
@@ -114,7 +115,7 @@ def test_a_teacher_that_the_forward_pass_updates_reaches_the_federated_server(ac
     ],
 )
 def test_a_parameter_write_that_starts_mid_run_and_would_be_lost_ends_the_run(route, act):
-    assert "after its trial pass, which this algorithm would lose" in ROUTES[route](failure_of, chain(act, at=2))
+    assert "after its dry run, which this algorithm would lose" in ROUTES[route](failure_of, chain(act, at=2))
 
 
 @pytest.mark.parametrize(

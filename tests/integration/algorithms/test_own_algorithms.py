@@ -17,7 +17,8 @@ from torch.distributed.fsdp import fully_shard
 from algorithms.all_reduce import AllReduce
 from algorithms.ddp import DDP
 from algorithms.parts.optimizers.built_in import Adam, FlatOptimizer
-from harness.runner.evaluation import average_snapshots, restore_models
+from harness.runner.evaluation.snapshots import average_snapshots, restore_models
+from harness.runner.program.making import make_program
 from tests.integration.algorithms.test_resume import assert_same, saved_and_resumed, saving
 from twinclock import FlatModel, GradientAlgorithm, UserError, flatten_
 
@@ -101,7 +102,7 @@ class Undeclared(Sharded):
 def executed(kind, problem, *overrides, workers=2, **settings):
     setup, _ = checked(problem, "algorithm=all_reduce", *overrides, workers=workers)
     setup = replace(setup, algorithm=kind(setup.algorithm.learning_rate, setup.algorithm.batch_size, **settings))
-    return setup.machine.execute(setup.program(), lambda samples: None)
+    return setup.machine.execute(make_program(setup), lambda samples: None)
 
 
 def final_weights(execution, problem, workers=2):
@@ -131,7 +132,7 @@ def test_zero_grad_has_the_same_prediction_as_zeroing_in_place():
     def predicted(habit):
         setup = predicting.setup_of("algorithm=all_reduce", "hardware.num_workers=2", "problem.layers=1")
         setup = replace(setup, algorithm=WithTorchOptimizer(0.1, 2, habit, accumulate=2))
-        metrics = setup.machine.execute(setup.program(), lambda samples: None).metrics
+        metrics = setup.machine.execute(make_program(setup), lambda samples: None).metrics
         return metrics["predicted/step_s"], metrics["predicted/peak_memory_bytes_max"]
 
     (step_s, memory_bytes), expected = predicted("after the step"), predicted("in place")
@@ -184,7 +185,7 @@ def test_a_subclass_trains_with_its_own_average(base, option):
     problem = problem_of(EVERYTHING)
     setup, _ = checked(problem, f"algorithm={option}", *ADAMW)
     setup = replace(setup, algorithm=Counting(**vars(setup.algorithm)))
-    execution = setup.machine.execute(setup.program(), lambda samples: None)
+    execution = setup.machine.execute(make_program(setup), lambda samples: None)
     assert_equal(final_weights(execution, problem), by_pytorch(problem, "adamw"))
     assert sorted(calls) == [0] * 5 + [1] * 5
 

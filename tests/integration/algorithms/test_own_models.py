@@ -24,7 +24,7 @@ from own_models import (
 from torch import nn
 
 from harness.errors import UserError
-from harness.runner.trial import evaluate_snapshots
+from harness.runner.evaluation.snapshots import evaluate_snapshots
 
 SERVERS = "algorithm=parameter_server algorithm.consistency=synchronous algorithm.num_servers=2"
 MINIBATCH_SGD = ["algorithm=all_reduce", "algorithm=ddp", "algorithm=zero1", "algorithm=zero1_plain", SERVERS]

@@ -17,7 +17,8 @@ from algorithms.parts.compression.compressor import Uncompressed
 from harness.core.checkpoints.folder import Checkpoint
 from harness.core.checkpoints.spent import Spent
 from harness.records.dependencies import _is_loose
-from harness.runner.evaluation import average_snapshots, restore_models
+from harness.runner.evaluation.snapshots import average_snapshots, restore_models
+from harness.runner.program.making import make_program
 from twinclock import DataParallel, GradientAlgorithm, ServerAlgorithm, SharedModelAlgorithm, SharedReplica
 from twinclock_imports import PACKAGES, ROOT
 from twinclock_imports.shared_names import BEGIN
@@ -44,7 +45,7 @@ def test_the_module_of_public_names_is_not_taken_for_code_of_the_user():
 def train_variant(problem, make_variant, *overrides, workers=2):
     composed, _ = checked(problem, *overrides, workers=workers)
     composed = replace(composed, algorithm=make_variant(composed.algorithm))
-    execution = composed.machine.execute(composed.program(), lambda samples: None)
+    execution = composed.machine.execute(make_program(composed), lambda samples: None)
     assert execution.failure is None, execution.failure
     ((model,),) = restore_models(problem, 0, average_snapshots(execution.observations, workers)[0][-1:])
     return model.state_dict()
@@ -179,5 +180,5 @@ def test_all_reduce_calls_a_lossless_compression_of_the_user():
 def test_a_checkpoint_without_a_mesh_fits_replicas_of_one_worker(inner, fits):
     saved = Checkpoint(1, 10, 1, Spent(), layout="ChocoSGD, 4 ranks on cpu")
     composed, _ = checked(problem_of(Architecture()), "algorithm=choco_sgd", f"algorithm/inner={inner}", workers=4)
-    assert saved.has_layout(composed.program().layout(4), "cpu") == fits
-    assert not saved.has_layout(composed.program().layout(4), "cuda")
+    assert saved.has_layout(make_program(composed).layout(4), "cpu") == fits
+    assert not saved.has_layout(make_program(composed).layout(4), "cuda")

@@ -7,6 +7,7 @@ import torch
 from composed import setup
 
 from harness.core.contract.interleaving import read, write
+from harness.runner.program.making import make_program
 from tests.unit.algorithms.test_parameter_server import MLP, SERVER, run
 
 
@@ -17,7 +18,7 @@ def test_a_real_run_is_replayed_in_virtual_time(consistency, tmp_path):
     real = run(*chosen, "hardware=cpu")
     write(tmp_path / "interleaving.json", real.interleavings)
     simulated = setup(*MLP, *SERVER, *chosen, "hardware=sim_ethernet")
-    program = replace(simulated.program(), replay=read(tmp_path / "interleaving.json"))
+    program = replace(make_program(simulated), replay=read(tmp_path / "interleaving.json"))
     repeated = simulated.machine.execute(program, lambda samples: None)
     assert repeated.failure is None
     for mine, theirs in zip(repeated.observations, real.observations, strict=True):

@@ -11,7 +11,8 @@ from algorithms.parts.optimizers.schedules import Constant
 from algorithms.parts.pipeline.stages import find_units, split_into_stages
 from algorithms.parts.pipeline.stashing import Stashed
 from algorithms.pipedream import PipeDream, one_f_one_b
-from harness.runner.trial import average_snapshots
+from harness.runner.evaluation.snapshots import average_snapshots
+from harness.runner.program.making import make_program
 
 DIGITS = ["algorithm=pipedream", "problem=digits_mlp", "problem.dtype=float64", "problem.hidden_sizes=[9,8,7]"]
 DIGITS += ["algorithm.batch_size=24", "algorithm.learning_rate=0.5", "algorithm.balance=layers", "data.order=storage"]
@@ -46,7 +47,7 @@ def replay(problem, workers, batches, learning_rate, momentum=0.0):
 def digits(hardware, workers):
     """The last model of a run on handwritten digits, and its replay."""
     composed = setup(*DIGITS, f"hardware={hardware}", f"hardware.num_workers={workers}")
-    program = composed.program()
+    program = make_program(composed)
     done = composed.machine.execute(program, lambda samples: None)
     assert done.failure is None
     batches = torch.arange(program.budget_samples).split(24)

@@ -14,8 +14,9 @@ from split_models import PLAN, SHARD, hard_chain, made, mesh
 from harness.core.checkpoints.attempt import Attempt, Checkpointing
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError
-from harness.runner.eager_figures import predict_eagerly
-from harness.runner.trial import average_snapshots
+from harness.runner.evaluation.snapshots import average_snapshots
+from harness.runner.program.eager_figures import predict_eagerly
+from harness.runner.program.making import make_program
 
 SIZES = {"layers": 2, "width": 8, "hidden": 12, "heads": 2, "key_value_heads": 2, "context": 8, "vocabulary": 10}
 LLAMA = ["problem=transformer_8b", "problem.fake=false", *(f"problem.{name}={size}" for name, size in SIZES.items())]
@@ -144,7 +145,7 @@ def test_a_run_resumes_from_a_checkpoint_with_its_master_weights(tmp_path):
     folder.path.mkdir()
 
     def end_of(attempt):
-        done = composed.machine.execute(replace(composed.program(), attempt=attempt), lambda samples: None)
+        done = composed.machine.execute(replace(make_program(composed), attempt=attempt), lambda samples: None)
         return average_snapshots(done.observations, 2)[0][-1]
 
     whole = end_of(saving := Attempt(Checkpointing(every_epochs=2), folder))

@@ -18,7 +18,8 @@ from harness.core.checkpoints.attempt import Attempt, Checkpointing
 from harness.core.checkpoints.export import export
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError
-from harness.runner.evaluation import average_snapshots, restore_models
+from harness.runner.evaluation.snapshots import average_snapshots, restore_models
+from harness.runner.program.making import make_program
 
 RANDOM_CHAIN = replace(RANDOM, norm="LayerNorm")
 CLIENTS = (
@@ -99,7 +100,7 @@ def composed(case, hardware="sim_ethernet", workers=2, architecture=None):
 
 def end_of(setup, attempt):
     """The last snapshot of an execution, with all its workers' shards joined."""
-    execution = setup.machine.execute(replace(setup.program(), attempt=attempt), lambda samples: None)
+    execution = setup.machine.execute(replace(make_program(setup), attempt=attempt), lambda samples: None)
     assert execution.failure is None, (execution.failure, getattr(execution.failure, "details", ""))
     return average_snapshots(execution.observations, setup.num_workers)[0][-1]
 
@@ -122,7 +123,7 @@ def assert_same(one, other):
 
 def check_resuming(case, setup, tmp_path):
     name, (saved, resumed) = case.split()[0], saved_and_resumed(setup, tmp_path)
-    budget = setup.program().budget_samples
+    budget = make_program(setup).budget_samples
     if setup.algorithm.synchronous or name in REPEATABLE or setup.num_workers == 1:
         assert_same(resumed, saved if name in DRAINS or name == "svrg" else end_of(setup, Attempt()))
     elif "asha" in case:  # its last job may exceed the budget

@@ -19,7 +19,8 @@ from harness.errors import UserError
 from harness.kernels.langevin import LangevinKernel
 from harness.kernels.numbers import hashed, normal
 from harness.kernels.sparse_linear import SQUARES, SparseLinearKernel
-from harness.problems.synthetic import sparse_rows
+from harness.problems.built_in.synthetic import sparse_rows
+from harness.runner.program.making import make_program
 
 COUNT, FEATURES, L2, TEMPERATURE = 40, 6, 0.2, 0.7
 CHUNK = 50  # updates between two looks at the weights
@@ -121,7 +122,7 @@ def test_dense_noise_by_torch_has_the_posterior_variance():
     ]
     options = ["algorithm=sgld", "algorithm.batch_size=4", "algorithm.learning_rate=0.05", "hardware.num_workers=1"]
     composed = setup("hardware=cpu", *rows, *walk, *options)
-    execution = composed.hardware.execute(composed.program(), lambda samples: None)
+    execution = composed.hardware.execute(make_program(composed), lambda samples: None)
     assert execution.failure is None
     seen = np.array([o.parameters.numpy() for o in execution.observations])[300:]
     variance = ((seen - composed.problem.optimum.numpy()) ** 2).sum(1).mean()

@@ -14,6 +14,8 @@ from hardware.simulated.shared_memory.spans import list_spans
 from harness.core.checkpoints.attempt import Attempt
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError
+from harness.runner.program.making import make_program
+from harness.runner.program.sparse_tables import find_sparse_tables
 
 SGD = "algorithm=sgd"
 HOGWILD = "algorithm=hogwild hardware=sim_cpu"
@@ -30,7 +32,7 @@ def choose_optimizer(name):
 
 def run_program(setup, **changes):
     """Return the final weights of a setup's program with these changes."""
-    execution = setup.machine.execute(replace(setup.program(), **changes), lambda samples: None)
+    execution = setup.machine.execute(replace(make_program(setup), **changes), lambda samples: None)
     assert execution.failure is None, (execution.failure, getattr(execution.failure, "details", ""))
     return execution.observations[-1].parameters
 
@@ -63,7 +65,7 @@ def run_program(setup, **changes):
 def test_accumulated_and_clipped_steps_equal_the_plain_loop(settings, workers, kind, optimizer):
     problem = make_problem(kind)
     chosen = [*settings.split(), *choose_optimizer(optimizer), f"algorithm.max_grad_norm={MAX_NORM}"]
-    assert checked(problem, *chosen, workers=workers)[0].sparse_tables
+    assert find_sparse_tables(checked(problem, *chosen, workers=workers)[0])
     found = by_twinclock(problem, *chosen, "algorithm.accumulate=2", workers=workers)
     assert_equal(found, train_plainly(problem, optimizer, MAX_NORM))
 
@@ -100,7 +102,7 @@ def test_virtual_time_and_bytes_do_not_grow_with_the_table(settings, optimizer):
 def test_pulling_changed_rows_from_a_server_equals_pulling_all(settings, monkeypatch):
     monkeypatch.setattr("algorithms.parts.servers.sparse_server._MOST_LISTED", 2)
     setup, _ = checked(make_problem(), SERVER, *settings.split(), workers=3)
-    sparse = setup.machine.execute(setup.program(), lambda samples: None)
+    sparse = setup.machine.execute(make_program(setup), lambda samples: None)
     dense = run_program(setup, sparse_tables=(), replay=sparse.interleavings)
     assert_equal(sparse.observations[-1].parameters, dense)
 
@@ -123,8 +125,8 @@ def test_a_run_resumes_also_from_the_dense_steps_of_earlier_versions(settings, w
     folder = CheckpointFolder(tmp_path)
     folder.path.mkdir()
     first = Attempt(setup.settings.checkpoint, folder)
-    whole = run_program(setup, attempt=first, sparse_tables=() if was_dense else setup.sparse_tables)
-    assert 0 < folder.latest().samples < setup.program().budget_samples
+    whole = run_program(setup, attempt=first, sparse_tables=() if was_dense else find_sparse_tables(setup))
+    assert 0 < folder.latest().samples < make_program(setup).budget_samples
     resumed = run_program(setup, attempt=replace(first, start=folder.latest()))
     assert_equal(resumed, whole, atol=1e-10 if was_dense else 0)
 
@@ -153,7 +155,7 @@ def test_one_note_says_why_a_run_goes_over_the_whole_table(settings, reason):
 
 def test_a_table_that_is_also_the_output_layer_is_dense():
     setup, notes = checked(make_problem(TiedHead), DDP)
-    assert setup.sparse_tables == ("plain",)
+    assert find_sparse_tables(setup) == ("plain",)
     assert sum("sparse table words.weight" in note for note in notes) == 1
 
 
@@ -179,7 +181,7 @@ def test_a_subclass_gets_dense_gradients():
         pass
 
     setup, _ = checked(make_problem(), ALL_REDUCE)
-    assert not replace(setup, algorithm=Derived(**vars(setup.algorithm))).sparse_tables
+    assert not find_sparse_tables(replace(setup, algorithm=Derived(**vars(setup.algorithm))))
 
 
 @pytest.mark.parametrize("operation", [torch.sign, len, lambda gradient: gradient.sign_(), lambda each: 2 * each])

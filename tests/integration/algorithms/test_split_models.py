@@ -41,6 +41,7 @@ from split_models import (
 from torch import nn
 
 from algorithms.parts.fsdp.blocks import find_blocks
+from harness.runner.program.making import make_program
 
 
 def assert_plain(split, problem, *more, optimizer="groups", atol=1e-10):
@@ -126,7 +127,7 @@ def test_layers_before_a_detached_input_count_as_unused(name):
 @pytest.mark.parametrize("split", [SPLITS["one_f_one_b"], PIPEDREAM], ids=["pipeline", "pipedream"])
 def test_a_pipeline_fails_if_a_stage_input_gets_no_gradient(split):
     setup, _ = split(checked, made(detaching), *OPTIMIZERS["adamw"])
-    assert "stage 1 no gradient" in str(setup.machine.execute(setup.program(), lambda samples: None).failure)
+    assert "stage 1 no gradient" in str(setup.machine.execute(make_program(setup), lambda samples: None).failure)
 
 
 def test_zero_bubble_trains_a_weight_that_one_stage_uses_twice():
@@ -234,7 +235,7 @@ def test_dropout_masks_differ_between_shards_and_not_between_replicas():
     masks = {}
 
     def note(name, module, inputs, output):
-        if len(output) == 12:  # no trial pass
+        if len(output) == 12:  # no dry run
             masks.setdefault((name, torch.distributed.get_rank()), []).append(str(output == 0))
 
     def make():

@@ -22,7 +22,7 @@ from split_models import (
 from torch import nn
 
 from harness.errors import Unfit, UserError
-from harness.runner.check import _can_train
+from harness.runner.checks.algorithm import _can_train
 
 
 def preflight(problem, *overrides, workers, replicas):

@@ -11,8 +11,9 @@ from scipy.optimize import minimize
 from harness.errors import UserError
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
 from harness.kernels.variance_reduced import FullGradientKernel, VarianceReducedKernel
-from harness.problems.synthetic import sparse_rows
-from harness.runner.trial import evaluate_snapshots
+from harness.problems.built_in.synthetic import sparse_rows
+from harness.runner.evaluation.snapshots import evaluate_snapshots
+from harness.runner.program.making import make_program
 from harness.sampling.policies import Replicated
 
 L2 = 0.1
@@ -51,7 +52,7 @@ def optimum():
 def gaps(*overrides, epochs, observations, data=None):
     """f - f* at every observation."""
     composed = setup(*ROWS, *SVRG, f"budget.epochs={epochs}", f"budget.observations={observations}", *overrides)
-    program = composed.program()
+    program = make_program(composed)
     if data is not None:
         object.__setattr__(program, "data", data)
     execution = composed.hardware.execute(program, lambda samples: None)
@@ -106,7 +107,7 @@ def test_the_full_gradient_covers_all_samples_in_any_order():
 def test_a_full_gradient_costs_virtual_time_and_samples_but_no_update():
     alone = ["hardware=sim_cpu", "hardware.num_workers=1", "hardware.compute.operator_overhead_s=0"]
     composed = setup(*ROWS, *SVRG, *alone, "budget.epochs=4", "budget.observations=4")
-    seen = composed.hardware.execute(composed.program(), lambda samples: None).observations
+    seen = composed.hardware.execute(make_program(composed), lambda samples: None).observations
     samples = composed.problem.num_samples
     assert [o.samples for o in seen] == [samples, 2 * samples, 3 * samples, 4 * samples]
     assert [o.updates for o in seen] == [0, samples, samples, 2 * samples]
@@ -146,7 +147,7 @@ def test_a_step_matches_the_formula():
 def test_a_quantized_model_comes_near_the_optimum(hardware):
     """bfloat16 keeps 8 bits, so that 20 weights below 1 are each off by 2^-9, and f by a few times 20 * 2^-18."""
     composed = setup(*ROWS, *SVRG, f"hardware={hardware}", "algorithm.precision=bfloat16", "hardware.num_workers=2")
-    execution = composed.hardware.execute(composed.program(), lambda samples: None)
+    execution = composed.hardware.execute(make_program(composed), lambda samples: None)
     assert execution.failure is None
     model = composed.problem.build_model(torch.device("cpu"), 0)
     weights = execution.observations[-1].parameters.double()

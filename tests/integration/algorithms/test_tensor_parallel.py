@@ -12,7 +12,7 @@ from torch.testing._internal.distributed import fake_pg
 
 from algorithms.parts.tensor_parallel.layers import LayerSplit
 from harness.errors import UserError
-from harness.runner.trial import average_snapshots
+from harness.runner.evaluation.snapshots import average_snapshots
 
 LAYERS, WIDTH, CONTEXT, BATCH, VOCABULARY = 2, 16, 8, 4, 20
 SIZES = {"layers": LAYERS, "width": WIDTH, "hidden": 24, "heads": 4, "key_value_heads": 4}

@@ -10,9 +10,9 @@ from composed import unchecked
 from own_models import Architecture, Own, assert_equal, by_pytorch, by_twinclock, checked, problem_of
 from torch import nn
 
+from algorithms.parts.optimizers.embeddings import name_embeddings
 from harness.errors import UserError
-from harness.problems.custom.batches import Batches
-from harness.runner.embeddings import name_embeddings
+from harness.problems.users.custom.batches import Batches
 from harness.state.random_streams import RandomStream
 
 CPU, OF_MODULE = torch.device("cpu"), np.random.RandomState(0)

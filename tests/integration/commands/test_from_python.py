@@ -153,7 +153,7 @@ def test_the_fork_servers_stamp_changes_with_the_environment_and_with_preloaded_
 OWN_PROBLEM = """
 import os
 from dataclasses import dataclass
-from harness.problems.mlp import DigitsMLP
+from harness.problems.built_in.mlp import DigitsMLP
 
 LOG = open(__file__ + ".log", "a")
 LOG.write("{version} ")

@@ -71,7 +71,7 @@ import os
 import signal
 from dataclasses import dataclass
 
-from harness.problems.mlp import DigitsMLP
+from harness.problems.built_in.mlp import DigitsMLP
 from harness.runner import live
 
 live.EVERY_S = float("inf")  # all models are evaluated after the run, however slow it is

@@ -11,6 +11,7 @@ from own_models import ADAMW, EVERYTHING, assert_equal, by_pytorch, by_twinclock
 from pretended_gpus import COUNT, pretend
 
 from algorithms.flat import flatten_
+from harness.runner.program.making import make_program
 
 pytestmark = pytest.mark.linux("simulated CUDA devices")
 
@@ -42,7 +43,7 @@ def num_gpus(request, monkeypatch):
 
 def executed(words, replay=()):
     chosen = setup(*words.split())
-    done = chosen.machine.execute(replace(chosen.program(), replay=replay), lambda samples: None)
+    done = chosen.machine.execute(replace(make_program(chosen), replay=replay), lambda samples: None)
     assert done.failure is None, getattr(done.failure, "details", "")
     return done
 

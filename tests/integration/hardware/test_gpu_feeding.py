@@ -13,6 +13,7 @@ from own_models import Architecture, Own, executed, problem_of
 from pretended_gpus import pretend
 
 from harness.records.manifest import RunInfo
+from harness.runner.program.making import make_program
 
 pytestmark = pytest.mark.linux("simulated CUDA devices")
 
@@ -35,7 +36,7 @@ CASES = [
 
 def done(words):
     chosen = setup(*words)
-    found = chosen.machine.execute(chosen.program(), lambda samples: None)
+    found = chosen.machine.execute(make_program(chosen), lambda samples: None)
     assert found.failure is None, (found.failure, getattr(found.failure, "details", ""))
     return found
 
@@ -86,7 +87,9 @@ def test_label_counts_on_the_gpu_weight_the_loss_as_counts_on_the_cpu_do(accumul
 def test_ignored_labels_that_were_not_counted_end_a_run_on_gpus_too(monkeypatch):
     pretend(monkeypatch.setattr)
     chosen = setup(*custom("PaddedOnGpus"), *SMALL.split(), "algorithm=ddp", "hardware=gpus")
-    assert "set problem.counting=always" in str(chosen.machine.execute(chosen.program(), lambda samples: None).failure)
+    assert "set problem.counting=always" in str(
+        chosen.machine.execute(make_program(chosen), lambda samples: None).failure
+    )
 
 
 @dataclass(frozen=True)

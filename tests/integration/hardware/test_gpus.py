@@ -15,15 +15,16 @@ from pretended_gpus import show_gpus
 
 from algorithms.parts.mixing.matrices import begin_messages
 from hardware.base import Execution, WorkerReport
+from hardware.real.backend import metered_group, staging
+from hardware.real.backend.libraries import Connections
+from hardware.real.backend.metered_group import init_metered_group
 from hardware.real.cores import cuda
 from hardware.real.cores.segment import Segment
 from hardware.real.gpus import Gpus
-from hardware.real.timing import metered_group, staging, stopwatch
+from hardware.real.timing import stopwatch
 from hardware.real.timing.breakdown import Ledger, break_down
 from hardware.real.timing.host_clock import HostClock
-from hardware.real.timing.libraries import Connections
 from hardware.real.timing.meter import ASIDE, BLOCKED, NEVER, Meter
-from hardware.real.timing.metered_group import init_metered_group
 from hardware.real.timing.stopwatch import SettledStopwatch, StreamStopwatch
 from hardware.real.workers.fork_server import start_fork_server
 from harness.environment import install_torch
@@ -67,7 +68,7 @@ def test_missing_gpus_are_refused(machine, count, nccl, workers, backend, senten
 
 def test_a_machine_without_a_gpu_is_refused_before_data_is_loaded(machine, monkeypatch):
     machine(0, True)
-    monkeypatch.setattr("harness.problems.mlp.DigitsMLP.num_samples", None)
+    monkeypatch.setattr("harness.problems.built_in.mlp.DigitsMLP.num_samples", None)
     with pytest.raises(UserError, match=r"hardware=gpus.*CUDA.*hardware=sim_dgx"):
         setup("algorithm=fsdp", "problem=digits_mlp", "hardware=gpus", "tracking=none")
 

@@ -13,7 +13,8 @@ from simulated_ranks import KERNELS_ALONE, NUMA_WITH_LOCKS, execute, results
 from harness.kernels.access import LOCKING, Access, lock_words
 from harness.kernels.base import SplitModel
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
-from harness.problems.synthetic import sparse_rows
+from harness.problems.built_in.synthetic import sparse_rows
+from harness.runner.program.making import make_program
 from harness.settings.build import build
 from harness.settings.composing import composed
 from tests.support.counting import CountKernel
@@ -237,7 +238,7 @@ def test_replicated_hot_coordinates_have_no_conflicts():
 
     def metrics(count):
         run = setup(*hot, *few, "problem.dtype=float64", "budget.epochs=1", f"algorithm.hot_coordinates={count}")
-        return run.hardware.execute(run.program(), lambda samples: None).metrics
+        return run.hardware.execute(make_program(run), lambda samples: None).metrics
 
     some, none = metrics(20), metrics(100)
     assert some["async/conflict_frac"] > 0 and some["async/lost_frac"] > 0

@@ -15,7 +15,7 @@ from harness.kernels.coordinate_descent import DualKernel, PrimalKernel
 from harness.kernels.factorization import FactorizationKernel
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
 from harness.kernels.variance_reduced import FullGradientKernel, VarianceReducedKernel
-from harness.problems.synthetic import sparse_rows
+from harness.problems.built_in.synthetic import sparse_rows
 
 SAMPLES, FEATURES, QUANTUM = 60, 30, 1 / 64
 

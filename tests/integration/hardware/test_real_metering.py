@@ -1,7 +1,7 @@
 """These tests start processes or take seconds. The file of this name in tests/unit has the others."""
 
 from hardware.real.cores.segment import Segment
-from hardware.real.timing.counters import SharedCounters
+from hardware.real.counters import SharedCounters
 from hardware.real.workers.fork_server import start_fork_server
 from harness.core.contract.place import COUNTERS
 

@@ -10,7 +10,8 @@ from composed import checked, setup
 
 from hardware.real.cores.simd import LEVELS, check_level, environment
 from harness.errors import UserError, WorkerFailed
-from harness.runner.baseline import make_baseline
+from harness.runner.baselines.setups import make_baseline
+from harness.runner.program.making import make_program
 from tests.support.toys import Telling, machine, no_progress, program
 
 pytestmark = pytest.mark.linux("hardware.simd")
@@ -79,7 +80,7 @@ def test_minibatches_have_no_native_pass_with_limited_vector_instructions(level)
     """Autograd keeps activations, and the native pass of a flat model has none."""
     tiny = ["problem=least_squares", "problem.samples=64", "problem.features=4", "budget.epochs=1", "tracking=none"]
     run = setup(*tiny, "algorithm=all_reduce", "hardware=cpu", "hardware.num_workers=1", f"hardware.simd={level}")
-    done = run.machine.execute(run.program(), no_progress)
+    done = run.machine.execute(make_program(run), no_progress)
     assert done.failure is None
     assert (done.metrics["mem/activation_bytes_max"] > 0) == (level == "default")
 

@@ -13,6 +13,7 @@ from simulated_ranks import results
 from hardware.real.workers.fork_server import start_fork_server
 from harness.environment.system import allowed_cpus
 from harness.errors import UserError
+from harness.runner.program.making import make_program
 
 RUN = (
     *("algorithm=all_reduce", "hardware=sim_dgx", "hardware.num_workers=2", "budget.epochs=0.04", "tracking=none"),
@@ -23,7 +24,7 @@ RUN = (
 def assert_as_on_one_thread(run_s, parameters, *words):
     """The tolerance allows for float64 sums in another order."""
     chosen = setup(*words)
-    done = chosen.machine.execute(chosen.program(), lambda samples: None)
+    done = chosen.machine.execute(make_program(chosen), lambda samples: None)
     assert run_s == done.run_s
     torch.testing.assert_close(parameters, done.observations[-1].parameters, rtol=1e-10, atol=1e-10)
 
@@ -49,7 +50,7 @@ def test_a_rank_that_waits_keeps_no_threads():
 
 def test_computing_values_on_several_threads_changes_no_result():
     chosen = setup(*RUN, "hardware.values_on=2")
-    done = chosen.machine.execute(chosen.program(), lambda samples: None)
+    done = chosen.machine.execute(make_program(chosen), lambda samples: None)
     assert_as_on_one_thread(done.run_s, done.observations[-1].parameters, *RUN)
 
 
@@ -59,7 +60,7 @@ def test_computing_values_on_a_gpu_changes_no_result(pretended):
     chosen = setup(*words)
     with ProcessPoolExecutor(1, start_fork_server([])) as pool:
         run_s, parameters, gpu_bytes = pool.submit(
-            simulate_with_gpu, chosen.machine, pickle.dumps(chosen.program()), pretended
+            simulate_with_gpu, chosen.machine, pickle.dumps(make_program(chosen)), pretended
         ).result()
     assert gpu_bytes > 0
     assert_as_on_one_thread(run_s, torch.from_numpy(parameters), *words)

@@ -16,8 +16,9 @@ from harness.compare.runs import read_runs
 from harness.core.checkpoints.attempt import Attempt
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError
-from harness.runner.baseline import run_key
+from harness.runner.baselines.origin import run_key
 from harness.runner.identity import describe_run
+from harness.runner.program.making import make_program
 from twinclock import OuterAlgorithm
 
 LARGE = ("timed_as=transformer_8b", "timed_as.layers=2", "timed_as.vocabulary=4096", "timed_as.context=4096")
@@ -52,7 +53,7 @@ CASES = {
 @pytest.mark.parametrize("name", CASES)
 def test_timed_as_reports_the_times_bytes_and_staleness_of_the_large_model(name):
     timed = setup(*RUN, *CASES[name].split(), "budget.steps=8")
-    program = timed.program()
+    program = make_program(timed)
     samples = program.budget_samples
     large = replace(program.timed_as, budget_samples=samples, milestones=[samples], most_samples=samples)
     ours, own = (timed.machine.execute(each, lambda samples: None) for each in (program, large))
@@ -89,7 +90,7 @@ class PerTensor(OuterAlgorithm):
 @pytest.mark.slow
 def test_messages_that_cannot_be_matched_are_refused():
     timed = replace(setup(*RUN, "algorithm=local_sgd", "budget.steps=4"), algorithm=PerTensor(1e-3, 1))
-    failure = timed.machine.execute(timed.program(), lambda samples: None).failure
+    failure = timed.machine.execute(make_program(timed), lambda samples: None).failure
     assert "PerTensor.train communicates 4 times in a step" in str(failure)
 
 
@@ -100,7 +101,7 @@ def test_a_run_that_resumes_within_a_period_sends_the_fragments_that_are_due(tmp
     (folder := CheckpointFolder(tmp_path)).path.mkdir()
 
     def sent_bytes(attempt):
-        execution = timed.machine.execute(replace(timed.program(), attempt=attempt), lambda samples: None)
+        execution = timed.machine.execute(replace(make_program(timed), attempt=attempt), lambda samples: None)
         return execution.workers[0].sent_bytes
 
     both = sent_bytes(first := Attempt(timed.settings.checkpoint, folder))

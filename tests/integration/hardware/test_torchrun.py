@@ -21,6 +21,7 @@ from hardware.real.world.world import find_world, joined_world
 from hardware.real.world.world_clock import WorldClock
 from harness.commands.run.hydra_main import say
 from harness.errors import UserError
+from harness.runner.program.making import make_program
 
 pytestmark = pytest.mark.linux("hardware=torchrun")
 
@@ -50,7 +51,7 @@ def test_cluster_job_files_start_the_documented_run(file):
 @pytest.fixture(scope="module")
 def losses(request):
     """What hardware=cpu comes to with the settings TWO."""
-    from harness.runner.trial import evaluate_snapshots
+    from harness.runner.evaluation.snapshots import evaluate_snapshots
 
     composed = setup(*TWO, "tracking=none", "hardware=cpu", "hardware.num_workers=2")
     return [each["train/loss"] for each in evaluate_snapshots(composed.problem, 0, in_processes(*TWO).observations)]
@@ -106,9 +107,9 @@ def test_a_world_of_one_rank_trains():
 def test_servers_are_ranks_of_the_world():
     with world(3):
         composed = setup(*MLP, "algorithm=parameter_server", "tracking=none", "hardware=torchrun")
-        done = composed.machine.execute(composed.program(), lambda samples: None)
+        done = composed.machine.execute(make_program(composed), lambda samples: None)
     assert done.failure is None and composed.num_workers == 2 and len(done.workers) == 3
-    assert done.observations[-1].samples >= composed.program().budget_samples
+    assert done.observations[-1].samples >= make_program(composed).budget_samples
 
 
 @pytest.mark.slow

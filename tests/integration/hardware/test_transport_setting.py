@@ -12,7 +12,7 @@ from hardware.real.transport import doorbells, progress
 from hardware.real.transport.choice import find_default_transport
 from hardware.real.transport.operation import Operation
 from harness.errors import UserError
-from harness.runner.stored_settings import list_derived_settings
+from harness.runner.resume.stored_settings import list_derived_settings
 
 RUN = ("algorithm=all_reduce", "hardware=cpu", "hardware.num_workers=2", "problem=digits_mlp")
 

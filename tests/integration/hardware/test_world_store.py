@@ -22,11 +22,12 @@ from hardware.real.world.card import own_card
 from hardware.real.world.job import Job
 from hardware.real.world.world import find_world
 from hardware.real.world.world_store import store_of
+from harness.commands.run.joining import DRY_RUN_RESULTS, build_rank_program
 from harness.core.checkpoints.attempt import Attempt
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.core.contract.codec import Decoder, NoData, encode
 from harness.errors import UserError
-from harness.runner.joining import TRIAL_RESULTS, build_rank_program
+from harness.runner.program.making import make_program
 
 SMALL = ["problem=digits_mlp", "budget.epochs=0.1", "budget.observations=1", "baseline=none"]
 SIMULATED = [*SMALL, "hardware=sim_ethernet", "hardware.num_workers=2", "tracking=none"]
@@ -39,7 +40,7 @@ class Crew:
 
 
 def job_of(*overrides, **changes):
-    program = replace(setup(*overrides, *SIMULATED).program(), **changes)
+    program = replace(make_program(setup(*overrides, *SIMULATED)), **changes)
     return Job.of(Crew(), program, []), program
 
 
@@ -90,10 +91,10 @@ def test_a_rank_builds_the_same_program_as_rank_0_without_repeating_trial_passes
     monkeypatch.setattr(type(own.problem), "loss", None)
     joined = build_rank_program(own, job, 1)
     assert joined == program and joined.problem.traits == program.problem.traits
-    assert joined.problem.findings() == {"_trials": {}} | program.problem.findings()
+    assert joined.problem.findings() == {"_dry_runs": {}} | program.problem.findings()
 
 
-def test_the_result_of_every_trial_pass_can_be_sent_between_ranks():
+def test_the_result_of_every_dry_run_can_be_sent_between_ranks():
     files = [path for package in ("algorithms", "harness") for path in (ROOT / package).rglob("*.py")]
     files = [path for path in files if path.parent != ROOT / "harness/commands/plan"]  # a plan has no real ranks
     found = {path: re.findall(r"^@cached_on_problem\ndef (\w+)", path.read_text(), re.M) for path in files}
@@ -103,16 +104,16 @@ def test_the_result_of_every_trial_pass_can_be_sent_between_ranks():
         result = get_type_hints(function, {"Layered": object, "Problem": object} | function.__wrapped__.__globals__)[
             "return"
         ]
-        assert Decoder(result).classes.keys() <= TRIAL_RESULTS.classes.keys(), name
+        assert Decoder(result).classes.keys() <= DRY_RUN_RESULTS.classes.keys(), name
 
 
 def test_loss_terms_are_found_by_a_rank_whose_code_is_in_another_folder(monkeypatch, tmp_path):
     job, program = job_of("algorithm=ddp")
     findings = [("loss_terms", program.problem.loss_terms), ("_weights_file", "no finding")]
-    job, own = replace(job, trials=[*map(encode, findings)]), replace(program.problem)
-    assert "loss_terms" in vars(same := job.informed(own, TRIAL_RESULTS)) and same._weights_file is None
+    job, own = replace(job, dry_runs=[*map(encode, findings)]), replace(program.problem)
+    assert "loss_terms" in vars(same := job.informed(own, DRY_RUN_RESULTS)) and same._weights_file is None
     monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
-    assert "loss_terms" not in vars(job.informed(own, TRIAL_RESULTS))
+    assert "loss_terms" not in vars(job.informed(own, DRY_RUN_RESULTS))
 
 
 @pytest.mark.parametrize(
@@ -213,7 +214,7 @@ class Mine(Base):
 
     def loss(self, model, samples):
         if os.environ["RANK"] == "1" and len(samples) == 2:
-            raise RuntimeError("rank 1 repeats a trial")
+            raise RuntimeError("rank 1 repeats a dry run")
         return super().loss(model, samples)
 """
 

@@ -18,7 +18,7 @@ import pytest
 import torch
 import torch.distributed as dist
 
-from hardware.real.timing.metered_group import init_metered_group
+from hardware.real.backend.metered_group import init_metered_group
 from hardware.real.transport.board import SLOT_BYTES
 from hardware.real.transport.buffers import DTYPES
 from hardware.real.transport.mail import CAPACITY

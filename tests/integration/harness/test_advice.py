@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 from rich.console import Console
 
 from harness.errors import UserError
-from harness.runner.advice import extrapolate_epochs
+from harness.runner.evaluation.missed_target import extrapolate_epochs
+from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
-from harness.runner.trial import execute_setup
 from harness.terminal.progress import Progress
 
 DIGITS = ("problem=digits_mlp", "tracking=none", "baseline=none")

@@ -8,9 +8,10 @@ from composed import setup
 from rich.console import Console
 
 from harness.errors import UserError
-from harness.runner.baseline_setups import keep_one_worker, make_baseline
+from harness.runner.baselines.setups import keep_one_worker, make_baseline
+from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
-from harness.runner.trial import execute_setup
+from harness.runner.program.making import make_program
 from harness.terminal.progress import Progress
 
 SMALL = ["problem=digits_mlp", "problem.hidden_sizes=[16]", "budget.steps=8", "budget.observations=1"]
@@ -76,7 +77,7 @@ def evaluate_vector(problem, vector):
 
 def test_the_mean_and_the_worst_are_those_of_the_workers_own_models():
     composed = setup(*SMALL, *LOCAL, *CLUSTER)
-    snapshots = composed.machine.execute(composed.program(), lambda samples: None).observations
+    snapshots = composed.machine.execute(make_program(composed), lambda samples: None).observations
     own = [evaluate_vector(composed.problem, each.parameters) for each in snapshots]
     summary = train(*LOCAL, *CLUSTER, "evaluate_replicas=true")
     assert summary["replicas/mean_train_loss"] == pytest.approx(sum(each["train/loss"] for each in own) / 4)

@@ -8,9 +8,10 @@ from composed import setup
 from rich.console import Console
 
 from harness.errors import UserError
+from harness.runner.evaluation.warnings import find_warning
+from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
-from harness.runner.trial import execute_setup
-from harness.runner.warning import find_warning
+from harness.runner.program.making import make_program
 from harness.target import Target, is_rough
 from harness.terminal.progress import Progress
 
@@ -33,7 +34,7 @@ def crossing(outcome):
 def test_the_target_is_reached_at_the_step_at_which_plain_torch_reaches_it():
     own = setup(*FAST, "algorithm=sgd", "algorithm.batch_size=128", "budget.epochs=3")
     model = own.problem.build_model(torch.device("cpu"), 0)
-    share = own.data.share(own.problem.num_samples, own.program().budget_samples, 0, (0,))
+    share = own.data.share(own.problem.num_samples, make_program(own).budget_samples, 0, (0,))
     order, optimizer = own.data.sequence(share, 4000, 0, 0), torch.optim.SGD(model.parameters(), 0.6)
     steps = 0
     while own.problem.evaluate(model)["train/loss"] > 1.0:
@@ -110,10 +111,10 @@ def test_a_run_with_an_accuracy_to_stop_at_ends_at_the_step_that_reaches_it():
 
 def test_steps_and_tokens_are_converted_to_samples():
     assert outcome_of(*FAST, "budget.steps=3").summary["progress/update"] == 3
-    assert setup(*FAST, "algorithm=pipeline", "budget.steps=3").program().budget_samples == 3 * 64
+    assert make_program(setup(*FAST, "algorithm=pipeline", "budget.steps=3")).budget_samples == 3 * 64
     assert setup(*FAST, "budget.steps=300", "budget.epochs=1").epochs == 1
     own = setup("algorithm=all_reduce", "problem=transformer", "hardware=sim_ethernet", "budget.tokens=65536")
-    assert own.program().budget_samples * own.problem.tokens_per_sample == 65536
+    assert make_program(own).budget_samples * own.problem.tokens_per_sample == 65536
 
 
 def test_rates_of_simulated_hogwild_stay_near_their_mean():

@@ -25,7 +25,7 @@ from harness.core.checkpoints.spent import Spent
 from harness.errors import UserError
 from harness.records.record import Record
 from harness.runner.check import check_setup
-from harness.runner.lock import lock_folder
+from harness.runner.resume.lock import lock_folder
 from harness.state.stateful import plain
 from harness.terminal.commands import typed
 
@@ -185,7 +185,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from harness.problems.least_squares import LeastSquares
+from harness.problems.built_in.least_squares import LeastSquares
 
 calls = 0
 os.environ.setdefault("RUN_PID", str(os.getpid()))  # on busy cores workers leave the group of this process

@@ -9,10 +9,10 @@ from rich.console import Console
 from harness.compare.baselines import shared
 from harness.compare.runs import read_runs
 from harness.records.metrics import compare_at_common_value
-from harness.runner.baseline_setups import keep_one_worker
-from harness.runner.baseline_size import keep_first_steps
+from harness.runner.baselines.references import Reference
+from harness.runner.baselines.setups import keep_one_worker
+from harness.runner.baselines.size import keep_first_steps
 from harness.runner.identity import describe_run
-from harness.runner.references import Reference
 from harness.runner.run import execute_and_record
 from harness.target import Target
 from harness.terminal.progress import Progress

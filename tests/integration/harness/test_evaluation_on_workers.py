@@ -15,8 +15,9 @@ from split_models import NET_PLAN, PIPEDREAM, PLAN, SHARD, SPLITS, Net, Split, h
 
 from hardware.real.signals import deferred
 from harness.errors import Diverged, UserError
-from harness.problems.classes import measure
-from harness.runner import live
+from harness.problems.evaluation.classes import measure
+from harness.runner.evaluation import live
+from harness.runner.program.making import make_program
 from harness.state.pretrained import silence_transformers
 
 slow = pytest.mark.slow
@@ -35,7 +36,7 @@ OTHERS = {
 
 def run(split, problem, folder, *more):
     setup = split(checked, problem, *COMMON, *more)[0]
-    assert setup.program().evaluates_on_workers == ("evaluate_on=workers" in more)
+    assert make_program(setup).evaluates_on_workers == ("evaluate_on=workers" in more)
     return outcome_of(setup, folder)
 
 
@@ -148,7 +149,7 @@ def test_transformers_loads_the_pretrained_model_that_workers_have_trained(algor
     words += f" problem.context=8 hardware.num_workers=2 budget.steps=3 weights.large_bytes=0 algorithm={algorithm}"
     setup = composed.checked(*words.split(), *COMMON)[0]
     outcome = outcome_of(setup, tmp_path / "run")
-    assert setup.evaluates_on_workers and outcome.failure is None, outcome.failure
+    assert make_program(setup).evaluates_on_workers and outcome.failure is None, outcome.failure
     with torch.no_grad(), silence_transformers():
         loaded = setup.problem.evaluate(transformers.AutoModelForCausalLM.from_pretrained(tmp_path / "run"))
     assert outcome.summary["train/loss"] == pytest.approx(loaded["train/loss"])

@@ -12,10 +12,11 @@ from algorithms.all_reduce import AllReduce
 from experiments.benchmarks.goodput import CASES, STEPS, compared, overrides
 from hardware.real.stragglers import Straggler
 from hardware.real.timing.host_clock import HostClock
+from harness.core.checkpoints.faults import Faults
 from harness.core.checkpoints.spent import PARTS
 from harness.errors import UserError
 from harness.runner.check import check_setup
-from harness.runner.faults import Faults
+from harness.runner.program.making import make_program
 
 # five steps of 6 s, and a save of 1 s after the second and the fourth
 TIMED = ["hardware=sim_ethernet", "hardware/compute=fixed", "hardware.compute.seconds_per_sample=1.0"]
@@ -125,5 +126,5 @@ def test_a_straggler_sleeps_in_proportion_to_its_computing(monkeypatch):
 
 def test_other_workers_wait_for_a_real_straggler(tmp_path):
     run = small("hardware=cpu", "hardware.stragglers={1: 30.0}")
-    fast, slow = run.machine.execute(run.program(), lambda samples: None).workers
+    fast, slow = run.machine.execute(make_program(run), lambda samples: None).workers
     assert slow.compute_s > 5 * fast.compute_s  # of processor times, which busy cores do not change by as much

@@ -5,7 +5,7 @@ import torch
 from composed import setup
 from lasting import outcome_of
 
-from harness.runner import trial
+from harness.runner import evaluate
 from harness.state.weights import load_weights_
 
 RUN = ["problem=digits_mlp", "hardware=sim_ethernet", "hardware.num_workers=3", "tracking=files", "baseline=none"]
@@ -42,7 +42,7 @@ def test_workers_with_their_own_models_save_the_one_whose_loss_is_reported(setti
 
 @pytest.mark.parametrize("saves", [True, False])
 def test_a_run_without_its_model_fails_unless_none_was_wanted(saves, tmp_path, monkeypatch):
-    monkeypatch.setattr(trial, "write_models", lambda *_: None)
+    monkeypatch.setattr(evaluate, "write_models", lambda *_: None)
     outcome = outcome_of(setup(*RUN, "algorithm=all_reduce", "budget.steps=1", f"weights.save={saves}"), tmp_path)
     assert outcome.status == ("failed" if saves else "finished")
     assert ("weights.save=false" in str(outcome.failure)) == saves

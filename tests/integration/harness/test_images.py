@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 import torch
 
+from harness.data_files import image_files
 from harness.errors import UserError
-from harness.problems import image_files
 from tests.integration.harness.test_problems import CPU, problem, small
 
 RANDOM = np.random.default_rng(0)

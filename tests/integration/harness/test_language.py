@@ -9,7 +9,7 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.utils.flop_counter import FlopCounterMode
 
 from harness.errors import UserError
-from harness.problems.transformer_layers import Block, _rotated
+from harness.problems.tokens.transformer_layers import Block, _rotated
 from tests.integration.harness.test_problems import CPU, problem, small
 
 PUBLISHED = {"transformer_8b": "8.03", "transformer_70b": "70.6", "transformer_405b": "405.9"}  # 1e9 parameters

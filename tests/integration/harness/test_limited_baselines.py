@@ -13,18 +13,21 @@ from rich.console import Console
 
 from hardware.real.cores import cuda
 from hardware.real.gpus import Gpus
+from hardware.real.workers.crew import as_failure
 from harness.compare.answer import answer
 from harness.compare.baselines import shared
 from harness.compare.ranking import tables
 from harness.compare.runs import read_runs
+from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import WorkerFailed
 from harness.records.outcome import Outcome
 from harness.records.record import Record
-from harness.runner import baseline, baseline_size, run
-from harness.runner.baseline import make_baseline
-from harness.runner.baseline_size import Pace, TooLong, why_no_room
+from harness.runner import run
+from harness.runner.baselines import origin, search, size
+from harness.runner.baselines.kept import FILE, KeptBaselines
+from harness.runner.baselines.setups import make_baseline
+from harness.runner.baselines.size import Pace, TooLong, why_no_room
 from harness.runner.identity import describe_run
-from harness.runner.kept_baselines import FILE, KeptBaselines
 from harness.terminal.progress import Progress
 from harness.terminal.summary import show
 
@@ -38,7 +41,7 @@ class Job:
     """Runs commands in one folder, and lists the baselines that they train as (algorithm, epochs)."""
 
     def __init__(self, root, monkeypatch):
-        self.root, self.trained, self.failures, execute = root, [], [], baseline.execute_setup
+        self.root, self.trained, self.failures, execute = root, [], [], search.execute_setup
 
         def counted(wanted, info, *arguments, **options):
             self.trained.append((wanted.choices["algorithm"], round(wanted.epochs, 2)))
@@ -46,7 +49,7 @@ class Job:
                 return Outcome([], info.stamp([]), {}, [], failure)
             return execute(wanted, info, *arguments, **options)
 
-        monkeypatch.setattr(baseline, "execute_setup", counted)
+        monkeypatch.setattr(search, "execute_setup", counted)
 
     def __call__(self, *overrides, failures=()):
         self.trained, self.failures, folder = [], [*failures], self.root / "day" / "run"
@@ -89,14 +92,14 @@ def test_a_baseline_needs_memory_for_weights_gradients_and_optimizer_state(monke
     wanted = make_baseline(setup(*DIGITS, SIMULATED, LARGE, f"algorithm/optimizer={optimizer}"))
     needed = copies * sum(each.nbytes for each in wanted.problem.build_model(torch.device("cpu"), 0).parameters())
     for free, fits in ((needed, True), (needed - 1, False)):
-        monkeypatch.setattr(baseline_size, "free_bytes", lambda free=free: free)
+        monkeypatch.setattr(size, "free_bytes", lambda free=free: free)
         assert (not why_no_room(wanted)) == fits
     monkeypatch.setattr(cuda, "devices", lambda: [cuda.CudaDevice("small", needed - 1, "9.0")])
     assert "one GPU has" in why_no_room(replace(wanted, hardware=Gpus(1, "nccl", 1, 1.0)))
 
 
 def test_a_baseline_that_does_not_fit_is_left_out_and_the_summary_says_so(job, monkeypatch):
-    monkeypatch.setattr(baseline_size, "why_no_room", lambda wanted: "does not fit: no room")
+    monkeypatch.setattr(size, "why_no_room", lambda wanted: "does not fit: no room")
     summary = job(SIMULATED)
     assert job.outcome.failure is None and job.trained == []
     assert summary["speedup/baseline_extent"] == summary["speedup/self_extent"] == "none"
@@ -106,15 +109,9 @@ def test_a_baseline_that_does_not_fit_is_left_out_and_the_summary_says_so(job, m
     assert "1 run with no full baseline" in dict(answer(table))["short baselines"]
 
 
-@pytest.mark.parametrize(
-    "message",
-    [
-        "worker 0 raised OutOfMemoryError: CUDA out of memory. Tried to allocate 2 GiB",
-        pytest.param("worker 0 (pid 7) was killed by signal 9 (SIGKILL)", marks=pytest.mark.slow),
-    ],
-)
-def test_a_baseline_that_runs_out_of_memory_does_not_fail_the_run(job, message):
-    summary = job(SIMULATED, failures=[WorkerFailed(message)])
+def test_a_baseline_that_runs_out_of_memory_does_not_fail_the_run(job):
+    error = torch.OutOfMemoryError("CUDA out of memory. Tried to allocate 2 GiB")
+    summary = job(SIMULATED, failures=[as_failure("worker 0", error)])
     assert job.outcome.failure is None and "run out of memory" in summary["speedup/baseline_limit"]
     assert "speedup/self" in summary and "speedup/throughput" not in summary
 
@@ -140,7 +137,7 @@ def test_a_baselines_measured_pace_excludes_the_start_and_evaluation_pauses(monk
         pace, reports = Pace(samples, run_s), [(500.0, 0), *((600 + step, 1 + step) for step in range(6))]
         try:
             for now_s, done in [*reports, *((900 + step, 1 + step) for step in range(6, 20))]:
-                monkeypatch.setattr(baseline_size.time, "perf_counter", lambda now_s=now_s: now_s)
+                monkeypatch.setattr(size.time, "perf_counter", lambda now_s=now_s: now_s)
                 pace(done)
         except TooLong as long:
             return long.total_s
@@ -153,10 +150,8 @@ def test_a_baselines_measured_pace_excludes_the_start_and_evaluation_pauses(monk
 @pytest.mark.parametrize("chosen", [["problem=digits_mlp"], ["problem=least_squares", "algorithm=hogwild"]])
 def test_a_baseline_whose_pace_is_too_slow_is_ended_and_measured_briefly(job, monkeypatch, chosen):
     for name, value in (("PILOT_S", 0.05), ("LONG_S", 0.0)):
-        monkeypatch.setattr(baseline_size, name, value)
-    monkeypatch.setattr(
-        run, "execute_setup", lambda own, *rest: baseline.execute_setup(baseline_size.shorten_run(own), *rest)
-    )
+        monkeypatch.setattr(size, name, value)
+    monkeypatch.setattr(run, "execute_setup", lambda own, *rest: search.execute_setup(size.shorten_run(own), *rest))
     summary = job("hardware=cpu", "budget.epochs=100000", *chosen, *["algorithm.batch_size=1"] * (len(chosen) > 1))
     assert job.outcome.failure is None and "it would take" in summary["speedup/baseline_limit"]
     assert "speedup/throughput" in summary and len([*(job.root / "baselines").iterdir()]) == 2
@@ -167,7 +162,7 @@ def test_a_resume_reuses_its_baselines_and_reports_only_the_speedups_that_they_s
     first = job.outcome.summary
     assert job.trained == WHOLE and first.keys() >= AT_TARGET
     monkeypatch.setattr(platform, "node", lambda: "another-host")
-    monkeypatch.setattr(baseline, "_hash_own_code", lambda: "another version")
+    monkeypatch.setattr(origin, "_hash_own_code", lambda: "another version")
     job.root = shutil.copytree(job.root / "day", tmp_path / "moved" / "day").parent
     for changes, known in [
         ([], {"speedup/throughput", *AT_TARGET}),
@@ -204,9 +199,9 @@ def test_successive_jobs_that_end_during_baselines_still_make_progress(job):
 
 @pytest.mark.slow
 def test_a_run_of_an_earlier_version_finds_its_baselines_or_resumes_without_them(job, monkeypatch):
-    monkeypatch.setattr(run.CheckpointFolder, "finish", lambda self, keep: None)
+    monkeypatch.setattr(CheckpointFolder, "finish", lambda self, keep: None)
     first = job(SIMULATED, SAVES)
-    monkeypatch.setattr(baseline, "_hash_own_code", lambda: "another version")
+    monkeypatch.setattr(origin, "_hash_own_code", lambda: "another version")
     kept = job.root / "day" / "run" / FILE
     assert json.loads(kept.read_text())["runs"].keys() == {"baseline", "alone"}
     kept.unlink()

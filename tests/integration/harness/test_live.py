@@ -11,16 +11,16 @@ from own_models import Architecture, Own, problem_of
 from worlds import world
 
 from algorithms.base import Algorithm
+from hardware.real.counters import LocalCounters
 from hardware.real.pauses import PauseFlag, Pauses
-from hardware.real.timing.counters import LocalCounters
 from hardware.real.timing.host_clock import HostClock
 from harness.core.contract.monitor import Monitor
 from harness.core.contract.place import Observation
 from harness.core.contract.spool import MAPPED_BYTES, Packer, TensorFile, Unpacker, release_pages, spooled
 from harness.records.record import Record
-from harness.runner import live
-from harness.runner.cancelling import Cancelled, Cancelling
-from harness.runner.curves import Curves
+from harness.runner.evaluation import live
+from harness.runner.evaluation.cancelling import Cancelled, Cancelling
+from harness.runner.evaluation.curves import Curves
 
 EVALUATION_S = 0.2
 

@@ -20,7 +20,8 @@ from harness.core.worker.index_sampler import IndexSampler
 from harness.environment.processes import has_ended
 from harness.errors import UserError
 from harness.records.metrics import _fractions
-from harness.runner.loader_check import advise_on_loading
+from harness.runner.advice.loading import advise_on_loading
+from harness.runner.program.making import make_program
 from harness.terminal.summary import time_fractions
 from tests.integration.algorithms.test_resume import assert_same, end_of, saved_and_resumed
 
@@ -31,7 +32,7 @@ STREAM = [*custom("Flowing"), "+problem.collate_fn={_target_:own_datasets.noisy_
 
 def executed(*words, replay=()):
     chosen = setup(*SMALL, *words)
-    return chosen.machine.execute(replace(chosen.program(), replay=replay), lambda samples: None)
+    return chosen.machine.execute(replace(make_program(chosen), replay=replay), lambda samples: None)
 
 
 def weights(execution):
@@ -113,7 +114,7 @@ def test_each_read_of_a_sample_gets_new_augmentation_noise(data, monkeypatch):
     chosen = replace(setup(*SMALL, "algorithm=all_reduce", SIMULATED, f"data={data}", *custom("Plain")))
     problem = problem_of(Architecture(augmented=True), kind=TwoViews)
     assert problem.loss_terms and problem.traits
-    program = replace(chosen, problem=problem).program()
+    program = make_program(replace(chosen, problem=problem))
     monkeypatch.setattr(TwoViews, "views", [])
     assert chosen.machine.execute(program, lambda samples: None).failure is None
     assert len({round(each, 9) for each in problem.views[-36:]}) == 2 * 2 * 9  # views, workers, steps

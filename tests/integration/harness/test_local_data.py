@@ -12,7 +12,8 @@ from harness.core.contract.interleaving import Interleaving
 from harness.core.worker.index_sampler import IndexSampler
 from harness.core.worker.program import Program
 from harness.errors import UserError
-from harness.runner.trial import average_snapshots, evaluate_snapshots
+from harness.runner.evaluation.snapshots import average_snapshots, evaluate_snapshots
+from harness.runner.program.making import make_program
 from harness.sampling.local_policies import ByLabel, Dirichlet, Sharded
 from harness.sampling.policies import DataPolicy, Partitioned
 from tests.unit.harness.test_data import CONSTANT, SAMPLES, Claiming, Counting, sampled
@@ -153,7 +154,7 @@ def curve(data, algorithm, *how):
     chosen = [*MLP, algorithm, "hardware=sim_ethernet", "hardware.num_workers=4", "budget.epochs=2", *how, data]
     chosen += ["algorithm.batch_size=32", "algorithm.learning_rate=0.1"]
     composed = setup(*chosen, "budget.observations=4")
-    done = composed.machine.execute(composed.program(), lambda samples: None)
+    done = composed.machine.execute(make_program(composed), lambda samples: None)
     assert done.failure is None
     seen, spreads = average_snapshots(done.observations, 4)
     losses = [values["train/loss"] for values in evaluate_snapshots(composed.problem, 0, seen)]
@@ -180,7 +181,7 @@ def test_workers_with_different_labels_learn_more_slowly():
 def test_each_kind_of_algorithm_converges_with_local_data(algorithm, data):
     composed = setup(*MLP, f"algorithm={algorithm}", data, "hardware=sim_ethernet", "hardware.num_workers=3",
                      "budget.observations=2", "budget.epochs=2", "algorithm.learning_rate=0.5")  # fmt: skip
-    done = composed.machine.execute(composed.program(), lambda samples: None)
+    done = composed.machine.execute(make_program(composed), lambda samples: None)
     assert done.failure is None
     seen, _ = average_snapshots(done.observations, composed.num_workers)
     losses = [values["train/loss"] for values in evaluate_snapshots(composed.problem, 0, seen)]
@@ -192,9 +193,9 @@ def test_each_kind_of_algorithm_converges_with_local_data(algorithm, data):
 def test_native_kernels_visit_each_workers_shard(data, hardware):
     chosen = [*SPARSE, "algorithm=hogwild", f"hardware={hardware}", "hardware.num_workers=2", data]
     composed = setup(*chosen)
-    done = composed.machine.execute(composed.program(), lambda samples: None)
+    done = composed.machine.execute(make_program(composed), lambda samples: None)
     assert done.failure is None
-    assert done.observations[-1].samples == composed.program().budget_samples
+    assert done.observations[-1].samples == make_program(composed).budget_samples
     if hardware == "sim_numa2":  # on a busy machine one thread may do all there is, on its own samples
         (loss,) = [values["train/loss"] for values in evaluate_snapshots(composed.problem, 0, done.observations[-1:])]
         assert loss < 0.65  # ln 2 is that of the first model

@@ -6,7 +6,7 @@ from composed import node
 from harness.errors import UserError
 from harness.kernels.base import SplitModel
 from harness.kernels.factorization import FactorizationKernel, predictions
-from harness.problems.synthetic import low_rank_ratings
+from harness.problems.built_in.synthetic import low_rank_ratings
 from harness.settings.build import build
 
 CPU = torch.device("cpu")

@@ -19,9 +19,10 @@ from algorithms.flat import flatten_
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
 from algorithms.parts.step.gradient import squared_norm
 from harness.errors import UserError
-from harness.inspection.traits import trial_pass
+from harness.inspection.traits import find_traits
 from harness.rules import given_settings
-from harness.runner.evaluation import restore_models
+from harness.runner.evaluation.snapshots import restore_models
+from harness.runner.program.making import make_program
 
 
 @dataclass(frozen=True)
@@ -57,7 +58,7 @@ class OwnAverage(AllReduce):
 def executed(algorithm, problem, *overrides, workers):
     setup, _ = own_models.checked(problem, "algorithm=all_reduce", *overrides, workers=workers)
     setup = replace(setup, algorithm=algorithm(setup.algorithm))
-    execution = setup.machine.execute(setup.program(), lambda samples: None)
+    execution = setup.machine.execute(make_program(setup), lambda samples: None)
     assert execution.failure is None, execution.failure
     return execution
 
@@ -104,7 +105,7 @@ def test_the_norm_of_a_long_gradient_keeps_the_precision_of_float32():
 )
 def test_parameters_that_cannot_be_trained_are_refused(layers, message):
     with pytest.raises(UserError, match=message):
-        trial_pass(model := nn.Sequential(*layers()), lambda: model(torch.ones(2, 1)).sum())
+        find_traits(model := nn.Sequential(*layers()), lambda: model(torch.ones(2, 1)).sum())
 
 
 @pytest.mark.slow

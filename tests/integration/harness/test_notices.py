@@ -258,7 +258,7 @@ def test_held_out_rows_that_differ_from_the_training_rows_are_noted(tmp_path, la
 
 
 def test_a_model_sized_by_a_huge_feature_index_is_noted_or_refused_before_it_is_built(tmp_path, monkeypatch):
-    monkeypatch.setattr("harness.runner.check.free_bytes", lambda: 3e9)
+    monkeypatch.setattr("harness.environment.limits.free_bytes", lambda: 3e9)
     _, notices = checked(*rows(tmp_path, [1, -1] * 10, feature=110_000_000))
     assert any(not lacks(each, "110,000,000 features", "2.2 GB") for each in notices)  # 5 times 4 bytes a feature
     with pytest.raises(UserError, match=r"200,000,000 features.*4 GB.*3 GB.*smaller data"):

@@ -8,7 +8,7 @@ from commands import command
 from composed import checked, setup
 
 from harness.errors import UserError
-from harness.runner.remedies import merge_overrides
+from harness.runner.advice.remedies import merge_overrides
 
 SMALL = "problem=digits_mlp problem.test_fraction=0.97 hardware=sim_numa2 hardware.num_workers=8 tracking=none"
 

@@ -30,8 +30,8 @@ from harness.records import dependencies
 from harness.records.jobs import Command, jobs_of
 from harness.records.places import Places
 from harness.records.record import Record
-from harness.runner import lock
-from harness.runner.lock import lock_folder
+from harness.runner.resume import lock
+from harness.runner.resume.lock import lock_folder
 from harness.settings.folders import CONF
 
 MODULE = """
@@ -41,7 +41,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from harness.problems.least_squares import LeastSquares
+from harness.problems.built_in.least_squares import LeastSquares
 
 
 @dataclass(frozen=True)

@@ -10,7 +10,7 @@ from rich.console import Console
 from harness.compare.baselines import shared
 from harness.compare.runs import read_runs
 from harness.errors import WorkerFailed
-from harness.runner import retiming
+from harness.runner.baselines import retiming
 from harness.runner.identity import describe_run
 from harness.runner.run import execute_and_record
 from harness.terminal.progress import Progress

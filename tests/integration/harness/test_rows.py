@@ -9,7 +9,8 @@ from composed import execution, setup
 from hardware.real.cores.topology import read_topology
 from harness.errors import UserError
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
-from harness.problems.synthetic import sparse_rows
+from harness.problems.built_in.synthetic import sparse_rows
+from harness.runner.program.making import make_program
 from harness.sampling.policies import Partitioned
 
 SAMPLES, FEATURES = 60, 40
@@ -168,7 +169,9 @@ def test_moving_the_data_of_matrix_completion_is_refused(algorithm, words):
 
 def test_the_worker_also_refuses_to_move_rows_that_a_kernel_cannot_copy():
     unchecked = setup(*ROWS, *ONCE, "algorithm=dual_coordinate_descent", "problem.l2=0.1", "hardware=sim_numa2")
-    done = unchecked.hardware.execute(replace(unchecked, data=Partitioned("permuted")).program(), lambda samples: None)
+    done = unchecked.hardware.execute(
+        make_program(replace(unchecked, data=Partitioned("permuted"))), lambda samples: None
+    )
     assert isinstance(done.failure, UserError)
     assert "the kernel dual_coordinate_descent has no rows" in str(done.failure)
 

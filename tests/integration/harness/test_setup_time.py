@@ -12,6 +12,7 @@ from simulated_ranks import SWITCH, Ranks, compute_for, machine, program, sample
 from algorithms.all_reduce import AllReduce
 from algorithms.hogwild import Hogwild
 from harness.core.checkpoints.attempt import Attempt, Fault, Killed
+from harness.runner.program.making import make_program
 
 ROWS = ("problem.synthetic_samples=2000", "problem.synthetic_features=200", "budget.observations=1")
 SLEEP_S = 0.2
@@ -136,6 +137,6 @@ class SlowAllReduce(SlowSetup, AllReduce):
 def test_the_setup_of_real_workers_is_off_the_clock(name, kind):
     own = setup(f"algorithm={name}", "hardware=cpu", "hardware.num_workers=2", "budget.epochs=1", *ROWS)
     algorithm = kind(**{each.name: getattr(own.algorithm, each.name) for each in fields(own.algorithm)})
-    done = own.machine.execute(replace(own.program(), algorithm=algorithm), lambda samples: None)
+    done = own.machine.execute(replace(make_program(own), algorithm=algorithm), lambda samples: None)
     assert done.metrics["time/setup_s"] >= SLEEP_S
     assert 0 < done.observations[-1].time_s <= done.metrics["whole_s_max"] - done.metrics["time/setup_s"]

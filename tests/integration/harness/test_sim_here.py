@@ -18,6 +18,7 @@ from harness.calibration.constant import Constant
 from harness.commands.calibrate import main
 from harness.errors import UserError
 from harness.records import stored_calibration
+from harness.runner.program.making import make_program
 from harness.settings.resolvers import calibrated
 from harness.terminal.commands import typed
 
@@ -127,7 +128,7 @@ def test_an_all_reduce_in_shared_memory_takes_one_round_or_two(workers, size_byt
 def test_the_calls_of_shared_memory_count_as_communication():
     protocol = ["hardware.protocol.transport=shared_memory", "hardware.protocol.call_s=1"]
     case = setup(*HERE[1:], "hardware=sim_cpu", "hardware.num_workers=2", *protocol, "budget.epochs=0.1")
-    execution = case.machine.execute(case.program(), lambda samples: None)
+    execution = case.machine.execute(make_program(case), lambda samples: None)
     assert execution.workers[0].comm_s == pytest.approx(execution.run_s, rel=0.01)
 
 

@@ -12,7 +12,7 @@ from harness.commands.run.help_page import help_page
 from harness.commands.sweeps.plan import combinations
 from harness.environment import sizes
 from harness.errors import Unexpected, UserError
-from harness.runner.size_check import check_ranks
+from harness.runner.checks.sizes import check_ranks
 from harness.settings.composing import composed, quoted
 
 SMALL = "problem=digits_mlp hardware=sim_ethernet"

@@ -8,8 +8,8 @@ import pytest
 from commands import command
 from composed import setup
 
-from harness.runner.remedies import merge_overrides, suggest_remedy
-from harness.runner.slowdown import find_causes, is_slower
+from harness.runner.advice.remedies import merge_overrides, suggest_remedy
+from harness.runner.advice.slowdown import find_causes, is_slower
 
 SPARSE = "hardware=sim_numa2 problem.synthetic_samples=20000 budget.epochs=2 target.loss=0.55"
 DIGITS = "hardware=sim_ethernet problem=digits_mlp budget.epochs=0.6 target.loss=2.1"

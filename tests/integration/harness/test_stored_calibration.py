@@ -19,12 +19,13 @@ from rich.console import Console
 from hardware.simulated.costs import phases
 from hardware.simulated.costs.compute import Roofline
 from harness.calibration import drift, everything, files, on_demand, parts, storing, twins
+from harness.calibration import in_use as calibrating
 from harness.calibration.constant import Constant
 from harness.compare.labels import differing, settings
 from harness.environment.system import allowed_cpus
 from harness.errors import UserError
 from harness.records import stored_calibration
-from harness.runner import calibrating
+from harness.runner.program.making import make_program
 from harness.runner.run import run_config
 from harness.settings.composing import composed
 from harness.settings.invocation import Invocation, restored
@@ -266,7 +267,7 @@ def test_every_algorithm_needs_the_parts_of_the_phases_that_it_is_charged_for(mo
     for algorithm in sorted({*options("algorithm")} - {"coordinate_descent", "dual_coordinate_descent", "primitives"}):
         case = setup(*DIGITS, f"algorithm={algorithm}", "budget.epochs=0.1")
         labels.clear()
-        assert case.machine.execute(case.program(), lambda samples: None).failure is None
+        assert case.machine.execute(make_program(case), lambda samples: None).failure is None
         charged = {of_kind.get(phases.kind(label), parts.PIPELINES) for label in labels}
         missing[algorithm] = charged - parts.find_needed_parts(case.algorithm, case.problem, case.hardware, 2)
     assert {name: each for name, each in missing.items() if each} == {}

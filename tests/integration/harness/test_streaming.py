@@ -14,10 +14,13 @@ from small_steps import flat_gradient
 from algorithms.flat import flat_parameters
 from harness.errors import UserError, WorkerFailed
 from harness.problems.batch import Batch, message_bytes, packed, unpacked
-from harness.runner.baseline import keep_one_worker, make_baseline, run_key
+from harness.runner.baselines.origin import run_key
+from harness.runner.baselines.setups import keep_one_worker, make_baseline
 from harness.runner.check import check_setup
+from harness.runner.evaluation.snapshots import average_snapshots, evaluate_snapshots
+from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
-from harness.runner.trial import average_snapshots, evaluate_snapshots, execute_setup
+from harness.runner.program.making import make_program
 from harness.terminal.progress import Progress
 from tests.integration.harness.test_problems import OPTIONS, somewhere
 from tests.support.toys import DyingServer, Mean, MeetsAndBeginsAgain
@@ -109,9 +112,9 @@ def test_streamed_bytes_equal_the_rows_plus_the_requests(workers, servers, prefe
 def test_asynchronous_algorithms_spend_the_budget_and_learn(algorithm):
     composed = setup(*MLP, f"algorithm={algorithm}", "algorithm.learning_rate=0.5", "budget.epochs=1.5", STREAMED, SIM,
                      "hardware.num_workers=3", "data.num_servers=2")  # fmt: skip
-    done = composed.machine.execute(composed.program(), lambda samples: None)
+    done = composed.machine.execute(make_program(composed), lambda samples: None)
     assert done.failure is None
-    assert done.observations[-1].samples == composed.program().budget_samples
+    assert done.observations[-1].samples == make_program(composed).budget_samples
     (loss,) = evaluate_snapshots(composed.problem, 0, average_snapshots(done.observations, 3)[0][-1:])
     assert loss["train/loss"] < 0.8 * 2.3  # ln 10 is that of a guess
 
@@ -129,7 +132,7 @@ def test_a_real_asynchronous_run_is_replayed_in_virtual_time():
     chosen += [f"algorithm.batch_size={BATCH}", STREAMED]
     real = execution(*chosen, "hardware=cpu")
     program = setup(*chosen, SIM)
-    repeated = program.machine.execute(replace(program.program(), replay=real.interleavings), lambda samples: None)
+    repeated = program.machine.execute(replace(make_program(program), replay=real.interleavings), lambda samples: None)
     assert real.failure is repeated.failure is None
     mine, other = (done.observations[-1].parameters for done in (repeated, real))
     torch.testing.assert_close(mine, other, rtol=1e-12, atol=1e-13)
@@ -193,7 +196,7 @@ def test_barriers_exclude_servers_and_unused_prefetches_are_dropped(hardware):
     chosen = ["algorithm=parameter_server", STREAMED, f"hardware={hardware}", "hardware.num_workers=2"]
     composed = setup("problem=least_squares", "problem.samples=100", "tracking=none", "budget.epochs=1", *chosen)
     composed = replace(composed, algorithm=MeetsAndBeginsAgain(0.1, 5))
-    done = composed.machine.execute(composed.program(), lambda samples: None)
+    done = composed.machine.execute(make_program(composed), lambda samples: None)
     assert done.failure is None and len(done.workers) == 3
     sizes = done.observations[-1].parameters - composed.problem.build_model(torch.device("cpu"), 0).weight.flatten()
     assert (sizes == 50).all()  # 7 batches of 7, and what was left of a half
@@ -201,7 +204,7 @@ def test_barriers_exclude_servers_and_unused_prefetches_are_dropped(hardware):
 
 def test_ranks_are_named_by_their_role():
     chosen = ["algorithm=parameter_server", "algorithm.num_servers=2", STREAMED, SIM, "hardware.num_workers=1"]
-    program = setup(*MLP, *chosen).program()
+    program = make_program(setup(*MLP, *chosen))
     names = ["worker 0", "server 0 (rank 1)", "server 1 (rank 2)", "data server 0 (rank 3)"]
     assert [program.name_of(rank, 4) for rank in range(4)] == names
     assert program.name_of(0, 4, worker="rank") == "rank 0"
@@ -217,9 +220,9 @@ def test_a_dead_data_server_ends_a_simulated_run():
 def test_a_dead_data_server_ends_a_real_run():
     composed = setup(*MLP, "algorithm=all_reduce", STREAMED, "hardware=cpu", "hardware.num_workers=2")
     composed = replace(composed, problem=DyingServer("float64", 0.1, 1, 0.1, 0.0))
-    assert composed.problem.loss_terms  # as the check before a run does, or workers would gather for the trial passes
+    assert composed.problem.loss_terms  # as the check before a run does, or workers would gather for the dry runs
     begin_s = time.perf_counter()
-    done = composed.machine.execute(composed.program(), lambda samples: None)
+    done = composed.machine.execute(make_program(composed), lambda samples: None)
     assert str(done.failure).startswith("data server 0 (rank 2) (pid ") and "SIGKILL" in str(done.failure)
     assert time.perf_counter() - begin_s < composed.hardware.timeout_s
 

@@ -14,11 +14,11 @@ from harness.compare.labels import settings
 from harness.errors import UserError
 from harness.records.manifest import manifest
 from harness.records.record import Record
+from harness.runner.baselines.trials import MOST_EPOCHS, stop_at_target
+from harness.runner.build import build_setup
 from harness.runner.check import check_setup
 from harness.runner.identity import describe_run
 from harness.runner.run import run_config
-from harness.runner.setup import build_setup
-from harness.runner.tuned import MOST_EPOCHS, stop_at_target
 from harness.settings.composing import composed
 from harness.settings.defaults import Defaults
 from harness.settings.folders import CONF

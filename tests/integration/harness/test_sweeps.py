@@ -17,9 +17,9 @@ from harness.commands.run.resume import continued
 from harness.commands.sweeps import journal, resume
 from harness.commands.sweeps.journal import Ended
 from harness.commands.sweeps.log import redirect_output
+from harness.commands.sweeps.objective import read_objective
 from harness.commands.sweeps.plan import combinations
 from harness.errors import UserError
-from harness.runner.objective import read_objective
 from harness.settings.arguments import without_settings_of_swept
 from harness.settings.varied import folder_name, for_name, parsed, varying
 
@@ -232,7 +232,7 @@ def test_odd_and_long_values_give_safe_and_distinct_folders_and_names():
 
 
 def test_the_objective_is_a_summary_value_or_the_worst_possible(monkeypatch):
-    monkeypatch.setattr("harness.runner.objective.get_worst_objective", lambda: math.inf)
+    monkeypatch.setattr("harness.commands.sweeps.objective.get_worst_objective", lambda: math.inf)
     summary = {"train/loss": 0.5, "run/name": "x", "target/reached": False}
     assert read_objective(summary, "train/loss") == 0.5 and read_objective(summary, "target/time_s") == math.inf
     for key in ("train/los", "run/name"):

@@ -9,8 +9,8 @@ from composed import unchecked
 
 from harness.compare.cells import cells, twins
 from harness.compare.runs import read_runs
-from harness.runner.setup import build_setup
-from harness.runner.twin_command import summarize_twin
+from harness.runner.advice.twin_command import summarize_twin
+from harness.runner.build import build_setup
 from harness.settings.composing import composed
 
 TINY = ["algorithm=gossip", "problem=digits_mlp", "budget.epochs=0.1", "budget.observations=2"]

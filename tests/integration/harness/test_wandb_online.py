@@ -34,7 +34,7 @@ print(upload_comparison(settings, "twins", {"runs": ["ab12"]}, {"error/time": -0
 
 from dataclasses import replace
 from pathlib import Path
-from harness.runner.curves import Curves
+from harness.runner.evaluation.curves import Curves
 from harness.records.record import Record
 
 rows = [{"progress/sample": 10 * number} for number in range(6)]

@@ -11,7 +11,8 @@ from own_models import EVERYTHING, assert_equal, by_pytorch, problem_of
 from safetensors.torch import load_file, save_file
 
 from harness.errors import UserError
-from harness.runner.baseline import keep_one_worker, run_key
+from harness.runner.baselines.origin import run_key
+from harness.runner.baselines.setups import keep_one_worker
 from harness.state.weights import FILE
 
 CPU = torch.device("cpu")

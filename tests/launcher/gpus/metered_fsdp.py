@@ -10,10 +10,10 @@ import torch
 import torch.distributed as dist
 from torch.distributed.fsdp import fully_shard
 
+from hardware.real.backend.metered_work import record_stalls
 from hardware.real.timing import stopwatch
 from hardware.real.timing.breakdown import Ledger, break_down
 from hardware.real.timing.meter import Log, Meter
-from hardware.real.timing.metered_work import record_stalls
 
 
 def read_virtual_time():

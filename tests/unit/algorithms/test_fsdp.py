@@ -14,7 +14,8 @@ from torch.testing._internal.distributed.fake_pg import FakeStore
 from algorithms.parts.step.shards import JoinedShards, shard_of
 from harness.errors import UserError
 from harness.problems.layered import Layered
-from harness.runner.trial import average_snapshots
+from harness.runner.evaluation.snapshots import average_snapshots
+from harness.runner.program.making import make_program
 
 STEPS, GLOBAL_BATCH = 4, 24
 MLP = ["problem=digits_mlp", "problem.dtype=float64", "problem.hidden_sizes=[6, 3]", "budget.observations=2"]
@@ -144,7 +145,7 @@ def test_a_problem_without_layers_is_sharded_too(problem):
     composed, found = setup(*chosen, "algorithm=all_reduce"), []
     for name in ("all_reduce", "fsdp", "fsdp_plain"):
         algorithm = unchecked(*chosen, f"algorithm={name}", "algorithm.batch_size=4").algorithm
-        program = replace(composed.program(), algorithm=algorithm, budget_samples=16, milestones=(16,))
+        program = replace(make_program(composed), algorithm=algorithm, budget_samples=16, milestones=(16,))
         done = composed.machine.execute(program, lambda samples: None)
         assert done.failure is None, done.failure
         found.append(average_snapshots(done.observations, 2)[0][-1].parameters)
@@ -271,7 +272,7 @@ def deep(*overrides):
         "tracking=none",
     )
     problem = Deep("float32", 0.1, 32, 0.1, 0.0)
-    program = replace(composed.program(), problem=problem, budget_samples=128, milestones=(128,))
+    program = replace(make_program(composed), problem=problem, budget_samples=128, milestones=(128,))
     done = composed.machine.execute(program, lambda samples: None)
     assert done.failure is None, done.failure
     return average_snapshots(done.observations, 2)[0][-1].parameters, done

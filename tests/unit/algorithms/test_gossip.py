@@ -11,7 +11,8 @@ from simulated_ranks import results
 from algorithms.parts.mixing.graphs import Exponential, Star
 from algorithms.parts.mixing.matrices import Exchange
 from harness.errors import UserError
-from harness.runner.trial import average_snapshots
+from harness.runner.evaluation.snapshots import average_snapshots
+from harness.runner.program.making import make_program
 
 SMALL = ["problem=least_squares", "problem.samples=240", "problem.features=10", "problem.condition=10.0"]
 SMALL += ["problem.dtype=float64", "budget.epochs=4", "budget.observations=3", "tracking=none"]
@@ -23,7 +24,7 @@ ALL = ["algorithm/mixing=complete", "algorithm.mixing.weighting=uniform", "algor
 def models(*overrides):
     """The average model at every milestone, shape (observations, parameters), and the consensus distances."""
     composed = setup(*SMALL, *STEP, *overrides)
-    done = composed.machine.execute(composed.program(), lambda samples: None)
+    done = composed.machine.execute(make_program(composed), lambda samples: None)
     assert done.failure is None
     observations, spreads = average_snapshots(done.observations, composed.num_workers)
     return torch.stack([seen.parameters for seen in observations]), spreads

@@ -5,6 +5,8 @@ import torch
 from composed import setup
 from oracle import oracle_weights
 
+from harness.runner.program.making import make_program
+
 ROWS = ["problem=logistic_regression", "problem.synthetic_samples=2000", "problem.synthetic_features=500"]
 ONCE = [
     "budget.epochs=1",
@@ -21,7 +23,7 @@ def test_one_worker_equals_scikit_learn(hardware, dtype, tolerance):
     composed = setup(
         "algorithm=hogwild", f"hardware={hardware}", "hardware.num_workers=1", *ROWS, *ONCE, f"problem.dtype={dtype}"
     )
-    execution = composed.hardware.execute(composed.program(), lambda samples: None)
+    execution = composed.hardware.execute(make_program(composed), lambda samples: None)
     rows, labels = composed.problem.rows, composed.problem.labels
     weights = execution.observations[-1].parameters.double()
     torch.testing.assert_close(weights, oracle_weights(rows, labels, "log_loss", 0.5), rtol=0, atol=tolerance)

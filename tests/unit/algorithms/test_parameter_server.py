@@ -10,7 +10,7 @@ from simulated_ranks import SECOND, machine, steady
 from harness.core.contract.interleaving import read
 from harness.core.worker.program import Program
 from harness.errors import UserError, WorkerFailed
-from harness.runner.trial import average_snapshots
+from harness.runner.evaluation.snapshots import average_snapshots
 from harness.sampling.policies import Partitioned
 
 MLP = ["problem=digits_mlp", "problem.dtype=float64", "budget.observations=2", "tracking=none"]

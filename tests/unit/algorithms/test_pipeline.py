@@ -8,7 +8,8 @@ from uniform import Uniform, pipeline, run
 from algorithms.parts.pipeline.micro_batches import compute_sizes, pad_micro_batches
 from algorithms.parts.pipeline.schedules import GPipe, Interleaved, OneFOneB, ZeroBubble, ZeroBubbleV
 from harness.errors import UserError
-from harness.runner.trial import average_snapshots
+from harness.runner.evaluation.snapshots import average_snapshots
+from harness.runner.program.making import make_program
 
 ORDERS = ["gpipe", "one_f_one_b", "interleaved", "zero_bubble", "zero_bubble_v"]
 DEEP = ["problem=digits_mlp", "problem.dtype=float64", "problem.hidden_sizes=[9,8,7,10,6,8,9]", "tracking=none"]
@@ -20,7 +21,7 @@ PIPELINES = [GPipe(), OneFOneB(), Interleaved(2), Interleaved(3), ZeroBubble(1),
 def models(*overrides):
     """What was observed, shape (observations, parameters), and what came of the run."""
     composed = setup(*DEEP, *STEPS, BUDGET, *overrides)
-    done = composed.machine.execute(composed.program(), lambda samples: None)
+    done = composed.machine.execute(make_program(composed), lambda samples: None)
     assert done.failure is None
     seen, _ = average_snapshots(done.observations, composed.num_workers)
     return torch.stack([each.parameters for each in seen]), done
@@ -78,7 +79,7 @@ def test_arbitrary_layers_may_return_views(problem):
     seen = []
     for workers, own in ((1, ["algorithm=sgd"]), (2, split)):
         composed = setup(*chosen, *own, f"hardware.num_workers={workers}")
-        done = composed.machine.execute(composed.program(), lambda samples: None)
+        done = composed.machine.execute(make_program(composed), lambda samples: None)
         assert done.failure is None
         seen.append(average_snapshots(done.observations, workers)[0][-1].parameters)
     torch.testing.assert_close(seen[1], seen[0], rtol=1e-12, atol=1e-14)
@@ -213,4 +214,4 @@ def test_stages_need_no_shape_inference(monkeypatch):
     forward = Uniform.objective
     monkeypatch.setattr(Uniform, "objective", lambda *given: calls.append(len(given[1])) or forward(*given))
     run(pipeline(GPipe(), 4, 20), 2, 2, 1)
-    assert calls.count(5) == 4  # trial passes before the run have other sizes
+    assert calls.count(5) == 4  # dry runs before the run have other sizes

@@ -12,8 +12,8 @@ from torch.utils.checkpoint import checkpoint
 
 from hardware.simulated.devices.device_memory import DeviceMemory
 from harness.errors import UserError
-from harness.problems.fake_tensors import FakeTensors
-from harness.problems.token_losses import of_logits
+from harness.problems.fake.tensors import FakeTensors
+from harness.problems.tokens.losses import of_logits
 from harness.settings.build import build
 
 aten = torch.ops.aten

@@ -11,12 +11,13 @@ import pytest
 import torch
 
 from hardware.real.cores.segment import Segment
+from hardware.real.counters import LocalCounters, SharedCounters
 from hardware.real.timing.breakdown import Ledger, break_down, shares_of
-from hardware.real.timing.counters import LocalCounters, SharedCounters
 from hardware.real.timing.host_clock import HostClock, RunClock
 from hardware.real.timing.meter import ASIDE, NEVER, STALLS, Meter
 from hardware.real.workers.parcel import Parcel
 from harness.core.contract.place import COUNTERS, Observation
+from harness.runner.program.making import make_program
 
 START_S = 1000.0
 
@@ -138,7 +139,7 @@ def test_overlapping_pauses_never_delay_more_than_the_whole_run():
 )
 def test_each_ranks_pauses_delay_the_expected_fraction_of_the_run(chosen, workers, shares):
     ranks = ["hardware=sim_ethernet", f"hardware.num_workers={workers}", "problem=digits_mlp"]
-    assert shares_of(composed.setup(*chosen, *ranks, "tracking=none").program(), 3) == shares
+    assert shares_of(make_program(composed.setup(*chosen, *ranks, "tracking=none")), 3) == shares
 
 
 def test_compute_communication_and_idle_time_sum_to_the_finish_time():

@@ -22,6 +22,7 @@ from harness.errors import Diverged, UserError
 from harness.kernels.access import Access, lock_words
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
 from harness.kernels.sparse_rows import SparseRows
+from harness.runner.program.making import make_program
 from harness.settings.build import build
 
 CONF = Path(__file__).parents[3] / "conf" / "hardware"
@@ -189,7 +190,7 @@ def test_runs_are_identical_whatever_the_host_does():
 def hogwild(*overrides):
     """An execution of Hogwild! on sim_numa2."""
     composed = setup("algorithm=hogwild", "hardware=sim_numa2", "tracking=none", *overrides)
-    done = composed.hardware.execute(composed.program(), lambda samples: None)
+    done = composed.hardware.execute(make_program(composed), lambda samples: None)
     assert done.failure is None
     return done
 
@@ -306,7 +307,7 @@ def test_virtual_time_does_not_depend_on_who_loads_the_data_first(data):
         chosen = ["algorithm=hogwild", "hardware=sim_numa2", "problem=least_squares", "budget.epochs=1"]
     at_once = ["data.prefetch=0"] if data == "streamed" else []
     run = setup("problem=digits_mlp", *chosen, f"data={data}", *at_once, "hardware.num_workers=2", "tracking=none")
-    program = replace(run, problem=replace(run.problem)).program()  # which nobody has looked at
+    program = make_program(replace(run, problem=replace(run.problem)))  # which nobody has looked at
     before = torch.get_rng_state()
     first, second = (run.machine.execute(program, lambda samples: None) for _ in range(2))
     assert first.failure is second.failure is None

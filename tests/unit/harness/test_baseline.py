@@ -11,16 +11,10 @@ from run_folders import write_run
 from algorithms.parts.optimizers.built_in import PlainSGD
 from algorithms.sgd import SGD
 from harness.records.record import Record
-from harness.runner.baseline import (
-    CONSTANT,
-    Reference,
-    References,
-    confirm_references,
-    find_references,
-    make_baseline,
-    make_sequential,
-    run_key,
-)
+from harness.runner.baselines.origin import run_key
+from harness.runner.baselines.references import Reference, References
+from harness.runner.baselines.search import confirm_references, find_references
+from harness.runner.baselines.setups import CONSTANT, make_baseline, make_sequential
 from harness.settings.build import build
 
 SMALL = ["hardware=sim_numa2", "problem=least_squares", "tracking=none"]
@@ -75,8 +69,12 @@ def test_every_setting_that_affects_the_result_is_in_the_baseline_key(change):
 @pytest.mark.parametrize(("baseline", "runs"), [("auto", 0), ("fresh", 2)])
 def test_baseline_fresh_runs_again_a_baseline_that_auto_would_reuse(monkeypatch, tmp_path, baseline, runs):
     ran = []
-    monkeypatch.setattr("harness.runner.baseline._run_reference", lambda wanted, *_: ran.append(wanted.num_workers))
-    monkeypatch.setattr("harness.runner.baseline._read_if_intact", lambda record, target_loss: Reference([], {}))
+    monkeypatch.setattr(
+        "harness.runner.baselines.search._run_reference", lambda wanted, *_: ran.append(wanted.num_workers)
+    )
+    monkeypatch.setattr(
+        "harness.runner.baselines.search._read_if_intact", lambda record, target_loss: Reference([], {})
+    )
     found = SimpleNamespace(find=lambda key: Record(tmp_path))
     find_references(setup("algorithm=hogwild", *SMALL, f"baseline={baseline}"), found, None)
     assert ran == [1] * runs
@@ -85,7 +83,9 @@ def test_baseline_fresh_runs_again_a_baseline_that_auto_would_reuse(monkeypatch,
 @pytest.mark.parametrize("rate", [0, "fast", None])
 def test_a_baseline_whose_files_were_edited_runs_again(monkeypatch, tmp_path, rate):
     ran, rates = [], {"perf__samples_per_s": 5.0, "time__run_s": 2.0}
-    monkeypatch.setattr("harness.runner.baseline._run_reference", lambda wanted, *_: ran.append(wanted.num_workers))
+    monkeypatch.setattr(
+        "harness.runner.baselines.search._run_reference", lambda wanted, *_: ran.append(wanted.num_workers)
+    )
     record = Record(write_run(tmp_path / "run", **rates))
     run = setup("algorithm=hogwild", *SMALL)
     find_references(run, SimpleNamespace(find=lambda key: record), None)
@@ -98,7 +98,7 @@ def test_a_baseline_whose_files_were_edited_runs_again(monkeypatch, tmp_path, ra
 @pytest.mark.parametrize(("loss", "runs"), [(2.0, 0), (2.01, 2)])
 def test_a_baseline_that_began_with_another_loss_runs_again(monkeypatch, loss, runs):
     ran, earlier = [], References(Reference([{"train/loss": 2.0}], {}, is_reused=True), None)
-    monkeypatch.setattr("harness.runner.baseline._run_reference", lambda wanted, *_: ran.append(wanted))
+    monkeypatch.setattr("harness.runner.baselines.search._run_reference", lambda wanted, *_: ran.append(wanted))
     outcome = SimpleNamespace(rows=[{"train/loss": loss}], failure=None)
     confirm_references(earlier, outcome, setup("algorithm=hogwild", *SMALL), None, SimpleNamespace(say=print))
     assert len(ran) == runs
@@ -108,8 +108,10 @@ def test_a_baseline_that_began_with_another_loss_runs_again(monkeypatch, loss, r
 def test_a_disturbed_baseline_of_an_earlier_command_runs_again(monkeypatch, tmp_path, lost, is_own, runs):
     ran, rates = [], {"perf__samples_per_s": 5.0, "time__run_s": 2.0, "perf__disturbed_frac": lost}
     record = Record(write_run(tmp_path / "run", **rates))
-    monkeypatch.setattr("harness.runner.baseline._run_reference", lambda wanted, *_: ran.append(wanted))
-    monkeypatch.setattr("harness.runner.baseline._measured_here", {record.summary()["run/id"]} if is_own else set())
+    monkeypatch.setattr("harness.runner.baselines.search._run_reference", lambda wanted, *_: ran.append(wanted))
+    monkeypatch.setattr(
+        "harness.runner.baselines.search.measured_here", {record.summary()["run/id"]} if is_own else set()
+    )
     index = SimpleNamespace(find=lambda key: record)
     find_references(setup("algorithm=hogwild", *SMALL), index, SimpleNamespace(say=print))
     assert len(ran) == runs

@@ -12,7 +12,7 @@ from harness.kernels import loop
 from harness.kernels.native import borrowed
 from harness.kernels.sparse_linear import HINGE, LOGISTIC, SQUARES, SparseLinearKernel, slope_of
 from harness.kernels.sparse_rows import SparseRows
-from harness.problems.synthetic import sparse_rows
+from harness.problems.built_in.synthetic import sparse_rows
 
 SAMPLES, FEATURES = 500, 300
 

@@ -10,7 +10,7 @@ from harness.core.contract.interleaving import FILE, write
 from harness.errors import UserError
 from harness.records.manifest import RunInfo, git_state, host, manifest, new_run_id, pair_id, run_name, versions
 from harness.records.record import Record
-from harness.runner.baseline import keep_one_worker, make_baseline
+from harness.runner.baselines.setups import keep_one_worker, make_baseline
 from harness.runner.identity import describe_run
 
 INFO = RunInfo("ab12", "real-sgd-cpu-w1-s0", "real", "wall", 1, 0, "p", "q", "g", ["t"], {"seed": 0})

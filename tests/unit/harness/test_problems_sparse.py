@@ -8,8 +8,8 @@ from omegaconf import OmegaConf
 from sklearn.metrics import accuracy_score, log_loss
 
 from harness.errors import UserError
-from harness.problems.logistic_regression import LogisticRegression
-from harness.problems.synthetic import sparse_rows
+from harness.problems.built_in.logistic_regression import LogisticRegression
+from harness.problems.built_in.synthetic import sparse_rows
 
 CPU = torch.device("cpu")
 TRAIN = "1 1:3 2:4\n0 2:1\n1 1:1\n0 3:2\n" * 5

@@ -3,7 +3,7 @@
 import pytest
 from rich.console import Console
 
-from harness.runner.warning import _describe_rise
+from harness.runner.evaluation.warnings import _describe_rise
 from harness.terminal.summary import _doubt, show
 
 TIMED = {"run/id": "1", "speedup/baseline_id": "0", "run/num_workers": 2, "time/clock": "wall"}

@@ -5,7 +5,7 @@ import pytest
 import torch
 
 from harness.errors import UserError
-from harness.problems.synthetic import markov_text
+from harness.problems.built_in.synthetic import markov_text
 from tests.integration.harness.test_problems import CPU, TEXT, problem, small
 
 POEM = "Rosen, Tulpen, Nelken — alle Blumen welken.\n" * 20

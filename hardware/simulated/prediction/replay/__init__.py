@@ -3,7 +3,7 @@
     tape, device    what a rank tells its device, and a device that records and plays it
     steps           replays whole steps, which algorithms declare equal
     passes          replays whole passes over micro-batches, which algorithms declare equal
-    blocks, trial   replay the equal blocks of a model inside the other passes; `signature` says which are equal
+    blocks, dry_run replay the equal blocks of a model inside the other passes; `signature` says which are equal
     bursts, links   evaluate a tape in one loop, with the collectives that have their links to themselves
 
 A block is replayed if it returns one new tensor, keeps no tensor, shares no parameter, and draws no random number in

@@ -1,6 +1,6 @@
 """Replays the blocks of a model: the modules in its `nn.Sequential`s and `nn.ModuleList`s.
 
-A block's `forward` is replaced by one node of autograd that plays the tapes of trial.py. Hooks on the block itself,
+A block's `forward` is replaced by one node of autograd that plays the tapes of dry_run.py. Hooks on the block itself,
 such as FSDP's, still run, and so do those that follow the accumulation of a gradient. All blocks with one signature, on
 all ranks, share a recording.
 """
@@ -16,12 +16,12 @@ from torch import nn
 from typing_extensions import override
 
 from hardware.simulated.prediction.replay import watchers
+from hardware.simulated.prediction.replay.dry_run import BlockPass, DryRun, Release
 from hardware.simulated.prediction.replay.kernel_ends import between_ends, comes_from_matmul, end_before
 from hardware.simulated.prediction.replay.player import Player
 from hardware.simulated.prediction.replay.signature import Signature, is_sharded, positions, positions_read
 from hardware.simulated.prediction.replay.tape import NotRepeatable, Tape
 from hardware.simulated.prediction.replay.tensors import Like
-from hardware.simulated.prediction.replay.trial import BlockPass, Release, Trial
 from harness.environment.torch_private import FakeTensor, tree_leaves, tree_map_only
 
 
@@ -89,7 +89,7 @@ class Blocks:
             del gradient
         else:
             if (key := (like, matmul_s, earlier.dtype, earlier.stride())) not in self.library.additions:
-                with player.device.recording(is_trial=True) as recording:
+                with player.device.recording(is_dry_run=True) as recording:
                     earlier += comes_from_matmul(player.new(like), matmul_s)
                     end_before()
                 self.library.additions[key] = recording.tape
@@ -173,7 +173,7 @@ class Block:
         key = self._number, Like.of(args[0]), others, modes, *[(each.shape, each.dtype) for each in parameters]
         if key not in library.passes or (key in library.by_position and (key, self._positions) not in library.passes):
             with positions_read(self._module) as readers:
-                found = self._trial(args, kwargs, parameters)
+                found = self._record_dry_run(args, kwargs, parameters)
             library.passes[key] = library.passes[key, self._positions] = found
             if readers:
                 library.by_position.add(key)
@@ -182,7 +182,7 @@ class Block:
     def _signature(self) -> Hashable:
         return Signature(self.blocks.player.position).of_forward(self._module, self.__wrapped__)
 
-    def _trial(self, args: tuple, kwargs: dict[str, Any], parameters: list[Any]) -> BlockPass | str:
+    def _record_dry_run(self, args: tuple, kwargs: dict[str, Any], parameters: list[Any]) -> BlockPass | str:
         inputs = _inputs(args, kwargs)
         if any(each is args[0] or each.requires_grad for each in inputs[1:]):
             return "several of its inputs need gradients"
@@ -194,7 +194,7 @@ class Block:
 
         try:
             before = self._signature()
-            found = Trial(self.blocks.player).record(forward, [*map(Like.of, inputs)], parameters)
+            found = DryRun(self.blocks.player).record(forward, [*map(Like.of, inputs)], parameters)
             return found if self._signature() == before else "it changes its own attributes"
         except NotRepeatable as reason:
             return str(reason)

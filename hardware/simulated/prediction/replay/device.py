@@ -107,7 +107,7 @@ class TapedStream(Stream):
     def mark(self) -> Signal:
         if (recording := self.device.writing) is None:
             return super().mark()
-        if recording.is_trial:
+        if recording.is_dry_run:
             recording.spoil("it uses streams")
         signal = super().mark()
         recording.tape.entries.append(Record(self, recording.events.setdefault(signal, object())))
@@ -141,12 +141,12 @@ class TapedDevice(StreamDevice):
         self.launch_s = launch_s
 
     @contextmanager
-    def recording(self, is_trial: bool = False, is_step: bool = False) -> Iterator[Recording]:
-        """Record the work of a block. A trial leaves no trace on the clock, in the memory or in another recording."""
+    def recording(self, is_dry_run: bool = False, is_step: bool = False) -> Iterator[Recording]:
+        """Record the work of a block. A dry run leaves no trace on the clock, in the memory or in another recording."""
         before = self.writing
         peak_bytes = self.memory.peak_bytes
-        known = {*self.memory._sizes} if is_trial else set()
-        self.writing = self.memory.recording = recording = Recording(is_trial, is_step)
+        known = {*self.memory._sizes} if is_dry_run else set()
+        self.writing = self.memory.recording = recording = Recording(is_dry_run, is_step)
         begun_bytes = self.memory.now_bytes
         try:
             yield recording
@@ -154,7 +154,7 @@ class TapedDevice(StreamDevice):
                 recording.spoil("it leaves a collective in flight")
         finally:
             self.writing = self.memory.recording = before
-            if is_trial:
+            if is_dry_run:
                 self.memory.recording = None
                 for key in self.memory._sizes.keys() - known:  # what it has left behind
                     self.memory._change(key, 0)
@@ -175,7 +175,7 @@ class TapedDevice(StreamDevice):
     def start(
         self, collective: Collective | Message, tensors: Sequence[torch.Tensor], call: Callable[[], Any]
     ) -> dist.Work:
-        """Record a collective or a message that fills `tensors`, and `call` it unless this is a trial."""
+        """Record a collective or a message that fills `tensors`, and `call` it unless this is a dry run."""
         recording = self.writing
         assert recording is not None
         stream = self._recorded_stream()
@@ -184,7 +184,7 @@ class TapedDevice(StreamDevice):
         )
         recording.pending.add(collective)
         with self.unrecorded():
-            work = None if recording.is_trial else call()
+            work = None if recording.is_dry_run else call()
         return _RecordedWork(self, collective, tensors, work)
 
     def wait(self, collective: Collective | Message) -> None:
@@ -199,13 +199,13 @@ class TapedDevice(StreamDevice):
             self.writing.spoil(why)
 
     def _recorded_stream(self) -> Stream | None:
-        return None if self.writing is not None and self.writing.is_trial else self.current_stream()
+        return None if self.writing is not None and self.writing.is_dry_run else self.current_stream()
 
     @override
     def charge(self, launch_s: float, run_s: float) -> None:
         if (recording := self.writing) is not None and not self._engine.current.uncharged:
             recording.tape.entries.append(Charge(self._recorded_stream(), launch_s, run_s))
-            if recording.is_trial:
+            if recording.is_dry_run:
                 return
         super().charge(launch_s, run_s)
 
@@ -218,7 +218,7 @@ class TapedDevice(StreamDevice):
 
     @override
     def issue_to(self, stream: Stream) -> None:
-        if self.writing is not None and self.writing.is_trial:
+        if self.writing is not None and self.writing.is_dry_run:
             self.spoil("it uses streams")
         super().issue_to(stream)
 

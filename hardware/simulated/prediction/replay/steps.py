@@ -7,10 +7,10 @@ all others. Its collectives are called again each time, so a step is slowed by w
 from collections import Counter
 from collections.abc import Callable, Hashable
 
+from hardware.simulated.prediction.replay.dry_run import without_python_randomness
 from hardware.simulated.prediction.replay.kernel_ends import end_before
 from hardware.simulated.prediction.replay.player import Player
 from hardware.simulated.prediction.replay.tape import Tape
-from hardware.simulated.prediction.replay.trial import without_python_randomness
 
 _RECORDED = range(1, 3)  # the steps, counted from 0, that are recorded until one can be played
 

@@ -112,7 +112,7 @@ class Recording:
     """A tape that is being written.
 
     Args:
-        is_trial: whether the work only goes onto the tape, and not to the device as well.
+        is_dry_run: whether the work only goes onto the tape, and not to the device as well.
         is_step: whether the work is a whole step, in which passes may be recorded and played.
 
     Attributes:
@@ -122,9 +122,9 @@ class Recording:
         spoiled: why the tape cannot be played; "" if it can.
     """
 
-    def __init__(self, is_trial: bool, is_step: bool = False) -> None:
+    def __init__(self, is_dry_run: bool, is_step: bool = False) -> None:
         self.tape = Tape()
-        self.is_trial = is_trial
+        self.is_dry_run = is_dry_run
         self.is_step = is_step
         self.made: dict[int, int] = {}
         self.pending: set[Collective | Message] = set()
@@ -132,18 +132,18 @@ class Recording:
         self.spoiled = ""
 
     def spoil(self, why: str) -> None:
-        """Note that the work does something that a tape cannot hold. A trial ends at once."""
+        """Note that the work does something that a tape cannot hold. A dry run ends at once."""
         self.spoiled = self.spoiled or why
-        if self.is_trial:
+        if self.is_dry_run:
             raise NotRepeatable(why)
 
     def changed(self, key: int, before_bytes: int, after_bytes: int) -> None:
-        """Note the new size of a storage. A trial leaves out the storages that it has not made."""
+        """Note the new size of a storage. A dry run leaves out the storages that it has not made."""
         if not before_bytes or key in self.made:
             self.made[key] = after_bytes
             if not after_bytes:
                 del self.made[key]
-        elif self.is_trial:
+        elif self.is_dry_run:
             return
         self.tape.hold(after_bytes - before_bytes)
 

@@ -9,7 +9,7 @@ from composed import unchecked
 from own_models import Architecture, Own, assert_equal, by_twinclock, checked, problem_of
 from torch import nn
 
-from harness.problems.llama import Llama
+from harness.problems.built_in.llama import Llama
 
 FUSED = "algorithm=parallel_3d", "algorithm.fused=true", "algorithm.micro_batches=1", "hardware=cpu"
 

@@ -19,7 +19,8 @@ from harness.deprecated.mesh_shape import Groups, world_group
 from harness.deprecated.split_steps import hold_stages
 from harness.errors import UserError
 from harness.rules import given_settings
-from harness.runner.evaluation import average_snapshots
+from harness.runner.evaluation.snapshots import average_snapshots
+from harness.runner.program.making import make_program
 
 HSDP = (SHARD, "algorithm.shard_size=2")
 PREFETCH = "algorithm.prefetch=1"
@@ -128,14 +129,14 @@ class ChangesGradient(Parallel3D):
 def test_a_step_that_would_ignore_a_changed_gradient_is_refused():
     setup, _ = mesh(2, 1, 1)(checked, made(short_chain))
     setup = replace(setup, algorithm=ChangesGradient(**vars(setup.algorithm)))
-    failure = setup.machine.execute(setup.program(), lambda samples: None).failure
+    failure = setup.machine.execute(make_program(setup), lambda samples: None).failure
     assert "replica.step() cannot follow replica.gradient()" in str(failure)
 
 
 def train_subclass(split, subclass, *settings):
     setup, _ = split(checked, made(short_chain), *settings)
     setup = replace(setup, algorithm=subclass(**vars(setup.algorithm)))
-    execution = setup.machine.execute(setup.program(), lambda samples: None)
+    execution = setup.machine.execute(make_program(setup), lambda samples: None)
     assert execution.failure is None, execution.failure
     return average_snapshots(execution.observations, setup.num_workers)[0][-1].parameters
 

@@ -20,7 +20,7 @@ from harness.core.checkpoints.spent import Spent
 from harness.errors import UserError
 from harness.records.index import RunIndex
 from harness.records.record import Record
-from harness.runner.resume_rules import explain_rollback
+from harness.runner.resume.rules import explain_rollback
 
 RUN = ["algorithm=all_reduce", "algorithm/optimizer=adam", "algorithm.learning_rate=0.01", "algorithm.batch_size=6"]
 RUN += ["problem=least_squares", "problem.samples=100", "problem.features=3", "problem.dtype=float64"]

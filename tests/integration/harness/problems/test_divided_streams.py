@@ -22,6 +22,7 @@ from harness.core.checkpoints.attempt import Attempt
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError
 from harness.problems.streams.stream import Stream
+from harness.runner.program.making import make_program
 
 SEEDED = ["Files", "OnlyLoaders", "ByEnvironment", "WithEpochs", "OwnGenerator", "Stateful", "StatefulIterator"]
 SEEDED += ["CountsEpochs"]
@@ -163,7 +164,7 @@ def test_every_algorithm_trains_on_its_shares(name, monkeypatch):
     more = ["hardware=sim_numa2"] * (name in NATIVE) + [NEEDS["tensor_parallel"], "algorithm.batch_size=8"]
     monkeypatch.setattr("harness.problems.streams.stream._WINDOW_SAMPLES", 1)
     setup = sharded("StatefulSamples", name, *more, "budget.steps=12")[0]
-    budget = setup.program().budget_samples
+    budget = make_program(setup).budget_samples
     before = divided_streams.Stateful.reads
     execution = executed(setup)
     assert execution.failure is None and execution.observations[-1].samples == budget

@@ -6,7 +6,7 @@ from own_losses import problem_of
 from torch import nn
 from torch.utils.data import TensorDataset
 
-from harness.problems.custom.supervised import EVALUATION_BYTES
+from harness.problems.users.custom.supervised import EVALUATION_BYTES
 
 SAMPLES = 200
 BATCH_SIZE = 8
@@ -19,7 +19,7 @@ def evaluate(model):
     problem = problem_of(
         model.double(), TensorDataset(inputs, labels), nn.CrossEntropyLoss(), minibatch_size=BATCH_SIZE
     )
-    problem.evaluate(model.eval())  # its trial passes are not counted
+    problem.evaluate(model.eval())  # its dry runs are not counted
     expected = nn.functional.cross_entropy(model(inputs), labels).item()
     sizes = []
     model.register_forward_pre_hook(lambda _, arguments: sizes.append(len(arguments[0])))

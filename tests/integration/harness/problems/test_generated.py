@@ -8,8 +8,8 @@ from composed import unchecked
 
 from harness.core.contract.place import Observation
 from harness.data_files import kept
-from harness.problems import generated, matrix_completion, sparse_linear
-from harness.runner.evaluation import Evaluator, evaluate_snapshots, join_snapshots
+from harness.problems.built_in import generated, matrix_completion, sparse_linear
+from harness.runner.evaluation.snapshots import Evaluator, evaluate_snapshots, join_snapshots
 
 ROWS = ["problem.synthetic_samples=300", "problem.synthetic_features=40", "problem.synthetic_nonzeros_per_sample=9"]
 RATINGS = ["problem.synthetic_users=30", "problem.synthetic_items=20", "problem.synthetic_ratings=200"]

@@ -9,7 +9,8 @@ from composed import setup
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from harness.kernels.minibatch import count_work, is_pass
-from harness.problems.svm import LinearSVM
+from harness.problems.built_in.svm import LinearSVM
+from harness.runner.program.making import make_program
 
 ROWS = ["problem.synthetic_samples=200", "problem.synthetic_features=40", "problem.synthetic_nonzeros_per_sample=6"]
 RATINGS = ["problem.synthetic_users=30", "problem.synthetic_items=20", "problem.synthetic_ratings=200"]
@@ -154,7 +155,7 @@ def test_a_compiled_loss_has_the_same_gradients():
 def simulate(name, algorithm, *overrides):
     steps = ["algorithm.batch_size=10", "algorithm.learning_rate=0.1", "budget.epochs=1", "budget.observations=1"]
     chosen = setup(*PROBLEMS[name], *COMMON, f"algorithm={algorithm}", "hardware.num_workers=2", *steps, *overrides)
-    execution = chosen.machine.execute(chosen.program(), lambda samples: None)
+    execution = chosen.machine.execute(make_program(chosen), lambda samples: None)
     assert execution.failure is None, execution.failure
     return chosen, execution
 

@@ -24,10 +24,11 @@ from harness.api.objects import as_settings
 from harness.core.checkpoints.attempt import Attempt
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError
-from harness.problems.custom.supervised import Supervised
 from harness.problems.streams import stream as streams
 from harness.problems.streams.stream import Stream
-from harness.runner.baseline import keep_one_worker
+from harness.problems.users.custom.supervised import Supervised
+from harness.runner.baselines.setups import keep_one_worker
+from harness.runner.program.making import make_program
 
 SAME_AS = {"UsedUp": "Finite", "NeedsGroup": "Endless", "generator": "Endless"}  # a plain loop cannot read these
 KINDS = ["Endless", "Finite", "Sized", "OwnGenerator", "GlobalGenerators", "ByRank", *SAME_AS, "Unlabelled"]
@@ -90,7 +91,7 @@ def test_every_algorithm_spends_its_budget_on_a_stream_or_is_refused(name):
         return
     setup = composed("ByRank", name, *more)[0]
     execution = executed(setup)
-    assert execution.failure is None and execution.observations[-1].samples == setup.program().budget_samples
+    assert execution.failure is None and execution.observations[-1].samples == make_program(setup).budget_samples
 
 
 UNEVEN = ["local_sgd algorithm.period=8", "parameter_server", "hogwild hardware=sim_numa2", "ad_psgd", "pipedream"]
@@ -106,14 +107,14 @@ def test_workers_that_drift_apart_train_on_each_sample_once(algorithm, monkeypat
 
     def noting(problem, samples):
         rows = gather(problem, samples)
-        if len(samples) == 6:  # trial passes have other sizes
+        if len(samples) == 6:  # dry runs have other sizes
             assert torch.equal(rows[0], torch.stack([sample(each)[0] for each in samples.tolist()]))
             seen.update(samples.tolist())
         return rows
 
     monkeypatch.setattr(Supervised, "gather", noting)
     weights(setup)
-    assert sorted(seen) == [*range(setup.program().budget_samples)] and len({*seen.values()}) == 1
+    assert sorted(seen) == [*range(make_program(setup).budget_samples)] and len({*seen.values()}) == 1
 
 
 @settings(max_examples=15, deadline=None)

@@ -4,7 +4,7 @@ import pytest
 import torch
 from torch.utils.data import TensorDataset
 
-from harness.problems.custom.batches import Batches
+from harness.problems.users.custom.batches import Batches
 
 
 @pytest.mark.parametrize(

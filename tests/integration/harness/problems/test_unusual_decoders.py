@@ -8,6 +8,7 @@ from torch import nn
 
 from harness.errors import UserError
 from harness.problems.outline import shapes_of
+from harness.runner.program.making import make_program
 
 CONTEXT = 64
 WINDOW = 16
@@ -27,7 +28,7 @@ def predict(folder, kind, config, algorithm="ddp"):
     problem = f"model={folder / 'config.json'}", "fake=true", "dtype=bfloat16", f"context={CONTEXT}"
     usual = f"algorithm={algorithm}", "algorithm.batch_size=1", "hardware=sim_dgx", "hardware.num_workers=2"
     run = setup("problem=huggingface", *(f"problem.{each}" for each in problem), *usual, "tracking=none")
-    execution = run.machine.execute(run.program(), lambda samples: None)
+    execution = run.machine.execute(make_program(run), lambda samples: None)
     if execution.failure:
         raise execution.failure
     return run, execution
@@ -44,7 +45,7 @@ def test_heads_of_different_sizes_are_predicted_and_counted(tmp_path, kind):
     assert run.problem.flops_per_sample == 6 * CONTEXT * (weights + attention)
 
 
-@pytest.mark.parametrize("algorithm", ["ddp", "megatron"])  # only the second has a trial pass
+@pytest.mark.parametrize("algorithm", ["ddp", "megatron"])  # only the second has a dry run
 def test_a_configuration_with_which_transformers_fails_is_refused(tmp_path, algorithm):
     with pytest.raises(UserError, match=r"problem\.model=.* fails in DeepseekV2.*check its config\.json"):
         predict(tmp_path, "deepseek_v2", {"num_key_value_heads": 4, "num_experts_per_tok": None}, algorithm)

@@ -7,13 +7,13 @@ import pytest
 from trained_runs import curve, write_baseline, write_trained
 
 import twinclock
+from harness.commands.sweeps.objective import read_objective
 from harness.commands.tune import lines
 from harness.commands.tune.answer import Contest
 from harness.commands.tune.cases import baselines_of, rows_of
 from harness.commands.tune.study import Winner
 from harness.records.record import Record
-from harness.runner.objective import read_objective
-from harness.runner.tuned import try_setup
+from harness.runner.baselines.trials import try_setup
 from harness.target import HOLDING_GROWTH, Target
 from harness.tuning.learning_rate import RateSearch
 from harness.tuning.trials import BATCH, RATE, Result, driven

@@ -14,7 +14,8 @@ from algorithms.parts.compression.power_sgd import PowerSGD
 from algorithms.parts.compression.quantization import QSGD, Half, Sign
 from algorithms.parts.compression.sparsification import RandomK, TopK
 from harness.errors import UserError
-from harness.runner.trial import average_snapshots, evaluate_snapshots
+from harness.runner.evaluation.snapshots import average_snapshots, evaluate_snapshots
+from harness.runner.program.making import make_program
 
 WORKERS = 3
 SHAPES = (6, 4), (5, 3)  # outputs and inputs of the layers of a model, which has biases too
@@ -155,7 +156,7 @@ def test_uncompressed_vectors_are_averaged_in_place(monkeypatch):
 
 def loss(*overrides):
     composed = setup(*CONVEX, *overrides)
-    done = composed.machine.execute(composed.program(), lambda samples: None)
+    done = composed.machine.execute(make_program(composed), lambda samples: None)
     assert done.failure is None, done.failure
     observations, _ = average_snapshots(done.observations, composed.num_workers)
     return evaluate_snapshots(composed.problem, 0, observations)[-1]["train/loss"], composed.problem.target_loss

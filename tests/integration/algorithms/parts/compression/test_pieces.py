@@ -20,6 +20,7 @@ from algorithms.parts.compression.power_sgd import PowerSGD
 from algorithms.parts.compression.quantization import QSGD, Half, Sign
 from algorithms.parts.compression.sparsification import RandomK, TopK
 from harness.errors import UserError
+from harness.runner.program.making import make_program
 
 FLOAT4 = Float4(False, 4, "all_gather")
 SPARSE = BlockTopK(True, 1.0, 8, 6, same_fraction=True, bits=None, dct=False, mean_over="workers")
@@ -205,7 +206,7 @@ class Threshold(Sign):
 def test_a_compressor_that_reads_values_of_fake_tensors_is_named_in_the_error():
     composed = setup_of("algorithm=all_reduce", "problem.layers=1")
     composed = replace(composed, algorithm=replace(composed.algorithm, compression=Threshold(False)))
-    failure = composed.machine.execute(composed.program(), lambda samples: None).failure
+    failure = composed.machine.execute(make_program(composed), lambda samples: None).failure
     assert re.search(r"Threshold.encode, at \S*test_pieces.py:\d+, needs the values of a tensor", str(failure))
 
 

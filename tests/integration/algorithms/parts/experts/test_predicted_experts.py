@@ -12,6 +12,7 @@ from algorithms.parts.experts.load import Load
 from harness.problems.experts.grouped import through_experts
 from harness.problems.experts.modules import RoutedExperts, sizes_of_experts
 from harness.problems.outline import shapes_of
+from harness.runner.program.making import make_program
 from harness.terminal.predicted import predicted
 
 WIDTH, HIDDEN, EXPERTS, CHOICES, TOKENS, LAYERS = 256, 128, 16, 4, 512, 2
@@ -51,7 +52,7 @@ def setup_of(tmp_path):
 
 
 def executed(run, **settings):
-    execution = replace(run.machine, **settings).execute(run.program(), lambda samples: None)
+    execution = replace(run.machine, **settings).execute(make_program(run), lambda samples: None)
     assert execution.failure is None, vars(execution.failure)
     return execution
 

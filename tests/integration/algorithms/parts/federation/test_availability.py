@@ -11,6 +11,7 @@ from simulated_ranks import execute, results
 from algorithms.parts.federation.availability import Periodic, Timetable, Trace
 from algorithms.parts.federation.clients import ClientTrainer
 from harness.errors import UserError
+from harness.runner.program.making import make_program
 
 CLIENTS = ["problem=least_squares", "problem.dtype=float64", "problem.samples=60", "problem.features=4"]
 CLIENTS += ["tracking=none", "algorithm.num_clients=6", "algorithm.local_epochs=1", "budget.observations=1"]
@@ -108,9 +109,11 @@ def test_a_real_run_with_availability_is_replayed_in_virtual_time(algorithm):
     chosen = [*algorithm, "algorithm/availability=periodic", "algorithm.availability.period_s=0.01"]
     chosen += ["algorithm.availability.share=0.3", "hardware.num_workers=2"]
     real, simulated = (setup(*chosen, f"hardware={hardware}") for hardware in ("cpu", "sim_ethernet"))
-    first = real.machine.execute(real.program(), lambda samples: None)
+    first = real.machine.execute(make_program(real), lambda samples: None)
     assert first.failure is None and sum(len(each.times) for each in first.interleavings) > 2
-    again = simulated.machine.execute(replace(simulated.program(), replay=first.interleavings), lambda samples: None)
+    again = simulated.machine.execute(
+        replace(make_program(simulated), replay=first.interleavings), lambda samples: None
+    )
     assert again.failure is None
     torch.testing.assert_close(
         again.observations[-1].parameters, first.observations[-1].parameters, rtol=1e-12, atol=1e-13

@@ -16,7 +16,7 @@ from torch.optim import lr_scheduler as lr
 
 from algorithms.parts.optimizers.schedules import Linear, WarmupStableDecay
 from harness.errors import UserError
-from harness.runner.baseline import make_baseline
+from harness.runner.baselines.setups import make_baseline
 from tests.integration.algorithms.test_resume import NEEDS
 
 

@@ -18,8 +18,9 @@ from own_models import (
 )
 from torch.utils.checkpoint import checkpoint
 
-from hardware.simulated.prediction.known_error import Cluster, known_error, why_unchecked
+from hardware.simulated.prediction.known_error import Cluster, find_unchecked, known_error
 from harness.errors import UserError
+from harness.runner.program.making import make_program
 
 SERVER = "algorithm=parameter_server"
 ROUNDS = [SERVER, "algorithm.consistency=synchronous"]
@@ -93,8 +94,8 @@ def test_synchronous_servers_answer_buckets_while_others_arrive():
 def test_only_servers_that_answer_buckets_state_the_error_against_byteps(buckets, basis):
     words = "problem=digits_mlp hardware=sim_gpu_ethernet algorithm.servers_on=own_hosts"
     chosen = setup(*ROUNDS, *words.split(), f"algorithm.push_buckets={buckets}")
-    unchecked = why_unchecked(chosen.program(), period=1, has_slow_links=True)
-    found = known_error([chosen.hardware.compute], (), 0.0, unchecked, "", "convolutional", Cluster(2, uses_tcp=True))
+    unchecked = find_unchecked(make_program(chosen), period=1, has_slow_links=True)
+    found = known_error([chosen.hardware.compute], (), 0.0, unchecked, [], "convolutional", Cluster(2, uses_tcp=True))
     assert basis in found["predicted/error_basis"]
 
 
@@ -109,7 +110,7 @@ class Reentrant(Own):
 
 def test_a_gradient_that_grows_after_its_bucket_has_left_is_refused():
     chosen, _ = checked(problem_of(Architecture(), kind=Reentrant), SERVER, "algorithm.push_buckets=2")
-    failure = chosen.machine.execute(chosen.program(), lambda samples: None).failure
+    failure = chosen.machine.execute(make_program(chosen), lambda samples: None).failure
     assert isinstance(failure, UserError) and "algorithm.push_buckets=1" in str(failure)
 
 

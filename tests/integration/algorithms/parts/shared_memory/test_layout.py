@@ -14,7 +14,7 @@ from harness.errors import UserError
 from harness.kernels.access import LOCKING
 from harness.kernels.sparse_linear import LOGISTIC, SQUARES, SparseLinearKernel
 from harness.kernels.sparse_rows import SparseRows
-from harness.problems.synthetic import sparse_rows
+from harness.problems.built_in.synthetic import sparse_rows
 from tests.support.toys import ToyKernel, program
 
 ROWS = ["problem=logistic_regression", "problem.synthetic_samples=1000", "problem.synthetic_features=300"]

@@ -17,7 +17,8 @@ from algorithms.parts.shared_memory.replicas import MERGES, SHARING, Merged
 from harness.environment.system import allowed_cpus
 from harness.kernels.access import LOCKING, Access, lock_words
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
-from harness.problems.synthetic import sparse_rows
+from harness.problems.built_in.synthetic import sparse_rows
+from harness.runner.program.making import make_program
 from tests.support.counting import CountKernel
 
 UPDATES = 50_000
@@ -68,7 +69,7 @@ def test_real_locks_lose_no_increment_even_with_more_workers_than_cores(locking)
             words = lock_words(locking, 3)
             CountKernel([[0, 2]], 3).warm_up(torch.zeros(3, dtype=torch.float64), Access(locking, words))
 
-    program = composed.program()
+    program = make_program(composed)
     object.__setattr__(program, "algorithm", Counting(**vars(composed.algorithm)))
     execution = composed.hardware.execute(program, impatient())
     assert execution.failure is None
@@ -112,7 +113,7 @@ def way(sharing, merge, locking):
 def test_one_worker_equals_scikit_learn(hardware, sharing, merge, locking):
     composed, oracle = of_one_worker(hardware)
     algorithm = replace(composed.algorithm, sharing=sharing, merge=merge, locking=locking)
-    execution = composed.hardware.execute(replace(composed.program(), algorithm=algorithm), lambda samples: None)
+    execution = composed.hardware.execute(replace(make_program(composed), algorithm=algorithm), lambda samples: None)
     assert execution.failure is None and execution.metrics.get("async/lost_frac", 0.0) == 0.0
     weights = execution.observations[-1].parameters
     # 1,800 updates and 6 merges of weights below 4, each rounded to 2^-53 of the weight: at worst 8e-13 apart
@@ -126,7 +127,7 @@ def test_lost_updates_are_not_reported_for_replicas_per_node(workers, known):
     """Workers of the node go on with it; one that has it for itself loses nothing."""
     options = ["hardware=numa2", f"hardware.num_workers={workers}", "algorithm.locking=global_mutex", "budget.epochs=1"]
     composed = setup("algorithm=hogwild", *ROWS, *ONCE, *options, "algorithm.sharing=replica_per_node")
-    execution = composed.hardware.execute(composed.program(), lambda samples: None)
+    execution = composed.hardware.execute(make_program(composed), lambda samples: None)
     assert execution.failure is None
     assert {key: value for key, value in execution.metrics.items() if key.startswith("async/")} == known
 
@@ -150,7 +151,7 @@ def test_replicas_learn_what_sequential_sgd_learns(hardware, sharing, merge):
     composed = setup(
         "algorithm=hogwild", *ROWS, *ONCE, *options, f"algorithm.sharing={sharing}", f"algorithm.merge={merge}"
     )
-    execution = composed.hardware.execute(composed.program(), lambda samples: None)
+    execution = composed.hardware.execute(make_program(composed), lambda samples: None)
     assert execution.failure is None
     last = execution.observations[-1]
     assert last.samples == 6 * composed.problem.num_samples
@@ -215,7 +216,7 @@ def test_quantized_models_learn(hardware, precision):
         *ONCE,
         f"algorithm.precision={precision}",
     )
-    execution = composed.hardware.execute(composed.program(), lambda samples: None)
+    execution = composed.hardware.execute(make_program(composed), lambda samples: None)
     assert execution.failure is None
     model = composed.problem.build_model(torch.device("cpu"), 0)
     weights = execution.observations[-1].parameters

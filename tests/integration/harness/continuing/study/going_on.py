@@ -6,7 +6,7 @@ import torch
 from torch.optim.lr_scheduler import StepLR
 
 from algorithms.base import Algorithm
-from harness.problems.least_squares import LeastSquares
+from harness.problems.built_in.least_squares import LeastSquares
 
 
 @dataclass(frozen=True)

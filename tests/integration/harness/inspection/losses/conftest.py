@@ -2,7 +2,7 @@
 
 import pytest
 
-from harness.problems.custom import supervised
+from harness.problems.users.custom import supervised
 
 
 @pytest.fixture(autouse=True)

@@ -87,11 +87,11 @@ def test_the_loss_includes_tasks_that_never_occur_in_the_same_batch():
         assert problem.evaluate(model)["train/loss"] == pytest.approx(float(tasks(model(INPUTS), targets)), abs=1e-12)
 
 
-def test_a_loss_term_that_the_trial_pass_has_not_seen_stops_the_run(monkeypatch):
+def test_a_loss_term_that_the_dry_run_has_not_seen_stops_the_run(monkeypatch):
     monkeypatch.setattr(base, "INSPECTED_SAMPLES", 4)
     targets = VALUES.masked_fill(~RARE[:, None] & (torch.arange(4) == 0), torch.nan)
     data = [*zip(INPUTS, targets, strict=True)]
-    with pytest.raises(AssertionError, match=r"was not computed in the trial passes.*problem\.counting=never"):
+    with pytest.raises(AssertionError, match=r"was not computed in the dry runs.*problem\.counting=never"):
         SPLITS["all_reduce"](by_twinclock, problem_of(network(), data, tasks))
     by_samples = problem_of(network(), data, tasks, counting="never")
     assert any("counting=never" in note for note in SPLITS["all_reduce"](checked, by_samples)[1])
@@ -115,7 +115,7 @@ def test_a_loss_may_run_another_line_of_code_in_eval_mode():
         assert problem.evaluate(model)["train/loss"] == pytest.approx(float(loss(model(INPUTS), labels)), abs=1e-12)
 
 
-def test_the_trial_pass_terminates_for_a_loss_with_rejection_sampling():
+def test_the_dry_run_terminates_for_a_loss_with_rejection_sampling():
     def ranking(scores, labels):
         negatives = labels.clone()
         while (clashes := negatives == labels).any():

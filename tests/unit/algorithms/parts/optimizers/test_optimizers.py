@@ -7,6 +7,7 @@ from composed import execution, setup
 
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Momentum
 from harness.errors import UserError
+from harness.runner.program.making import make_program
 from harness.settings.build import build
 
 MLP = ["problem=digits_mlp", "problem.dtype=float64", "budget.epochs=0.5", "budget.observations=2", "tracking=none"]
@@ -31,7 +32,7 @@ def last(*overrides):
 def by_torch(optimizer):
     """The same steps on the module's own parameters."""
     run = setup(*MLP, "algorithm=sgd")
-    program = run.program()
+    program = make_program(run)
     model = run.problem.build_model(torch.device("cpu"), 0)
     steps = TORCH[optimizer](model.parameters())
     rows = run.data.sequence(run.data.share(run.problem.num_samples, program.budget_samples, 0, (0,)), 2000, 0)

@@ -10,6 +10,7 @@ from algorithms.parts.pipeline.balance import count_parameters, partition_layers
 from algorithms.parts.pipeline.stages import find_units, split_into_stages
 from algorithms.parts.split_models.local_parameters import flat_indices, local_parameters
 from harness.problems.outline import outlines
+from harness.runner.program.making import make_program
 
 CHAINS = [[1.0] * 7, [3.0, 1.0, 1.0, 1.0, 3.0], [5.0, 1.0, 0.0, 0.0, 2.0, 2.0], [0.1, 0.2, 0.3, 0.4, 0.5, 0.6, 0.7]]
 
@@ -70,7 +71,7 @@ def cuts(balance, hidden_sizes, *extra):
     overrides = ["algorithm=pipeline", "hardware=sim_ethernet", "hardware.num_workers=2", "problem=digits_mlp"]
     overrides += [f"problem.hidden_sizes={hidden_sizes}", f"algorithm.balance={balance}", "tracking=none", *extra]
     composed = setup(*overrides, "budget.epochs=0.02", "budget.observations=1")
-    done = composed.machine.execute(composed.program(), lambda samples: None)
+    done = composed.machine.execute(make_program(composed), lambda samples: None)
     assert done.failure is None
     return [len(seen.parameters) for seen in sorted(done.observations, key=lambda seen: seen.member)]
 

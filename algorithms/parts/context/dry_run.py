@@ -1,0 +1,144 @@
+"""Tests context parallelism by a dry run in one process, before the run.
+
+The unsplit model runs once. Each block then runs again on the last rank's positions, with the attention outputs of the
+unsplit run standing in for the other ranks. The split is right if that gives the same queries, keys, values and
+outputs. A convolution over positions fails this, and so does a block that counts positions from 0.
+"""
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor, nn
+
+from algorithms.parts.context.arguments import POSITIONS, cut_arguments, find_positioned_modules, hidden_of, with_hidden
+from algorithms.parts.context.attention import Call, with_attention
+from algorithms.parts.context.chunks import Chunks
+from algorithms.parts.context.plan import context_plan, refuse_context
+from algorithms.parts.split_models.trace import trace_of
+from harness.errors import UserError
+from harness.problems.base import Problem
+from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
+
+_POSITIONS = f"compute positions outside of the blocks, or by `{POSITIONS}` (docs/guides/splitting.md)"
+
+
+class Sizes(NamedTuple):
+    """The length of a sequence, and the numbers of heads in the calls of attention."""
+
+    length: int
+    heads: frozenset[int]
+
+
+@cached_on_problem
+def find_sizes(problem: Problem, chunks: Chunks) -> Sizes | None:
+    """Run the dry run, and return the sizes that it saw; None if the pass does not fit into a GPU's memory.
+
+    Raises:
+        UserError: if a rank with these chunks would not compute its part of the unsplit result.
+    """
+    names = context_plan(problem).blocks
+    draws = trace_of(problem).draws
+    with suppress(torch.OutOfMemoryError), dry_run_model(problem, needs_values=True) as model, torch.no_grad():
+        dry_run = _DryRun(names, chunks)
+        for name in draws:  # dropout masks would differ between the two passes
+            model.get_submodule(name).training = False
+        for name in names:
+            block = model.get_submodule(name)
+            block.forward = partial(dry_run.block, name, block, block.forward)
+            for zeros in (each for each in block.parameters() if each.is_floating_point() and not each.any()):
+                # zero-initialised weights would hide what their layer does after training begins
+                zeros.data = 0.1 * torch.randn_like(zeros)
+        if problem.loss(model, first_samples(problem)).isnan():
+            refuse_context(f"the outputs of blocks before {names[-1]} to be used by the next block alone")
+        return Sizes(dry_run.length, frozenset(dry_run.heads))
+    return None
+
+
+class _DryRun:
+    """Runs each block unsplit and split. The model gets NaN between blocks, to expose other uses of their outputs."""
+
+    def __init__(self, names: Sequence[str], chunks: Chunks) -> None:
+        self._names = names
+        self._chunks = chunks
+        self._name = ""
+        self._recorded = deque[tuple[Call, Tensor]]()
+        # the NaN stand-in that a block has returned to the model, and the block's true output
+        self._passed: tuple[Tensor, Tensor] | None = None
+        self.length = 0
+        self.heads = set[int]()
+
+    def block(self, name: str, module: nn.Module, forward: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        hidden = self._input(name, args[0] if args else None)
+        self._name = name
+        self.length = hidden.shape[1]
+        output = with_attention(self._record, forward, hidden.clone(), *args[1:], **kwargs)
+        whole = hidden_of(output)
+        if not isinstance(whole, Tensor) or whole.shape[:2] != hidden.shape[:2]:
+            refuse_context(f"blocks that return a tensor with the positions of their input, and {name} does not")
+        if self.length % self._chunks.count == 0:  # otherwise the caller refuses this sequence length
+            own = self._again(module, forward, hidden, (args[1:], kwargs))
+            self._compare(own, self._chunks.cut(whole), "mixes positions outside of attention")
+        self._recorded.clear()
+        if name == self._names[-1]:
+            self._passed = None
+            return output
+        self._passed = torch.full_like(whole, torch.nan), whole
+        return with_hidden(output, self._passed[0])
+
+    def _input(self, name: str, given: Any) -> Tensor:
+        if not isinstance(given, Tensor) or given.dim() < 3:
+            shape = "(batch, positions, width)"
+            refuse_context(f"blocks whose first argument has the shape {shape}, and that of {name} has not")
+        if name == self._names[0] and self._passed is None:
+            return given
+        if self._passed is None or given is not self._passed[0]:
+            fix = "move what lies between them into a block"
+            refuse_context(f"each block to get the output of the one before it, and {name} does not", fix)
+        return self._passed[1]
+
+    def _again(self, module: nn.Module, forward: Callable[..., Any], hidden: Tensor, others: Any) -> Any:
+        before = {each: getattr(each, POSITIONS) for each in find_positioned_modules(module.modules())}
+        for each in before:
+            vars(each)[POSITIONS] = self._chunks.positions
+        try:
+            args, kwargs = cut_arguments(others, self._chunks, self.length)
+            return hidden_of(with_attention(self._replay, forward, self._chunks.cut(hidden), *args, **kwargs))
+        except torch.OutOfMemoryError:
+            raise
+        except (RuntimeError, ValueError, IndexError, AssertionError) as error:
+            if isinstance(error, UserError):
+                raise
+            cause = str(error).partition("\n")[0]
+            refuse_context(f"blocks that can compute a part of a sequence, and {self._name} fails ({cause})")
+        finally:
+            for each, function in before.items():
+                vars(each)[POSITIONS] = function
+
+    def _record(self, call: Call) -> Tensor:
+        if not all(each.dim() == 4 and each.shape[2] == self.length for each in call[:3]):
+            shape = f"(batch, heads, {self.length} positions, head size)"
+            refuse_context(f"self-attention of the shape {shape}, and {self._name} has keys of {tuple(call.key.shape)}")
+        self.heads.add(call.query.shape[1])
+        output = call._replace(dropout_p=0.0).run()
+        self._recorded.append((call, output))
+        return output.clone()
+
+    def _replay(self, call: Call) -> Tensor:
+        whole, output = self._recorded.popleft()
+        mask = call.attn_mask
+        expected = whole.attn_mask
+        if (mask is None) != (expected is None) or (mask is not None and not torch.equal(mask, expected)):  # type: ignore[arg-type]
+            fix = "use is_causal=True, or pass the mask to the block"
+            refuse_context(f"the mask of the whole sequence, and {self._name} makes its own", fix)
+        for own, full in zip(call[:3], whole[:3], strict=True):
+            self._compare(own, self._chunks.cut(full, 2), "encodes or mixes positions before attention")
+        return self._chunks.cut(output.transpose(1, 2)).transpose(1, 2)
+
+    def _compare(self, found: Tensor, expected: Tensor, fault: str) -> None:
+        tolerance = max(1e-5, torch.finfo(expected.dtype).eps ** 0.5)
+        if found.shape != expected.shape or not (found - expected).norm() <= tolerance * expected.norm():
+            refuse_context(f"blocks that treat each position by itself, and {self._name} {fault}", _POSITIONS)

@@ -1,0 +1,188 @@
+"""Tests a tensor plan by a dry run in one process, before the run.
+
+The unsplit model runs once, and its activations at split modules are recorded. It then runs as the last rank would:
+column-parallel modules return only that rank's features, and the recording stands in for the other ranks. A plan is
+right if that changes neither activations nor gradients. A softmax or a norm across sharded features fails this.
+"""
+
+import sys
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from typing import Any
+
+import torch
+from torch import nn
+
+from algorithms.parts.split_models.trace import record_trace, trace_of
+from algorithms.parts.tensor_parallel.fused_shards import fused_shard
+from algorithms.parts.tensor_parallel.plan import (
+    FUSED,
+    final_columns,
+    fused_ratios,
+    plan_of,
+    resize_heads_,
+    shards_loss,
+)
+from harness.errors import UserError
+from harness.inspection.gradients import COMPARED, backward_without_memory
+from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
+from harness.problems.layered import Layered
+from harness.problems.structure.tensor_styles import LATENT, PARTIAL, ROW
+from harness.state.parameters import trainable
+from harness.state.random_streams import forked_generators
+
+Hook = Callable[[str, torch.Tensor], torch.Tensor]
+
+_RULE = (
+    "between a column and a row, use only operators on single features or heads, and take sizes from the activations"
+)
+
+
+@cached_on_problem
+def why_plan_is_wrong(problem: Layered, degree: int) -> str | None:
+    """Return why the plan gives a wrong result on `degree` ranks, and the fix; "" if the plan is right.
+
+    The result is None if the dry run does not fit into the memory of a GPU.
+    """
+    with suppress(torch.OutOfMemoryError):
+        return _tried(problem.without_chunks(), degree)
+    return None
+
+
+def _tried(problem: Layered, degree: int) -> str:
+    plan = plan_of(problem)
+    rank = _OneRank(problem, degree, degree - 1)
+    with (
+        dry_run_model(problem, needs_values=True) as model,
+        _hooked(problem, _without_draws(problem, model), rank.record, rank.record),
+    ):
+        expected = _gradients(problem, model)
+    # A fresh model, since a pass in train mode may change buffers.
+    with dry_run_model(problem, needs_values=True) as model:
+        resize_heads_(model, plan, degree)
+        try:
+            with _hooked(problem, _without_draws(problem, model), rank.shard, rank.unshard):
+                found = _gradients(problem, model)
+        except torch.OutOfMemoryError:
+            raise
+        except (RuntimeError, ValueError, IndexError, AssertionError, UserError) as error:
+            cause = str(error).partition("\n")[0]
+            return f"the model fails once {rank.last}.weight is split ({cause}): {_RULE}"
+    # Some gradients are pure rounding noise.
+    floor = 1e-2 * max((each.norm() for each in expected.values()), default=0.0)
+    for name, gradient in reversed(expected.items()):
+        is_partial = plan.get(name.rpartition(".")[0]) == PARTIAL
+        if is_partial and LATENT not in plan.values() and gradient.any() and torch.equal(found[name], gradient):
+            return f'every rank has the full gradient of {name}: remove the style "partial" from its module'
+        if not is_partial and not _is_close(found[name], gradient, floor):
+            return f'each rank would get only one term of the gradient of {name}: give its module the style "partial"'
+    return ""
+
+
+@cached_on_problem
+def sharded_draws(problem: Layered, degree: int) -> dict[str, set[bool]]:
+    """Return for each module that draws random tensors whether they are sharded: {True}, {False} or both."""
+    if not trace_of(problem).draws:
+        return {}
+    first = _OneRank(problem, degree, 0)  # rank 0 has the largest shard of a vocabulary
+    with dry_run_model(problem) as model:
+        resize_heads_(model, plan_of(problem), degree)
+        with _hooked(problem, model, first.take, lambda name, x: torch.cat([x] * degree, -1)):
+            draws = record_trace(problem.without_chunks(), model).draws
+    unsplit = trace_of(problem).draws
+    return {name: {a != b for a, b in zip(draws.get(name, ()), unsplit[name], strict=False)} for name in unsplit}
+
+
+class _OneRank:
+    """Hooks that record the unsplit pass, and hooks that repeat it as one rank."""
+
+    def __init__(self, problem: Layered, degree: int, rank: int) -> None:
+        self._ratios = {name: fused_ratios(problem, style) for name, style in plan_of(problem).items()}
+        self._rank = rank
+        self._degree = degree
+        self.last = next(iter(self._ratios))
+        self._latents = {name for name, style in plan_of(problem).items() if style == LATENT}
+        self._recorded: dict[str, deque[torch.Tensor]] = defaultdict(deque)
+
+    def record(self, name: str, full: torch.Tensor) -> torch.Tensor:
+        kept = full.clone()
+        self._recorded[name].append(kept)
+        if kept.requires_grad:
+            kept.retain_grad()
+        return kept.clone()
+
+    def take(self, name: str, full: torch.Tensor) -> torch.Tensor:
+        if name in self._latents:
+            return full
+        return fused_shard(full, full.dim() - 1, self._rank, self._degree, self._ratios.get(name, (1,)))
+
+    def shard(self, name: str, full: torch.Tensor) -> torch.Tensor:
+        self.last = name
+        recorded = self._recorded[name].popleft()
+        if name in self._latents:  # a latent stays replicated, and gets the gradient of all ranks' heads
+            if full.requires_grad:
+                full.register_hook(lambda _: recorded.grad)
+            return full
+        if full.requires_grad:
+            full.register_hook(lambda gradient: self._completed(name, self.take(name, gradient), recorded.grad))
+        return self.take(name, full)
+
+    def unshard(self, name: str, shard: torch.Tensor) -> torch.Tensor:
+        recorded = self._recorded[name].popleft().detach()
+        expected = self.take(name, recorded)
+        if shard.shape != expected.shape or not _is_close(shard, expected):
+            raise UserError(f"{f'the input of {name}' if name else 'its output'} is not a shard of the unsplit one")
+        return self._completed(name, shard, recorded)
+
+    def _completed(self, name: str, shard: torch.Tensor, full: Any) -> torch.Tensor:
+        return full.index_copy(-1, self.take(name, torch.arange(full.shape[-1], device=full.device)), shard)
+
+
+@contextmanager
+def _hooked(problem: Layered, model: nn.Module, shard: Hook, unshard: Hook) -> Iterator[None]:
+    """Apply `shard` where activations become sharded, and `unshard` where they become replicated again."""
+
+    def after(hook: Hook, name: str, module: nn.Module, inputs: Any, output: torch.Tensor) -> torch.Tensor:
+        return hook(name, output)
+
+    def before(name: str, module: nn.Module, inputs: Any) -> torch.Tensor:
+        return unshard(name, inputs[0])
+
+    def at_end(module: nn.Module, inputs: Any, output: Any) -> torch.Tensor:
+        return unshard("", getattr(output, "logits", output))
+
+    final = final_columns(problem, model)
+    ends_sharded = isinstance(model, nn.Sequential) or shards_loss(problem)
+    with ExitStack() as hooks:
+        for name, style in plan_of(problem).items():
+            module = model.get_submodule(name)
+            if style in (*FUSED, LATENT) and (ends_sharded or name not in final):
+                hooks.enter_context(module.register_forward_hook(partial(after, shard, name)))
+            elif style == ROW and not isinstance(module, nn.Embedding):
+                hooks.enter_context(module.register_forward_pre_hook(partial(before, name)))
+        if final and ends_sharded:
+            hooks.enter_context(
+                (model[-1] if isinstance(model, nn.Sequential) else model).register_forward_hook(at_end)
+            )
+        yield
+
+
+def _without_draws(problem: Layered, model: nn.Module) -> nn.Module:
+    """Put the modules that draw dropout masks into eval mode, since the masks' shapes differ between passes."""
+    for name in trace_of(problem).draws:
+        model.get_submodule(name).training = False
+    return model
+
+
+def _gradients(problem: Layered, model: nn.Module) -> dict[str, torch.Tensor]:
+    with forked_generators(0):
+        losses = [problem.loss(model, first_samples(problem))]
+        found = backward_without_memory(model, losses, COMPARED if problem.is_large else sys.maxsize)
+    return {name: found[name] for name in trainable(model) if name in found}
+
+
+def _is_close(found: torch.Tensor, expected: torch.Tensor, floor: Any = 0.0) -> bool:
+    tolerance = max(1e-3, 8 * torch.finfo(expected.dtype).eps)
+    return bool((found - expected).norm() <= tolerance * (expected.norm() + floor))

@@ -1,0 +1,374 @@
+"""A `torch.distributed` backend that records the times and the payload of operations, over gloo or NCCL.
+
+Unmodified code (`dist.all_reduce`, DistributedDataParallel, FSDP) runs on it. The calls below are timed, and all others
+pass through untimed. `breakdown.py` matches the records of all ranks.
+
+Workers on the CPUs of one host may pass most operations through shared memory instead (`hardware/real/transport`).
+An NCCL group also has a gloo group, for tensors on the CPU and for messages that NCCL cannot carry (`routes.py`).
+
+The payload is the size of the tensors that a rank contributes. Every rank has one in all-reduce, all-gather,
+reduce-scatter, all-to-all and send. In a broadcast or scatter only the root has one, and in a reduce or gather every
+rank but the root. A group of one rank has no payload.
+"""
+
+# mypy: disable-error-code="attr-defined, override, call-arg"
+# torch's type stubs lack half of these methods and give the others overloads that torch.distributed never calls.
+
+import warnings
+from collections.abc import Iterable, Sequence
+from contextlib import nullcontext
+from dataclasses import dataclass
+from datetime import timedelta
+from itertools import chain
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch import Tensor
+from torch.distributed.distributed_c10d import AllgatherOptions
+
+from hardware import routes
+from hardware.real.backend import staging
+from hardware.real.backend.libraries import Connections, Gloo, Nccl
+from hardware.real.backend.metered_work import MeteredWork, record_stalls
+from hardware.real.timing.meter import ANYONE, Log, Meter
+from hardware.real.timing.stopwatch import stopwatch_of
+from hardware.real.transport.group import SharedGroup
+from hardware.real.transport.progress import Progress
+from hardware.real.workers import gloo_threads
+from harness.errors import UserError
+
+LOOPBACK = "127.0.0.1"
+NO_CONNECTIONS = Connections()
+
+
+@dataclass(frozen=True)
+class GroupOptions:
+    """The options that torch passes to a backend, for a group that torch does not manage.
+
+    Args:
+        store: the store in which the ranks find each other.
+        group_rank, group_size: the rank, and the number of ranks.
+        group_id: the name of the group.
+        timeout: the time after which an operation fails.
+        global_ranks_in_group: the group's ranks in the run; empty if it has all.
+    """
+
+    store: dist.Store
+    group_rank: int
+    group_size: int
+    group_id: str
+    timeout: timedelta
+    global_ranks_in_group: Sequence[int] = ()
+
+
+class MeteredGroup(dist.ProcessGroup):
+    """One rank's handle on a group over gloo or NCCL, with measurements.
+
+    Args:
+        options: the store, rank, size and name, as torch passes them to a backend.
+        meter: records the operations.
+        timeout_s: the time after which an operation fails.
+        device: the device of this worker's tensors.
+        name: the library, "gloo" or "nccl".
+        address: the address at which gloo listens; by default it is reachable only on this machine.
+        connections: the connections that NCCL opens in advance.
+        progress: this process's operations in shared memory; None if all are the library's.
+    """
+
+    def __init__(
+        self,
+        options: Any,
+        meter: Meter,
+        timeout_s: float,
+        device: torch.device,
+        name: str,
+        address: str = LOOPBACK,
+        connections: Connections = NO_CONNECTIONS,
+        progress: Progress | None = None,
+    ) -> None:
+        super().__init__(options.group_rank, options.group_size)
+        timeout = min(options.timeout, timedelta(seconds=timeout_s))
+        ranks = options.global_ranks_in_group or range(options.group_size)
+        if any(rank in connections.on_cpus for rank in ranks):  # NCCL needs a GPU on every rank
+            name = "gloo"
+            store = options.store.underlying_store  # torch's last prefix names the device, in which the ranks differ
+            options = GroupOptions(store, options.group_rank, options.group_size, options.group_id, timeout, ranks)
+        self._name = name
+        self._device = device
+        self._on_gpu = device.type != "cpu"
+        self._routes = routes.Routes(connections.pairs if name == "nccl" else (), ranks, options.group_rank)
+        self.nccl: Nccl | None = None
+        with connections.untimed() if name == "nccl" else nullcontext():
+            self._gloo = Gloo(options, timeout, address)
+            if name == "nccl":
+                self.nccl = Nccl(options, timeout, device)
+                self.nccl.connect(self._routes.direct_peers)
+        gloo_threads.arrange_new()
+        self._shared = SharedGroup(progress, self._gloo.backend, timeout.total_seconds()) if progress else None
+        library = self.nccl or self._gloo
+        self._register_backend(torch.device(device.type), library.kind, library.backend)
+        self._set_default_backend(library.kind)
+        self._own_rank = options.group_rank
+        self._alone = options.group_size == 1
+        self._meter = meter
+        self._group = options.group_id
+        self._log = meter.collectives.setdefault(options.group_id, Log())
+
+    def getBackendName(self) -> str:
+        """Return the name of the library."""
+        return self._name
+
+    def allreduce(self, tensors: list[Tensor], opts: Any = None) -> dist.Work:
+        """Reduce tensors, and leave the result on every rank."""
+        return self._collective("allreduce", tensors, opts or dist.AllreduceOptions(), tensors)
+
+    def allreduce_coalesced(self, tensors: list[Tensor], opts: Any = None) -> dist.Work:
+        """Run several all-reduces as one."""
+        opts = opts or dist.AllreduceCoalescedOptions()
+        return self._collective("allreduce_coalesced", tensors, opts, tensors)
+
+    def broadcast(self, tensors: list[Tensor], opts: Any = None) -> dist.Work:
+        """Copy the root's tensor to every rank."""
+        opts = opts or dist.BroadcastOptions()
+        return self._collective("broadcast", self._at_root(tensors, opts), opts, tensors)
+
+    def reduce(self, tensors: list[Tensor], opts: Any) -> dist.Work:
+        """Reduce tensors on the root."""
+        return self._collective("reduce", self._off_root(tensors, opts), opts, tensors)
+
+    def allgather(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any = None) -> dist.Work:
+        """Copy every rank's tensor to every rank."""
+        return self._collective("allgather", inputs, opts or AllgatherOptions(), outputs, inputs)
+
+    def all_gather_single(self, output: Tensor, input: Tensor, opts: Any = None) -> dist.Work:
+        """Copy every rank's tensor to every rank, in one buffer."""
+        opts = opts or AllgatherOptions()
+        return self._collective("_allgather_base", [input], opts, output, input)
+
+    def all_gather_single_coalesced(self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None) -> dist.Work:
+        """Run several all-gathers as one."""
+        opts = opts or AllgatherOptions()
+        return self._collective("all_gather_single_coalesced", inputs, opts, outputs, inputs)
+
+    def gather(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any) -> dist.Work:
+        """Copy every rank's tensor to the root."""
+        return self._collective("gather", self._off_root(inputs, opts), opts, outputs, inputs)
+
+    def gather_single(self, output: Tensor, input: Tensor, opts: Any) -> dist.Work:
+        """Gather into one tensor on the root; torch has this from 2.14 on."""
+        return self.gather([[*output.view(-1, *input.shape)]] if self.rank() == opts.rootRank else [], [input], opts)
+
+    def scatter(self, outputs: list[Tensor], inputs: list[list[Tensor]], opts: Any) -> dist.Work:
+        """Copy one of the root's tensors to each rank."""
+        sent = self._at_root(chain.from_iterable(inputs), opts)
+        return self._collective("scatter", sent, opts, outputs, inputs)
+
+    def reduce_scatter(self, outputs: list[Tensor], inputs: list[list[Tensor]], opts: Any = None) -> dist.Work:
+        """Reduce tensors, and leave a shard of the result on each rank."""
+        opts = opts or dist.ReduceScatterOptions()
+        return self._collective("reduce_scatter", chain.from_iterable(inputs), opts, outputs, inputs)
+
+    def reduce_scatter_single(self, output: Tensor, input: Tensor, opts: Any = None) -> dist.Work:
+        """Reduce tensors, and leave a shard of the result on each rank, in one buffer."""
+        opts = opts or dist.ReduceScatterOptions()
+        return self._collective("_reduce_scatter_base", [input], opts, output, input)
+
+    def reduce_scatter_single_coalesced(
+        self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None
+    ) -> dist.Work:
+        """Run several reduce-scatters as one."""
+        opts = opts or dist.ReduceScatterOptions()
+        return self._collective("reduce_scatter_single_coalesced", inputs, opts, outputs, inputs)
+
+    def alltoall(self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None) -> dist.Work:
+        """Copy a part of every rank's tensors to each rank."""
+        return self._collective("alltoall", inputs, opts or dist.AllToAllOptions(), outputs, inputs)
+
+    def all_to_all_single(
+        self, output: Tensor, input: Tensor, output_splits: list[int], input_splits: list[int], opts: Any = None
+    ) -> dist.Work:
+        """Copy a part of every rank's tensor to each rank, in one buffer."""
+        opts = opts or dist.AllToAllOptions()
+        return self._collective("alltoall_base", [input], opts, output, input, output_splits, input_splits)
+
+    def barrier(self, opts: Any = None) -> dist.Work:
+        """Wait for every rank."""
+        opts = opts or dist.BarrierOptions()
+        if self.nccl is not None:
+            opts.device_ids = [self._device.index]
+        return self._collective("barrier", (), opts)
+
+    def send(self, tensors: list[Tensor], destination: int, tag: int) -> dist.Work:
+        """Send a message to one rank."""
+        if self._shared is None:
+            gloo_threads.give_way()  # a message leaves only once gloo's thread has read that the receiver is ready
+        return self._message("send", tensors, destination, tag)
+
+    def recv(self, tensors: list[Tensor], source: int, tag: int) -> dist.Work:
+        """Receive a message from one rank."""
+        return self._message("recv", tensors, source, tag)
+
+    def recv_anysource(self, tensors: list[Tensor], tag: int) -> dist.Work:
+        """Receive a message from the rank that sends first."""
+        return self._message("recv_anysource", tensors, None, tag)
+
+    def batch(self, operations: list[dist.P2POp]) -> list[dist.Work]:
+        """Start the messages of `batch_isend_irecv`, and return their handles. The NCCL messages end together."""
+        if self._shared is not None:
+            return self._start_sends_first(operations)
+        direct = [each for each in operations if self._routes.is_direct(each.group_peer, each.tag)]
+        works = {each: routes.begin(each) for each in operations if each not in direct}
+        if direct:
+            assert self.nccl is not None
+            messages = [(each.op is dist.irecv, _on_gpu(each.tensor), each.group_peer) for each in direct]
+            places = [self._start("recv" if gets else "send", [tensor], peer, 0) for gets, tensor, peer in messages]
+            work = self.nccl.batch(messages)
+            for each, place in zip(direct, places, strict=True):
+                works[each] = MeteredWork(work, self._meter, self._meter.messages, place)
+        return [works[each] for each in operations]
+
+    def _start_sends_first(self, operations: list[dist.P2POp]) -> list[dist.Work]:
+        """Start a batch in shared memory, so that the peers can copy this rank's messages while it copies theirs."""
+        works = {}
+        for name, function in (("send", dist.isend), ("recv", dist.irecv)):
+            for each in operations:
+                if each.op is function:
+                    works[each] = self._message(name, [each.tensor], each.group_peer, each.tag)
+        return [works[each] for each in operations]
+
+    def _message(self, name: str, tensors: list[Tensor], peer: int | None, tag: int) -> dist.Work:
+        place = self._start(name, tensors, peer, tag)
+        receives = name != "send"
+        handle = self._shared.start_message(not receives, tensors, peer, tag) if self._shared else None
+        if handle is not None:
+            log = self._meter.messages
+            if handle.is_done:  # this call has done all the copying, so no wait would count it as communication
+                self._meter.finish(log, place)
+            return MeteredWork(handle, self._meter, log, place)
+        call = getattr(self._gloo.backend, name)
+        arguments = (tag,) if peer is None else (peer, tag)
+        if not self._on_gpu:
+            work = call(tensors, *arguments)
+        elif self._routes.is_direct(peer, tag):
+            assert self.nccl is not None and peer is not None
+            work = self.nccl.message(receives, _on_gpu(tensors[0]), peer)
+        else:
+            self._meter.count_host_bytes(0 if receives else _count_bytes(tensors))
+            work = staging.message(call, receives, tensors, *arguments)
+        return MeteredWork(work, self._meter, self._meter.messages, place)
+
+    def _start(self, name: str, tensors: list[Tensor], peer: int | None, tag: int) -> int:
+        """Record that a message begins, and return its place in the log."""
+        size_bytes = _count_bytes(tensors)
+        other = ANYONE if peer is None else peer
+        sends = name == "send"
+        route = (self._own_rank, other) if sends else (other, self._own_rank)
+        call = name, size_bytes, self._group, tag, *route
+        return self._meter.start(self._meter.messages, size_bytes if sends else 0, call)
+
+    def _collective(self, name: str, sent: Iterable[Tensor], opts: Any, *arguments: Any) -> dist.Work:
+        meter = self._meter
+        log = self._log
+        size_bytes = _count_bytes(sent)
+        place = meter.start(log, 0 if self._alone else size_bytes, (name, size_bytes))
+        work = self._run_shared(self._shared, name, place, opts, arguments) if self._shared else None
+        if work is not None:
+            return work
+        library = self._gloo if self.nccl is None or _is_on_cpu(arguments) else self.nccl
+        if staged := self._on_gpu and library is self._gloo:
+            meter.count_host_bytes(0 if self._alone else size_bytes)
+        call = library.collective(name)
+        work = staging.collective(call, *arguments, opts) if staged else call(*arguments, opts)
+        if opts.asyncOp and not staged:
+            meter.leave_running(log, place, name)
+            self._watch_end(work, place)
+            return MeteredWork(work, meter, log, place)
+        if work is not None:  # NCCL returns no handle for an operation on the caller's own stream
+            work.wait()
+        meter.finish(log, place)
+        return work
+
+    def _run_shared(self, shared: SharedGroup, name: str, place: int, opts: Any, arguments: Any) -> Any:
+        """Run a collective in shared memory and return its `Work`, or return None if it is left to gloo."""
+        meter = self._meter
+        log = self._log
+        blocks = not opts.asyncOp
+        handle = shared.start_collective(name, opts, arguments, blocks)
+        if handle is None:
+            return None
+        if handle.is_done:  # the caller has done all the work, and no later wait will block it
+            meter.finish(log, place)
+            return staging.DoneWork(handle.result()) if blocks else MeteredWork(handle, meter, log, place)
+        meter.record_stall_since(log, place)  # the caller itself has copied and reduced what it could
+        meter.leave_running(log, place, name)
+        handle.call_when_done(lambda: meter.complete(log, place))
+        return MeteredWork(handle, meter, log, place)
+
+    def _watch_end(self, work: dist.Work, place: int) -> None:
+        """Record when an asynchronous collective of the library ends."""
+        try:
+            future = work.get_future()
+        except RuntimeError:  # some of gloo's coalesced operations have no future: they end when `wait` returns
+            return
+        meter = self._meter  # the callback must not keep the group alive, or the library's thread might destroy it
+        log = self._log
+        future.add_done_callback(lambda _: meter.complete(log, place))
+        if self._shared is not None:
+            self._shared.hold_barriers(future)
+
+    def _at_root(self, tensors: Iterable[Tensor], opts: Any) -> Iterable[Tensor]:
+        return tensors if opts.rootRank == self._own_rank else ()
+
+    def _off_root(self, tensors: Iterable[Tensor], opts: Any) -> Iterable[Tensor]:
+        return () if opts.rootRank == self._own_rank else tensors
+
+
+def init_metered_group(
+    store: dist.Store,
+    rank: int,
+    num_workers: int,
+    timeout_s: float,
+    device: torch.device,
+    name: str,
+    address: str = LOOPBACK,
+    connections: Connections = NO_CONNECTIONS,
+    progress: Progress | None = None,
+) -> Meter:
+    """Make a metered group the default process group, and meter later groups too; see `MeteredGroup`."""
+    meter = Meter(stopwatch_of(device, name))
+    if device.type == "cuda" and name == "nccl":
+        meter.stream = torch.cuda.current_stream(device)
+    record_stalls(meter)
+    routes.hand_batches_to_groups()
+    # `MeteredGroup.barrier` chooses its device itself
+    warnings.filterwarnings("ignore", r"barrier\(\): using the device under current context")
+    dist.Backend.register_backend(
+        "metered",
+        lambda options, _: MeteredGroup(options, meter, timeout_s, device, name, address, connections, progress),
+        extended_api=True,
+        devices=[device.type],
+    )
+    timeout = timedelta(seconds=timeout_s)
+    dist.init_process_group("metered", store=store, rank=rank, world_size=num_workers, timeout=timeout)
+    return meter
+
+
+def _is_on_cpu(value: Any) -> bool:
+    """Return whether a tensor, or any tensor in nested lists, is on the CPU."""
+    if isinstance(value, list | tuple):
+        return any(map(_is_on_cpu, value))
+    return isinstance(value, Tensor) and value.is_cpu
+
+
+def _on_gpu(tensor: Tensor) -> Tensor:
+    if tensor.is_cpu:
+        raise UserError(
+            "a message between ranks of Preflight.direct_pairs goes over NCCL, and this tensor is on the CPU: move it "
+            "to worker.device, or give the message a tag other than 0"
+        )
+    return tensor
+
+
+def _count_bytes(tensors: Iterable[Tensor]) -> int:
+    return sum(tensor.nbytes for tensor in tensors)

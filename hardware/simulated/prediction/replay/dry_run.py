@@ -1,0 +1,195 @@
+"""Records the forward and the backward pass of a block on an input of its own, off the clock.
+
+In a real pass others decide how long the block's input, its output and their gradients live, and where the gradients of
+its parameters go. So the backward pass is recorded as tapes with handovers between them, at which the player does that
+with real tensors.
+"""
+
+import random
+import weakref
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Literal
+
+import numpy as np
+import torch
+from typing_extensions import override
+
+from hardware.simulated.prediction.replay import watchers
+from hardware.simulated.prediction.replay.kernel_ends import end_before, matmul_s
+from hardware.simulated.prediction.replay.player import Player
+from hardware.simulated.prediction.replay.tape import NotRepeatable, Recording, Tape
+from hardware.simulated.prediction.replay.tensors import Like, storage_key
+from hardware.simulated.torch_backend.values import is_fake
+
+Release = (
+    int | Literal["output", "gradient"]
+)  # the block no longer needs its n-th input, its output or that one's gradient
+Handover = Release | tuple[int, Like, float | None]  # or a parameter's number, its complete gradient, and `matmul_s`
+
+
+@dataclass(eq=False)
+class BlockPass:
+    """The recorded passes of a block.
+
+    Attributes:
+        saves: the inputs, and perhaps "output", that the backward pass needs.
+        backward: the tapes of the backward pass, each with the handover that follows it, or None.
+        gradient: the gradient of the output, as recorded.
+        input_gradient: None if the input gets none.
+        collected_bytes: what a collecting mode has seen the forward pass keep; see watchers.py.
+    """
+
+    forward: Tape
+    output: Like
+    saves: set[Release] = field(default_factory=set)
+    backward: list[tuple[Tape, Handover | None]] = field(default_factory=list)
+    gradient: Like | None = None
+    input_gradient: Like | None = None
+    collected_bytes: int = 0
+
+
+class DryRun:
+    """One recording of a block."""
+
+    def __init__(self, player: Player) -> None:
+        self._player = player
+        self._watched = dict[Release, weakref.ref]()
+        self._found: BlockPass | None = None
+        self._recording: Recording
+
+    def record(
+        self, forward: Callable[..., Any], likes: Sequence[Like], parameters: Sequence[torch.Tensor]
+    ) -> BlockPass:
+        """Return the passes of a block, given its forward pass as a function of the tensors that it takes.
+
+        Only the first of these may need a gradient.
+
+        Raises:
+            NotRepeatable: if they leave something behind, or do what a tape cannot hold.
+        """
+        like = likes[0]
+        anchor = like._replace(dtype=torch.float32, shape=torch.Size(), stride=(), storage_bytes=4, offset=0).new()
+        anchor.requires_grad_(like.requires_grad)
+        with (
+            self._player.device.recording(is_dry_run=True) as self._recording,
+            without_python_randomness(self._recording),
+        ):
+            try:
+                found, end = self._forward(forward, likes, anchor)
+                if end is not None:
+                    self._found = found
+                    self._backward(end, [anchor] if like.requires_grad else [], parameters)
+            finally:
+                end_before()
+                self._cut(None)
+                self._found = None
+            if self._recording.made:
+                raise NotRepeatable("it keeps tensors")
+        return found
+
+    def _forward(
+        self, forward: Callable[..., Any], likes: Sequence[Like], anchor: torch.Tensor
+    ) -> tuple[BlockPass, Any]:
+        inputs = _Ends.apply(anchor, partial(self._watch, 0, likes[0]), self._input_gradient)
+        version = inputs._version
+        recording = self._recording
+        before_bytes = watchers.collected_bytes()
+        output = forward(inputs, *[self._watch(number, like) for number, like in enumerate(likes) if number])
+        end_before(output)
+        if not is_fake(output) or output._is_view() or inputs._version != version:
+            raise NotRepeatable("it returns no new tensor, or changes its input")
+        if torch.is_autocast_enabled("cpu") and torch.is_autocast_cache_enabled():
+            held_bytes = recording.tape.net_bytes
+            torch.clear_autocast_cache()
+            if recording.tape.net_bytes != held_bytes:
+                raise NotRepeatable("autocast keeps its weights")
+        self._hand_over(output)
+        found, recording.tape = BlockPass(recording.tape, Like.of(output)), Tape()
+        found.collected_bytes = max(0, watchers.collected_bytes() - before_bytes - found.output.storage_bytes)
+        self._watched["output"] = weakref.ref(output.untyped_storage(), lambda _: self._cut("output"))
+        end = None
+        if output.requires_grad:
+            dense = torch.empty(output.shape, dtype=output.dtype, device="meta")
+            found.gradient = found.output._replace(stride=dense.stride(), offset=0, storage_bytes=dense.nbytes)
+            scalar = Like.of(anchor).new
+            end = _Ends.apply(output, scalar, partial(_ignoring, partial(self._watch, "gradient", found.gradient)))
+        del inputs, output
+        found.saves = {name for name, storage in self._watched.items() if storage() is not None}
+        recording.tape = Tape()
+        return found, end
+
+    def _backward(self, end: torch.Tensor, anchors: list[torch.Tensor], parameters: Sequence[torch.Tensor]) -> None:
+        hooks = [each.register_hook(partial(self._complete, number)) for number, each in enumerate(parameters)]
+        try:
+            with torch.autocast("cpu", enabled=False):
+                torch.autograd.grad(end, [*anchors, *parameters], Like.of(end).new(), allow_unused=True)
+        finally:
+            for hook in hooks:
+                hook.remove()
+
+    def _watch(self, name: Release, like: Like) -> torch.Tensor:
+        tensor = like.new()
+        self._player.device.memory.seen(tensor)  # so that an operator that returns it does not allocate it
+        self._recording.hand_over(storage_key(tensor))
+        self._recording.tape.peak_bytes = 0
+        self._watched[name] = weakref.ref(tensor.untyped_storage(), lambda _: self._cut(name))
+        return tensor
+
+    def _complete(self, number: int, gradient: torch.Tensor | None) -> None:
+        if gradient is not None:
+            self._hand_over(gradient)
+            self._cut((number, Like.of(gradient), matmul_s(gradient)))
+
+    def _input_gradient(self, gradient: torch.Tensor | None) -> None:
+        if gradient is not None and self._found is not None:
+            self._hand_over(gradient)
+            self._found.input_gradient = Like.of(gradient)
+
+    def _hand_over(self, tensor: torch.Tensor) -> None:
+        end_before(tensor)
+        if not self._recording.hand_over(storage_key(tensor)):
+            raise NotRepeatable("the block returns a tensor that it did not allocate, or one tensor twice")
+
+    def _cut(self, handover: Handover | None) -> None:
+        if self._found is not None:
+            self._found.backward.append((self._recording.tape, handover))
+            self._recording.tape = Tape()
+
+
+@contextmanager
+def without_python_randomness(recording: Recording) -> Iterator[None]:
+    """Spoil a recording if its work draws from the generators of Python or NumPy, whose numbers may steer it."""
+    python = random.getstate()
+    numpy: Any = np.random.get_state()
+    yield
+    _, keys, position, *_ = np.random.get_state()
+    if python != random.getstate() or position != numpy[2] or not np.array_equal(keys, numpy[1]):
+        if recording.is_dry_run:
+            random.setstate(python)
+            np.random.set_state(numpy)
+        recording.spoil("it draws random numbers in Python")
+
+
+def _ignoring(make: Callable[[], torch.Tensor], _: object) -> torch.Tensor:
+    return make()
+
+
+class _Ends(torch.autograd.Function):
+    """An end of a dry run's graph, which does not hold the tensors that pass it."""
+
+    @staticmethod
+    @override
+    def forward(
+        ctx: Any, _: torch.Tensor, make: Callable[[], torch.Tensor], back: Callable[[Any], Any]
+    ) -> torch.Tensor:
+        ctx.back = back
+        ctx.set_materialize_grads(False)
+        return make()
+
+    @staticmethod
+    @override
+    def backward(ctx: Any, gradient: torch.Tensor | None) -> tuple[torch.Tensor | None, None, None]:
+        return ctx.back(gradient), None, None

@@ -1,0 +1,24 @@
+"""Members of `Setup` that are functions now, and checks that had other forms."""
+
+from collections.abc import Callable
+
+from harness.runner.check import check_timed_as
+from harness.runner.checks import apply_checks
+from harness.runner.checks.schedule import check_scheduler
+from harness.runner.program import evaluation_place
+from harness.runner.program.sparse_tables import find_sparse_tables
+from harness.runner.setup import Setup
+
+Check = Callable[[Setup], tuple[Setup, list[str]]]
+evaluates_on_workers = property(evaluation_place.evaluates_on_workers)
+sparse_tables = property(find_sparse_tables)
+
+
+def check_large_model(setup: Setup, check: Check) -> tuple[Setup, list[str]]:
+    """Refuse a run that cannot be timed as its large model. Return the setup to run, and notes."""
+    return apply_checks(setup, [check_timed_as])
+
+
+def try_scheduler(setup: Setup) -> tuple[Setup, list[str]]:
+    """Test the scheduler. Return the setup to run, and notes."""
+    return apply_checks(setup, [check_scheduler])

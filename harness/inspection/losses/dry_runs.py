@@ -1,0 +1,199 @@
+"""Passes of a throw-away model that compare the gradient of a batch with the gradients of its parts.
+
+Dropout and other noise are constant in them, and BatchNorm is in eval mode, since both would differ between a batch and
+its parts.
+"""
+
+from collections.abc import Callable, Sequence, Sized
+from dataclasses import dataclass
+from typing import Any, NamedTuple, Protocol
+
+import torch
+from torch import Tensor, nn
+
+from harness.environment.dispatch_mode import DispatchMode
+from harness.environment.torch_private import _BatchNorm, tree_leaves
+from harness.inspection.gradients import COMPARED, backward_without_memory
+from harness.inspection.losses.reductions import Reduction, Reductions
+from harness.inspection.losses.sites import Site
+from harness.inspection.losses.terms import LossTerms
+from harness.inspection.traits import Traits
+from harness.state.buffers import kept_buffers
+from harness.state.parameters import trainable
+from harness.state.random_streams import GeneratorStates
+
+_STEADY_DRAWS = 256
+
+
+class Inspected(Protocol):
+    """The members of a `Problem` that the dry run uses."""
+
+    counting: str
+    num_samples: int
+    has_rows: bool
+    training_stream: object
+    traits: Traits
+    samples_to_inspect: Callable[[], Tensor]
+    gather: Callable[[Tensor], tuple[Tensor, ...]]
+    as_batch: Callable[[tuple[Tensor, ...], int], Sized]
+    loss: Callable[[nn.Module, Any], Tensor]
+
+
+class _WithoutNoise(DispatchMode):
+    """Gives all elements of a random tensor one value, which is the same in every pass. Dropout drops nothing.
+
+    Args:
+        level: the value of all random floats; None leaves the noise unchanged. The value varies after many draws, so
+            that rejection sampling ends.
+    """
+
+    supports_higher_order_operators = True
+
+    def __init__(self, level: float | None) -> None:
+        super().__init__()
+        self._level = level
+        self._draws = 0
+
+    def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+        result = func(*args, **(kwargs or {}))
+        name = getattr(func, "__name__", "")
+        # A caller with its own generator may be making data, not noise.
+        if self._level is None or (kwargs or {}).get("generator") is not None:
+            return result
+        if name.startswith("native_dropout."):  # the dropout operator of GPUs
+            return args[0] / (1 - args[1] if args[2] and args[1] < 1 else 1), result[1].fill_(True)
+        if name.startswith("bernoulli"):
+            return result.fill_(1)
+        if name.startswith(("rand.", "rand_like", "randn", "normal", "uniform", "exponential")):
+            self._draws += 1
+            return result.fill_((self._level + 0.618 * max(0, self._draws - _STEADY_DRAWS)) % 1)
+        if name.startswith("randint."):
+            self._draws += 1
+            low, high = args[:2] if "low" in name else (0, args[0])
+            return result.fill_(low + self._draws % (high - low))
+        return result
+
+
+class Read(NamedTuple):
+    """A batch that was read: its indices and its rows. `rows` is None if the problem has no `gather`."""
+
+    indices: Tensor
+    rows: tuple[Tensor, ...] | None
+
+
+@dataclass
+class Pass:
+    """The result of one forward pass: its samples, its loss and the reductions seen."""
+
+    samples: int
+    rows: tuple[Tensor, ...] | None
+    loss: Tensor
+    watcher: Reductions
+
+    @property
+    def found(self) -> dict[Site, Reduction]:
+        """The reductions that have a gradient."""
+        return {site: each for site, each in self.watcher.found.items() if each.node is not None}
+
+
+class DryRuns:
+    """Runs dry runs of a problem's model.
+
+    Attributes:
+        takes_rows: whether the problem's `loss` has taken rows in place of indices.
+        device: the device of the model.
+    """
+
+    def __init__(self, problem: Inspected, model: nn.Module) -> None:
+        self._problem = problem
+        self._model = model
+        self._parameters = trainable(model)
+        for module in model.modules():
+            if isinstance(module, _BatchNorm):
+                module.eval()
+        first = next(iter(self._parameters.values()))
+        dtype = first.dtype
+        self.device = first.device
+        self.takes_rows = problem.has_rows
+        self._noise: float | None = 0.1  # the constant that replaces random floats; None for true noise
+        # Allows for rounding in losses.
+        self.tolerance = 0.1 if dtype.itemsize == 2 else 1e-5 if dtype == torch.float64 else 1e-3
+
+    def batches(self, samples: Sequence[int]) -> list[Read]:
+        """Return the two halves of a batch, and the batch, all with the same augmentation."""
+        before = GeneratorStates.now()
+        whole = self.batch(samples)
+        middle = len(samples) // 2
+        halves = slice(middle), slice(middle, None)
+        if whole.rows and before.have_advanced() and all(row.shape[:1] == (len(samples),) for row in whole.rows):
+            return [*(Read(whole.indices[half], tuple(row[half] for row in whole.rows)) for half in halves), whole]
+        return [*(self.batch(samples[half]) for half in halves), whole]
+
+    def batch(self, samples: Sequence[int]) -> Read:
+        """Read a batch."""
+        indices = torch.tensor(samples, dtype=torch.int32, device=self.device)
+        return Read(indices, self._problem.gather(indices) if self._problem.has_rows else None)
+
+    def forward(self, batch: Read, in_model: bool = False) -> Pass:
+        """Compute the loss of a batch, and leave the model and the rows as they were."""
+        if batch.rows and self.takes_rows:
+            try:
+                rows = self._problem.as_batch(tuple(row.clone() for row in batch.rows), len(batch.indices))
+                return self._forward(rows, batch, in_model)
+            except torch.OutOfMemoryError:
+                raise
+            except Exception:  # a user's `loss` may need indices; any other error recurs with indices
+                self.takes_rows = False
+        try:
+            return self._forward(batch.indices, batch, in_model)
+        except (RuntimeError, ValueError, IndexError):  # constant noise may have selected nothing
+            if self._noise is None:
+                raise
+            self._noise, self.takes_rows = None, self._problem.has_rows
+            return self.forward(batch, in_model)
+
+    def change_noise(self) -> None:
+        """Switch the constant that replaces random floats, in case a random mask has selected nothing."""
+        self._noise = self._noise and 1 - self._noise
+
+    def _forward(self, samples: Sized, batch: Read, in_model: bool) -> Pass:
+        with kept_buffers(self._model, self._problem.traits.rewritten), _WithoutNoise(self._noise):  # noqa: SIM117
+            with Reductions(in_model).watching() as watcher:
+                return Pass(len(samples), batch.rows, self._problem.loss(self._model, samples), watcher)
+
+    def gradient(self, *losses: Tensor) -> list[Tensor]:
+        """Return a sample of the elements of each parameter's gradient, for the sum of these losses."""
+        with _WithoutNoise(self._noise):  # activation checkpointing runs the forward pass again
+            found = backward_without_memory(self._model, [each for each in losses if each.requires_grad], COMPARED)
+        return [found[name] if name in found else each.new_zeros(1) for name, each in self._parameters.items()]
+
+    def in_halves(self, halves: Sequence[Read], terms: LossTerms) -> tuple[list[Pass], list[Tensor]]:
+        """Return the passes of the halves of a batch, and the gradient that they give with the factors of `terms`."""
+        passes = [self.forward(half, terms.in_model) for half in halves]
+        totals = {site: sum(each.found[site].count for each in passes if site in each.found) for site in terms.counted}
+        for each in passes if terms.is_weighted else ():
+            terms.weigh_(each.found, 0.5, totals, 0.5)
+        return passes, self.gradient(*(each.loss * (1.0 if terms.is_sum else 0.5) for each in passes))
+
+    def injected(self, batch: Read) -> set[Site]:
+        """Return the reductions that get a gradient even from a zeroed loss, as injected auxiliary losses do."""
+        done = self.forward(batch, in_model=True)
+        sites = set[Site]()
+
+        def note(site: Site) -> Any:
+            return lambda grads: sites.update(
+                [site] if any(bool(each.any()) for each in tree_leaves(grads) if each) else []
+            )
+
+        for site, reduction in done.found.items():
+            reduction.node.register_prehook(note(site))
+        self.gradient(done.loss * 0)
+        return sites
+
+    def difference(self, found: Sequence[Tensor], expected: Sequence[Tensor]) -> float:
+        """Return the relative error of a gradient against the expected one; 0 if they differ only by rounding."""
+        norms = torch.stack([each.norm().double() for each in expected])
+        errors = torch.stack([(one - other).norm().double() for one, other in zip(found, expected, strict=True)])
+        if not norms.isfinite().all() or (errors <= self.tolerance * (norms + 0.03 * norms.max())).all():
+            return 0.0
+        return float((errors.norm() / norms.norm()).nan_to_num(1.0, 1.0))

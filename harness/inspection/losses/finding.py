@@ -1,0 +1,184 @@
+"""Finds the terms of a loss before the run, and checks that two weighted half batches give the full gradient.
+
+Four samples, with few and with many labels, go through the model at once and in two halves. If the loss has noise or
+state that cannot be turned off, its terms are weighted without that check.
+
+With micro-batches, labels must be counted before the forward pass. So the dry run looks for a rule that gives the
+denominator from a batch's tensors, and each step checks that rule. Without a rule, an extra forward pass counts. While
+a loss is counted its code is not compiled. For `loss: model` that is the whole model.
+
+A run stops at an ignored label, a counted mean or one of torch's summing losses that the dry run has not seen, such as
+one behind an `if`. An unseen `.sum()`, or a mask that no inspected sample shows, may go unnoticed.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from itertools import islice
+
+import torch
+from torch import nn
+
+from harness.inspection.losses.counts import Rule, agree, candidates, fitting
+from harness.inspection.losses.dry_runs import DryRuns, Inspected, Pass
+from harness.inspection.losses.reductions import Reduction
+from harness.inspection.losses.samples import InspectedSamples
+from harness.inspection.losses.sites import Site
+from harness.inspection.losses.terms import LossTerms, Term
+
+_BATCHES, _ROUNDS = 8, 5  # the most batches tried to get a gradient; the most rounds to tell rules apart
+
+
+def find_terms(problem: Inspected, model: nn.Module, has_values: bool = True) -> LossTerms:
+    """Return the terms of a problem's loss, given a new model. Without `has_values`, gradients are not compared."""
+    passes = DryRuns(problem, model)
+    return replace(_DryRun(problem, passes, has_values).result(), takes_rows=passes.takes_rows)
+
+
+class _DryRun:
+    def __init__(self, problem: Inspected, passes: DryRuns, has_values: bool) -> None:
+        self._has_values = has_values
+        self._problem = problem
+        self._passes = passes
+        self._inspected = InspectedSamples(problem, passes.device)
+        self._labelled: tuple[int, ...] = ()
+        for samples in islice(self._inspected.choose_batches(), _BATCHES):
+            self._samples = samples
+            self._batches = passes.batches(samples)
+            self._expected = passes.gradient((whole := passes.forward(self._batches[2])).loss)
+            if not has_values or _shows_something(self._expected):
+                break
+            passes.change_noise()
+        halves, self._by_samples = passes.in_halves(self._batches[:2], LossTerms())
+        self._seen = [*halves, whole]
+
+    def result(self) -> LossTerms:
+        """Return the first hypothesis about the terms that reproduces the batch's gradient, or else the nearest."""
+        terms = self._terms(self._seen)
+        least = 1.0
+        if not self._has_values:
+            return replace(next(self._readings(terms)), is_untested=True)
+        for reading in self._readings(terms):
+            if not (difference := self._difference(reading)):
+                return reading
+            least = min(least, difference)
+        again = self._passes.gradient(self._passes.forward(self._batches[2]).loss)
+        if self._passes.difference(again, self._expected):  # the loss has noise or state of its own
+            first, second, whole = (abs(float(each.loss.detach())) for each in self._seen)
+            is_sum = whole > 0.75 * (first + second)
+            has_sums = _has_free_sums(terms)
+            is_weighted = bool(terms.counted) or is_sum
+            is_sum &= not (terms.counted or has_sums)
+            return replace(terms, is_weighted=is_weighted, is_sum=is_sum, is_untested=True)
+        of_torch = {site for each in self._seen for site, reduction in each.found.items() if reduction.is_loss}
+        means = {site: term for site, term in terms.terms.items() if term.kind == "mean" and site in of_torch}
+        nearest = replace(terms, terms=means, is_weighted=any(term.is_counted for term in means.values()))
+        return replace(nearest, difference=self._difference(nearest) or least, needs_pairs=self._needs_pairs())
+
+    def _readings(self, terms: LossTerms) -> Iterator[LossTerms]:
+        """Yield candidates for the loss's terms, likeliest first. A term may be too small to detect at first."""
+        branches = any(each.code in seen.watcher.branching for seen in self._seen for each in seen.found.values())
+        is_plain = not (terms.counted or branches or _has_free_sums(terms))
+        if is_plain:
+            yield terms
+        yield replace(terms, is_weighted=True)
+        if not terms.counted:
+            if not is_plain:
+                yield terms
+            yield replace(terms, terms={}, is_weighted=True, is_sum=True)
+        injected = self._passes.injected(self._batches[2])
+        inside = self._terms([self._passes.forward(batch, in_model=True) for batch in self._batches])
+        marked = {site: replace(term, is_injected=site in injected) for site, term in inside.terms.items()}
+        yield replace(inside, terms=marked, is_weighted=True, in_model=True)
+
+    def _difference(self, terms: LossTerms) -> float:
+        found = self._passes.in_halves(self._batches[:2], terms)[1] if terms.is_weighted else self._by_samples
+        return self._passes.difference(found, self._expected)
+
+    def _needs_pairs(self) -> bool:
+        try:
+            gradient = self._passes.gradient(self._passes.forward(self._passes.batch(self._samples[1:2])).loss)
+        except (RuntimeError, ValueError, IndexError):
+            return True
+        return not _shows_something(gradient)
+
+    def _terms(self, seen: list[Pass]) -> LossTerms:
+        """Return the loss's terms: the reductions over samples that the passes of a batch and of its halves show."""
+        terms = dict[Site, Term]()
+        may_ignore = False
+        in_halves = seen[0].found | seen[1].found
+        loops = frozenset(site[:3] for site in seen[2].found if site not in in_halves and site.number + site.turn)
+        for site, reduction in seen[2].found.items():
+            counts = [each.found[site].count if site in each.found else 0.0 for each in seen]
+            if site[:3] in loops:  # a loop over the samples, or over chunks of them
+                terms |= {site: Term("sum")} if reduction.kind == "sum" else {}
+            elif counts[2] == 0 or not all(agree(count, counts[2]) for count in counts):
+                terms[site] = term = self._term(site, reduction, seen)
+                if reduction.labelled is not None and reduction.kind == "mean" and not term.is_counted:
+                    labels = reduction.labelled.labels
+                    is_a_row = any(
+                        torch.equal(labels.flatten(), row.flatten()) for row in seen[2].rows or () if _like(row, labels)
+                    )
+                    may_ignore |= not (self._inspected.are_all and is_a_row)
+        sites = frozenset(site for each in seen for site in each.watcher.found)
+        return LossTerms(terms, sites=sites, loops=loops, may_ignore=may_ignore, labelled=self._labelled)
+
+    def _term(self, site: Site, reduction: Reduction, seen: list[Pass]) -> Term:
+        if reduction.kind == "sum":
+            return Term("sum")
+        selects = any(reduction.code in each.watcher.selecting for each in seen)
+        selects |= reduction.kind == "divisor" and any(reduction.code in each.watcher.branching for each in seen)
+        per_sample = [(each.found[site].count if site in each.found else 0.0) / each.samples for each in seen]
+        is_counted = selects or reduction.reads_values or not all(agree(each, per_sample[2]) for each in per_sample)
+        is_counted |= per_sample[2] == 0 or (self._problem.counting != "auto" and reduction.labelled is not None)
+        is_counted |= reduction.labelled is not None and reduction.count != reduction.labelled.labels.numel()
+        if seen[2].rows is None or not (is_counted or reduction.labelled):
+            return Term(reduction.kind, is_counted)
+        guess = selects or not reduction.labelled
+        rules = [*candidates(seen[2].rows, seen[2].samples, reduction.labelled, guess)]
+        suspect = (
+            None if is_counted or not reduction.labelled else self._inspected.most_with(reduction.labelled.ignored)
+        )
+        is_counted |= suspect is not None
+        if not (rules := self._told_apart(site, rules, seen, suspect)):
+            return Term(reduction.kind, is_counted)
+        counts = self._inspected.of_each(rules[0].of_samples)
+        if not counts.all():
+            self._labelled = tuple(self._inspected.indices[index] for index in counts.nonzero()[:4, 0].tolist())
+        varies = not agree(float(counts.min()), float(counts.max()))
+        # A guessed rule is trusted only if counts vary, since any constant fits a mask that ignores no label.
+        is_trusted = self._problem.counting != "forward" and (varies or not guess)
+        return Term(reduction.kind, is_counted or varies, rules[0] if is_trusted else None)
+
+    def _told_apart(self, site: Site, rules: Sequence[Rule], seen: list[Pass], sample: int | None) -> list[Rule]:
+        """Narrow down the rules that fit the passes so far, by further passes on samples where the rules disagree."""
+        passes = [*seen]
+        for _ in range(_ROUNDS):
+            if sample is not None:
+                batch = self._passes.batch([sample, self._samples[1]])
+                passes.append(self._passes.forward(batch, seen[0].watcher.in_model))
+                self._passes.gradient(passes[-1].loss)  # the backward pass frees the activations
+            known = [(each.rows or (), each.found[site].count if site in each.found else 0.0) for each in passes]
+            if not (rules := fitting(rules, known)):
+                break
+            counts = torch.stack([self._inspected.of_each(rule.of_samples) for rule in rules])
+            is_unscaled = not any(count for _, count in known)
+            telling = counts.amax(0) - (0 if is_unscaled else counts.amin(0)) > 2e-3 + 1e-5 * counts.amax(0)
+            if not telling.any():
+                break
+            sample = self._inspected.indices[int(telling.nonzero()[0])]
+        return [*rules]
+
+
+def _shows_something(gradient: Sequence[torch.Tensor]) -> bool:
+    return any(each.any() for each in gradient) and all(each.isfinite().all() for each in gradient)
+
+
+def _has_free_sums(terms: LossTerms) -> bool:
+    """Return whether some sum over samples has no divisor."""
+    kinds = Counter(term.kind for term in terms.terms.values())
+    return kinds["sum"] > kinds["divisor"]
+
+
+def _like(one: torch.Tensor, other: torch.Tensor) -> bool:
+    return (one.dtype, one.layout) == (other.dtype, other.layout)

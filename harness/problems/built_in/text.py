@@ -1,0 +1,132 @@
+"""A transformer that predicts the next character of a text, such as tinyshakespeare (Karpathy, 2015):
+https://raw.githubusercontent.com/karpathy/char-rnn/master/data/tinyshakespeare/input.txt
+"""
+
+import math
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import ClassVar
+
+import torch
+from torch import nn
+from typing_extensions import override
+
+from harness.data_files import characters, datasets
+from harness.errors import UserError, require
+from harness.problems.built_in.synthetic import markov_text
+from harness.problems.evaluation.classes import AT_ONCE, MeanProbability, evenly, measure
+from harness.problems.evaluation.tested_samples import count_tested_samples, note_untested_samples
+from harness.problems.tokens.next_token import LanguageModel
+from harness.rules import Count, Natural, ProperFraction, Several
+
+
+@dataclass(frozen=True)
+class CharacterTransformer(LanguageModel):
+    """Cross entropy of the next character. Samples are consecutive windows of the text.
+
+    Args:
+        path: a text file in UTF-8, or with a byte-order mark, plain or compressed; None for a synthetic text.
+        download: whether to download the text if `path` is an address.
+        test_fraction: the fraction of the text, at its end, that is held out.
+        evaluated_samples: the most windows of each set, evenly spaced, on which losses are measured.
+        synthetic_characters: without a `path`, the length of the text.
+        synthetic_words: without a `path`, the number of distinct words.
+        synthetic_successors: without a `path`, the number of words that may follow a word.
+        seed: the seed of the synthetic text.
+    """
+
+    loss_reads: ClassVar[tuple[str, ...]] = ("_text",)
+
+    path: str | None
+    download: bool
+    test_fraction: ProperFraction
+    evaluated_samples: Count
+    synthetic_characters: Several
+    synthetic_words: Several
+    synthetic_successors: Count
+    seed: Natural
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        rule = f"must be <= synthetic_words = {self.synthetic_words}"
+        successors = self.synthetic_successors
+        require(successors <= self.synthetic_words, "problem.synthetic_successors", rule, successors)
+
+    @property
+    @override
+    def num_tokens(self) -> int:
+        return self._text[1]
+
+    @property
+    @override
+    def num_samples(self) -> int:
+        return self._windows(self._held_out_from)
+
+    def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
+        """Return the input characters, and the character after each; int64, shape (batch, context) each."""
+        return self._rows(samples, begin=0)
+
+    def evaluate(self, model: nn.Module) -> dict[str, float]:
+        """Return the mean next-character loss on both sets, and the held-out loss in bits too."""
+        train, _ = measure(model, self._evaluated(0, self._held_out_from, self.evaluated_samples))
+        tested = count_tested_samples(self, self.evaluated_samples)
+        test, _ = measure(model, self._evaluated(self._held_out_from, len(self._text[0]), tested))
+        return {"train/loss": train, "eval/loss": test, "eval/bits_per_character": test / math.log(2)}
+
+    @override
+    def evaluate_ensemble(self, models: Sequence[nn.Module]) -> dict[str, float]:
+        return self.evaluate(MeanProbability(models))
+
+    @override
+    def data_version(self) -> str:
+        if self.path is None:
+            return ""
+        stat = self._file.stat()
+        return f"{stat.st_size} {stat.st_mtime_ns}"
+
+    @override
+    def notices(self) -> list[str]:
+        size = self._windows(len(self._text[0]) - self._held_out_from)
+        return super().notices() + note_untested_samples(self, self.evaluated_samples, size)
+
+    def _evaluated(self, begin: int, end: int, most: int) -> Iterator[tuple[torch.Tensor, ...]]:
+        samples = evenly(self._windows(end - begin), most)
+        return (self._rows(part, begin) for part in samples.split(AT_ONCE))
+
+    def _rows(self, windows: torch.Tensor, begin: int) -> tuple[torch.Tensor, ...]:
+        """Return the inputs and targets of these windows, where window 0 starts at character `begin`."""
+        place = begin + torch.arange(self.context + 1, device=windows.device)
+        characters = self._text[0][self.context * windows.long()[:, None] + place].long()  # (batch, context + 1)
+        return characters[:, :-1], characters[:, 1:]
+
+    def _windows(self, characters: int) -> int:
+        """Return the number of windows in a text of this length. The last character is only a target."""
+        return (characters - 1) // self.context
+
+    @property
+    def _held_out_from(self) -> int:
+        """The character at which the held-out set begins."""
+        length = len(self._text[0])
+        return length - round(self.test_fraction * length)
+
+    @cached_property
+    def _file(self) -> Path:
+        assert self.path is not None
+        return datasets.find(self.path, self.download)
+
+    @cached_property
+    def _text(self) -> tuple[torch.Tensor, int]:
+        """The id of each character of the text, and the number of distinct characters."""
+        text = characters.numbered([self._generate()]) if self.path is None else characters.read(self._file)
+        held_out = round(self.test_fraction * len(text))
+        if min(held_out, len(text) - held_out) <= self.context:
+            raise UserError(
+                f"problem.context={self.context} is too long for a text of {len(text)} characters, of which {held_out} "
+                "are held out (problem.test_fraction): lower it, or take a longer text"
+            )
+        return torch.from_numpy(text), 1 + int(text.max())
+
+    def _generate(self) -> str:
+        return markov_text(self.synthetic_characters, self.synthetic_words, self.synthetic_successors, self.seed)

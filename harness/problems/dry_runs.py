@@ -1,0 +1,159 @@
+"""Models for dry runs, which find out before a run how a model can be split.
+
+Dry runs run outside of torch's dispatch modes and restore the random generators, so that they affect neither clocks nor
+memory counts nor training. Their results are cached on the problem, which carries them to the workers.
+
+| model | its dry runs run |
+|---|---|
+| small | with its values, on the CPU; on the run's GPU if it fails on the CPU |
+| large | on fake tensors; if the model or the dry run needs values, with those of one layer on the run's device |
+
+Dry runs that compare numbers need the activations of four samples, without checkpointing. If these do not fit the GPU,
+the loss's terms and the tensor plan go untested, and a note says so. A starting process that has used a GPU keeps its
+CUDA context there, in addition to the first worker's.
+"""
+
+import warnings
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, nullcontext
+from contextvars import ContextVar
+from functools import wraps
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
+
+import torch
+from torch import nn
+
+from harness.environment.torch_private import FakeTensor, _disable_current_modes, preload
+from harness.inspection.eager import eager
+from harness.inspection.gradients import backward_without_memory
+from harness.inspection.traits import DRY_RUN_SAMPLES
+from harness.problems.fake.failures import refusing_failures
+from harness.problems.fake.stand_ins import sharing_activations, with_fake_tensors, with_one_layer
+from harness.problems.fake.tensors import FakeTensors
+from harness.problems.on_meta import CPU, on_meta
+from harness.state.building import unwatched
+from harness.state.random_streams import forked_generators
+
+if TYPE_CHECKING:
+    from harness.problems.base import Problem
+
+preload("torch._subclasses.schema_check_mode")  # otherwise _disable_current_modes imports it in the timed run
+
+Function = TypeVar("Function", bound=Callable[..., Any])
+
+_device = ContextVar("the device of the dry run", default=CPU)
+
+
+class DryRunMode(NamedTuple):
+    """How a model's dry runs run, except for dry runs that compare values.
+
+    Args:
+        is_fake: whether a large model has fake tensors.
+        shares_activations: whether the model keeps only one layer's activations; see `sharing_activations`.
+    """
+
+    device: str = "cpu"
+    is_fake: bool = False
+    shares_activations: bool = False
+
+
+def get_dry_run_results(problem: "Problem") -> dict[tuple, Any]:
+    """Return the table in which a problem keeps the results of its dry runs."""
+    return vars(problem).setdefault("_dry_runs", {})
+
+
+def cached_on_problem(function: Function) -> Function:
+    """Cache a function's results on its first argument, a problem. The other arguments are positional and hashable."""
+
+    @wraps(function)
+    def cached(problem: "Problem", *arguments: Any) -> Any:
+        results = get_dry_run_results(problem)
+        key = (function.__name__, *arguments)
+        if key not in results:
+            results[key] = function(problem, *arguments)
+        return results[key]
+
+    return cast(Function, cached)
+
+
+@contextmanager
+def dry_run_model(problem: "Problem", needs_values: bool = False, seed: int = 0) -> Iterator[nn.Module]:
+    """Yield a throwaway model for a dry run. It has fake tensors if the problem is fake.
+
+    In the block, `first_samples` and the data of `Problem.loss_reads` are on the model's device.
+
+    Args:
+        needs_values: whether the dry run compares values. Otherwise a large model's values may be absent or wrong.
+    """
+    way = DryRunMode(problem._run_device) if needs_values and problem.is_large else choose_dry_run_mode(problem)
+    with _model(problem, way, seed) as model, refusing_failures(problem) if problem.is_fake else nullcontext():
+        yield model
+
+
+@cached_on_problem
+def choose_dry_run_mode(problem: "Problem") -> DryRunMode:
+    """Return the cheapest way in which the model completes a pass. If none works, a later dry run raises the error."""
+    devices = [*dict.fromkeys(["cpu", problem._run_device])]
+    fake = [DryRunMode(each, is_fake=True) for each in devices]
+    sharing = [DryRunMode(each, shares_activations=True) for each in devices[1:]]
+    *cheap, last = [*fake, *sharing, DryRunMode(devices[-1])] if problem.is_large else map(DryRunMode, devices)
+    return next((way for way in cheap if _passes(problem, way)), last)
+
+
+def throw_away_model(problem: "Problem", device: torch.device, seed: int) -> nn.Module:
+    """Return a temporary model with real tensors. All layers of a large model share the first layer's weights."""
+    if not problem.is_large:
+        return problem.build_model(device, seed)
+    return with_one_layer(on_meta(problem, seed, device), device)
+
+
+def first_samples(problem: "Problem", count: int = 2) -> torch.Tensor:
+    """Return the indices of a dry run's samples, which have labels. BatchNorm needs at least two samples."""
+    if labelled := problem.loss_terms.labelled:
+        return on_dry_run_device(torch.tensor((labelled * count)[:count], dtype=torch.int32))
+    return on_dry_run_device(torch.arange(count, dtype=torch.int32) % problem.num_samples)
+
+
+def on_dry_run_device(tensor: torch.Tensor) -> torch.Tensor:
+    """Return a tensor on the device of the model that `dry_run_model` has yielded."""
+    return tensor if _device.get() == CPU else tensor.to(_device.get())
+
+
+@contextmanager
+def dry_run_on(problem: "Problem", device: torch.device) -> Iterator[None]:
+    """Return a context for a dry run, in which the problem's data are on `device`."""
+    with ExitStack() as undo:
+        undo.callback(_device.reset, _device.set(device))
+        if device.type != "cpu":
+            torch.cuda.init()  # initialise CUDA before its generator is forked
+            undo.callback(torch.cuda.empty_cache)  # a worker is going to need the memory
+            there = problem._data_on(device)
+            undo.callback(vars(problem).update, {name: getattr(problem, name) for name in there})
+            vars(problem).update(there)
+        yield
+
+
+@contextmanager
+def _model(problem: "Problem", way: DryRunMode, seed: int) -> Iterator[nn.Module]:
+    device = torch.device(way.device)
+    with _disable_current_modes(), unwatched(), ExitStack() as stack:
+        for context in (dry_run_on(problem, device), forked_generators(seed), torch.enable_grad()):
+            stack.enter_context(context)
+        if problem.is_fake:
+            stack.enter_context(FakeTensors())
+        if way.is_fake:
+            model = stack.enter_context(with_fake_tensors(on_meta(problem, seed, device), device))
+        else:
+            model = throw_away_model(problem, device, seed)
+        with eager(), sharing_activations() if way.shares_activations else nullcontext():
+            yield model
+
+
+def _passes(problem: "Problem", way: DryRunMode) -> bool:
+    try:
+        with _model(problem, way, 0) as model, warnings.catch_warnings(action="ignore"):
+            samples = on_dry_run_device(torch.zeros(DRY_RUN_SAMPLES, dtype=torch.int32))
+            backward_without_memory(model, [problem.loss(model, samples)])
+            return not any(isinstance(each, FakeTensor) for each in model.buffers())
+    except Exception:  # the user's code may raise anything
+        return False

@@ -1,0 +1,95 @@
+"""Models that stand in for a large one in dry runs, without the memory of its parameters.
+
+| stand-in | parameters | shows |
+|---|---|---|
+| `with_fake_tensors` | fake, as is all that is computed from them; data, masks and buffers are real | the structure |
+| `with_one_layer` | real; those that differ only in their layer's number share the first one's values | values too |
+"""
+
+import logging
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+from weakref import WeakValueDictionary
+
+import torch
+from torch import nn
+
+from harness.environment.dispatch_mode import DispatchMode
+from harness.environment.torch_private import (
+    FakeTensor,
+    FakeTensorMode,
+    tree_leaves,
+)
+from harness.state.deferred.model import OnMeta, replace_parameters_, swap_
+
+
+def with_one_layer(built: OnMeta, device: torch.device) -> nn.Module:
+    """Return the model with its parameters on a device, where equal layers share the first one's memory."""
+    firsts: dict[tuple, torch.Tensor] = {}
+
+    def values(name: str, parameter: nn.Parameter) -> torch.Tensor | None:
+        if not parameter.is_meta:
+            return None
+        kind = re.sub(r"\d+", "", name), parameter.shape, parameter.stride(), parameter.dtype
+        if (first := firsts.get(kind)) is None:
+            firsts[kind] = torch.empty_like(parameter, device=device).copy_(built.initial(name))
+            return firsts[kind]
+        return first.new_empty(0).set_(first.untyped_storage()[:], 0, first.shape, first.stride())
+
+    with torch.no_grad():
+        replace_parameters_(built.model, values)
+    return built.model
+
+
+@contextmanager
+def sharing_activations() -> Iterator[None]:
+    """Return a context that saves only one activation of each shape for the backward pass. Gradients are then wrong."""
+    kept: WeakValueDictionary[tuple, torch.Tensor] = WeakValueDictionary()
+
+    def pack(tensor: torch.Tensor) -> torch.Tensor:
+        if tensor.grad_fn is None or tensor.layout != torch.strided or tensor.is_nested:
+            return tensor.detach()
+        return kept.setdefault((tensor.shape, tensor.stride(), tensor.dtype, tensor.device), tensor.detach())
+
+    with torch.autograd.graph.saved_tensors_hooks(pack, lambda tensor: tensor):
+        yield
+
+
+@contextmanager
+def with_fake_tensors(built: OnMeta, device: torch.device) -> Iterator[nn.Module]:
+    """Yield the model with fake parameters. In the block, an operator whose effect would be lost raises an error."""
+    mode = FakeTensorMode(allow_non_fake_inputs=True)
+    log = logging.getLogger(FakeTensor.__module__)
+    for parameter in built.model.parameters():
+        if parameter.is_meta:  # the parameter stays the same object, as with `torch.utils.swap_tensors`
+            fake = FakeTensor(mode, parameter.detach(), device).requires_grad_(parameter.requires_grad)
+            parameter.__class__ = FakeTensor
+            vars(parameter).update(vars(fake), _is_param=True)
+            swap_(parameter, fake)
+    was_disabled, log.disabled = log.disabled, True  # the fake mode logs each error that it raises
+    try:
+        with _BesideRealTensors():
+            yield built.model
+    finally:
+        log.disabled = was_disabled
+
+
+class _BesideRealTensors(DispatchMode):
+    """Refuses to write fake values to a real tensor, and lets a fake random draw advance the CPU's generator."""
+
+    supports_higher_order_operators = True
+
+    def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+        if FakeTensor in types and hasattr(func, "_schema"):
+            arguments = func._schema.arguments
+            given = dict(zip((each.name for each in arguments), args, strict=False)) | (kwargs or {})
+            written = [given.get(each.name) for each in arguments if each.is_write or each.name == "running_mean"]
+            if any(type(each) is torch.Tensor for each in tree_leaves(written)):
+                raise RuntimeError(f"{func} writes to a tensor that has values")
+            has_rate = any(each.name in ("dropout_p", "dropout") for each in arguments)
+            is_off = has_rate and not (given.get("dropout_p") or given.get("dropout"))
+            if torch.Tag.nondeterministic_seeded in func.tags and not is_off:
+                torch.rand(1, device="cpu")
+        return func(*args, **(kwargs or {}))

@@ -1,0 +1,1 @@
+"""Finds the parts of a model by which pipelines and tensor parallelism split it."""

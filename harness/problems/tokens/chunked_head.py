@@ -1,0 +1,104 @@
+"""Lets the output layer of a language model return the loss of each token in place of its logits.
+
+The loss is computed inside the layer's call, so the layer's weights are available under FSDP and in a pipeline stage.
+
+Activation checkpointing then leaves out the block of that layer. Evaluation still computes the logits of whole samples.
+Without autocast, the gradient of 16-bit weights is rounded after each chunk.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor, nn
+
+from harness.errors import UserError
+from harness.problems.base import Problem
+from harness.problems.dry_runs import dry_run_model, first_samples
+from harness.problems.layered import FeatureSplit, Layered
+from harness.problems.outline import shapes_of
+from harness.problems.structure.decoders import Rescaling, decoder_names
+from harness.problems.tokens.losses import Chunks, of_hidden
+
+CHUNKED = "_returns_losses"  # an attribute of an output layer that must not be checkpointed; see `mark_head_`
+LATE = "_has_late_gradients"  # an attribute of an output layer; see `postpone_gradients_`
+SPLIT = "_split_of_loss"  # an attribute of an output layer under tensor parallelism: its `HeadSplit`
+
+
+class HeadSplit(NamedTuple):
+    """How tensor parallelism splits an output layer.
+
+    Args:
+        hidden: returns the hidden states with which this rank computes.
+        targets: returns the targets that belong to these hidden states.
+        vocabulary: how the vocabulary is split; None if every rank has all of it.
+    """
+
+    hidden: Callable[[Tensor], Tensor] | None = None
+    targets: Callable[[Tensor], Tensor] | None = None
+    vocabulary: FeatureSplit | None = None
+
+
+def output_layer(model: nn.Module) -> Any:
+    """Return the output layer of a decoder, or the last linear layer of any other module; None if it has none."""
+    if names := decoder_names(model):
+        return model.get_submodule(names.head)
+    return next((each for each in reversed([*model.modules()]) if isinstance(each, nn.Linear)), None)
+
+
+def mark_head_(problem: Problem, model: nn.Module) -> None:
+    """Mark the output layer of an unsplit model, if that layer is going to return losses."""
+    if isinstance(problem, Layered) and problem.has_chunked_loss:
+        vars(output_layer(model))[CHUNKED] = True
+
+
+def postpone_gradients_(model: nn.Module) -> None:
+    """Let an output layer compute its gradients in the backward pass, where many forward passes would hold theirs."""
+    vars(output_layer(model))[LATE] = True
+
+
+@contextmanager
+def returning_losses(model: nn.Module, targets: Tensor, chunks: Chunks) -> Iterator[None]:
+    """Make a model, or its last layers, return per-token losses of shape (batch, context) within this context."""
+    head = output_layer(model)
+    found = list[Tensor]()
+    with ExitStack() as undo:
+        own = vars(head).get("forward")
+        undo.callback(partial(delattr, head, "forward") if own is None else partial(setattr, head, "forward", own))
+        head.forward = partial(_losses, head, targets, chunks)
+        if hasattr(model, "base_model"):  # a decoder's own `forward` would rescale the losses as if they were logits
+            undo.enter_context(head.register_forward_hook(lambda _, inputs, losses: found.append(losses)))
+            undo.enter_context(model.register_forward_hook(lambda *_: found.pop()))
+        yield
+
+
+def _losses(head: nn.Linear, targets: Tensor, chunks: Chunks, hidden: Tensor) -> Tensor:
+    split = vars(head).get(SPLIT, HeadSplit())
+    targets = targets[: len(hidden)]  # a pipeline may leave out its padding
+    hidden = hidden if split.hidden is None else split.hidden(hidden)
+    targets = targets if split.targets is None else split.targets(targets)
+    if LATE in vars(head):
+        chunks = chunks._replace(early_gradients=False)
+    return of_hidden(hidden, head.weight, head.bias, targets, split.vocabulary, chunks)
+
+
+def check_head(problem: Problem, rescaling: Rescaling, setting: str) -> None:
+    """Refuse a model whose logits are not the rescaled results of a plain linear layer.
+
+    Args:
+        setting: the setting that asks for a loss in chunks, with its value.
+    """
+    fix = f"set {setting.partition('=')[0]}=null"
+    if type(head := output_layer(shapes_of(problem))) is not nn.Linear:
+        raise UserError(f"{setting} needs an output layer that is a plain nn.Linear, got {type(head).__name__}: {fix}")
+    if problem.is_fake or not problem.runs_user_code:
+        return
+    with dry_run_model(problem, needs_values=True) as model, torch.no_grad():
+        inputs = problem.gather(first_samples(problem))[0]
+        results = torch.linspace(-64, 64, 9, dtype=head.weight.dtype, device=inputs.device).repeat(*inputs.shape, 1)
+        output_layer(model).forward = lambda hidden: results.clone()
+        logits = getattr(outputs := model(inputs), "logits", outputs)
+    if logits.shape != results.shape or not torch.allclose(logits.double(), rescaling.rescaled(results).double()):
+        raise UserError(f"{setting} would leave out what the model does to the results of its output layer: {fix}")

@@ -1,0 +1,222 @@
+"""The cross entropy of each token, from a shard of the vocabulary or from chunks of the tokens.
+
+    loss = log(rest) + top - found      top: the largest logit;  rest: the sum of exp(logit - top);  found: the target's
+
+Ranks that split the vocabulary all-reduce these three (Shoeybi et al., arXiv:1909.08053, section 3). In chunks, the
+output layer's matmul is part of the loss, so that the logits of all tokens never exist. For a mean over tokens, the
+forward pass also computes each chunk's gradients, and the backward pass only scales them: three matmuls, as without
+chunks (Liger Kernel, `fused_linear_cross_entropy.py`). Otherwise the backward pass computes the logits again, which is
+a fourth (Wijmans et al., arXiv:2411.09009, who do it in tiles inside one kernel).
+"""
+
+# N: tokens, V: this rank's part of the vocabulary, W: width
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor
+from torch.nn.functional import linear, nll_loss
+from typing_extensions import override
+
+from harness.problems.layered import FeatureSplit
+from harness.problems.structure.decoders import Rescaling
+
+IGNORED = -100  # the target that torch's cross entropy leaves out
+
+
+class Chunks(NamedTuple):
+    """How a loss is computed in chunks.
+
+    Args:
+        tokens: the number of tokens per chunk.
+        in_float32: whether logits of 16 bits are exponentiated in float32.
+        early_gradients: whether the forward pass computes the gradients. All tokens that are not ignored must then
+            count equally in the objective, and a gradient of the weights takes memory until the backward pass.
+    """
+
+    tokens: int
+    in_float32: bool
+    rescaling: Rescaling
+    early_gradients: bool = False
+
+
+def of_logits(logits: Tensor, targets: Tensor, split: FeatureSplit | None, in_float32: bool) -> Tensor:
+    """Return the loss of each token, in the shape of the targets. The backward pass needs only the logits."""
+    logits = logits.flatten(0, -2)
+    top = _top(logits.detach(), in_float32)
+    top = top if split is None else split.largest(top)
+    return _losses(_OfLogits.apply(logits, _own(targets, split), top), top, split).view_as(targets)
+
+
+def of_hidden(
+    hidden: Tensor, weight: Tensor, bias: Tensor | None, targets: Tensor, split: FeatureSplit | None, chunks: Chunks
+) -> Tensor:
+    """Return the loss of each token, in the shape of the targets, from the input and the weights of the head."""
+    device = hidden.device.type
+    is_cast = torch.is_autocast_enabled(device) and weight.dtype != torch.float64
+    hidden = hidden.to(torch.get_autocast_dtype(device)) if is_cast else hidden
+    if not torch.is_grad_enabled() or hidden.dtype == torch.float16:  # unscaled sums over tokens may overflow float16
+        chunks = chunks._replace(early_gradients=False)
+    losses = _OfHidden.apply(hidden.flatten(0, -2), weight, bias, targets.flatten(), split, chunks)
+    return losses.view_as(targets).clone()  # FSDP and pipelines need an output that is not a view
+
+
+def mean_of(losses: Tensor, targets: Tensor) -> Tensor:
+    """Return the mean loss of the tokens that are not ignored, by a torch loss whose labels the harness can count."""
+    return nll_loss(-losses.reshape(-1, 1), targets.flatten().clamp(max=0), ignore_index=IGNORED)
+
+
+def _own(targets: Tensor, split: FeatureSplit | None) -> Tensor:
+    """Return the targets as column indices into this rank's logits, shape (N,). Other ranks' are out of range."""
+    return targets.flatten() if split is None else targets.flatten() - split.first
+
+
+def _losses(sums: Tensor, top: Tensor, split: FeatureSplit | None) -> Tensor:
+    rest, found = sums if split is None else split.sum(sums)
+    return rest.log() + top - found
+
+
+def _wide(tensor: Tensor) -> torch.dtype:
+    return torch.promote_types(tensor.dtype, torch.float32)
+
+
+def _top(logits: Tensor, in_float32: bool) -> Tensor:
+    """Return the largest logit of each token, in the dtype in which the logits are exponentiated."""
+    return logits.amax(1).to(_wide(logits) if in_float32 else logits.dtype)
+
+
+def _pick_targets(logits: Tensor, own: Tensor) -> Tensor:
+    """Return the logit of each token's target; 0 if another rank has it."""
+    elsewhere = (own < 0) | (own >= logits.shape[1])
+    return logits.gather(1, own.masked_fill(elsewhere, 0)[:, None])[:, 0].masked_fill(elsewhere, 0)
+
+
+def _sums(logits: Tensor, own: Tensor, top: Tensor) -> Tensor:
+    """Return `rest` and `found` of this rank, shape (2, N)."""
+    found = _pick_targets(logits, own)
+    return torch.stack([(logits - top[:, None]).exp_().sum(1, dtype=_wide(logits)), found.to(_wide(logits))])
+
+
+def _gradient(logits: Tensor, own: Tensor, top: Tensor, of_sums: Tensor) -> Tensor:
+    """Return the gradient of the logits, given the gradient of `_sums`."""
+    elsewhere = (own < 0) | (own >= logits.shape[1])
+    of_rest, of_found = of_sums.to(top.dtype)
+    gradient = (logits - top[:, None]).exp_().mul_(of_rest[:, None])
+    gradient.scatter_add_(1, own.masked_fill(elsewhere, 0)[:, None], of_found.masked_fill(elsewhere, 0)[:, None])
+    return gradient.to(logits.dtype)
+
+
+class _OfLogits(torch.autograd.Function):
+    @staticmethod
+    @override
+    def forward(ctx: Any, logits: Tensor, own: Tensor, top: Tensor) -> Tensor:
+        ctx.save_for_backward(logits, own, top)
+        return _sums(logits, own, top)
+
+    @staticmethod
+    @override
+    def backward(ctx: Any, of_sums: Tensor) -> tuple[Tensor, None, None]:
+        logits, own, top = ctx.saved_tensors
+        return _gradient(logits, own, top, of_sums), None, None
+
+
+def _combine_ranks(top: Tensor, rest: Tensor, found: Tensor, split: FeatureSplit | None) -> tuple[Tensor, ...]:
+    """Return these three over the whole vocabulary, given those over this rank's part."""
+    if split is None:
+        return top, rest, found
+    largest = split.largest(top.clone())
+    return largest, *split.sum(torch.stack([rest * (top.to(rest.dtype) - largest).exp(), found]))
+
+
+class _Head:
+    """An output layer and its input of shape (N, W), a chunk at a time. Matmuls are in the input's dtype.
+
+    Args:
+        needed: whether the input, the weight and the bias each need a gradient.
+
+    Attributes:
+        gradients: the gradients of these three from the chunks so far; None where none is needed.
+    """
+
+    def __init__(self, hidden: Tensor, weight: Tensor, bias: Any, chunks: Chunks, needed: Sequence[bool]) -> None:
+        self._hidden = hidden
+        self._weight = weight.to(hidden.dtype)
+        self._bias = None if bias is None else bias.to(hidden.dtype)
+        self._rescaling = chunks.rescaling
+        self.chunks = [slice(first, first + chunks.tokens) for first in range(0, max(1, len(hidden)), chunks.tokens)]
+        pairs = zip((hidden, weight, bias), needed, strict=True)
+        self.gradients = [torch.zeros_like(each) if is_needed else None for each, is_needed in pairs]
+
+    def compute_logits(self, rows: slice) -> Tensor:
+        """Return the rescaled logits of a chunk."""
+        return self._rescaling.rescaled(linear(self._hidden[rows], self._weight, self._bias))
+
+    def add_gradients(
+        self, rows: slice, logits: Tensor, own: Tensor, top: Tensor, rest: Tensor, of_losses: Tensor
+    ) -> None:
+        """Add the gradients of a chunk, given the gradient of its losses."""
+        of_hidden, of_weight, of_bias = self.gradients
+        gradient = _gradient(logits, own, top, torch.stack([of_losses / rest, -of_losses]))
+        gradient = self._rescaling.backward_(gradient, logits)
+        if of_hidden is not None:
+            of_hidden[rows] = gradient @ self._weight
+        if of_weight is not None and of_weight.dtype == gradient.dtype:
+            of_weight.addmm_(gradient.T, self._hidden[rows])
+        elif of_weight is not None:
+            of_weight += gradient.T @ self._hidden[rows]
+        if of_bias is not None:
+            of_bias += gradient.sum(0)
+
+
+class _OfHidden(torch.autograd.Function):
+    """Computes the losses, shape (N,), from hidden states of shape (N, W)."""
+
+    @staticmethod
+    @override
+    def forward(
+        ctx: Any,
+        hidden: Tensor,
+        weight: Tensor,
+        bias: Tensor | None,
+        targets: Tensor,
+        split: FeatureSplit | None,
+        chunks: Chunks,
+    ) -> Tensor:
+        needed = [each and chunks.early_gradients for each in ctx.needs_input_grad[:3]]
+        head = _Head(hidden, weight, bias, chunks, needed)
+        own = _own(targets, split)
+        wide = _wide(hidden)
+        counted = (targets != IGNORED).to(wide)
+        parts = []
+        for rows in head.chunks:
+            logits = head.compute_logits(rows)
+            top = _top(logits, chunks.in_float32)
+            found = _pick_targets(logits, own[rows]).to(wide)
+            rest = (logits - top[:, None]).exp_().sum(1, dtype=wide)
+            if any(needed):  # a chunk's gradient needs the sums of all ranks now
+                top, rest, found = _combine_ranks(top, rest, found, split)
+                head.add_gradients(rows, logits, own[rows], top, rest, counted[rows])
+            parts.append((top, rest, found))
+            del logits  # free the logits before the next chunk's are computed
+        top, rest, found = map(torch.cat, zip(*parts, strict=True))
+        if not any(needed):
+            top, rest, found = _combine_ranks(top, rest, found, split)
+        ctx.chunks = chunks
+        ctx.gradients = head.gradients if any(needed) else None
+        ctx.save_for_backward(hidden, weight, bias, own, top, rest, counted.sum().clamp(min=1))
+        return rest.log() + top - found
+
+    @staticmethod
+    @override
+    def backward(ctx: Any, of_losses: Tensor) -> tuple[Tensor | None, ...]:
+        hidden, weight, bias, own, top, rest, count = ctx.saved_tensors
+        gradients = ctx.gradients
+        ctx.gradients = None  # they are scaled in place, so a second backward pass computes them again
+        if gradients is not None:
+            factor = of_losses.sum() / count
+            return *(None if each is None else each.mul_(factor) for each in gradients), None, None, None
+        head = _Head(hidden, weight, bias, ctx.chunks, ctx.needs_input_grad[:3])
+        for rows in head.chunks:
+            head.add_gradients(rows, head.compute_logits(rows), own[rows], top[rows], rest[rows], of_losses[rows])
+        return *head.gradients, None, None, None

@@ -1,0 +1,115 @@
+"""Casts a user's model to `problem.dtype`. Its buffers keep their dtype if the model can compute with them.
+
+`model.bfloat16()` would round rotary frequencies, and stop a counter at 256. But a float32 table that is added to
+activations makes the next layer fail. Only a pass through the model tells the two apart.
+"""
+
+import warnings
+from collections.abc import Callable, Collection
+from typing import Any, NamedTuple
+
+import torch
+from torch import nn
+
+from harness.inspection.eager import eager
+from harness.inspection.gradients import backward_without_memory
+from harness.state.random_streams import forked_generators
+
+# Methods of `nn.Module` that, unlike `to`, keep complex weights.
+CASTS = {"bfloat16": "bfloat16", "float32": "float", "float64": "double"}
+Kind = tuple[str, str]  # the class of a module, and the name of a buffer in it
+_KEPT = ("kept buffers",)
+
+
+class _Buffer(NamedTuple):
+    module: nn.Module
+    name: str
+    original: torch.Tensor
+
+    @property
+    def kind(self) -> Kind:
+        return type(self.module).__qualname__, self.name
+
+
+class Caster:
+    """Casts new models of one problem, and remembers which of their buffers keep their dtype.
+
+    Args:
+        results: the dict in which these decisions are stored.
+    """
+
+    def __init__(self, dtype: str, results: dict[tuple, Any] | None = None) -> None:
+        self._dtype = dtype
+        self._results = {} if results is None else results
+
+    @property
+    def _kept(self) -> tuple[Kind, ...] | None:
+        return self._results.get(_KEPT)
+
+    def cast_(self, model: nn.Module) -> nn.Module:
+        """Cast the model to the dtype. Before `decide`, all of its floating-point buffers are cast too."""
+        buffers = self._keepable(model)
+        getattr(model, CASTS[self._dtype])()
+        for each in buffers:
+            if each.kind in (self._kept or ()):
+                each.module._buffers[each.name] = each.original
+        return model
+
+    def is_undecided(self, model: nn.Module) -> bool:
+        """Return whether `decide` has yet to be called for models like this new one."""
+        return self._kept is None and bool(self._keepable(model))
+
+    def decide(
+        self,
+        model: nn.Module,
+        loss: Callable[[nn.Module], torch.Tensor],
+        prepare_: Callable[[nn.Module], object] = lambda model: None,
+    ) -> bool:
+        """Find the buffers that can keep their dtype, by dry runs of a new model. The model is unusable afterwards.
+
+        Args:
+            prepare_: makes the model ready for passes, once it is cast.
+
+        Returns:
+            whether the model has completed a pass with the chosen dtypes.
+        """
+        buffers = self._keepable(model)
+        prepare_(getattr(model, CASTS[self._dtype])())
+
+        def works(kept: Collection[Kind]) -> bool:
+            for each in buffers:
+                dtype = each.original.dtype if each.kind in kept else getattr(torch, self._dtype)
+                each.module._buffers[each.name] = each.original.to(next(model.parameters()).device, dtype, copy=True)
+            return _trains(model, loss)
+
+        kinds = dict.fromkeys(each.kind for each in buffers)
+        kept = set[Kind]()
+        if works(kinds):
+            kept.update(kinds)
+        for kind in kinds:
+            if kind not in kept and works({*kept, kind}):
+                kept.add(kind)
+        self._results[_KEPT] = tuple(sorted(kept))
+        return bool(kept) or works(kept)
+
+    def _keepable(self, model: nn.Module) -> list[_Buffer]:
+        """Return the buffers that a cast would round; if the parameters need no cast, all that a cast would change."""
+        dtype = getattr(torch, self._dtype)
+        is_cast = all(each.dtype == dtype for each in model.parameters() if each.is_floating_point())
+        return [
+            _Buffer(module, name, each)
+            for module in model.modules()
+            for name, each in module.named_buffers(recurse=False, remove_duplicate=False)
+            if each.is_floating_point() and each.dtype != dtype and not nn.parameter.is_lazy(each)
+            if is_cast or each.itemsize >= dtype.itemsize
+        ]
+
+
+def _trains(model: nn.Module, loss: Callable[[nn.Module], torch.Tensor]) -> bool:
+    try:
+        with forked_generators(0), torch.enable_grad(), eager(), warnings.catch_warnings(action="ignore"):
+            loss(model.eval())
+            backward_without_memory(model, [loss(model.train())])
+    except Exception:  # the user's code may raise anything; an error that no cast fixes is reported by a later check
+        return False
+    return True

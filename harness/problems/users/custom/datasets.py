@@ -1,0 +1,83 @@
+"""Makes the dataset that a setting names, and counts the tokens of its samples."""
+
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import torch
+from torch.utils.data import Subset, TensorDataset
+
+from harness.environment.torch_private import tree_leaves
+from harness.errors import UserError, require
+from harness.problems.named.targets import make
+from harness.problems.streams.alone import OneRank, alone, as_reader, lacks_variables
+from harness.problems.streams.stream import Stream, is_stream
+from harness.problems.users.custom.batches import Batches
+
+_AT_ONCE = 256  # the number of samples that are read at a time to count their tokens
+
+
+def open_dataset(node: dict[str, Any], field: str, seed: int, head_samples: int, epoch_samples: int | None) -> Any:
+    """Return a map-style dataset unchanged, or wrap an iterable one in a `Stream` with the remaining arguments."""
+    try:
+        dataset = make(node, field)
+    except UserError as error:
+        if "process group" not in str(error) and not lacks_variables(error):
+            raise
+        with as_reader(OneRank(), None) if lacks_variables(error) else alone(OneRank()):  # it has asked for its rank
+            dataset = make(node, field)
+        if lacks_variables(error) and not is_stream(dataset):
+            raise
+    if is_stream(dataset):
+        return Stream(partial(make, node, field), field, seed, head_samples, epoch_samples)
+    require(epoch_samples is None, "problem.epoch_samples", f"must be null, since {field} is no stream", epoch_samples)
+    return dataset
+
+
+def extreme_targets(dataset: Any) -> torch.Tensor:
+    """Return the samples with the smallest and the largest target; none unless the dataset lists its targets.
+
+    Labels that a loss ignores, such as -100 or 255, are among these extremes, however rare they are.
+    """
+    with suppress(TypeError, ValueError, RuntimeError, IndexError):  # the targets are not numbers, or differ in length
+        targets = _listed_targets(dataset)
+        targets = targets.reshape(len(dataset), -1)
+        return torch.stack([targets.amin(1).argmin(), targets.amax(1).argmax()])
+    return torch.empty(0, dtype=torch.int64)
+
+
+def _listed_targets(dataset: Any) -> torch.Tensor:
+    if isinstance(dataset, Subset):
+        return _listed_targets(dataset.dataset)[dataset.indices]
+    if isinstance(dataset, TensorDataset):
+        return dataset.tensors[-1]
+    listed = (getattr(dataset, name, None) for name in ("targets", "labels", "y"))
+    return torch.as_tensor(next((each for each in listed if isinstance(each, list | torch.Tensor)), None))
+
+
+def tokens_in(batch: tuple) -> int:
+    """Return the number of tokens in a batch's first input of integer sequences; 0 if there is no such input."""
+    inputs = tree_leaves(batch[:2])
+    return next((each.numel() for each in inputs if each.dim() == 2 and each.dtype == torch.int64), 0)
+
+
+def samples_with(tokens: float, batches: Batches, has_one_shape: Callable[[], bool]) -> int | None:
+    """Return the number of samples that hold `tokens` tokens. A stream of varying lengths is read that far.
+
+    Returns:
+        None if samples have no tokens, or if their number depends on the order of a map-style dataset.
+    """
+    if not (of_first := tokens_in(batches.read([0]))):
+        return None
+    if has_one_shape():
+        return math.ceil(tokens / of_first)
+    if not isinstance(batches.dataset, Stream):
+        return None
+    samples = (sample for part in batches.dataset.batches(_AT_ONCE) for sample in part)
+    position = 0
+    while tokens > 0:
+        tokens -= tokens_in(batches.collate([next(samples)], [position]))
+        position += 1
+    return position

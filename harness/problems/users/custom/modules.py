@@ -1,0 +1,107 @@
+"""Builds the user's model and loss."""
+
+import copy
+import warnings
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+import torch
+from torch import nn
+
+from harness.environment.torch_private import _disable_current_modes
+from harness.errors import UserError, require
+from harness.problems.base import Problem
+from harness.problems.dry_runs import dry_run_on
+from harness.problems.fake.stand_ins import sharing_activations, with_one_layer
+from harness.problems.named.targets import make, make_function
+from harness.problems.on_meta import hollow_from
+from harness.problems.users.custom.casts import CASTS, Caster
+from harness.state.deferred.model import OnMeta, bytes_of, deferred
+from harness.state.deferred.recording import NotRecorded
+from harness.state.random_streams import forked_generators
+
+Pass = Callable[[nn.Module], Any]
+
+
+def build_on_cpu(
+    node: dict[str, Any],
+    dtype: str,
+    forward: Pass,
+    caster: Caster | None = None,
+    loss: Pass | None = None,
+    problem: Problem | None = None,
+) -> nn.Module:
+    """Return a new model.
+
+    Args:
+        forward: passes a batch through the model, if lazy layers need that to get their shapes.
+        caster, loss: if both are given, buffers keep their dtype as long as a batch's loss can still be computed.
+        problem: decides whether the model is large, and on which other device the loss can be tried.
+    """
+    model = _made(node)
+    caster = caster or Caster(dtype)
+    if loss and caster.is_undecided(model):
+        is_large = problem is not None and sum(map(bytes_of, model.parameters())) >= problem._large_bytes
+        with _disable_current_modes(), forked_generators():
+            has_run = not is_large and caster.decide(_made(node).cpu(), loss)
+            if problem is not None and (is_large or (not has_run and problem._run_device != "cpu")):
+                _decide_on_run_device(problem, node, caster, loss)
+    model = caster.cast_(model).cpu()
+    if _is_lazy(model):
+        with torch.no_grad():
+            forward(model.eval())
+    return model
+
+
+def build_on_meta(
+    node: dict[str, Any], dtype: str, forward: Pass, caster: Caster | None = None, loss: Pass | None = None
+) -> nn.Module:
+    """Return a model on the meta device. It is built on the CPU first only if its constructor needs values."""
+    model = None
+    with suppress(UserError), torch.device("meta"), warnings.catch_warnings(action="ignore"):
+        model = (caster or Caster(dtype)).cast_(_made(node))
+    if model is None or _is_lazy(model):
+        model = build_on_cpu(node, dtype, forward, caster, loss)
+    if all(each.is_meta for each in (*model.parameters(), *model.buffers())):
+        return model
+    copies = {id(each): each.to("meta") for each in model.buffers()}
+    copies |= {id(each): nn.Parameter(each.to("meta"), each.requires_grad) for each in model.parameters()}
+    return copy.deepcopy(model, copies)  # `to("meta")` would untie weights
+
+
+def build_loss(node: dict[str, Any], dtype: str, device: torch.device) -> Callable:
+    """Return the loss function, with its tensors, such as class weights, moved to a device and a dtype."""
+    loss = make_function(node, "problem.loss")
+    keywords = getattr(loss, "keywords", {})
+    for key, value in keywords.items():
+        if isinstance(value, torch.Tensor):
+            keywords[key] = value.to(device, getattr(torch, dtype) if value.is_floating_point() else None)
+    if not isinstance(loss, nn.Module):
+        return loss
+    for name in (name for name, parameter in loss.named_parameters() if parameter.requires_grad):
+        raise UserError(
+            f"problem.loss has the parameter {name}, which is not trained: freeze it or move it to the model"
+        )
+    return getattr(loss, CASTS[dtype])().to(device)
+
+
+def _decide_on_run_device(problem: Problem, node: dict[str, Any], caster: Caster, loss: Pass) -> None:
+    device = torch.device(problem._run_device)
+    try:
+        built = deferred(lambda: _made(node).cpu(), hollow_from(problem))
+    except (UserError, NotRecorded):
+        built = OnMeta(_made(node).cpu(), None)
+    with dry_run_on(problem, device), sharing_activations():
+        built.move_others_(device)
+        caster.decide(built.model, loss, lambda _: with_one_layer(built, device))
+
+
+def _made(node: dict[str, Any]) -> nn.Module:
+    model = make(node, "problem.model")
+    require(isinstance(model, nn.Module), "problem.model", "must make a torch.nn.Module", type(model).__name__)
+    return model
+
+
+def _is_lazy(model: nn.Module) -> bool:
+    return any(map(nn.parameter.is_lazy, (*model.parameters(), *model.buffers())))

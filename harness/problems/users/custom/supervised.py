@@ -1,0 +1,361 @@
+"""A problem that needs no subclass: a YAML file names a model, a dataset and a loss."""
+
+import copy
+import warnings
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack, nullcontext
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, ClassVar, Literal, Self
+
+import torch
+from torch import nn
+from torch.utils.data import TensorDataset
+from typing_extensions import override
+
+from harness.environment.torch_private import (
+    TreeSpec,
+    _disable_current_modes,
+    tree_leaves,
+    tree_map,
+    tree_structure,
+    tree_unflatten,
+)
+from harness.errors import Unfit, UserError, require
+from harness.inspection.allocations import Allocations
+from harness.inspection.losses.reductions import outside_of_loss
+from harness.problems.batch import Layout, Samples
+from harness.problems.dry_runs import cached_on_problem, dry_run_model, get_dry_run_results, on_dry_run_device
+from harness.problems.evaluation.classes import MeanOutput, MeanProbability, subset
+from harness.problems.evaluation.share import current_share
+from harness.problems.evaluation.tested_samples import count_tested_samples, note_untested_samples
+from harness.problems.layered import Layered
+from harness.problems.named.metrics import build_metrics
+from harness.problems.named.targets import Target, imported, make_function, reported
+from harness.problems.streams.stream import Stream
+from harness.problems.users.custom.batches import Batches
+from harness.problems.users.custom.casts import Caster
+from harness.problems.users.custom.datasets import extreme_targets, open_dataset, samples_with
+from harness.problems.users.custom.evaluation import measure
+from harness.problems.users.custom.modules import build_loss, build_on_cpu, build_on_meta
+from harness.problems.users.custom.own_loss import OWN, own_loss
+from harness.rules import Count, Natural, optional
+from harness.state.building import unwatched
+from harness.state.random_streams import forked_generators
+
+_PROBED = 64  # the number of samples whose shapes are compared
+EVALUATION_BYTES = 2**24  # a batch of evaluation grows until its forward pass allocates this much
+
+
+class _PerProcess(dict):
+    """Objects that each process builds itself. Pickling fails on open files, and would copy memory-mapped ones."""
+
+    def __reduce__(self) -> tuple:
+        return type(self), ()
+
+
+@dataclass(frozen=True)
+class Supervised(Layered):
+    """`loss(model(inputs), target)`, or the model's own loss. Samples are read whenever a batch needs them.
+
+    conf/problem/custom.yaml describes the settings.
+    """
+
+    dtypes: ClassVar[tuple[str, ...]] = ("bfloat16", "float32", "float64")
+
+    model: Target
+    dataset: Target
+    loss_: Target
+    test_dataset: Target
+    collate_fn: Target
+    inputs: list[int | str]
+    target: int | str | None
+    tensor_plan_: dict[str, Literal["column", "column_qkv", "column_gate_up", "row", "partial", "sequence"]]
+    evaluated_samples: Count
+    seed: Natural
+    epoch_samples: Count | None = optional(None)
+    metrics: dict[str, Any] = optional({})
+    counting: Literal["auto", "always", "forward", "never"] = optional("auto")
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        for name, value in (("model", self.model), ("dataset", self.dataset), ("loss", self.loss_)):
+            require(bool(value), f"problem.{name}", "must name a class or function by `_target_: module.Name`", value)
+
+    @cached_property
+    @override
+    def num_samples(self) -> int:
+        for name in () if self.is_fake else ("dataset", "test_dataset") if self.test_dataset else ("dataset",):
+            self._try_a_batch(name)
+        return len(self._batches().dataset) if self.training_stream is None else self.training_stream.num_samples
+
+    @cached_property
+    @override
+    def training_stream(self) -> Stream | None:
+        dataset = self._batches().dataset
+        return dataset if isinstance(dataset, Stream) else None
+
+    @cached_on_problem
+    @override
+    def samples_with(self, tokens: float) -> int | None:
+        with forked_generators(self.seed):
+            return samples_with(tokens, self._batches(), lambda: self._has_one_shape)
+
+    @property
+    @override
+    def runs_user_code(self) -> bool:
+        return True
+
+    @override
+    def build_model(self, device: torch.device, seed: int) -> nn.Module:
+        def loss(model: nn.Module) -> torch.Tensor:
+            return self.loss(model, on_dry_run_device(torch.zeros(2, dtype=torch.int32)))
+
+        given = imported(self.model, "problem.model"), self.dtype, self._shape_lazy_layers_, self._caster, loss
+        with forked_generators(seed):  # seed again, since the first import may have drawn random numbers
+            model = build_on_meta(*given) if device.type == "meta" else build_on_cpu(*given, self)
+            return model.to(device).train()
+
+    @override
+    def tokenizer_to_save(self, model: nn.Module) -> Any:
+        held = (getattr(each, "tokenizer", None) for each in (self._batches().collate_fn, self._batches().dataset))
+        return next((each for each in held if hasattr(each, "save_pretrained")), super().tokenizer_to_save(model))
+
+    def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
+        """Return the tensors of a batch, on the device of the indices: the inputs, then the targets."""
+        rows = self._batches().read_leaves(samples.tolist())
+        return tuple([each if each.is_cpu and samples.is_cpu else each.to(samples.device) for each in rows])
+
+    @property
+    @override
+    def may_augment(self) -> bool:
+        return super().may_augment or bool(self.collate_fn) or type(self._batches().dataset) is not TensorDataset
+
+    @override
+    def for_loaders(self) -> Self:
+        unread = copy.copy(self) if self._made else self  # a dataset may open a connection when it is first read
+        unread.__dict__["_made"] = _PerProcess()
+        unread._batches()
+        return unread
+
+    @override
+    def loss(self, model: nn.Module, samples: Samples) -> torch.Tensor:
+        rows = outside_of_loss(self.rows_of, samples)
+        if self._batches().columns:  # nothing is nested, and pytrees would add a tenth to a small step
+            return self._of_batch(model, tuple(rows[:-1]), {}, rows[-1])[0]
+        return self._of_batch(model, *tree_unflatten(rows, self._structure))[0]
+
+    @override
+    def objective(self, outputs: Any, targets: Any) -> torch.Tensor:
+        if self.loss_ == OWN:
+            raise TypeError("the model computes its loss itself")
+        first = targets if isinstance(targets, torch.Tensor) else tree_leaves(targets)[0]
+        return self._loss_on(first.device)(_unwrapped(outputs), targets)
+
+    def evaluate(self, model: nn.Module) -> dict[str, float]:
+        """Return the loss of a fixed random subset of each dataset, the test accuracy, and the user's metrics."""
+        train = self._measure(model, "dataset", {} if self.test_dataset else self._metrics)
+        test = self._measure(model, "test_dataset", self._metrics) if self.test_dataset else {}
+        own = {key: value for key, value in train.items() if key != "accuracy" or (key in self._metrics and not test)}
+        return {f"train/{key}": own[key] for key in own} | {f"eval/{key}": test[key] for key in test}
+
+    @property
+    @override
+    def shares_evaluation(self) -> bool:
+        return False  # the loss terms and the metrics are pooled in one process
+
+    def evaluate_ensemble(self, models: Sequence[nn.Module]) -> dict[str, float]:
+        """Evaluate the mean probabilities if the loss is torch's cross entropy or NLL, otherwise the mean outputs."""
+        require(self.loss_ != OWN, "problem.loss", "must take the mean outputs of an ensemble's members", OWN)
+        loss = self._loss_on(torch.device("cpu"))
+        of_classes = nn.CrossEntropyLoss, nn.NLLLoss, nn.functional.cross_entropy, nn.functional.nll_loss
+        has_probabilities = getattr(loss, "func", type(loss)) in of_classes
+        return self.evaluate(MeanProbability(models, dim=1) if has_probabilities else MeanOutput(models))
+
+    @override
+    def samples_to_inspect(self) -> torch.Tensor:
+        usual = super().samples_to_inspect()
+        unusual = extreme_targets(self._batches().dataset)
+        return usual if len(usual) == self.num_samples else torch.cat([usual[:4], unusual, usual[4:]])
+
+    @override
+    def notices(self) -> list[str]:
+        _ = self._metrics  # build the metrics now, so that a mistake is reported before the run
+        notes = self._note_untested_samples()
+        tested = self._batches("test_dataset").dataset if self.test_dataset and not self.is_fake else None
+        if isinstance(tested, Stream) and not tested.is_repeatable:
+            notes.append("problem.test_dataset has no seed, so runs may measure eval/* on different samples")
+        return notes
+
+    def _note_untested_samples(self) -> list[str]:
+        size = len(self._batches("test_dataset").dataset) if self.test_dataset and not self.is_fake else 0
+        if size and self.has_test_target:
+            is_cut = isinstance(self._batches("test_dataset").dataset, Stream) and size == self.evaluated_samples
+            return note_untested_samples(self, self.evaluated_samples, None if is_cut else size)
+        some = f"eval/* are measured on {self.evaluated_samples:,} of the {size:,} samples of problem.test_dataset"
+        return (
+            [f"{some}: for all of them set problem.evaluated_samples={size}"] if size > self.evaluated_samples else []
+        )
+
+    @override
+    def tensor_plan(self) -> Mapping[str, str]:
+        return self.tensor_plan_ or super().tensor_plan()
+
+    @override
+    def layout(self, samples: torch.Tensor) -> Layout:
+        if not self._has_one_shape:
+            raise Unfit(
+                "batches of problem.dataset differ in shape: pad all samples to one size, batch dimension first"
+            )
+        return super().layout(samples)
+
+    @cached_property
+    @override
+    def labels(self) -> torch.Tensor | None:
+        if self._first_row[-1].shape != (1,):
+            return None
+        listed: Any = getattr(self._batches().dataset, "targets", ())  # torchvision's datasets have this attribute
+        if len(listed) == self.num_samples and not isinstance(listed[0], str):
+            return torch.as_tensor(listed)
+        with forked_generators(self.seed):
+            return torch.cat([self.gather(each)[-1] for each in torch.arange(self.num_samples).split(_PROBED)])
+
+    def _shape_lazy_layers_(self, model: nn.Module) -> None:
+        args, kwargs, _ = tree_unflatten(self._first_row, self._structure)
+        own_loss(model, args, kwargs) if self.loss_ == OWN else model(*args, **kwargs)
+
+    def _of_batch(self, model: nn.Module, args: tuple, kwargs: dict, targets: Any) -> tuple[torch.Tensor, Any, Any]:
+        """Return the loss, the outputs and the targets of a batch."""
+        if self.loss_ == OWN:
+            loss, outputs = own_loss(model, args, kwargs)
+            return loss, _unwrapped(outputs), targets
+        outputs = _unwrapped(outside_of_loss(model, *args, **kwargs))
+        return self.objective(outputs, targets), outputs, targets
+
+    @torch.no_grad()
+    def _measure(self, model: nn.Module, name: str, metrics: Mapping[str, Any]) -> dict[str, float]:
+        batches = self._batches(name)
+        most = self.evaluated_samples if name == "dataset" else count_tested_samples(self, self.evaluated_samples)
+        samples = subset(len(batches.dataset), most, self.seed)
+        device = next(model.parameters()).device
+
+        def compute(part: torch.Tensor) -> tuple[torch.Tensor, Any, Any]:
+            batch = outside_of_loss(batches.read, part.tolist())
+            return self._of_batch(model, *tree_map(lambda each: each.to(device), batch))
+
+        size = self._choose_evaluation_batch_size()
+        return measure(compute, samples.split(size), self.loss_terms, metrics, batches.field)
+
+    def _choose_evaluation_batch_size(self) -> int:
+        """Return `minibatch_size`, or more for a small model whose loss does not depend on the batch size."""
+        size = self.minibatch_size
+        if self.loss_terms.difference:
+            return size
+        if self._batches_may_grow and not self.loss_terms.is_untested:
+            names = ("dataset", "test_dataset") if self.test_dataset else ("dataset",)
+            size = max(size, EVALUATION_BYTES // max(map(self._try_a_batch, names)))
+        return min(size, current_share().batch_size)
+
+    @property
+    def _batches_may_grow(self) -> bool:
+        """Whether larger batches are safe. A `collate_fn` may pad, and bfloat16 rounds the loss of each batch."""
+        return not (self.collate_fn or self.dtype == "bfloat16" or self.is_large)
+
+    @cached_on_problem
+    def _try_a_batch(self, name: str) -> int:
+        """Refuse a model, a dataset and a loss that do not fit together, before any worker starts.
+
+        Returns:
+            The bytes of a sample and of the tensors that its forward pass allocates, if batches may grow.
+        """
+        with unwatched():
+            batches = self._batches(name)
+        allocations = Allocations()
+        with (
+            dry_run_model(self, seed=self.seed) as model,
+            warnings.catch_warnings(record=True, action="always") as warned,
+            ExitStack() as stack,
+        ):
+            args, kwargs, targets = tree_map(on_dry_run_device, batches.read([0, len(batches.dataset) - 1]))
+            if self._batches_may_grow:
+                stack.enter_context(allocations).add_tensors([args, kwargs, targets])
+            fix = "correct the model, or choose its arguments with problem.inputs"
+            with reported(f"problem.model fails on {_shapes([args, kwargs])} from {batches.field}", fix):
+                loss, outputs = own_loss(model, args, kwargs) if self.loss_ == OWN else (None, model(*args, **kwargs))
+            pair = f"outputs {_shapes(outputs)} and targets {_shapes(targets)}"
+            with reported(f"problem.loss fails on {pair}", "name a loss that accepts these shapes"):
+                loss = self.objective(outputs, targets) if loss is None else loss
+        if any("due to broadcasting" in str(each.message) for each in warned):
+            raise UserError(f"problem.loss would broadcast {pair}: give them one shape, such as with nn.Flatten(0)")
+        if not (isinstance(loss, torch.Tensor) and loss.dim() == 0 and loss.requires_grad):
+            rule = "must return the loss of a batch, as a scalar that depends on a trainable parameter"
+            raise UserError(f"problem.loss {rule}, got {_shapes(loss)}")
+        return allocations.num_bytes // 2
+
+    def _batches(self, name: str = "dataset") -> Batches:
+        if name not in self._made:
+            field = f"problem.{name}"
+            dtype = getattr(torch, self.dtype)
+            node = imported(getattr(self, name), field)
+            collating = imported(self.collate_fn, "problem.collate_fn") if self.collate_fn else None
+            with forked_generators(self.seed):
+                collate_fn = make_function(collating, "problem.collate_fn") if collating else None
+                dataset = vars(self).get("training_stream") if name == "dataset" else None
+                if dataset is None:  # otherwise reuse the parent process's stream, which knows the first samples
+                    epoch = self.epoch_samples if name == "dataset" else None
+                    dataset = open_dataset(node, field, self.seed, self.evaluated_samples, epoch)
+                self._made[name] = Batches(
+                    dataset, field, collate_fn, self.inputs, self.target, dtype, self.loss_ == OWN
+                )
+        return self._made[name]
+
+    def _loss_on(self, device: torch.device) -> Callable:
+        if device not in self._made:
+            node = imported(self.loss_, "problem.loss")
+            with forked_generators(self.seed), _disable_current_modes() if self.is_fake else nullcontext():
+                self._made[device] = build_loss(node, self.dtype, device)
+        return self._made[device]
+
+    @property
+    def _metrics(self) -> dict[str, Any]:
+        if "metrics" not in self._made:
+            self._made["metrics"] = build_metrics(self.metrics)
+        return self._made["metrics"]
+
+    @cached_property
+    def _caster(self) -> Caster:
+        return Caster(self.dtype, get_dry_run_results(self))
+
+    @cached_property
+    def _made(self) -> _PerProcess:
+        return _PerProcess()
+
+    @property
+    def _structure(self) -> TreeSpec:
+        """The nesting of a batch's tensors."""
+        if "structure" not in self._made:
+            with forked_generators(self.seed), _disable_current_modes() if self.is_fake else nullcontext():
+                self._made["structure"] = tree_structure(self._batches().read([0]))
+        return self._made["structure"]
+
+    @cached_property
+    def _first_row(self) -> tuple[torch.Tensor, ...]:
+        with forked_generators(self.seed):  # augmentation must not draw from a rank's random stream here
+            return self.gather(torch.zeros(1, dtype=torch.int32))
+
+    @cached_property
+    def _has_one_shape(self) -> bool:
+        shapes = [(1, *row.shape[1:]) for row in self._first_row]
+        with forked_generators(self.seed):
+            probed = subset(len(self._batches().dataset), _PROBED, self.seed).split(1)
+            return all([row.shape for row in self.gather(each)] == shapes for each in probed)
+
+
+def _unwrapped(outputs: Any) -> Any:
+    """Return the logits in the output of a Hugging Face model, and any other output as it is."""
+    return getattr(outputs, "logits", outputs) if isinstance(outputs, Mapping) else outputs
+
+
+def _shapes(values: Any) -> str:
+    found = (f"{each.dtype}{[*each.shape]}" if torch.is_tensor(each) else repr(each) for each in tree_leaves(values))
+    return ", ".join(found).replace("torch.", "")

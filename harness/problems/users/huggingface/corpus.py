@@ -1,0 +1,225 @@
+"""The training and test tokens of a language model, from text files, token files or a set of `datasets`.
+
+Text is tokenized once, piece by piece, into a file in the user's cache.
+
+That file has 4 bytes a token. With `problem.max_samples`, tokenizing ends once there are enough training and held-out
+tokens, and the held-out ones are the last of these. A set is still downloaded whole.
+"""
+
+import glob
+import math
+import os
+import re
+from collections.abc import Iterable, Iterator
+from functools import cached_property, partial
+from itertools import chain
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from harness.data_files.datasets import find
+from harness.data_files.stamps import joined, stamp
+from harness.data_files.text import pieces
+from harness.data_files.tokens import Part, Shard, Tokens, cached_shard, open_shard
+from harness.errors import UserError, require
+from harness.problems.users.huggingface.bad_lines import naming_bad_lines
+from harness.problems.users.huggingface.libraries import library, loading
+from harness.problems.users.huggingface.tokenizer import beginning_of, load_tokenizer
+
+if TYPE_CHECKING:
+    from harness.problems.users.huggingface.causal_lm import CausalLM
+    from harness.problems.users.huggingface.streaming import StreamedTokens
+
+_ALWAYS_TOKENIZED = 2**16  # a text this short is tokenized whole, so its test set ignores problem.max_samples
+_UP_TO_LAST_WORD = re.compile(r".*\w(?= \w)", re.DOTALL)
+_BUILDERS = {".jsonl": "json", ".json": "json", ".parquet": "parquet", ".arrow": "arrow", ".csv": "csv"}
+
+
+class Windows(NamedTuple):
+    """Consecutive samples of `problem.context` tokens, the first of which begins at the token `start`."""
+
+    tokens: "Tokens | StreamedTokens"
+    start: int
+    num_samples: int
+
+
+class Corpus(NamedTuple):
+    """The training set, the test set, a stamp that changes with their tokens, and notices for the user."""
+
+    train: Windows
+    test: Windows
+    version: str
+    notices: tuple[str, ...] = ()
+
+
+def load_corpus(problem: "CausalLM") -> Corpus:
+    """Return the samples that a problem's settings name.
+
+    Raises:
+        UserError: if the data cannot be read, or a set is shorter than one sample.
+    """
+    reader = Reader(problem)
+    most = _needed_tokens(problem)
+    train = reader.files(problem.path, "problem.path", most) if problem.path else reader.dataset(problem.split, most)
+    if problem.test_path:
+        test = reader.files(problem.test_path, "problem.test_path")
+    else:
+        test = reader.dataset(problem.test_split) if problem.test_split else train
+    end = len(train) - (round(problem.test_fraction * len(train)) if test is train else 0)
+    start = end if test is train else 0
+    counts = [max(0, length - 1) // problem.context for length in (end, len(test) - start)]
+    if not counts[0] or (not counts[1] and (problem.test_fraction or test is not train)):
+        raise UserError(
+            f"problem.context={problem.context} is too long for {end:,} training tokens and {len(test) - start:,} test "
+            "tokens: lower it, or take a longer text"
+        )
+    # Only a prefix was tokenized, so the held-out tokens are not the text's last.
+    if test is train and most is not None and len(train) >= most:
+        reader.stamps.append(f"held out from {start}")
+    used = min(counts[0], problem.max_samples or counts[0])
+    notices = tuple(
+        f"{path.name} has no header, and its tokens seem to have {bits} bits: if they do not, set problem.token_bits"
+        for bits, path in reader.guessed.items()
+    )
+    return Corpus(Windows(train, 0, used), Windows(test, start, counts[1]), joined(reader.stamps), notices)
+
+
+def _needed_tokens(problem: "CausalLM") -> int | None:
+    """Return how many tokens give `max_samples` samples, and `evaluated_samples` held-out ones; None for all."""
+    if problem.max_samples is None:
+        return None
+    held_out = 0.0 if problem.test_path or problem.test_split else problem.test_fraction
+    shares = [(problem.max_samples, 1 - held_out), (problem.evaluated_samples, held_out)]
+    return max(_ALWAYS_TOKENIZED, *(math.ceil((n * problem.context + 2) / share) for n, share in shares if share))
+
+
+def between_words(parts: Iterable[str]) -> Iterator[str]:
+    """Yield the same text, cut again at spaces between words where possible, since tokens end there anyway.
+
+    >>> list(between_words(["to be o", "r not"]))
+    ['to be', ' or not']
+    """
+    rest = ""
+    for part in parts:
+        if rest:
+            end = found.end() if (found := _UP_TO_LAST_WORD.match(rest)) else len(rest)
+            yield rest[:end]
+            rest = rest[end:]
+        rest += part
+    yield rest
+
+
+class Reader:
+    """Turns sources into tokens, and collects their stamps."""
+
+    def __init__(self, problem: "CausalLM") -> None:
+        self._problem = problem
+        self.stamps: list[str] = []
+        self.guessed: dict[int, Path] = {}  # for each guessed token size in bits, the first headerless file with it
+
+    def files(self, pattern: str, field: str, most: int | None = None) -> Tokens:
+        """Return the tokens of some files. Tokenizing ends after `most` tokens."""
+        name = os.path.expanduser(pattern)
+        paths = [] if os.path.exists(name) else [Path(each) for each in sorted(glob.glob(name)) if os.path.isfile(each)]
+        paths = paths or [find(pattern, self._problem.download, field)]
+        for path in paths:
+            if path.suffix in _BUILDERS:
+                raise UserError(f"{field}={pattern} holds records, not plain text: use problem.dataset={pattern}")
+        shards = []
+        for path in paths:
+            shards.append(self._file(path.absolute(), most))
+            most = most and max(0, most - shards[-1].num_tokens)
+        return Tokens(shards)
+
+    def dataset(self, split: str, most: int | None = None) -> Tokens:
+        """Return the tokens of a split, at most `most`."""
+        problem = self._problem
+        name = os.path.expanduser(str(self._problem.dataset))
+        with naming_bad_lines(name, problem.text_column):
+            fix = "check it, problem.dataset_config, problem.dataset_revision and the names of its splits"
+            with loading("problem.dataset", problem.dataset, fix):
+                rows = load_split(name, problem.dataset_config, split, problem.dataset_revision)
+            texts = [name for name, kind in rows.features.items() if "string" in str(getattr(kind, "dtype", ""))]
+            rule = f"must be a column of text in {problem.dataset} ({', '.join(texts) or 'it has none'})"
+            require(problem.text_column in texts, "problem.text_column", rule, problem.text_column)
+        files = [stamp(Path(each["filename"])) for each in rows.cache_files]
+        source = [rows._fingerprint, *files, split, problem.text_column]
+        return Tokens([self._cached(source, (partial(self._joined, texts) for texts in self._texts(rows)), most)])
+
+    def _file(self, path: Path, most: int | None) -> Shard:
+        if path.suffix not in (".bin", ".npy"):
+            parts = (partial(self._encode_one, part) for part in between_words(pieces(path)))
+            return self._cached([stamp(path)], chain([self._beginning], parts), most)
+        shard = open_shard(path, self._problem.token_bits)
+        self.stamps.append(stamp(path))
+        if not shard.header_bytes and (bits := 8 * shard.dtype.itemsize) > 16:
+            self.stamps.append(str(bits))
+            if self._problem.token_bits is None:
+                self.guessed.setdefault(bits, path)
+        return shard
+
+    def documents(self, rows: Any) -> Iterator[list[int]]:
+        """Yield the tokens of each document that is not empty, followed by the end-of-text token or a line feed."""
+        for texts in self._texts(rows):
+            yield from self._documents(texts)
+
+    def tokenize_document(self, text: str) -> list[int]:
+        """Return the tokens of one document, as `documents` yields them."""
+        return self._documents([text])[0]
+
+    def _texts(self, rows: Any) -> Iterator[list[str]]:
+        column = self._problem.text_column
+        for batch in rows.select_columns(column).with_format(None).iter(256):
+            if texts := [text for text in batch[column] if text]:
+                yield texts
+
+    def _documents(self, texts: list[str]) -> list[list[int]]:
+        end = getattr(self._tokenizer, "eos_token_id", None)
+        separator = self._encode_one("\n") if end is None else [end]
+        return [self._beginning + ids + separator for ids in self._encode(texts)]
+
+    def _joined(self, texts: list[str]) -> list[int]:
+        return [*chain.from_iterable(self._documents(texts))]
+
+    def _cached(self, source: list[str], parts: Iterable[Part], most: int | None) -> Shard:
+        self.stamps.append(key := joined([*source, self.tokenizer_stamp, *map(str, self._beginning)]))
+        return cached_shard(key if most is None else f"{key}-{most}", parts, most)
+
+    def _encode_one(self, text: str) -> list[int]:
+        return self._encode([text])[0]
+
+    def _encode(self, texts: list[str]) -> list[list[int]]:
+        if self._tokenizer is None:
+            return [list(text.encode()) for text in texts]
+        return self._tokenizer(texts, add_special_tokens=False, return_attention_mask=False, verbose=False).input_ids
+
+    @cached_property
+    def _tokenizer(self) -> Any:
+        """The tokenizer; None if the tokens are the bytes of UTF-8."""
+        return load_tokenizer(self._problem)
+
+    @cached_property
+    def _beginning(self) -> list[int]:
+        """The tokens that are inserted before each document and each text file."""
+        return beginning_of(self._tokenizer) if self._problem.add_bos else []
+
+    @cached_property
+    def tokenizer_stamp(self) -> str:
+        """A stamp that changes with the tokenizer's rules."""
+        if (tokenizer := self._tokenizer) is None:
+            return "bytes"
+        backend = getattr(tokenizer, "backend_tokenizer", None)
+        rules = backend.to_str() if backend else repr([sorted(tokenizer.get_vocab().items()), tokenizer.init_kwargs])
+        return joined([library("transformers").__version__, rules, str(tokenizer.eos_token_id)])
+
+
+def load_split(name: str, config: str | None, split: str, revision: str | None, streaming: bool = False) -> Any:
+    """Load a split of a dataset from the Hub, a folder, files of records, or a `save_to_disk` folder."""
+    datasets = library("datasets")
+    path = Path(name)
+    if (path / "dataset_dict.json").is_file():
+        return datasets.load_from_disk(name)[split]
+    if (path / "state.json").is_file():
+        return {"train": datasets.load_from_disk(name)}[split]
+    if builder := next((_BUILDERS[suffix] for suffix in path.suffixes if suffix in _BUILDERS), None):
+        return datasets.load_dataset(builder, data_files=name, split=split, streaming=streaming)
+    return datasets.load_dataset(name, config, split=split, revision=revision, streaming=streaming)

@@ -1,0 +1,72 @@
+"""Attention with sinks, capped scores or a sliding window as one kernel, for fake tensors.
+
+Transformers computes these from a matrix of all scores, or with a mask that skips no key, unless it may load a kernel
+from the Hub. Training frameworks use FlashAttention, cuDNN or FlexAttention, so a prediction does too.
+
+A real run of Twinclock has transformers' masks or scores. `+problem.config.attn_implementation=sdpa`, or `eager` for
+Gemma 2, predicts those.
+"""
+
+from typing import Any
+
+import torch
+from torch.nn.functional import pad, scaled_dot_product_attention
+
+from harness.problems.structure.decoders import list_layer_values
+from harness.problems.users.huggingface.libraries import library
+
+FUSED = "twinclock_fused"  # transformers builds no mask for an attention name that it does not know
+
+
+def fuse_attention_(model: Any, context: int) -> None:
+    """Fuse a model's attention if it has sinks, a cap, or a window that is shorter than a sample."""
+    config = model.config.get_text_config()
+    has_sinks = any(getattr(module, "sinks", None) is not None for module in model.modules())
+    has_cap = bool(list_layer_values(config, "attn_logit_softcapping"))
+    has_window = any(0 < each < context for each in list_layer_values(config, "sliding_window"))
+    # A model that takes no kernel of transformers computes with its mask, as DeepSeek-V4 does.
+    takes_kernels = model._supports_flash_attn or model._supports_sdpa or model._supports_flex_attn
+    if takes_kernels and (has_sinks or has_cap or has_window):
+        library("transformers").AttentionInterface.register(FUSED, _attention)
+        config._attn_implementation_internal = FUSED
+
+
+def notes_of_attention(model: Any) -> list[str]:
+    """Return a warning if a prediction uses a fused kernel that a real run would lack."""
+    kernel = "attention with a window, a cap or sinks is predicted as one fused kernel, as in optimized frameworks"
+    other = "a real run here keeps masks or scores, which +problem.config.attn_implementation=sdpa or eager predicts"
+    return [f"{kernel}; {other}"] if model.config.get_text_config()._attn_implementation == FUSED else []
+
+
+def _pad_heads(heads: torch.Tensor, size: int) -> torch.Tensor:
+    return heads if heads.shape[-1] == size else pad(heads, (0, size - heads.shape[-1]))
+
+
+def _attention(
+    module: Any,
+    query: torch.Tensor,
+    key: torch.Tensor,
+    value: torch.Tensor,
+    mask: torch.Tensor | None,
+    dropout: float = 0.0,
+    sliding_window: int | None = None,
+    s_aux: torch.Tensor | None = None,
+    **_: Any,
+) -> tuple[torch.Tensor, None]:
+    """Map tensors of shape (batch, heads, positions, size) to (batch, positions, heads, size)."""
+    length = query.shape[2]
+    if sliding_window and sliding_window < length:
+        size = value.shape[-1]
+        if size != query.shape[-1]:  # FlashAttention has one size of head, to which smaller ones are padded
+            widest = max(size, query.shape[-1])
+            query, key, value = (_pad_heads(each, widest) for each in (query, key, value))
+        given = *(each.transpose(1, 2) for each in (query, key, value)), None, None, length, length, dropout
+        window = {"window_size_left": sliding_window, "window_size_right": 0}
+        output = torch.ops.aten._flash_attention_forward(*given, True, False, **window)[0]
+        output = output if output.shape[-1] == size else output[..., :size]
+    else:
+        options: dict[str, Any] = {"is_causal": mask is None, "enable_gqa": query.shape[1] != key.shape[1]}
+        output = scaled_dot_product_attention(query, key, value, mask, dropout, **options).transpose(1, 2)
+    if s_aux is not None:  # a sink scales a head's output by the sigmoid of the scores' log-sum-exp minus the sink
+        output = output * torch.sigmoid(-s_aux)[:, None].to(output.dtype)
+    return output.contiguous(), None

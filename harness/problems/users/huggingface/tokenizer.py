@@ -1,0 +1,51 @@
+"""The tokenizer that a problem's settings name."""
+
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from harness.errors import UserError
+from harness.problems.users.huggingface.libraries import library, loading, quiet
+from harness.state.pretrained import has_vocabulary
+
+if TYPE_CHECKING:
+    from harness.problems.users.huggingface.causal_lm import CausalLM
+
+
+def load_tokenizer(problem: "CausalLM") -> Any:
+    """Return the tokenizer; None if the tokens are the bytes of UTF-8.
+
+    Raises:
+        UserError: if the tokenizer cannot be loaded.
+    """
+    if problem.tokenizer == "bytes":
+        return None
+    field = "problem.tokenizer" if problem.tokenizer else "the tokenizer of problem.model"
+    name = problem.tokenizer or problem.model
+    revision = None if problem.tokenizer else problem.revision
+    try:
+        return _loaded(problem, field, name, revision)
+    except UserError:
+        if problem.tokenizer or (base := problem._source.adapted) is None:
+            raise
+        return _loaded(problem, field, base, None)
+
+
+def _loaded(problem: "CausalLM", field: str, name: str, revision: str | None) -> Any:
+    name = os.path.expanduser(name)
+    auto = library("transformers").AutoTokenizer
+    fix = "set problem.tokenizer to a model that has a tokenizer, such as openai-community/gpt2, or to bytes"
+    with loading(field, name, fix), quiet():
+        folder = str(Path(name).parent) if os.path.isfile(name) else name
+        found = auto.from_pretrained(folder, revision=revision, trust_remote_code=problem.trust_remote_code)
+        if not has_vocabulary(found):
+            raise ValueError("it has no vocabulary")
+    return found
+
+
+def beginning_of(tokenizer: Any) -> list[int]:
+    """Return the beginning-of-sequence token in a list if the tokenizer puts it before a text, else an empty list."""
+    if (bos := getattr(tokenizer, "bos_token_id", None)) is None:
+        return []
+    usual, bare = (tokenizer("a", add_special_tokens=special).input_ids for special in (True, False))
+    return [bos] if usual[: len(bare) + 1] == [bos, *bare] else []

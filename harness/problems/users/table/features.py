@@ -1,0 +1,197 @@
+"""Turns the columns of tables into the features and labels of `problem=table`.
+
+Means, standard deviations and categories come from the training rows alone.
+
+Numbers are standardised. They may have one unit, as `71 kg` has, and brackets mean a negative number. A missing one
+becomes the column's mean, with a flag. Text becomes one-hot categories, and a category that no training row has is all
+zeros. Names, ids and dates are left out: columns with more than 1,000 different texts, or with more than both 20 and
+half the rows. So are columns without a name, and rows without a label.
+
+The loss of a regression is the mean squared error of standardised labels, while `eval/rmse` has the label's unit.
+"""
+
+from collections.abc import Sequence
+from itertools import chain
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+from unicodedata import normalize
+
+import numpy as np
+import torch
+
+from harness.data_files.cells import MISSING, folded, listed, numbered_texts
+from harness.environment.limits import free_bytes
+from harness.errors import UserError
+from harness.problems.users.table.reading import Reading, has_quantities, read
+
+if TYPE_CHECKING:
+    from harness.problems.users.table.problem import Table
+
+_MOST_CLASSES = 20  # an integer label with more distinct values is a regression target
+_MOST_CATEGORIES = 1000
+_RARE = 0.01  # the fraction of test rows that may have rare classes which the training file lacks
+
+
+class Encoded(NamedTuple):
+    """The features and labels of the training and the test rows.
+
+    Args:
+        num_outputs: the number of classes; 1 for regression.
+        scale: the standard deviation by which regression labels were divided.
+        notices: notes for the user about how the file was read.
+        choices: see `Reading`.
+        mean: the mean that was subtracted from regression labels.
+    """
+
+    train: tuple[torch.Tensor, ...]
+    test: tuple[torch.Tensor, ...]
+    num_outputs: int
+    scale: float
+    notices: list[str]
+    choices: Sequence[str] = ()
+    mean: float = 0.0
+
+
+def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
+    """Read the training file, and the test file if there is one.
+
+    Raises:
+        UserError: if the files cannot be read, or leave no rows, no features or only one label value to train on.
+    """
+    reading = read(problem, files)
+    columns = reading.columns
+    labels = reading.labels
+    first_rows = len(reading.files[0].lines)
+    known = ~np.isnan(labels) if _is_numeric(labels) else np.array([each.lower() not in MISSING for each in labels])
+    train, test = _split(problem, np.flatnonzero(known), first_rows)
+    rows = np.concatenate([train, test])
+    count = len(train)
+    targets, num_outputs, scale = _targets(problem, labels[rows], count)
+    unseen = _check_test_labels(problem, reading, train, test, num_outputs > 1) if problem.test_path else []
+    guessed = {
+        name: each for name, each in columns.items() if not _is_numeric(each) and name not in reading.categorical
+    }
+    ids = dict.fromkeys(name for name, values in guessed.items() if _is_id(values[train]))
+    used = [values[rows] for name, values in columns.items() if name not in ids]
+    if not used:
+        raise UserError(f"{files[0]} has no columns to predict {problem.label} from: check problem.ignore and the file")
+    features = _features(used, count, problem.dtype)
+    numeric = sum(map(_is_numeric, used))
+    task = f"{num_outputs} classes" if num_outputs > 1 else "regression"
+    kinds = f"{numeric} numeric and {len(used) - numeric} categorical columns"
+    notices = [f"problem.label={problem.label}: {task}, from {kinds} of {count:,} training rows"]
+    if ids:
+        notices.append(
+            f"columns with too many different texts are left out (problem.categorical keeps them): {listed(ids)}"
+        )
+    if doubtful := [name for name, values in guessed.items() if name not in ids and has_quantities(values)]:
+        reason = "since they also have text, several units or few values"
+        notices.append(f"columns with numbers are read as categories, {reason}: {listed(doubtful)}")
+    notices += [*reading.notices, *unseen]
+    notices += [] if _is_numeric(labels) else _similar_classes(labels[rows])
+    if not known.all():
+        notices.append(f"rows without a label are left out: {(~known).sum():,} of {len(known):,}")
+    sets = ((features[part], targets[part]) for part in (slice(count), slice(count, None)))
+    mean = float(labels[rows][:count].mean()) if targets.is_floating_point() else 0.0
+    return Encoded(next(sets), next(sets), num_outputs, scale, notices, reading.choices, mean)
+
+
+def _split(problem: "Table", rows: np.ndarray, first_rows: int) -> tuple[np.ndarray, np.ndarray]:
+    """Return the training rows and the test rows, each in the order of the files."""
+    shuffled = np.random.default_rng(problem.seed).permutation(len(rows))
+    is_test = rows >= first_rows if problem.test_path else shuffled < round(problem.test_fraction * len(rows))
+    return rows[~is_test], rows[is_test]
+
+
+def _targets(problem: "Table", labels: np.ndarray, count: int) -> tuple[torch.Tensor, int, float]:
+    """Return classes or standardised labels, the number of outputs, and the scale. `count` rows are for training."""
+    named = f"problem.label={problem.label}"
+    is_numeric = _is_numeric(labels)
+    if len(set(labels[:count].tolist())) < 2:
+        raise UserError(f"{named} has no two different values in {count:,} training rows: name another column")
+    classes, index = np.unique(labels, return_inverse=True) if is_numeric else numbered_texts(labels)
+    if not is_numeric and (problem.task == "regression" or (problem.task == "auto" and _is_id(labels))):
+        fix = "write plain numbers, or set problem.task=classification"
+        raise UserError(f"{named} has {len(classes):,} different texts, such as {classes[-1]!r:.40}: {fix}")
+    if problem.task == "classification" or (problem.task == "auto" and not _is_quantity(labels)):
+        return torch.from_numpy(index), len(classes), 1.0
+    return torch.from_numpy(_standardised(labels, count).astype(problem.dtype)), 1, float(labels[:count].std())
+
+
+def _is_quantity(labels: np.ndarray) -> bool:
+    return _is_numeric(labels) and bool(len(np.unique(labels)) > _MOST_CLASSES or (labels % 1).any())
+
+
+def _check_test_labels(
+    problem: "Table", reading: Reading, train: np.ndarray, test: np.ndarray, has_classes: bool
+) -> list[str]:
+    """Refuse a test file with classes that the training file lacks; only warn if they are few and rare."""
+    table, other = reading.files
+    labels = reading.labels
+    if not len(test):
+        raise UserError(f"{other.path} has no row with a label: name a test file with labels, or none")
+    classes = set(labels[train].tolist())
+    would_have_classes = problem.task == "auto" and not _is_quantity(labels[train]) and 2 * len(classes) <= len(train)
+    unseen = [row for row, label in zip(test, labels[test].tolist(), strict=True) if label not in classes]
+    if not unseen or not (has_classes or would_have_classes):
+        return []
+    spellings = set() if _is_numeric(labels) else {*map(_spelling, classes)}
+    misspelt = [row for row in unseen if spellings and _spelling(labels[row]) in spellings]
+    row = (misspelt or unseen)[0]
+    shown = "{:g}".format if _is_numeric(labels) else repr
+    found = f"{other.place(row - len(table.lines))} has the label {shown(labels[row])}, which {table.path} lacks"
+    if misspelt or len(unseen) > _RARE * len(test):
+        fix = f"use its labels, {listed(map(shown, sorted(classes)))}"
+        raise UserError(f"{found}: {fix}{', or set problem.task=regression' if _is_numeric(labels) else ''}")
+    return [f"{found}: {len(unseen):,} of {len(test):,} test rows have such labels"]
+
+
+def _spelling(label: str) -> str:
+    return folded(normalize("NFKC", label)).rstrip(".")
+
+
+def _similar_classes(labels: np.ndarray) -> list[str]:
+    """Return a warning if two labels differ only in case, blanks or a final period, which may be a typing error."""
+    first: dict[str, str] = {}
+    for label in sorted(set(labels.tolist())):
+        if (other := first.setdefault(_spelling(label), label)) != label:
+            return [f"the labels {other!r} and {label!r} are two classes: spell them the same if they are one"]
+    return []
+
+
+def _features(columns: list[np.ndarray], count: int, dtype: str) -> torch.Tensor:
+    """Return the features: standardised numbers, flags for missing numbers, and one-hot categories."""
+    dense = []
+    codes = []
+    for values in columns:
+        if _is_numeric(values):
+            dense += [_standardised(values, count), *([np.isnan(values)] if np.isnan(values[:count]).any() else [])]
+        else:
+            index = numbered_texts(values)[1]
+            codes += [(index, code) for code in np.unique(index[:count])]
+    shape = len(columns[0]), len(dense) + len(codes)
+    if shape[0] * shape[1] * np.dtype(dtype).itemsize > free_bytes():
+        fix = "list columns with many categories in problem.ignore"
+        raise UserError(f"{shape[0]:,} rows of {shape[1]:,} features do not fit in memory: {fix}")
+    features = np.empty(shape, dtype)
+    for i, values in enumerate(chain(dense, (index == code for index, code in codes))):
+        features[:, i] = values
+    return torch.from_numpy(features)
+
+
+def _standardised(values: np.ndarray, count: int) -> np.ndarray:
+    """Return values with mean 0 and variance 1 in the first `count` rows; missing and constant ones become 0."""
+    known = values[:count][~np.isnan(values[:count])]
+    if not len(known) or known.min() == known.max():
+        return np.zeros_like(values)
+    return np.nan_to_num((values - known.mean()) / known.std())
+
+
+def _is_numeric(values: np.ndarray) -> bool:
+    return values.dtype == np.float64
+
+
+def _is_id(values: np.ndarray) -> bool:
+    """Return whether a column has too many different texts for categories, as names, ids and dates have."""
+    most = min(_MOST_CATEGORIES, max(_MOST_CLASSES, len(values) // 2))
+    return not _is_numeric(values) and len(set(values.tolist())) > most

@@ -1,0 +1,113 @@
+"""A multilayer perceptron that predicts one column of a table from the others."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import Any, Literal
+
+import torch
+from torch import nn
+from torch.nn.functional import cross_entropy, mse_loss
+from typing_extensions import override
+
+from harness.data_files.datasets import find
+from harness.data_files.stamps import joined, stamp
+from harness.errors import require
+from harness.problems.built_in.mlp import MLP
+from harness.problems.evaluation.classes import AT_ONCE, MeanOutput, MeanProbability, subset
+from harness.problems.evaluation.tested_samples import count_tested_samples, note_untested_samples
+from harness.problems.named.metrics import Measurement, build_metrics
+from harness.problems.users.table.features import Encoded, encode
+from harness.rules import BelowOne, Count, Natural, optional
+
+
+@dataclass(frozen=True)
+class Table(MLP):
+    """Cross entropy of classes, or the mean squared error of standardised labels.
+
+    conf/problem/table.yaml describes the settings.
+    """
+
+    path: str | None
+    label: str | None
+    task: Literal["auto", "classification", "regression"]
+    ignore: list[str]
+    categorical: list[str]
+    decimal: Literal["auto", "point", "comma"]
+    test_path: str | None
+    download: bool
+    test_fraction: BelowOne
+    evaluated_samples: Count
+    seed: Natural
+    header: bool | None = optional(None)
+    metrics: dict[str, Any] = optional({})
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        require(bool(self.path), "problem.path", "must name a CSV, Parquet or JSON Lines file", self.path)
+        require(bool(self.label), "problem.label", "must be the name or position of the column to predict", self.label)
+
+    @cached_property
+    @override
+    def train(self) -> tuple[torch.Tensor, ...]:
+        return self._encoded.train
+
+    @property
+    @override
+    def outer_sizes(self) -> tuple[int, int]:
+        return self.train[0].shape[1], self._encoded.num_outputs
+
+    @override
+    def objective(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
+        return mse_loss(outputs[:, 0], targets) if targets.is_floating_point() else cross_entropy(outputs, targets)
+
+    @property
+    @override
+    def shares_evaluation(self) -> bool:
+        return False
+
+    @torch.no_grad()
+    def evaluate(self, model: nn.Module) -> dict[str, float]:
+        """Return the loss of both sets, the test accuracy or the test error in the label's own unit, and `metrics`."""
+        device = next(model.parameters()).device
+        found = dict[str, float]()
+        encoded = self._encoded
+        sets = {"train": encoded.train} | ({"eval": encoded.test} if len(encoded.test[1]) else {})
+        for name, (features, labels) in sets.items():
+            most = count_tested_samples(self, self.evaluated_samples) if name == "eval" else self.evaluated_samples
+            rows = subset(len(labels), most, self.seed)
+            outputs = torch.cat([model(features[part].to(device)).cpu() for part in rows.split(AT_ONCE)])
+            found[f"{name}/loss"] = float(self.objective(outputs, targets := labels[rows].cpu()))
+        if targets.is_floating_point():
+            outputs, targets = (each * encoded.scale + encoded.mean for each in (outputs[:, 0], targets))
+            found |= {"eval/rmse": encoded.scale * found["eval/loss"] ** 0.5} if name == "eval" else {}
+        elif name == "eval":
+            found["eval/accuracy"] = float((outputs.argmax(1) == targets).double().mean())
+        (own := Measurement(build_metrics(self.metrics))).add(outputs, targets)
+        return found | own.values(f"{name}/")
+
+    @override
+    def evaluate_ensemble(self, models: Sequence[nn.Module]) -> dict[str, float]:
+        return self.evaluate(MeanProbability(models) if self._encoded.num_outputs > 1 else MeanOutput(models))
+
+    @override
+    def data_version(self) -> str:
+        return self._loaded[0]
+
+    @override
+    def notices(self) -> list[str]:
+        return self._encoded.notices + note_untested_samples(self, self.evaluated_samples, len(self._encoded.test[1]))
+
+    @property
+    def _encoded(self) -> Encoded:
+        return self._loaded[1]
+
+    @cached_property
+    def _loaded(self) -> tuple[str, Encoded]:
+        """A stamp of the files and of how they were read, and the encoded rows."""
+        named = {"problem.path": self.path, "problem.test_path": self.test_path}
+        files: list[Path] = [find(path, self.download, field) for field, path in named.items() if path]
+        stamps = [*map(stamp, files)]
+        encoded = encode(self, files)
+        return joined([*stamps, *encoded.choices]), encoded

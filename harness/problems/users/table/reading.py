@@ -1,0 +1,110 @@
+"""Reads the files of `problem=table`, and decides which of their columns are numbers."""
+
+from collections.abc import Sequence
+from itertools import islice
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+import numpy as np
+
+from harness.data_files.cells import FEW, listed, number, numeric_columns
+from harness.data_files.columns import Columns, read_columns
+from harness.data_files.units import common_unit, quantity, without_unit
+from harness.errors import UserError
+
+if TYPE_CHECKING:
+    from harness.problems.users.table.problem import Table
+
+_NUMERALS = frozenset("0123456789.,+-eE%")  # most columns have no other characters, and so no unit
+
+
+class Reading(NamedTuple):
+    """The rows of the training file, followed by the rows of the test file.
+
+    Args:
+        columns: the values of each feature column, as float64 or text; `labels` likewise.
+        files: the cells of each file, for messages.
+        categorical: the columns that the user has declared to be categories.
+        choices: the decisions that were made in reading the files, beyond taking numbers and names as written.
+    """
+
+    columns: dict[str, np.ndarray]
+    labels: np.ndarray
+    files: list[Columns]
+    categorical: set[str]
+    notices: list[str]
+    choices: list[str]
+
+
+def read(problem: "Table", files: Sequence[Path]) -> Reading:
+    """Read the training file, and the test file if there is one.
+
+    Raises:
+        UserError: if the files cannot be read, or their columns do not fit the settings or each other.
+    """
+    table = read_columns(files[0], str(problem.label), problem.header)
+    label = table.name(str(problem.label), "problem.label")
+    ignored = set(table.names(problem.ignore, "problem.ignore"))
+    texts = set(table.names(problem.categorical, "problem.categorical"))
+    names = [name for name, cells in table.cells.items() if name == label or (name not in ignored and any(cells != ""))]
+    numbers, styles, units = _numbers(table, [name for name in names if name not in texts], problem.decimal)
+    if label not in numbers and label not in texts and _is_mostly_numbers(table.cells[label]):
+        numeric_columns(table, [label], problem.decimal, required=True)  # a mistyped number must not become a class
+    columns = {name: numbers.get(name, table.cells[name]) for name in names}
+    tests = [_test_file(problem, file, table, label, names) for file in files[1:]]
+    for test in tests:
+        # another separator means that another program has saved the file
+        usual = styles if test.separator == table.separator else ()
+        more = test.cells | numeric_columns(_bare(test, units), numbers, problem.decimal, True, usual)[0]
+        columns = {name: np.concatenate([values, more[name]]) for name, values in columns.items()}
+    notices = [notice for each in (table, *tests) for notice in each.notices]
+    choices = [f"{name} in {unit}" for name, unit in units.items()]
+    if with_unit := [f"{name} ({unit})" for name, unit in units.items() if unit]:
+        notices.append(f"columns with a unit are read as numbers: {listed(with_unit)}")
+    if not table.has_header or str(problem.label).lstrip("-").isdecimal() > (label == problem.label):
+        some = listed([*dict.fromkeys(table.cells[label][:1000].tolist())][:3])
+        choices.append(f"column {label}")
+        notices.append(f"problem.label={problem.label} is the column {label}, with values such as {some:.60}")
+    return Reading(columns, columns.pop(label), [table, *tests], texts, notices, choices)
+
+
+def has_quantities(cells: np.ndarray) -> bool:
+    """Return whether most of the first cells of a column of text are numbers, with or without units."""
+    first = [cell for cell in cells[:100].tolist() if cell]
+    return 2 * sum(quantity(cell) is not None for cell in first) > len(first)
+
+
+def _numbers(table: Columns, names: list[str], decimal: str) -> tuple[dict[str, np.ndarray], set[str], dict[str, str]]:
+    """Return the columns of numbers, the decimal separators that they show, and the units that were stripped."""
+    units = {name: unit for name in names if (unit := _unit(table.cells[name])) is not None}
+    numbers, styles = numeric_columns(_bare(table, units), names, decimal, required=False)
+    return numbers, styles, {name: unit for name, unit in units.items() if name in numbers}
+
+
+def _unit(cells: np.ndarray) -> str | None:
+    """Return the unit that keeps a column from parsing as numbers. A few repeated values stay categories."""
+    first = islice(filter(None, cells), 100)
+    if all(_NUMERALS.issuperset(cell) for cell in first) or len(set(cells.tolist())) <= min(FEW, len(cells) // 2):
+        return None
+    unit = common_unit(cells)
+    return None if unit is None or _is_mostly_numbers(cells) else unit
+
+
+def _is_mostly_numbers(cells: np.ndarray) -> bool:
+    values = np.array([[number(cell, style) for style in ("point", "comma")] for cell in cells.tolist()])
+    return bool(np.isfinite(values).any(axis=1).sum() > np.isinf(values).all(axis=1).sum())
+
+
+def _bare(table: Columns, units: dict[str, str]) -> Columns:
+    return table._replace(cells=table.cells | {name: without_unit(table.cells[name], units[name]) for name in units})
+
+
+def _test_file(problem: "Table", file: Path, table: Columns, label: str, names: list[str]) -> Columns:
+    """Return the test file's columns, under the names that they have in the training file."""
+    test = read_columns(file, label, problem.header)
+    if not (table.has_header and test.has_header) and len(test.header) != len(table.header):
+        counts = f"{file} has {len(test.header)} columns, and {table.path} has {len(table.header)}"
+        raise UserError(f"{counts}: without a header, both need the same columns in the same order")
+    own = dict(zip(names, test.names(names, "the training column", by_position=not table.has_header), strict=True))
+    typed = {name for name in names if own[name] in test.typed}
+    return test._replace(cells={name: test.cells[own[name]] for name in names}, typed=typed)

@@ -1,0 +1,1 @@
+"""Tells the user why a run was slow, and which commands to try next. `summary.py` collects the advice."""

@@ -1,0 +1,234 @@
+"""Explains why a parallel run was slower than its sequential baseline, from the measurements of both.
+
+Each cause has a cost: the speedup from removing it alone. The workers' time consists of communication, waiting and
+work. A cause is also charged the waiting that it imposes on other workers. The work is compared with the same algorithm
+on one worker, which in turn is compared with the baseline. `remedies.py` has the command against the largest cause.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from math import inf
+from statistics import fmean
+from typing import NamedTuple
+
+from algorithms.parts.federation.clients import WithClients
+from harness.records.metrics import TIMING_FACTOR, Summary, retarget
+from harness.runner.advice.remedies import Kind, format_command, suggest_remedy
+from harness.runner.baselines.references import References
+from harness.runner.setup import Setup
+from harness.terminal.summary import written
+
+NOTABLE = 1.2  # a cause other than the largest is named only if it costs at least this factor
+SWAMPED = 0.4  # if other programs take this fraction of the time, the other measurements mean nothing
+SATURATED = 0.5  # a link that is busy for this fraction of a run is named as its bottleneck
+_FEW_CORES = "the workers took turns on too few cores"
+
+
+class Cause(NamedTuple):
+    """A reason for a slow run, and the factor by which it slows the run down."""
+
+    cost: float
+    kind: Kind
+    sentence: str
+
+
+@dataclass
+class _Shares:
+    """Fractions of the workers' time that no cause has been charged yet."""
+
+    comm: float
+    idle: float
+    data: float
+    work: float
+
+    @classmethod
+    def of(cls, run: Summary) -> "_Shares":
+        """Return the fractions that a run has measured."""
+        comm, idle, data = (run.get(f"perf/{name}_frac", 0.0) for name in ("comm", "idle", "data"))
+        return cls(comm, idle, data, work=1 - comm - idle - data)
+
+
+def explain_slowdown(setup: Setup, summary: Summary, references: References) -> Summary:
+    """Return `speedup/cause` and `speedup/command` for a parallel run that was slower than its baseline."""
+    if setup.num_workers == 1 or not references.baseline or not references.alone or not references.alone.rows:
+        return {}
+    if not references.are_whole:
+        return {}
+    target = setup.settings.target
+    baseline, alone = (retarget(each.summary, each.rows, target) for each in (references.baseline, references.alone))
+    has_lost = is_slower(summary, baseline, summary.get(TIMING_FACTOR, 1.0))
+    if not has_lost or not all(each.get("perf/samples_per_s") for each in (summary, alone)):
+        return {}
+    first, *others = find_causes(setup, summary, baseline, alone)
+    named = [first, *(each for each in others if each.cost >= NOTABLE)]
+    found = {"speedup/cause": "; ".join(each.sentence for each in named)}
+    reached = "target/time_s" in summary or "target/time_s" not in baseline
+    is_faster_alone = is_slower(summary, alone) or summary.get("speedup/self", 1) < 1
+    settings = suggest_remedy(first.kind, setup, reached, is_faster_alone, first.cost, summary)
+    return found | ({"speedup/command": format_command(setup, settings)} if settings else {})
+
+
+def is_slower(run: Summary, other: Summary, factor: float = 1.0) -> bool:
+    """Return whether a run took longer than another to the target or, if neither reached it, per sample.
+
+    Args:
+        factor: how many times as fast the run was in repeated timings of the two as in their records.
+    """
+    if other.get("target/time_s"):
+        return run.get("target/time_s", run["time/run_s"]) > factor * other["target/time_s"]
+    rate = factor * run.get("perf/samples_per_s", 0)
+    return not run.get("target/time_s") and rate < other.get("perf/samples_per_s", 0)
+
+
+def find_causes(setup: Setup, run: Summary, baseline: Summary, alone: Summary) -> list[Cause]:
+    """Return the causes of a slow run, the most costly first."""
+    lost = run.get("perf/disturbed_frac", 0.0)
+    disturbance = Cause(_estimate_gain(lost), "disturbance", f"other programs took {lost:.0%} of a worker's time")
+    if lost >= SWAMPED:
+        return [disturbance, *_describe_epochs(setup, run, baseline)]
+    found = [disturbance, *_describe_epochs(setup, run, baseline), *_explain_time(setup, run, baseline, alone)]
+    if run.get("target/exchange_s"):
+        share = run["target/exchange_s"] / run["target/time_s"]
+        found = [each._replace(cost=1 / (share + (1 - share) / each.cost)) for each in found if each.cost]
+        sentence = f"averaging the workers' models at the end took {share:.0%} of the time to the target"
+        found.append(Cause(_estimate_gain(share), "exchange", sentence))
+    return sorted(found, reverse=True)
+
+
+def _explain_time(setup: Setup, run: Summary, baseline: Summary, alone: Summary) -> Iterator[Cause]:
+    """Yield the causes of a low throughput."""
+    shares = _Shares.of(run)
+    yield from _charge_interruptions_(shares, run)
+    contention = _compare_work(run, alone)
+    overhead = _compare_work(alone, baseline)
+    factors = _list_rank_slowdowns(setup)
+    if max(factors) > 1:
+        excess = max(1.0, min(fmean(factors), contention))  # a slowdown may have lasted for only a part of the run
+        contention /= excess
+        share = _charge_slow_work_(shares, setup, factors, excess)
+        yield Cause(_estimate_gain(share), "stragglers", f"stragglers cost {share:.0%} of the workers' time")
+    factors = _list_device_slowdowns(setup)
+    if max(factors) > 1:
+        excess = max(1.0, min(fmean(factors), contention * overhead))
+        overhead *= contention / excess  # the short run with one worker has trained other clients
+        contention = 1.0
+        share = _charge_slow_work_(shares, setup, factors, excess)
+        yield Cause(
+            _estimate_gain(share), "devices", f"clients with slow devices cost {share:.0%} of the workers' time"
+        )
+    if "oversubscribed" in run["run/tags"] and setup.hardware.known_settings.network is None:
+        # Waiting for a worker that has no core is measured as communication.
+        yield Cause(setup.num_workers, "oversubscription", _FEW_CORES)
+        return
+    # Idle workers wait for whatever the busy ones do, and one rank can hold up at most all the others.
+    busy = max(shares.comm + shares.data + shares.work, 1e-9)
+    weight = min(1 + shares.idle / busy, setup.num_workers + setup.num_servers)
+    yield Cause(_estimate_gain(weight * shares.comm), "communication", _describe_communication(run))
+    waiting = "in pipeline bubbles" if "pipeline/bubble_frac" in run else "waiting"
+    yield Cause(_estimate_gain(shares.idle), "waiting", f"workers spent {shares.idle:.0%} of their time {waiting}")
+    if shares.data:
+        sentence = f"workers spent {shares.data:.0%} of their time waiting for data"
+        yield Cause(_estimate_gain(weight * shares.data), "data", sentence)
+    slower = f"even one worker computes {written(overhead, 2)}x as long per sample as the baseline"
+    yield Cause(_estimate_gain(weight * shares.work * (1 - 1 / overhead)), "overhead", slower)
+    cost = _estimate_gain(weight * shares.work * (1 - 1 / contention))
+    if "oversubscribed" in run["run/tags"] or (setup.hardware.known_settings.cores or inf) < setup.num_workers:
+        yield Cause(cost, "oversubscription", _FEW_CORES)
+    else:
+        longer = f"a sample took {written(contention, 2)}x as much compute time as with one worker"
+        yield Cause(cost, "contention", longer + _why_longer(setup))
+
+
+def _charge_interruptions_(shares: _Shares, run: Summary) -> list[Cause]:
+    """Return the costs of checkpoints and faults, and take their time out of `shares`."""
+    if "goodput/frac" not in run:
+        return []
+    saving = run["goodput/save_s"] / run["time/run_s"]
+    lost = 1 - run["goodput/frac"] - saving
+    # The workers' fractions leave out what faults have cost. A save is idle time or, for real, partly work.
+    shares.comm *= 1 - lost
+    shares.data *= 1 - lost
+    shares.idle = max(0.0, shares.idle * (1 - lost) - saving)
+    shares.work = max(0.0, run["goodput/frac"] - shares.comm - shares.data - shares.idle)
+    return [
+        Cause(_estimate_gain(saving), "checkpoints", f"saving checkpoints took {saving:.0%} of the time"),
+        Cause(_estimate_gain(lost), "faults", f"restarts and the work that they repeated took {lost:.0%} of the time"),
+    ]
+
+
+def _charge_slow_work_(shares: _Shares, setup: Setup, factors: list[float], excess: float) -> float:
+    """Take the extra work of slow devices, and the waiting for it, out of `shares`, and return their sum.
+
+    Args:
+        factors: the slowdown of each device, at least 1.
+        excess: the factor by which they have lengthened the work.
+    """
+    extra = shares.work * (1 - 1 / excess)
+    in_lockstep = extra * (max(factors) - fmean(factors)) / (fmean(factors) - 1)
+    idle = min(shares.idle, in_lockstep)
+    # Real workers count the wait for a late message as communication.
+    comm = min(shares.comm, in_lockstep - idle) if setup.hardware.kind == "real" else 0.0
+    shares.work -= extra
+    shares.idle -= idle
+    shares.comm -= comm
+    return extra + idle + comm
+
+
+def _list_rank_slowdowns(setup: Setup) -> list[float]:
+    known = setup.hardware.known_settings
+    return [
+        max(1.0, known.stragglers.get(rank, 1.0) * max([1.0, *known.slowdowns.get(rank, {}).values()]))
+        for rank in range(setup.num_workers)
+    ]
+
+
+def _list_device_slowdowns(setup: Setup) -> list[float]:
+    algorithm = setup.algorithm
+    if not isinstance(algorithm, WithClients):
+        return [1.0]
+    return [algorithm.devices.slowdown(client, setup.settings.seed) for client in range(algorithm.num_clients)]
+
+
+def _describe_communication(run: Summary) -> str:
+    sentence = f"communication took {run.get('perf/comm_frac', 0.0):.0%} of the workers' time"
+    if run.get("sim/busiest_link_frac", 0.0) >= SATURATED:
+        return f"{sentence}, limited by the bandwidth of {run['sim/busiest_link']}"
+    return sentence
+
+
+def _describe_epochs(setup: Setup, run: Summary, baseline: Summary) -> Iterator[Cause]:
+    if needed := baseline.get("stat/epochs_to_target"):
+        epochs = run.get("stat/epochs_to_target", run["progress/epoch"])
+        took = f"{'' if run['target/reached'] else 'more than '}{epochs:.3g} epochs"
+        sentence = f"the target needed {took}, against {needed:.3g} for the baseline"
+        if setup.algorithm.known_settings.linear_scaling is False:
+            sentence += " (algorithm.linear_scaling=true helps if the model tolerates a larger learning rate)"
+        yield Cause(epochs / needed, "epochs", sentence)
+
+
+def _compare_work(run: Summary, other: Summary) -> float:
+    """Return a run's compute time per sample over another's; 1 if either has measured none."""
+    return (
+        _compute_work_s(run) / _compute_work_s(other) if min(_compute_work_s(run), _compute_work_s(other)) > 0 else 1.0
+    )
+
+
+def _why_longer(setup: Setup) -> str:
+    algorithm = setup.algorithm
+    if algorithm.needs_shared_memory and algorithm.known_settings.sharing != "replica_per_worker":
+        locks = algorithm.known_settings.locking not in ("none", "atomic")
+        return ", because workers write to the same cache lines" + (" and compete for locks" if locks else "")
+    return ", summed over the workers that split the model" if algorithm.splits_model else ""
+
+
+def _compute_work_s(run: Summary) -> float:
+    """Return the compute seconds per sample, summed over all workers."""
+    shares = _Shares.of(run)
+    _charge_interruptions_(shares, run)
+    working = shares.work
+    return run["run/num_workers"] * working * (1 - run.get("perf/disturbed_frac", 0.0)) / run["perf/samples_per_s"]
+
+
+def _estimate_gain(fraction: float) -> float:
+    """Return the speedup from removing this fraction of a run's time."""
+    return 1 / max(1 - fraction, 1e-9)

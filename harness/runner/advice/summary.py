@@ -1,0 +1,25 @@
+"""Collects the advice on a run that has ended, as entries of its summary."""
+
+from harness.records import accuracy
+from harness.records.manifest import RunInfo
+from harness.records.outcome import Outcome
+from harness.runner.advice.loading import advise_on_loading
+from harness.runner.advice.slowdown import explain_slowdown
+from harness.runner.advice.tune_command import summarize_tuning
+from harness.runner.advice.twin_command import summarize_twin
+from harness.runner.baselines.references import References
+from harness.runner.setup import Setup
+
+
+def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: References | None) -> None:
+    """Add to a run's summary how accurate a simulation is, why the run was slow, and which commands to try next."""
+    summary = outcome.summary
+    if info.kind == "simulated" and "perf/time_per_epoch_s" in summary and setup.timed_as is None:
+        algorithm, hardware, problem, *_ = info.tags
+        summary["sim/accuracy"] = accuracy.sentence(hardware, algorithm, problem, info.num_workers)
+    summary.update(summarize_twin(setup))
+    summary.update(advise_on_loading(setup, summary))
+    if references is not None and outcome.failure is None:
+        if references.baseline is None or not references.baseline.limit:
+            summary.update(summarize_tuning(setup))
+        summary.update(explain_slowdown(setup, summary, references))

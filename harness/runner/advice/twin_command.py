@@ -1,0 +1,108 @@
+"""The command that simulates a real run on a model of the machine that it ran on."""
+
+import os
+import re
+import shlex
+from collections.abc import Iterator
+from dataclasses import asdict, fields
+from pathlib import Path
+
+from hydra.types import RunMode
+
+from hardware.base import Hardware
+from hardware.real.cores.topology import read_topology
+from hardware.real.linked_hosts import LinkedHosts
+from hardware.real.machine import RealMachine
+from hardware.real.torchrun import Torchrun
+from hardware.real.world.world import find_world
+from harness.records.accuracy import TWIN
+from harness.records.metrics import Summary
+from harness.runner.advice.remedies import EARLIER_RUN
+from harness.runner.baselines.setups import FOUND
+from harness.runner.setup import Setup
+from harness.settings.arguments import is_override
+from harness.settings.folders import shown
+from harness.settings.outside_hydra import composed_as_typed
+from harness.terminal.commands import typed
+
+# The twin repeats all overrides of the real run except these.
+LEFT_OUT = re.compile(rf"[+~]*({'|'.join([*EARLIER_RUN, 'hardware', 'tracking[.]id'])})\b")
+UNMODELLED = {"pinning": True, "intra_op_threads": 1, "simd": None}  # the values that the simulator assumes
+
+
+def summarize_twin(setup: Setup) -> Summary:
+    """Return `run/twin_command` for a real run on this machine's cores, and which of its settings the twin lacks."""
+    machine = _list_machine_settings(setup.hardware)
+    if not machine:
+        return {}
+    own = [f"hardware.num_workers={setup.num_workers}"]
+    if stragglers := setup.hardware.known_settings.stragglers:
+        own.append(f"+hardware.stragglers={str(stragglers).replace(' ', '')}")
+    arguments = [*_list_repeated_arguments(setup), machine[0], *own, *machine[1:]]
+    command = f"{typed('run')} {shlex.join([*arguments, *_undo_files(setup, arguments)])}"
+    found: Summary = {"run/twin_command": command}
+    lacking = [name for name, usual in UNMODELLED.items() if getattr(setup.hardware, name, usual) != usual]
+    return found | ({"run/twin_ignores": ", ".join(f"hardware.{name}" for name in lacking)} if lacking else {})
+
+
+def _list_repeated_arguments(setup: Setup) -> list[str]:
+    """Return the real run's arguments without its hardware, its place in a sweep and what names a real run."""
+    names_run = setup.settings.baseline not in (*FOUND, "tuned", "none")
+    folders = {each: shown(Path(each)) for each in setup.invocation.config_dirs}
+    return [
+        folders.get(each, each)
+        for each in setup.invocation.arguments
+        if not (is_override(each) and (LEFT_OUT.match(each) or (names_run and each.startswith("baseline="))))
+    ]
+
+
+def _list_machine_settings(hardware: Hardware) -> list[str]:
+    """Return the twin's hardware and the overrides that seat its workers; [] if they are not on local cores."""
+    if isinstance(hardware, RealMachine):
+        transport = [] if hardware.transport == "auto" else [f"hardware.transport={hardware.transport}"]
+        return [f"hardware={TWIN}", *transport, *_list_seat_settings(hardware)]
+    if isinstance(hardware, LinkedHosts):
+        links = (f"hardware.network.{name}={value}" for name, value in asdict(hardware.network).items())
+        return ["hardware=sim_netns4", *links]
+    if isinstance(hardware, Torchrun) and not hardware.device_per_rank and _is_on_one_host(hardware):
+        return [f"hardware={TWIN}", "hardware.transport=gloo", *_list_pin_settings(hardware.pin_policy)]
+    return []
+
+
+def _is_on_one_host(hardware: Torchrun) -> bool:
+    world = find_world(os.environ)
+    return world is not None and hardware.ranks_on_this_host >= world.size
+
+
+def _list_seat_settings(machine: RealMachine) -> Iterator[str]:
+    """Yield the overrides by which `sim_here`, the twin of `hardware=cpu`, gets a machine's sockets and policies."""
+    topology = machine.topology
+    if topology != read_topology():
+        yield f"hardware.memory.sockets={topology.num_sockets}"
+        yield f"hardware.memory.cores_per_socket={-(-topology.num_cores // topology.num_sockets)}"
+        if topology.num_cores < topology.num_sockets:
+            yield f"hardware.cores={topology.num_cores}"
+    yield from _list_pin_settings(machine.pin_policy)
+    policy, _, node = machine.memory_policy.partition(":")
+    if node:  # real memory is bound to a NUMA node, simulated memory to a socket
+        policy += f":{min(core.socket for core in topology.cores if core.node == int(node))}"
+    if policy != "first_touch":
+        yield f"hardware.memory.memory_policy={policy}"
+
+
+def _list_pin_settings(policy: str) -> list[str]:
+    return [] if policy == "spread" else [f"hardware.memory.pin_policy={policy}"]
+
+
+def _undo_files(setup: Setup, arguments: list[str]) -> list[str]:
+    """Return the overrides that undo what the user's files have set: settings of real hardware, and a sweep."""
+    choices = setup.invocation.choices
+    has_files = choices.get("experiment") or any(each.startswith("-") for each in arguments)
+    config = composed_as_typed(arguments) if has_files else None
+    if config is None:
+        return []
+    from hardware.simulated.machine import Simulated  # noqa: PLC0415 - most real runs need no simulator
+
+    known = {"_target_", *(each.name for each in fields(Simulated))}
+    deleted = [f"~hardware.{name}" for name in config.hardware if name not in known]
+    return [*deleted, "hydra.mode=RUN"] if config.hydra.mode == RunMode.MULTIRUN else deleted

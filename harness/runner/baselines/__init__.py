@@ -1,0 +1,1 @@
+"""Step 3: finds or trains the runs that a run is compared with. `comparison.py` leads through this step."""

@@ -1,0 +1,138 @@
+"""Stores the baselines of a run with checkpoints in the run's folder, so that a resume never trains them again.
+
+`baselines.json` has their summaries and rows, which of them were begun, and the settings for which they were measured.
+
+Their times remain those of the host that measured them. If a job ended during a baseline, the resume measures a short
+one. A baseline that is cut short twice is left out, so that a chain of short jobs advances.
+
+With a longer budget, all speedups stay if the baseline reached the target, and otherwise only the throughput. Nothing
+is compared after a change of the learning rate, schedule, layout, number of workers or speed of the devices.
+"""
+
+import json
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import asdict, replace
+from pathlib import Path
+from typing import Any
+
+from harness.core.checkpoints.folder import CheckpointFolder
+from harness.records.canonical import digest, to_json
+from harness.records.record import Record
+from harness.runner.baselines.references import Reference
+from harness.runner.checks.budget import why_length_matters
+from harness.runner.setup import Setup
+from harness.settings.build import class_path
+
+FILE = "baselines.json"
+# settings that do not change the speed of one worker
+_NO_SPEED = ("hardware.num_workers", "hardware.timeout_s", "hardware.network", "hardware.stragglers")
+
+
+class KeptBaselines:
+    """The baselines of one run over all its resumes.
+
+    Args:
+        folder: the run's folder; None if the run cannot be resumed, so that nothing is kept.
+
+    Attributes:
+        is_resumed: whether an earlier command has begun this run.
+        predates: whether the earlier command kept no baselines, because of its version or `baseline=none`.
+        were_cut: whether an earlier command was interrupted during a baseline, which may happen to this command too.
+    """
+
+    def __init__(self, setup: Setup, folder: Path | None = None) -> None:
+        self._setup = setup
+        self._folder = folder if setup.settings.baseline != "none" else None
+        found = _read_baselines(self._folder / FILE) if self._folder else {}
+        trained = bool(self._folder and CheckpointFolder(self._folder).latest())
+        self.is_resumed = bool(found) or trained
+        self.predates = trained and not found
+        asked = setup.settings.baseline
+        now = _hash_settings(setup) if self._folder else {}
+        self._content = found or {"asked": asked, "settings": now, "changed": [], "begun": {}, "runs": {}}
+        before = self._content["settings"]
+        changed = self._content["changed"]
+        changed += [key for key, value in now.items() if before.get(key, value) != value and key not in changed]
+        if asked != self._content["asked"] and asked != "auto":  # the user now asks for other baselines
+            whole = {role: run for role, run in self._content["runs"].items() if not run["limit"]}
+            runs = whole if asked == "full" else {role: run for role, run in whole.items() if role == "alone"}
+            self._content |= {"asked": asked, "begun": {}, "runs": {} if asked == "fresh" else runs}
+        if self.predates and asked in ("auto", "fresh", "tuned"):
+            self._content["begun"] = {"baseline": 2, "alone": 2}
+        self._changed: list[str] = changed
+        self.were_cut = any(role not in self._content["runs"] for role in self._content["begun"])
+        self._write_file()
+
+    def tries(self, role: str) -> int:
+        """Return how many commands have begun to train a baseline."""
+        return self._content["begun"].get(role, 0)
+
+    def begin(self, role: str) -> None:
+        """Record that a baseline begins, since a process that is killed cannot record it afterwards."""
+        self._content["begun"][role] = self.tries(role) + 1
+        self._write_file()
+
+    def get(self, role: str) -> Reference | None:
+        """Return the stored baseline for a role, or None."""
+        return Reference(**self._content["runs"][role]) if role in self._content["runs"] else None
+
+    def keep(self, role: str, reference: Reference) -> None:
+        """Store the baseline for a role in the run's folder."""
+        self._content["runs"][role] = vars(reference) | {"rows": [*reference.rows]}
+        self._write_file()
+
+    def emptied(self) -> "KeptBaselines":
+        """Forget all baselines, and return this object."""
+        self._content |= {"begun": {}, "runs": {}}
+        return self
+
+    @property
+    def why_incomparable(self) -> str:
+        """Why no baseline can be compared with the run any more; "" if one can."""
+        keys = [key for key in self._changed if key != "budget"]
+        return f"a resume has changed {keys[0]}" if keys else ""
+
+    def limited(self, reference: Reference, has_reached: bool) -> Reference:
+        """Return a baseline, marked as limited if a resume has changed the run's budget.
+
+        A new budget does not change the time to the target, unless the learning rate schedule depends on the budget.
+
+        Args:
+            has_reached: whether the baseline has reached the target.
+        """
+        is_as_long = "budget" not in self._changed or (has_reached and not why_length_matters(self._setup))
+        if is_as_long or reference.extent != "full":
+            return reference
+        return replace(reference, limit="has the budget that this run had before a resume")
+
+    def _write_file(self) -> None:
+        if self._folder is not None:
+            text = to_json(self._content)
+            Record(self._folder).attach(FILE, lambda path: path.write_text(text, encoding="utf-8"))
+
+
+def _read_baselines(path: Path) -> dict[str, Any]:
+    """Return the content of `baselines.json`; {} if the file is missing or damaged."""
+    with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
+        found = json.loads(path.read_text(encoding="utf-8"))
+        if all(Reference(**each) for each in found["runs"].values()):
+            return {key: found[key] for key in ("asked", "settings", "changed", "begun", "runs")}
+    return {}
+
+
+def _hash_settings(setup: Setup) -> dict[str, str]:
+    """Return hashes of the settings on which a comparison with baselines depends, and that a resume may change."""
+    parts = {"algorithm": asdict(setup.algorithm), "hardware": asdict(setup.hardware.sequential())}
+    parts["loader"] = {"num_workers": setup.settings.loader.num_workers}
+    found = {key: value for key, value in _flatten_settings(parts, "") if not key.startswith(_NO_SPEED)}
+    found |= {"hardware.num_workers": setup.num_workers, "budget": [setup.epochs, setup.settings.budget.seconds]}
+    found |= {"algorithm": class_path(setup.algorithm), "hardware": class_path(setup.hardware)}
+    return {key: digest(value) for key, value in found.items()}
+
+
+def _flatten_settings(settings: dict[Any, Any], prefix: str) -> Iterator[tuple[str, Any]]:
+    for key, value in settings.items():
+        yield from (
+            _flatten_settings(value, f"{prefix}{key}.") if isinstance(value, dict) else [(f"{prefix}{key}", value)]
+        )

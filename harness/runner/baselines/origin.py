@@ -1,0 +1,69 @@
+"""Says when two runs have the same result, so that one can be found in the index of runs as a baseline."""
+
+import os
+from dataclasses import asdict, replace
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from harness.records.dependencies import Dependencies, installed_packages
+from harness.records.index import RunIndex, code_digest, key
+from harness.records.manifest import host, versions
+from harness.records.record import Record
+from harness.runner.baselines.setups import CONSTANT as CONSTANT
+from harness.runner.setup import Setup
+from harness.settings.build import class_path
+
+PACKAGES = ("algorithms", "harness", "hardware")
+measured_here: set[str] = set()  # ids of this process's runs, so that a busy machine measures no baseline twice
+
+
+class Origin:
+    """Everything that decides the result of a run, captured before the run starts."""
+
+    def __init__(self, setup: Setup) -> None:
+        components = setup.problem, setup.algorithm, setup.data, setup.hardware, *filter(None, [setup.timed_as])
+        self.dependencies = Dependencies(components, Path(setup.settings.runs_dir))
+        self.key = run_key(setup)
+        if self.dependencies.has_user_code:  # relative paths in user code depend on the working directory
+            self.key = key({"run": self.key, "folder": os.getcwd()})
+
+    def add(self, index: RunIndex, record: Record) -> None:
+        """Add the run to the index, once it has ended."""
+        self.dependencies.write(record)
+        # A resume changed the settings, so a new run would give another result.
+        is_changed = record.manifest().get("changes")
+        index.add(key({"changed": self.key}) if is_changed else self.key, record)
+        measured_here.add(record.manifest()["id"])
+
+
+def run_key(setup: Setup) -> str:
+    """Return a hash of what decides the result of a run, except its `Dependencies`."""
+    components: list[Any] = [setup.algorithm, setup.problem, setup.data, setup.hardware]
+    components += [] if setup.timed_as is None else [setup.timed_as]
+    target = setup.settings.target
+    return key(
+        {
+            "components": [[class_path(component), asdict(component)] for component in components],
+            "data": [setup.problem.data_version(), *setup.settings.weights.version()],
+            "settings": [setup.settings.seed, _describe_budget(setup), setup.settings.replay],
+            "stop_epochs": setup.stop_epochs,
+            # the target decides where the run takes its probes
+            "target": [target.metric, target.level, target.rises, target.resolution],
+            "lasting": [asdict(setup.settings.checkpoint), asdict(setup.settings.faults)],
+            "loader": asdict(setup.settings.loader),
+            "code": _hash_own_code(),
+            "versions": [versions(), installed_packages()],
+            "host": host() if setup.hardware.kind == "real" else None,
+        }
+    )
+
+
+def _describe_budget(setup: Setup) -> dict[str, Any]:
+    return asdict(replace(setup.settings.budget, epochs=setup.epochs, steps=None, tokens=None))
+
+
+@cache
+def _hash_own_code() -> str:
+    """Return a hash of this project's code. It is cached, since a process keeps the code that it has loaded."""
+    return code_digest(Path(__file__).parents[3] / package for package in PACKAGES)

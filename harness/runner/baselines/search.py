@@ -1,0 +1,308 @@
+"""Finds or runs a run's baselines: sequential SGD with its own learning rate and batches, and the run on one worker.
+
+Both are found in the index of runs, or run first. A run is found only if everything that decides its result is equal:
+settings, code, data, library versions and, for real hardware, the host. With baseline=fresh both are run again. A
+baseline that cannot fit in memory is left out, and one that would take too long is measured over a few steps, as is the
+run on one worker, which gives only a throughput (`baseline_size.py`).
+"""
+
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from typing import Any
+
+from harness.errors import Diverged, TwinclockError, UserError, WorkerFailed, require
+from harness.records.index import BASELINES, RunIndex
+from harness.records.manifest import manifest
+from harness.records.metrics import compare, retarget
+from harness.records.outcome import Outcome
+from harness.records.record import Record
+from harness.runner.baselines import size
+from harness.runner.baselines.kept import KeptBaselines
+from harness.runner.baselines.origin import Origin, measured_here, run_key
+from harness.runner.baselines.references import ROLES, Reference, References
+from harness.runner.baselines.setups import FOUND, keep_one_worker, make_baseline, make_sequential
+from harness.runner.execute import execute_setup
+from harness.runner.identity import describe_run
+from harness.runner.setup import Setup
+from harness.settings.build import class_path, setting_names
+from harness.target import Target, in_order
+from harness.terminal.numbers import written
+from harness.terminal.progress import Progress
+from harness.terminal.summary import is_disturbed
+
+ROUNDING = 1e-6  # the relative change of a float32 loss that a different thread count may cause
+ASK = "baseline=full trains it to the end"
+
+
+def find_references(
+    setup: Setup,
+    index: RunIndex,
+    progress: Progress,
+    tuned: Setup | None = None,
+    kept: KeptBaselines | None = None,
+    ended: Outcome | None = None,
+) -> References | None:
+    """Find or run the baselines of `setup`, as `baseline=auto|fresh|full|tuned|none|<run id>` says.
+
+    Args:
+        tuned: the sequential run of `baseline=tuned`.
+        kept: the baselines that the run had before a resume. New baselines are added to this object.
+        ended: the run's outcome, if its baselines run after it.
+
+    Returns:
+        None for `baseline=none`.
+
+    Raises:
+        UserError: if there is no such run id, or that run is not comparable.
+        WorkerFailed: if a baseline fails for any reason other than a lack of memory.
+    """
+    asked = setup.settings.baseline
+    kept = kept or KeptBaselines(setup)
+    if asked == "none" or setup.algorithm.compared_with == "nothing" or setup.problem.is_fake:
+        return None
+    if reason := kept.why_incomparable:
+        return References(Reference.left_out(reason), Reference([], {}))
+    if asked not in (*FOUND, "tuned") and kept.get("baseline") is None:
+        kept.keep("baseline", replace(_load_named_baseline(asked, setup, index), is_reused=False))
+    return _Search(setup, index, progress, kept, ended, is_fresh=asked == "fresh").find_both(tuned)
+
+
+@dataclass(frozen=True)
+class _Search:
+    """Finds, runs, shortens or leaves out the baselines of one run; see `find_references`.
+
+    Args:
+        is_fresh: whether to run baselines again even if the index has them.
+    """
+
+    setup: Setup
+    index: RunIndex
+    progress: Progress
+    kept: KeptBaselines
+    ended: Outcome | None
+    is_fresh: bool
+
+    def find_both(self, tuned: Setup | None = None) -> References:
+        """Return both references: the sequential baseline, and the run with one worker."""
+        setup = self.setup
+        best = tuned or (make_sequential(setup) if setup.algorithm.compared_with == "itself" else make_baseline(setup))
+        return References(self._find_once("baseline", best), self._find_once("alone", keep_one_worker(setup)))
+
+    def _find_once(self, role: str, wanted: Setup) -> Reference | None:
+        found = self.kept.get(role)
+        if found is None:
+            found = self._find_for_role(role, wanted)
+            if found is None:
+                return None
+            self.kept.keep(role, found)
+            if found.limit:
+                self.progress.say(f"note: {ROLES[role]} {found.limit}")
+        target = self.setup.settings.target
+        has_reached = bool(found.rows and retarget(found.summary, found.rows, target).get("target/reached"))
+        return self.kept.limited(found, has_reached)
+
+    def _find_for_role(self, role: str, wanted: Setup) -> Reference | None:
+        """Find or run the baseline for one of `ROLES`; None if the run is its own baseline."""
+        kept = self.kept
+        needs_all_ranks = wanted.hardware.joins_world and self.setup.num_workers == 1
+        # The ranks that a launcher has started can run only one program.
+        if run_key(wanted) == run_key(self.setup) or needs_all_ranks:
+            return None
+        if kept.predates and (found := _find_by_name(wanted, self.index)):
+            return found
+        if role == "alone" and (first_steps := size.keep_first_steps(wanted)):
+            found = self._find_or_measure(role, first_steps)
+            return found if found.limit else found.extrapolated_to(wanted.epochs * wanted.problem.num_samples)
+        return self._find_or_measure(role, wanted)
+
+    def _find_or_measure(self, role: str, wanted: Setup) -> Reference:
+        """Find a baseline in the index, or run as much of it as there is memory and time for."""
+        kept = self.kept
+        if found := self._find_in_index(wanted):
+            return found
+        if kept.tries(role) > 1:
+            return Reference.left_out(f"a resume trains no baseline again ({ASK})")
+        if reason := size.why_no_room(wanted):
+            return Reference.without_room(reason)
+        kept.begin(role)
+        may_shorten = size.may_be_shortened(self.setup)
+        samples = wanted.epochs * wanted.problem.num_samples
+        if may_shorten and wanted.problem.is_large and (short := size.shorten_run(wanted)):
+            return self._measure_briefly(short, f"the model is large ({ASK})")
+        if kept.were_cut and (short := size.shorten_run(wanted, size.CUT_FRACTION * samples)):
+            return self._measure_briefly(short, "an earlier job ended during a baseline")
+        ended = self.ended.summary if self.ended else {}
+        pace = size.Pace(min(samples, ended.get("progress/sample", samples)), ended.get("time/run_s", 0.0))
+        try:
+            can_be_shorter = may_shorten and size.shorten_run(wanted) is not None
+            return _run_reference(wanted, self.index, self.progress, role == "alone", pace if can_be_shorter else None)
+        except size.TooLong as long:
+            short = size.shorten_run(wanted, long.samples_per_s * size.PILOT_S) or wanted
+            return self._measure_briefly(short, f"it would take {written(long.total_s / 60)} minutes ({ASK})")
+
+    def _find_in_index(self, wanted: Setup) -> Reference | None:
+        return None if self.is_fresh else _find_recorded(wanted, self.index, self.progress)
+
+    def _measure_briefly(self, short: Setup, reason: str) -> Reference:
+        try:
+            found = self._find_in_index(short) or _run_reference(short, self.index, self.progress, False)
+        except TwinclockError as error:
+            return Reference.left_out(f"{reason}, and its first steps cannot be measured: {error}")
+        if not found.rows:
+            return found
+        steps = round(found.summary["progress/sample"] / short.stride)
+        return replace(found, limit=f"was measured over {steps:,} steps only, since {reason}")
+
+
+def confirm_references(
+    found: References | None,
+    outcome: Outcome,
+    setup: Setup,
+    index: RunIndex,
+    progress: Progress,
+    kept: KeptBaselines | None = None,
+) -> References | None:
+    """Return the baselines of a finished run. They are run again if a reused one had another initial loss.
+
+    This catches changes that no file shows, such as changed data on a server. A resumed run gets no new baselines.
+    """
+    if found is None or outcome.failure is not None or setup.settings.baseline not in ("auto", "full"):
+        return found
+    reused = [each for each in (found.baseline, found.alone) if each and each.is_reused and not each.limit]
+    own, *others = (each.rows[0].get("train/loss", 0.0) for each in (Reference(outcome.rows, {}), *reused))
+    if all(math.isclose(own, other, rel_tol=ROUNDING) for other in others):
+        return found
+    if kept is not None and kept.is_resumed:
+        return References(Reference.left_out("the loss of the initial model has changed"), Reference([], {}))
+    progress.say("note: the baseline is measured again, since the loss of the initial model has changed")
+    return _Search(setup, index, progress, (kept or KeptBaselines(setup)).emptied(), None, is_fresh=True).find_both()
+
+
+def _find_recorded(wanted: Setup, index: RunIndex, progress: Progress) -> Reference | None:
+    origin = Origin(wanted)
+    found = index.find(origin.key)
+    if found and (changed := origin.dependencies.changed(found)):
+        progress.say(f"note: {found.summary()['run/name']} is measured again, since {changed[0]} may have changed")
+        found = None
+    usable = _read_if_intact(found, wanted.settings.target) if found else None
+    if usable and is_disturbed(usable.summary) and usable.summary["run/id"] not in measured_here:
+        progress.say(f"note: {usable.summary['run/name']} is measured again, since other programs disturbed it")
+        usable = None
+    return usable
+
+
+def _find_by_name(wanted: Setup, index: RunIndex) -> Reference | None:
+    """Return the baseline of a run of an earlier version: the last run with the same name, settings and length."""
+    info = describe_run(wanted, {}, None)
+    for entry in reversed(index.entries()):
+        if entry.name == info.name and entry.status == "finished" and (record := index.get(entry.id)):
+            with suppress(UserError, KeyError):
+                stored = record.manifest()
+                is_same = (stored["pair_id"], stored["problem_id"]) == (info.pair_id, info.problem_id)
+                if is_same and stored["config"]["settings"]["budget"]["epochs"] == wanted.epochs:
+                    return _read_if_intact(record, wanted.settings.target)
+    return None
+
+
+def _read_if_intact(record: Record, target: Target) -> Reference | None:
+    """Return a recorded run as a reference, or None if its files were edited and can no longer be compared."""
+    try:
+        reference = _read_reference(record)
+        summary = retarget(reference.summary, reference.rows, target)
+        compare(summary, summary)
+    except (ArithmeticError, AttributeError, LookupError, TypeError, ValueError):
+        return None
+    return reference
+
+
+def measure_baseline(
+    setup: Setup, index: RunIndex, progress: Progress, watch: Callable[[int], None] | None = None
+) -> tuple[Outcome, Record | None]:
+    """Run a baseline, and return its outcome and its record; the record is None if no files are written.
+
+    Args:
+        watch: a callback for the baseline's progress; see `execute_setup`.
+    """
+    info = describe_run(setup, _describe_config(setup), None)
+    origin = Origin(setup)
+    label = f"running the baseline{'' if setup.settings.budget.until_target else ' first'}: {info.name}"
+    outcome = execute_setup(setup, info, label, progress, watch=watch)
+    if isinstance(outcome.failure, size.TooLong):
+        raise outcome.failure
+    if not setup.tracking.writes_files:
+        return outcome, None
+    record = Record(index.root / BASELINES / info.id)
+    record.start(manifest(info, []))
+    outcome.keep(record)
+    origin.add(index, record)
+    return outcome, record
+
+
+def _run_reference(
+    setup: Setup, index: RunIndex, progress: Progress, may_diverge: bool, watch: Callable[[int], None] | None = None
+) -> Reference:
+    try:
+        outcome, _ = measure_baseline(setup, index, progress, watch)
+    except Exception as error:
+        if not size.is_out_of_memory(error):
+            raise
+        outcome = Outcome([], {}, {}, [], error)
+    if size.is_out_of_memory(outcome.failure):
+        return Reference.left_out(f"it seems to have run out of memory ({str(outcome.failure).partition('. ')[0]})")
+    # A learning rate tuned for many workers may diverge on one.
+    if may_diverge and isinstance(outcome.failure, Diverged):
+        return Reference([], outcome.summary)
+    if isinstance(outcome.failure, TwinclockError):
+        details = getattr(outcome.failure, "details", "")
+        raise WorkerFailed(
+            f"the baseline {outcome.summary['run/name']} failed: {outcome.failure} (or set baseline=none)", details
+        )
+    if outcome.failure is not None:
+        raise outcome.failure
+    return Reference.of(outcome)
+
+
+def _load_named_baseline(run_id: str, setup: Setup, index: RunIndex) -> Reference:
+    record = index.get(run_id)
+    if record is None:
+        rule = "there is no such run in"
+        raise UserError(
+            f"baseline={run_id}: {rule} {index.path}; use baseline=auto, fresh, full, tuned, none or an id of it"
+        )
+    reference = _read_reference(record)
+    manifest = record.manifest()
+    info = describe_run(setup, {}, None)
+    field = f"baseline={run_id}"
+    status = reference.summary["run/status"]
+    require(status == "finished", field, "must name a run that finished: use baseline=auto", status)
+    require(manifest["kind"] == info.kind, field, f"must name a {info.kind} run: use baseline=auto", manifest["kind"])
+    usable = _read_if_intact(record, setup.settings.target) is not None
+    require(usable, field, "must name a run whose files nobody has changed: use baseline=auto", run_id)
+    rule = "must name a run whose settings never changed: use baseline=auto"
+    require(not manifest.get("changes"), field, rule, manifest["name"])
+    rule = "must name a run of the same problem, data and seed: use baseline=auto"
+    require(manifest.get("problem_id") == info.problem_id, field, rule, manifest["name"])
+    if changed := Origin(setup).dependencies.changed(record, in_doubt=False):
+        raise UserError(f"{field} ran before {changed[0]} changed: run it again, or use baseline=auto")
+    return reference
+
+
+def _describe_config(setup: Setup) -> dict[str, Any]:
+    """Return the config of a baseline, built from its components since it has no command line."""
+    components = ["algorithm", "hardware", "problem", "data", "settings"]
+    if setup.timed_as is not None:
+        components.append("timed_as")
+    given_up = {"stop_epochs": setup.stop_epochs} if setup.stop_epochs < math.inf else {}
+    return {name: _describe_component(getattr(setup, name)) for name in components} | given_up
+
+
+def _describe_component(component: Any) -> dict[str, Any]:
+    values = asdict(component)
+    names = setting_names(type(component))
+    return {"_target_": class_path(component)} | {setting: values[name] for setting, name in names.items()}
+
+
+def _read_reference(record: Record) -> Reference:
+    return Reference(in_order(record.rows(), record.probes()), record.summary(), is_reused=True)

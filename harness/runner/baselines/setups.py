@@ -1,0 +1,91 @@
+"""The setups of a run's two baselines: sequential SGD, and the run itself with one worker."""
+
+import math
+from dataclasses import replace
+
+from algorithms.parts.optimizers.built_in import PlainSGD
+from algorithms.parts.optimizers.schedules import Constant
+from algorithms.parts.step.gradient import GradientAlgorithm
+from algorithms.sgd import SGD
+from harness.budget import Budget
+from harness.core.checkpoints.attempt import Checkpointing
+from harness.core.checkpoints.faults import Faults
+from harness.records.outcome import Outcome
+from harness.runner.checks.budget import why_length_matters
+from harness.runner.checks.schedule import schedule_by_samples
+from harness.runner.setup import Setup
+
+CONSTANT = Constant(warmup_epochs=0.0, warmup_start=0.1)  # the constant schedule, with the values of its YAML file
+FOUND = ("auto", "fresh", "full")  # with these values of `baseline`, the harness finds or runs the baseline
+RESERVE = 4  # if a run ends at its target, its baselines get at least this many times its epochs
+
+
+def make_baseline(setup: Setup) -> Setup:
+    """Return the baseline's setup: the fastest sequential code, on one worker with one thread of the same hardware.
+
+    The baseline is per-sample SGD if the problem has a native kernel that the hardware can run, otherwise SGD with the
+    run's learning rate and batches, good or bad: `baseline=<run id>` names a better one. The kernel takes the problem's
+    learning rate, unless the run is per-sample SGD itself. Data servers are left out, since one worker has all rows.
+    """
+    own = keep_one_worker(setup).algorithm
+    problem = setup.problem
+    if problem.kernel is not None and setup.hardware.runs_kernels and (own.batch_size != 1 or not own.is_sgd):
+        best = SGD(problem.learning_rate, batch_size=1, accumulate=1, optimizer=PlainSGD(0.0), schedule=CONSTANT)
+        # Workers that run a native kernel cannot evaluate the model.
+        setup = replace(setup, settings=replace(setup.settings, evaluate_on="auto"))
+    else:
+        optimizer = own.known_settings.optimizer or PlainSGD(0.0)
+        schedule = own.known_settings.schedule or CONSTANT
+        best = SGD(
+            own.learning_rate,
+            own.batch_size,
+            accumulate=_count_micro_batches(setup),
+            optimizer=optimizer,
+            schedule=schedule,
+        )
+        if isinstance(own, GradientAlgorithm):
+            best = replace(best, max_grad_norm=own.max_grad_norm, autocast=own.autocast)
+    # Equal baselines have one name, whichever defaults of their runs have given way.
+    return replace(make_sequential(setup), algorithm=best, choices=setup.choices | {"algorithm": "sgd"}, suited={})
+
+
+def _count_micro_batches(setup: Setup) -> int:
+    """Return the number of micro-batches for the sequential baseline: the run's if memory may need them, else 1."""
+    known = setup.algorithm.known_settings
+    if setup.problem.is_large:
+        return known.accumulate * known.micro_batches
+    return known.accumulate if setup.hardware.kind == "real" else 1
+
+
+def make_sequential(setup: Setup) -> Setup:
+    """Return the setup of the same algorithm on one worker, without parallelism or data servers."""
+    return replace(
+        keep_one_worker(setup), hardware=setup.hardware.without_stragglers().sequential(), data=setup.data.at_hand()
+    )
+
+
+def keep_one_worker(setup: Setup) -> Setup:
+    """Return the setup of the same algorithm with one healthy worker, without checkpoints and faults."""
+    # The baseline gets the same number of samples as the run.
+    budget = replace(setup.settings.budget, epochs=setup.epochs, steps=None, tokens=None)
+    settings = replace(setup.settings, budget=budget, replay=None, weights=replace(setup.settings.weights, save=False))
+    settings = replace(settings, checkpoint=Checkpointing(), faults=Faults(), evaluate_replicas=False)
+    healthy = replace(setup, hardware=setup.hardware.without_stragglers())
+    return replace(healthy.with_workers(1), algorithm=schedule_by_samples(setup), settings=settings)
+
+
+def match_run_length(setup: Setup, outcome: Outcome) -> Setup:
+    """Return the setup with a budget in epochs for the baselines of a run that could end early. They run after it.
+
+    The budget is a multiple of the epochs that the run took, rounded up to a power of two so that other runs can reuse
+    the baselines. The baselines also end at the target.
+    """
+    target = setup.settings.target
+    epochs = setup.epochs
+    has_target = target.level is not None and target.resolution is not None
+    if not why_length_matters(setup):
+        epochs = min(
+            epochs, 2.0 ** math.ceil(math.log2((RESERVE if has_target else 1) * outcome.summary["progress/epoch"]))
+        )
+    budget = Budget(epochs, setup.settings.budget.observations, until_target=has_target)
+    return replace(setup, settings=replace(setup.settings, budget=budget))

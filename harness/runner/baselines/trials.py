@@ -1,0 +1,111 @@
+"""Runs and scores the trials of a tuning. Both `baseline=tuned` and `twinclock tune` use them."""
+
+import math
+from dataclasses import replace
+
+from rich.console import Console
+
+from harness.budget import USUAL_EPOCHS, Budget
+from harness.environment.hidden import scrubbed
+from harness.errors import TwinclockError, UserError, require
+from harness.records.outcome import Outcome
+from harness.runner.checks.budget import why_length_matters, why_no_early_end
+from harness.runner.execute import execute_setup
+from harness.runner.identity import describe_run
+from harness.runner.setup import Setup
+from harness.terminal.commands import typed
+from harness.terminal.progress import Progress
+from harness.tuning.settings import Tuned
+from harness.tuning.trials import Result
+
+MOST_EPOCHS = 200.0  # the length of the longest trial, unless the user has set a budget
+TRIAL_OBSERVATIONS = 2
+
+
+def why_not_tunable(setup: Setup) -> str:
+    """Return why a run cannot be tuned for its time to the target; "" if it can."""
+    name = f"algorithm={setup.choices['algorithm']}"
+    target = setup.settings.target
+    reasons = {
+        f"problem={setup.choices['problem']} has fake tensors: use `{typed('plan')}`": setup.problem.is_fake,
+        f"{name} trains no model, or several: choose another algorithm": setup.algorithm.compared_with != "sgd",
+        "there is no target: set target.loss, or target.metric and target.value": target.level is None,
+        "target.resolution is null: leave it out": target.resolution is None,
+        "hardware=torchrun has ranks for one run only: use hardware=cpu or gpus": setup.hardware.joins_world,
+    }
+    return next((reason for reason, holds in reasons.items() if holds), "")
+
+
+def stop_at_target(setup: Setup, seed: int, stop_epochs: float, observations: int | None = None) -> Setup:
+    """Return a setup that ends once it has held its target for a few probes, or after `stop_epochs`.
+
+    One that cannot end early uses its budget. The default budget is ignored, unless the schedule needs a length.
+    """
+    budget = setup.settings.budget
+    # A server that counts its messages in advance would wait for ever, so the user must ask for its early end.
+    may_count_messages = setup.algorithm.servers() and not (setup.algorithm.tracks_state or budget.until_target)
+    can_end = not (may_count_messages or why_no_early_end(setup))
+    is_typed = any(each.lstrip("+").startswith("budget.epochs=") for each in setup.invocation.overrides)
+    has_default_epochs = "budget.epochs" in setup.suited or (budget.epochs == USUAL_EPOCHS and not is_typed)
+    is_default = has_default_epochs and budget.steps is None and budget.tokens is None
+    keeps = budget.limits_samples and (not is_default or bool(why_length_matters(setup)))
+    epochs = setup.epochs if keeps else MOST_EPOCHS
+    if not can_end and not why_length_matters(setup):
+        epochs = min(epochs, stop_epochs)
+    budget = Budget(epochs, observations or budget.observations, until_target=can_end)
+    return replace(setup, settings=replace(setup.settings, budget=budget, seed=seed), stop_epochs=stop_epochs)
+
+
+def compute_step_epochs(setup: Setup) -> float:
+    """Return the epochs between two possible snapshots of the model."""
+    return setup.stride / setup.problem.num_samples
+
+
+def try_setup(setup: Setup, seed: int, stop_epochs: float) -> Result:
+    """Run one trial, without a record."""
+    setup = stop_at_target(setup, seed, stop_epochs, TRIAL_OBSERVATIONS)
+    return score_trial(setup, execute_setup(setup, describe_run(setup, {}, None), "", Progress(Console(quiet=True))))
+
+
+def score_trial(setup: Setup, outcome: Outcome) -> Result:
+    """Return the result of a trial from `stop_at_target`: its time to the target, or the gap that is left.
+
+    Raises:
+        KeyboardInterrupt: if an interrupt has ended the trial.
+        UserError: if the initial model meets the target.
+    """
+    summary = outcome.summary
+    failure = outcome.failure
+    target = setup.settings.target
+    if failure is not None and not isinstance(failure, TwinclockError):
+        raise failure
+    budget = setup.settings.budget
+    # A trial that cannot end early is given a small budget instead.
+    is_cut = not budget.until_target and setup.epochs == setup.stop_epochs
+    is_spent = setup.stop_epochs >= setup.epochs and not is_cut
+    if summary.get("target/reached"):
+        rule = f"must be beyond the initial model's {target.metric}, {outcome.rows[0][target.metric]:.4g}"
+        require(summary["stat/epochs_to_target"] > 0, target.setting, rule, target.level)
+    if failure is not None:
+        return Result(error=scrubbed(str(failure)), is_refused=isinstance(failure, UserError))
+    is_confirmed = target.is_confirmed(outcome.rows[0], outcome.probes)
+    if summary.get("target/lost") and (is_confirmed or is_spent):
+        return Result(error=f"the run reached {target} and did not hold it: choose an easier target, or a larger batch")
+    if summary.get("target/reached") and not summary.get("target/lost"):
+        found = Result(summary["stat/epochs_to_target"], summary["target/time_s"], 0.0, summary["progress/epoch"])
+        return replace(found, is_cut_short=not (is_confirmed or is_spent))
+    left = max(0.0, target.gap(outcome.rows[-1])) / target.gap(outcome.rows[0])
+    return Result(left=left, spent_epochs=math.inf if is_spent else setup.stop_epochs)
+
+
+def why_missed(found: Tuned, setup: Setup) -> str:
+    """Return why a search has found nothing, and what may help."""
+    first = found.best.first
+    rates = found.best.tried
+    if first.error:
+        return first.error if first.is_refused else f"every trial failed: {first.error}"
+    tried = f"no learning rate from {min(rates):g} to {max(rates):g} reached {setup.settings.target} with every seed"
+    if not first.reached and first.left >= 1:
+        return f"{tried}, or came closer than the initial model: check the target, the model and its loss"
+    closest = f"{found.best.rate:g} came closest" + ("" if first.reached else f", {1 - first.left:.0%} of the way")
+    return f"{tried}; {closest}: choose an easier target, or a larger budget.epochs"

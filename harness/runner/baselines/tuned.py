@@ -1,0 +1,151 @@
+"""Tunes the sequential baseline for `baseline=tuned`.
+
+A tuned baseline is stored in the index under a second key, which omits its learning rate, batch size and seed.
+"""
+
+import math
+from dataclasses import replace
+from pathlib import Path
+
+from harness.budget import Budget
+from harness.environment.hidden import scrubbed
+from harness.errors import UserError, require
+from harness.records.index import RunIndex, key
+from harness.records.record import Record
+from harness.runner.baselines.kept import KeptBaselines
+from harness.runner.baselines.origin import Origin
+from harness.runner.baselines.references import Reference
+from harness.runner.baselines.search import measure_baseline
+from harness.runner.baselines.setups import keep_one_worker, make_baseline
+from harness.runner.baselines.size import why_no_room
+from harness.runner.baselines.trials import (
+    MOST_EPOCHS,
+    compute_step_epochs,
+    stop_at_target,
+    try_setup,
+    why_missed,
+    why_not_tunable,
+)
+from harness.runner.checks.budget import why_length_matters
+from harness.runner.setup import Setup
+from harness.terminal.progress import Progress
+from harness.tuning.settings import Question, Tuned, tuned
+from harness.tuning.trials import BATCH, RATE, Result, Settings, Trial, driven
+
+RESERVE = 5.0  # a tuned run with a fresh seed gets this multiple of its trials' epochs
+ROOM = 20.0  # the trials that tune a run's baseline get at most this multiple of the run's epochs
+
+
+def make_baseline_with(setup: Setup, settings: Settings) -> Setup:
+    """Return the sequential baseline of a run, with another learning rate and batch size.
+
+    Raises:
+        UserError: if the batch is larger than the training set.
+    """
+    found = make_baseline(setup)
+    values = dict(settings)
+    size = int(values.get(BATCH, found.algorithm.batch_size))
+    require(size <= setup.problem.num_samples, BATCH, "must be at most the size of the training set", size)
+    smallest = (
+        1 if _runs_kernel(found) else max(setup.problem.traits.min_batch_size, 1 + (setup.problem.kernel is not None))
+    )
+    require(size >= min(smallest, found.algorithm.batch_size), BATCH, f"must be at least {smallest}", size)
+    return replace(found, algorithm=replace(found.algorithm, learning_rate=values[RATE], batch_size=size))
+
+
+def pose_baseline_question(setup: Setup, case: object, cheap_case: object) -> Question:
+    """Return the settings to tune for a run's baseline. With a native kernel the batch size is fixed at 1."""
+    found = make_baseline(setup)
+    size = min(found.step_samples, setup.problem.num_samples)
+    others = () if _runs_kernel(found) else ((BATCH, size),)
+    return Question(case, cheap_case, found.algorithm.learning_rate, others, compute_step_epochs(found))
+
+
+def find_tuned_baseline(setup: Setup, index: RunIndex, progress: Progress) -> Setup:
+    """Return the tuned baseline of a run, with the run's seed. It is tuned first if the index does not have it.
+
+    Raises:
+        UserError: if the run has no target, or no sequential run reaches it.
+    """
+    if reason := why_not_tunable(setup):
+        raise UserError(f"baseline=tuned cannot be set, since {reason}")
+    origin = _make_origin(setup)
+    setup = _enlarge_budget(setup)
+    record = index.find(origin.key)
+    if record is not None and not origin.dependencies.changed(record):
+        config = record.manifest()["config"]
+        settings = ((BATCH, config["algorithm"]["batch_size"]), (RATE, config["algorithm"]["learning_rate"]))
+        return make_final_baseline(setup, settings, setup.settings.seed, config["stop_epochs"])
+    found = _tune_baseline(setup, progress)
+    if found.time_s == math.inf:
+        raise UserError(f"baseline=tuned has no result: {why_missed(found, setup)}")
+    baseline = make_final_baseline(setup, found.settings, setup.settings.seed, RESERVE * found.best.epochs)
+    record = measure_baseline(baseline, index, progress)[1]
+    if record is not None:
+        remember_baseline(setup, record)
+    return baseline
+
+
+def tune_baseline_once(setup: Setup, index: RunIndex, progress: Progress, kept: KeptBaselines) -> Setup | None:
+    """Return the result of `find_tuned_baseline`; None if the run has its baseline already, or cannot have one."""
+    if kept.get("baseline") is not None or kept.why_incomparable:
+        return None
+    if kept.tries("baseline"):
+        kept.keep("baseline", Reference.left_out("a resume does not tune it again"))
+        return None
+    if not why_not_tunable(setup) and (reason := why_no_room(make_baseline(setup))):
+        kept.keep("baseline", Reference.without_room(reason))
+        return None
+    kept.begin("baseline")
+    return find_tuned_baseline(setup, index, progress)
+
+
+def make_final_baseline(setup: Setup, settings: Settings, seed: int, stop_epochs: float) -> Setup:
+    """Return the sequential run with tuned settings that other runs are compared with."""
+    return stop_at_target(make_baseline_with(setup, settings), seed, stop_epochs)
+
+
+def remember_baseline(setup: Setup, record: Record) -> None:
+    """Add a run of `make_final_baseline` to the index, as the tuned baseline of all runs like `setup`."""
+    RunIndex(Path(setup.settings.runs_dir)).add(_make_origin(setup).key, record)
+
+
+def _enlarge_budget(setup: Setup) -> Setup:
+    """Return the setup with a larger budget for tuning its baseline, since a larger batch may need more epochs."""
+    epochs = setup.epochs if why_length_matters(setup) else min(MOST_EPOCHS, ROOM * setup.epochs)
+    if setup.settings.budget.limits_samples:
+        epochs = max(epochs, setup.epochs)
+    return replace(setup, settings=replace(setup.settings, budget=Budget(epochs, setup.settings.budget.observations)))
+
+
+def _tune_baseline(setup: Setup, progress: Progress) -> Tuned:
+    with progress.phase("tuning the baseline first", None, of="trials", rate="") as update:
+        done = 0
+
+        def run(trial: Trial) -> Result:
+            nonlocal done
+            done = done + 1
+            update(done)
+            try:
+                own = make_baseline_with(setup, trial.settings)
+            except UserError as error:
+                return Result(error=scrubbed(str(error)), is_refused=True)
+            return try_setup(own, trial.seed, trial.stop_epochs)
+
+        return driven(tuned(pose_baseline_question(setup, "", "")), lambda trials: [*map(run, trials)])
+
+
+def _make_origin(setup: Setup) -> Origin:
+    """Return the `Origin` of a run's tuned baseline. The budget counts only if the schedule depends on it."""
+    found = make_baseline(setup)
+    found = replace(
+        found, algorithm=replace(found.algorithm, learning_rate=1.0, batch_size=1 if _runs_kernel(found) else 2)
+    )
+    budget = Budget(keep_one_worker(setup).epochs if why_length_matters(found) else 1.0, 1)
+    origin = Origin(replace(found, settings=replace(found.settings, seed=0, budget=budget)))
+    origin.key = key({"tuned": origin.key})
+    return origin
+
+
+def _runs_kernel(setup: Setup) -> bool:
+    return setup.algorithm.releases_gil(setup.problem)

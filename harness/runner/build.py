@@ -1,0 +1,54 @@
+"""Step 1 of a run: builds its `Setup` from the composed configuration."""
+
+from collections.abc import Collection
+from dataclasses import replace
+
+from omegaconf import DictConfig
+
+from harness.errors import require
+from harness.runner.building.components import build_components, build_unscaled_setup
+from harness.runner.scaling import Scaling, read_collectives, read_stored_scaling
+from harness.runner.setup import Setup
+from harness.settings.from_environment import settings_from_environment, with_types
+
+
+def build_setup(config: DictConfig, kept: Collection[str] = ()) -> Setup:
+    """Build every component of the composed configuration. Their modules may lie in the folder given by --config-dir.
+
+    Defaults that do not suit the chosen options are replaced in `config`, except the settings in `kept`.
+
+    Raises:
+        UserError: naming the field that cannot be built.
+    """
+    try:
+        setup = build_unscaled_setup(config, kept)
+        return _scale_setup(setup, _find_scaling(setup))
+    except Exception:
+        with_types(settings_from_environment(config), {})  # the error may quote a value from the environment
+        raise
+
+
+def rebuild_setup(config: DictConfig, earlier: Setup) -> Setup:
+    """Build the components after `config` has got the stored values of a resumed run. No value gives way."""
+    setup = replace(build_components(config), suited=earlier.suited, has_default_workers=earlier.has_default_workers)
+    return _scale_setup(setup, earlier.scaling)
+
+
+def _scale_setup(setup: Setup, scaling: Scaling) -> Setup:
+    return replace(setup, hardware=scaling.scale_hardware(setup.hardware), scaling=scaling) if scaling.note else setup
+
+
+def _find_scaling(setup: Setup) -> Scaling:
+    """Return the result of the user's measurements. A resumed run keeps the one that it has had."""
+    measured = setup.settings.measured
+    if not (measured.has_step or measured.collectives):
+        return Scaling()
+    rule = "must be simulated, such as sim_dgx, to be scaled by the settings measured.*"
+    require(setup.hardware.kind == "simulated", "hardware", rule, setup.choices["hardware"])
+    from harness.runner.building.measured_step import add_step, name_device  # noqa: PLC0415 - few runs need it
+
+    stored = read_stored_scaling(measured, setup.invocation)
+    if stored is not None and stored.device in ("", name_device(setup)):
+        return stored
+    scaling = read_collectives(measured, len({*setup.hardware.hosts}))
+    return add_step(setup, scaling) if measured.has_step else scaling

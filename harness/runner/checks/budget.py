@@ -1,0 +1,60 @@
+"""Refuses budgets and targets that a run cannot honour."""
+
+from harness.errors import UserError, require
+from harness.runner.evaluation.snapshots import Evaluator
+from harness.runner.setup import Setup
+from harness.target import LOSS
+
+
+def check_budget(setup: Setup) -> list[str]:
+    """Refuse a target on a metric that the problem lacks, and a run that cannot end at its time or its target.
+
+    Raises:
+        UserError: naming the setting.
+    """
+    budget = setup.settings.budget
+    target = setup.settings.target
+    _ = setup.epochs  # this refuses a budget of tokens if the samples have none
+    if target.metric != LOSS and not setup.problem.is_fake:
+        known = Evaluator(setup.problem, setup.settings.seed).initial_metrics(
+            setup.algorithm.seeds(setup.settings.seed)
+        )
+        rule = f"must be a metric of problem={setup.choices['problem']}: use {', '.join(known)}"
+        require(target.metric in known, "target.metric", rule, target.metric)
+    if not budget.may_end_early:
+        return []
+    asked = "budget.until_target=true" if budget.until_target else f"budget.seconds={budget.seconds:g}"
+    if budget.until_target and (target.level is None or target.resolution is None):
+        lacking = "target.loss" if target.level is None else "target.resolution"
+        raise UserError(f"{asked} needs {lacking}, which is null: set it, or use budget.epochs")
+    if reason := why_no_early_end(setup):
+        raise UserError(f"{asked} cannot be set, since {reason}: use budget.epochs or budget.steps")
+    if not budget.limits_samples and (reason := why_length_matters(setup)):
+        raise UserError(f"{asked} leaves the number of samples open, and {reason}: set budget.epochs as well")
+    return []
+
+
+def why_no_early_end(setup: Setup) -> str:
+    """Return why the ranks of a run cannot agree to end before their samples are spent; "" if they can."""
+    own = setup.algorithm
+    name = f"algorithm={setup.choices['algorithm']}"
+    reasons = {
+        f"problem={setup.choices['problem']} has fake tensors, and takes a few steps only": setup.problem.is_fake,
+        f"{name} trains no model": own.compared_with == "nothing",
+        f"{name} divides its budget among its models in advance": own.compared_with == "itself",
+        f"{name} chooses its own samples, and does not set tracks_state (docs/guides/algorithms.md)": (
+            own.takes == "own" and not own.tracks_state
+        ),
+        "replay= repeats a whole run": setup.settings.replay is not None,
+        "a rank that hardware.deaths kills cannot agree on the last step": setup.hardware.known_settings.deaths,
+        "workers of data.order=permuted wait for each other between epochs": setup.data.order == "permuted",
+    }
+    return next((reason for reason, holds in reasons.items() if holds), "")
+
+
+def why_length_matters(setup: Setup) -> str:
+    """Return why the steps of a run depend on the length of its budget; "" if they do not."""
+    schedule = setup.algorithm.known_settings.schedule
+    if schedule is None or not schedule.follows_budget:
+        return ""
+    return "the learning rate of algorithm/schedule depends on it"

@@ -1,0 +1,50 @@
+"""Refuses checkpoints and injected faults in runs that cannot have them."""
+
+from harness.errors import UserError
+from harness.runner.setup import Setup
+
+
+def check_checkpoint_settings(setup: Setup) -> list[str]:
+    """Refuse checkpoints and faults that cannot work, and return warnings of one line each.
+
+    Raises:
+        UserError: naming the setting.
+    """
+    checkpoint = setup.settings.checkpoint
+    faults = setup.settings.faults
+    asked = [f"checkpoint.{key}" for key in ("every_epochs", "every_s") if getattr(checkpoint, key) is not None]
+    if checkpoint.keep:
+        asked.append("checkpoint.keep")
+    asked += [f"faults.{key}" for key in ("times_s", "mtbf_s") if getattr(faults, key)]
+    if not asked:
+        return []
+    algorithm, hardware, problem = (f"{group}={setup.choices[group]}" for group in ("algorithm", "hardware", "problem"))
+    reasons = {
+        f"{problem} has fake tensors, and only a few of its steps are predicted": setup.problem.is_fake,
+        f"{algorithm} trains no model": setup.algorithm.compared_with == "nothing",
+        "replay= repeats a run without checkpoints or faults": setup.settings.replay is not None,
+        "hardware.deaths lets the other ranks go on without a restart": setup.hardware.known_settings.deaths,
+    }
+    for reason in (reason for reason, holds in reasons.items() if holds):
+        raise UserError(f"{asked[0]} cannot be set, since {reason}: leave out one of them")
+    if faults.is_on and setup.hardware.joins_world:
+        raise UserError(f"{asked[-1]} cannot be set with {hardware}, whose launcher starts the ranks: use hardware=cpu")
+    if not checkpoint.is_on:
+        return [f"{asked[0]} without checkpoint.every_s or checkpoint.every_epochs: each fault restarts the whole run"]
+    if reason := _why_no_checkpoints(setup):
+        raise UserError(f"{asked[0]} cannot be set, since {reason}")
+    return []
+
+
+def _why_no_checkpoints(setup: Setup) -> str:
+    kind = type(setup.algorithm)
+    if not kind.tracks_state:
+        fix = "call worker.state.track(...) in `train`, and set tracks_state = True (docs/guides/algorithms.md)"
+        return f"{kind.__name__} of algorithm={setup.choices['algorithm']} does not declare its state: {fix}"
+    if not setup.tracking.writes_files:
+        return "tracking=none keeps no files: use tracking=files"
+    if setup.data.order == "permuted" and setup.num_workers > 1:
+        return "workers of data.order=permuted wait for each other between epochs: use data.order=index"
+    if setup.algorithm.known_settings.balance == "measured":
+        return "algorithm.balance=measured may cut other stages when the run resumes: choose another balance"
+    return ""

@@ -1,0 +1,62 @@
+"""Loads the data, and refuses a data policy that does not work with the algorithm or the problem."""
+
+from dataclasses import replace
+
+from harness.errors import UserError
+from harness.runner.checks import Findings
+from harness.runner.program.stream_division import is_divided
+from harness.runner.setup import Setup
+from harness.sampling.local_policies import LocalData
+
+
+def check_own_samples(setup: Setup) -> list[str]:
+    """Refuse a data policy that assigns samples to workers, if the algorithm picks its samples itself."""
+    local = isinstance(setup.data, LocalData) or setup.data.servers() > 0
+    if setup.algorithm.takes == "own" and local:
+        algorithm = setup.choices["algorithm"]
+        data = setup.choices["data"]
+        instead = "data=partitioned"
+        if isinstance(setup.data, LocalData) and setup.algorithm.known_settings.partition is not None:
+            instead += f" algorithm/partition={setup.data.rule.option}"
+        raise UserError(
+            f"algorithm={algorithm} gives samples to its workers itself, so that data={data} cannot: use {instead}"
+        )
+    return []
+
+
+def check_data_servers(setup: Setup) -> list[str]:
+    """Refuse data servers if the rows cannot travel as messages."""
+    if not setup.data.servers():
+        return []
+    algorithm, problem = (f"{group}={setup.choices[group]}" for group in ("algorithm", "problem"))
+    reason = ""
+    if setup.algorithm.needs_shared_memory:
+        reason = f"workers of {algorithm} read the rows from shared memory"
+    elif setup.algorithm.releases_gil(setup.problem):
+        reason = f"{algorithm} with algorithm.batch_size=1 runs a native kernel on local rows"
+    elif setup.hardware.device_per_rank:
+        reason = f"hardware={setup.choices['hardware']} would give a device to each data server"
+    elif not setup.problem.has_rows:
+        reason = f"{problem} has no method `gather` that returns its rows"
+    if reason:
+        raise UserError(f"data={setup.choices['data']} sends rows by message, and {reason}: use data=partitioned")
+    return []
+
+
+def load_data(setup: Setup) -> Findings:
+    """Load the data, so that missing files are reported before anything starts."""
+    problem = setup.problem.for_workers_on(setup.hardware.device_for_dry_runs())
+    _ = problem.num_samples
+    return [replace(setup, problem=problem)]
+
+
+def check_shares(setup: Setup) -> list[str]:
+    """Refuse a data policy that cannot divide the samples among the workers."""
+    if not is_divided(setup):
+        setup.data.parts(setup.problem, setup.num_workers, setup.settings.seed)
+    return []
+
+
+def list_problem_notes(setup: Setup) -> list[str]:
+    """Return the problem's own warnings about its data."""
+    return setup.problem.notices()

@@ -1,0 +1,117 @@
+"""Refuses hardware that is missing, or that cannot run the algorithm or the problem."""
+
+import os
+
+from algorithms.base import Algorithm
+from hardware.real.transport.choice import find_default_transport
+from hardware.real.world.world import TORCHRUN, find_world
+from harness.calibration.parts import MESSAGES, find_needed_parts
+from harness.errors import UserError
+from harness.runner.program.making import make_program
+from harness.runner.setup import Setup
+from harness.settings.folders import CONF
+from harness.settings.options import names_of
+from harness.terminal.commands import typed
+
+
+def check_launcher(setup: Setup) -> list[str]:
+    """Refuse hardware=cpu and the like under torchrun: rank 0 would start workers, and other ranks idle."""
+    world = find_world(os.environ)
+    if world is not None and world.launcher == TORCHRUN and not setup.hardware.joins_world:
+        raise UserError(
+            f"hardware={setup.choices['hardware']} starts its workers itself, and torchrun has started "
+            f"{world.size} (RANK and WORLD_SIZE are set): use hardware=torchrun, or start `{typed('run')} ...` without "
+            "torchrun"
+        )
+    return []
+
+
+def check_fake_tensors(setup: Setup) -> list[str]:
+    """Refuse a problem with fake tensors if the hardware or the algorithm needs values."""
+    if not setup.problem.is_fake:
+        return []
+    algorithm, hardware, problem = (f"{group}={setup.choices[group]}" for group in ("algorithm", "hardware", "problem"))
+    reason = setup.hardware.why_no_fake_tensors
+    if reason:
+        raise UserError(f"{problem} has fake tensors, and {hardware} {reason}: use hardware=sim_dgx")
+    if not setup.algorithm.supports_fake_tensors:
+        able = names_of("algorithm", lambda each: each.supports_fake_tensors)
+        rule = f"and {algorithm} is not predicted, as {_why_not_predicted(setup.algorithm)}"
+        raise UserError(f"{problem} has fake tensors, {rule}: use algorithm={able}")
+    return []
+
+
+def _why_not_predicted(algorithm: Algorithm) -> str:
+    if algorithm.needs_shared_memory:
+        return "its workers share memory, whose cost depends on values"
+    if algorithm.compared_with == "nothing":
+        return "it trains no model"
+    return algorithm.why_no_fake_tensors
+
+
+def check_shared_memory(setup: Setup) -> list[str]:
+    """Refuse hardware without shared memory for an algorithm that needs it."""
+    if setup.algorithm.needs_shared_memory and not setup.hardware.shares_memory:
+        algorithm = setup.choices["algorithm"]
+        hardware = setup.choices["hardware"]
+        lacks = f"algorithm={algorithm} needs memory that all workers share, which hardware={hardware} does not have"
+        if remedy := setup.hardware.how_to_share_memory:
+            raise UserError(f"{lacks} across hosts: {remedy}, or use algorithm=parameter_server")
+        raise UserError(
+            f"{lacks}: use hardware={names_of('hardware', lambda h: h.shares_memory)} or "
+            f"algorithm={names_of('algorithm', lambda a: not a.needs_shared_memory)}"
+        )
+    return []
+
+
+def check_compute_model(setup: Setup) -> list[str]:
+    """Refuse a per-sample compute model if workers share the work on a sample: each would pay for all of it."""
+    compute = setup.hardware.known_settings.compute
+    by_sample = compute is not None and compute.batch_s(2) > compute.batch_s(1)
+    if by_sample and setup.preflight.batch_of(0, setup.num_workers)[1] < setup.num_workers:
+        raise UserError(
+            f"hardware/compute={type(compute).__name__.lower()} charges a worker for whole samples, and workers of "
+            f"algorithm={setup.choices['algorithm']} each do a part of them: use one that charges operators, such as "
+            "hardware/compute=cascade_lake_core"
+        )
+    return []
+
+
+def warn_about_network(setup: Setup) -> list[str]:
+    """Return a warning for each network setting whose meaning the user may have misunderstood."""
+    meanings = getattr(setup.hardware.known_settings.network, "unusual_meanings", {})
+    is_preset = meanings and (CONF / "hardware" / f"{setup.choices['hardware']}.yaml").exists()
+    typed_keys = {each.partition("=")[0].lstrip("+") for each in setup.invocation.overrides} if meanings else ()
+    named = {f"hardware.network.{key}": meaning for key, meaning in meanings.items()}
+    notes = [f"{key} {meaning}" for key, meaning in named.items() if key in typed_keys or not is_preset]
+    return notes + _warn_about_transport(setup)
+
+
+def _warn_about_transport(setup: Setup) -> list[str]:
+    """Return a warning if a twin models gloo only because its calibration is older than shared memory."""
+    is_auto = setup.calibration and setup.hardware.known_settings.transport == "auto"
+    if not is_auto or find_default_transport() == "gloo":
+        return []
+    if MESSAGES not in find_needed_parts(setup.algorithm, setup.problem, setup.hardware, setup.num_workers):
+        return []
+    cause = "this calibration has no times of shared memory, so the run models hardware.transport=gloo"
+    return [f"{cause}: `{typed('calibrate')}` measures both"]
+
+
+def check_devices_exist(setup: Setup) -> list[str]:
+    """Refuse real hardware that this machine does not have."""
+    setup.hardware.check_there()
+    return []
+
+
+def check_symmetry(setup: Setup) -> list[str]:
+    """Refuse ranks that differ in a prediction which would simulate them as one."""
+    # With replicas or servers, ranks need not be symmetric: those that differ are all simulated.
+    if setup.problem.is_fake and not (make_program(setup).has_replicas or setup.num_servers):
+        setup.machine.check_alike(setup.preflight.axes)
+    return []
+
+
+def ask_hardware(setup: Setup) -> list[str]:
+    """Let the hardware refuse these workers and servers, and return its notes."""
+    return setup.machine.check(setup.num_servers)

@@ -1,0 +1,133 @@
+"""Checks that the hardware runs the native kernel that a run needs, and says why a run has none."""
+
+from dataclasses import replace
+from typing import Any
+
+from algorithms.parts.optimizers.built_in import PlainSGD
+from algorithms.parts.step.gradient import GradientAlgorithm
+from harness.errors import UserError
+from harness.runner.checks import Findings
+from harness.runner.checks.algorithm import ask_algorithm
+from harness.runner.setup import Setup
+from harness.settings.options import names_of
+
+KERNELS = ("rows", "samples")  # the values of `Algorithm.takes` for algorithms with native kernels
+
+
+def name_kernel_obstacle(setup: Setup) -> str:
+    """Return what rules out a native kernel at a batch size of 1, such as "with algorithm.autocast=bfloat16"."""
+    algorithm = setup.algorithm
+    if isinstance(algorithm, GradientAlgorithm):
+        given = {"max_grad_norm": algorithm.max_grad_norm, "autocast": algorithm.autocast}
+        causes = [f"algorithm.{name}={value}" for name, value in given.items() if value is not None]
+        plain: dict[str, Any] = dict.fromkeys(given)
+        optimizer = vars(algorithm).get("optimizer")
+        if optimizer is not None and not optimizer.is_plain:
+            causes.append("an algorithm/optimizer other than plain SGD")
+            plain["optimizer"] = PlainSGD(weight_decay=0.0)
+        if causes and replace(algorithm, **plain).releases_gil(setup.problem):
+            return f"with {' and '.join(causes)}"
+    return f"for problem={setup.choices['problem']}"
+
+
+def check_gpus(setup: Setup) -> list[str]:
+    """Refuse GPUs for an algorithm that exists only as a native kernel."""
+    instead = setup.algorithm.instead_on_gpus
+    if instead and setup.hardware.has_gpus and not setup.hardware.runs_kernels:
+        raise UserError(
+            f"algorithm={setup.choices['algorithm']} exists only for CPUs, as a native kernel, which "
+            f"hardware={setup.choices['hardware']} does not run: use algorithm={instead}, the nearest one on GPUs, or "
+            f"hardware={'cpu' if setup.hardware.kind == 'real' else 'sim_cpu'}"
+        )
+    return []
+
+
+def _needs_autograd(setup: Setup) -> bool:
+    """Return whether these GPUs must use autograd in place of the native kernel that the algorithm would run."""
+    on_gpus = setup.hardware.has_gpus and not setup.hardware.runs_kernels
+    is_native = setup.algorithm.releases_gil
+    return on_gpus and is_native(setup.problem) and not is_native(setup.problem.without_kernel())
+
+
+def check_kernel(setup: Setup) -> list[str]:
+    """Refuse hardware that does not run the native kernel which the algorithm has chosen."""
+    if setup.algorithm.releases_gil(setup.problem) and not (setup.hardware.runs_kernels or _needs_autograd(setup)):
+        algorithm = setup.choices["algorithm"]
+        hardware = setup.choices["hardware"]
+        raise UserError(
+            f"algorithm={algorithm} with algorithm.batch_size=1 runs the problem's native kernel, which "
+            f"hardware={hardware}{_describe_simd(setup)} does not run: set algorithm.batch_size above 1, or use "
+            f"{_suggest_kernel_hardware(setup)}"
+        )
+    return []
+
+
+def _describe_simd(setup: Setup) -> str:
+    level = setup.hardware.known_settings.simd
+    return "" if level is None else f" with hardware.simd={level}"
+
+
+def _suggest_kernel_hardware(setup: Setup) -> str:
+    return (
+        "hardware.simd=null" if _describe_simd(setup) else f"hardware={names_of('hardware', lambda h: h.runs_kernels)}"
+    )
+
+
+def check_rows(setup: Setup) -> list[str]:
+    """Refuse a data policy that moves the rows of a native kernel, if they cannot be moved."""
+    data = setup.data
+    policy = setup.choices["data"]
+    if not data.moves_rows:
+        return []
+    asked = f"data={policy}" if data.per_node else "data.order=permuted"
+    instead = "data=partitioned" if data.per_node else "data.order=index"
+    if reason := _why_rows_stay(setup):
+        raise UserError(f"{asked} moves the rows of a native kernel, and {reason}: use {instead}")
+    if not setup.hardware.shares_memory:
+        hardware = setup.choices["hardware"]
+        raise UserError(
+            f"{asked} needs memory that all workers share, which hardware={hardware} does not have: use {instead}, or "
+            f"hardware={names_of('hardware', lambda h: h.shares_memory and h.runs_kernels)}"
+        )
+    return []
+
+
+def _why_rows_stay(setup: Setup) -> str:
+    """Return why the rows of a kernel cannot be moved, or "" if they can."""
+    algorithm = setup.algorithm
+    problem = setup.problem
+    name = f"algorithm={setup.choices['algorithm']}"
+    on = f"problem={setup.choices['problem']}"
+    if _needs_autograd(setup):
+        return "GPUs run none"
+    if not algorithm.releases_gil(problem):
+        if algorithm.takes in KERNELS and algorithm.batch_size != 1:
+            return f"{name} runs one only with algorithm.batch_size=1, got {algorithm.batch_size}"
+        return f"{name} has none" + (f" {name_kernel_obstacle(setup)}" if algorithm.takes in KERNELS else "")
+    if algorithm.takes != "rows":
+        return f"{name} keeps a value for each sample, which cannot be moved with its row"
+    kernel = problem.kernel
+    return f"the kernel of {on} reads no rows that could be moved" if kernel is None or kernel.row_data is None else ""
+
+
+def warn_about_kernels(setup: Setup) -> list[str]:
+    """Return a warning if single samples are trained without a native kernel."""
+    algorithm = setup.algorithm
+    problem = setup.problem
+    if setup.hardware.has_gpus and algorithm.takes in KERNELS and algorithm.batch_size == 1:
+        faster = (
+            f"algorithm.batch_size={problem.minibatch_size} algorithm.learning_rate={problem.minibatch_learning_rate:g}"
+        )
+        return [f"algorithm.batch_size=1 is slow on GPUs, where autograd takes a step for each sample: try {faster}"]
+    if algorithm.takes not in KERNELS or algorithm.batch_size != 1 or algorithm.releases_gil(problem):
+        return []
+    lacks = f"algorithm={setup.choices['algorithm']} has no native kernel {name_kernel_obstacle(setup)}"
+    return [f"{lacks}: it uses torch's autograd, hundreds of times slower"]
+
+
+def fall_back_to_autograd(setup: Setup) -> Findings:
+    """Take the native kernel out of a run on GPUs that cannot run it, and ask the algorithm again."""
+    if not _needs_autograd(setup):
+        return []
+    setup = replace(setup, problem=setup.problem.without_kernel())
+    return [setup, *ask_algorithm(setup)]

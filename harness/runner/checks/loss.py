@@ -1,0 +1,59 @@
+"""Warns before a run if splitting a batch over ranks and micro-batches changes the loss or its gradient."""
+
+from math import prod
+
+from harness.errors import UserError
+from harness.runner.setup import Setup
+
+
+def check_loss(setup: Setup) -> list[str]:
+    """Return warnings of one line each about a loss that is computed on parts of a batch.
+
+    Raises:
+        UserError: if the loss compares samples with each other, and each micro-batch has only one.
+    """
+    algorithm = setup.algorithm
+    terms = setup.problem.loss_terms
+    known = setup.algorithm.known_settings
+    batch_size = algorithm.batch_size or setup.problem.num_samples
+    ranks = _count_averaging_ranks(setup)
+    passes = min(batch_size, known.accumulate * known.micro_batches)
+    if ranks * passes == 1:
+        return []
+    if setup.problem.counting == "never":
+        return [
+            "with counting=never, ranks and micro-batches are weighted by their samples, whatever the loss divides by"
+        ]
+    why = "the loss has noise or state of its own"
+    if setup.problem.is_large:
+        why += ", or its dry runs fit no device"
+    notes = (
+        [f"{why}, so it is not known whether it can be split (docs/reference/models.md)"] if terms.is_untested else []
+    )
+    if terms.difference:
+        if terms.needs_pairs and batch_size // passes == 1:
+            fix = "raise algorithm.batch_size" + (", or use fewer micro-batches" if passes > 1 else "")
+            raise UserError(
+                f"the loss compares samples, and would get them one by one (algorithm.batch_size={batch_size}): {fix}"
+            )
+        notes.append(
+            f"the loss cannot be split: this run averages {ranks * passes} losses of {batch_size // passes} samples "
+            f"each, which is not the loss of one batch of {ranks * batch_size}; in a dry run, two halves gave a "
+            f"gradient that is {100 * terms.difference:.2g} % off (docs/reference/models.md)"
+        )
+    if passes > 1 and not terms.has_rules:
+        notes.append("no rule gives the loss's denominator from the labels, so an extra forward pass counts it")
+    if ranks > 1 and terms.is_weighted and not algorithm.uses_standard_step:
+        needs = "only if it gets its gradients from `FlatModel.backward` or a `Replica`"
+        notes.append(f"the loss is not a mean over samples, and {type(algorithm).__name__} weights ranks {needs}")
+    return notes
+
+
+def _count_averaging_ranks(setup: Setup) -> int:
+    """Return the number of ranks whose gradients, from different batches, are averaged in one step."""
+    has_one_model = setup.algorithm.synchronous and not setup.algorithm.decentralised
+    axes = setup.preflight.axes
+    if not axes:
+        return setup.num_workers if has_one_model else 1
+    inside = [axis.size for axis in axes if axis.own_batches and (has_one_model or axis.name != "replica")]
+    return prod(inside) if has_one_model or any(axis.name == "replica" for axis in axes) else 1

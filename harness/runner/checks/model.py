@@ -1,0 +1,138 @@
+"""Refuses, before the run, a model that the algorithm's settings cannot train. Errors name the parameter."""
+
+import inspect
+from collections.abc import Mapping
+
+import torch
+
+from algorithms.parts.optimizers.built_in import Optimizer, stand_ins
+from algorithms.parts.optimizers.parameter_groups import OWN_KEYS, selects
+from algorithms.parts.step.gradient import GradientAlgorithm, notes_of_passes
+from harness.errors import UserError, require
+from harness.inspection.own_generators import generators_in_use
+from harness.inspection.traits import Traits
+from harness.problems.base import Problem
+from harness.problems.dry_runs import dry_run_model, first_samples
+from harness.runner.checks.loss import check_loss
+from harness.runner.checks.sparse_tables import check_sparse_tables
+from harness.runner.setup import Setup
+from twinclock_imports.users_modules import is_ours
+
+
+def check_model(setup: Setup) -> list[str]:
+    """Run the model and the optimizers once, and return warnings of one line each.
+
+    Raises:
+        UserError: naming the setting and the parameter or layer.
+    """
+    algorithm = setup.algorithm
+    problem = setup.problem
+    if not isinstance(algorithm, GradientAlgorithm):
+        return [] if problem.kernel or algorithm.compared_with == "nothing" else check_loss(setup)
+    rule = "must be null with problem.dtype=float64, which torch.autocast leaves as it is"
+    require(algorithm.autocast is None or problem.dtype != "float64", "algorithm.autocast", rule, algorithm.autocast)
+    batch_size = algorithm.batch_size or problem.num_samples
+    notes = notes_of_passes(algorithm.accumulate, batch_size)
+    if problem.is_fake or algorithm.releases_gil(problem):
+        return notes + check_sparse_tables(setup)
+    traits = problem.traits
+    notes += [*_check_parameters(traits), *_warn_about_generators(problem)]
+    _check_sync_batch_norm(setup)
+    notes += check_loss(setup)
+    if traits.batch_norm is not None:
+        least = traits.min_batch_size * algorithm.accumulate
+        rule = f"must be at least {least}, as the BatchNorm layer {traits.batch_norm} needs 2 samples in a forward pass"
+        require(batch_size >= least, "algorithm.batch_size", rule, batch_size)
+    for name, optimizer in vars(algorithm).items():
+        if isinstance(optimizer, Optimizer) and not optimizer.is_plain:
+            notes += _check_optimizer(f"algorithm.{name}", optimizer, traits.shapes)
+            _check_modes(setup, name, optimizer)
+    return notes + check_sparse_tables(setup)
+
+
+def _check_modes(setup: Setup, name: str, optimizer: Optimizer) -> None:
+    """Refuse a schedule-free optimizer if the run would evaluate other weights than its `eval()` gives."""
+    algorithm = setup.algorithm
+    is_observed = algorithm.observes_optimizer and optimizer is algorithm.known_settings.optimizer
+    if not is_observed and optimizer.bind(stand_ins(setup.problem.traits.shapes), 1e-3).has_modes:
+        why = f"algorithm={setup.choices['algorithm']} evaluates other weights than this optimizer has"
+        fix = "use another optimizer, or an algorithm such as ddp, fsdp or pipeline"
+        if optimizer.is_per_tensor:
+            fix += "; zero1 takes it without per_tensor=true"
+        raise UserError(f"algorithm.{name} has train() and eval(), as schedule-free optimizers do, and {why}: {fix}")
+
+
+def _check_sync_batch_norm(setup: Setup) -> None:
+    """Refuse `SyncBatchNorm` without GPUs, and where its collectives would wait for ranks that do not call them."""
+    is_data_parallel = setup.preflight.batch_of(0, setup.num_workers)[1] == setup.num_workers
+    works = setup.hardware.device_per_rank and setup.algorithm.synchronous and is_data_parallel
+    for name in setup.problem.traits.sync_batch_norms:
+        if setup.algorithm.servers() or (setup.num_workers > 1 and not works):
+            needs = "real GPUs that all make the same forward passes"
+            raise UserError(f"the SyncBatchNorm layer {name} needs {needs}: use BatchNorm, or ddp on hardware=gpus")
+
+
+def _warn_about_generators(problem: Problem) -> list[str]:
+    """Warn if a user's problem has its own random generator, which simulated ranks share and real ones copy."""
+
+    def forward() -> None:
+        with dry_run_model(problem) as model:
+            problem.loss(model, first_samples(problem))
+
+    if is_ours(type(problem).__module__) or not generators_in_use((problem,), forward):
+        return []
+    effect = "so real workers all draw the same numbers, and simulated workers draw different ones"
+    return [f"{type(problem).__name__} draws from a generator of its own, {effect}: use torch's or numpy's global one"]
+
+
+def _check_parameters(traits: Traits) -> list[str]:
+    """Refuse a model that replaces a parameter or a gradient, and warn if a parameter loses its memory format."""
+    for name in traits.replaced:
+        fix = "create it with the model, and write `weight.data.copy_(new)` in place of `weight.data = new`"
+        raise UserError(f"the forward pass replaces the parameter {name}, so the optimizer would miss it: {fix}")
+    for name in traits.cleared:
+        fix = "call no `zero_grad` there, and take inner gradients with torch.autograd.grad"
+        raise UserError(f"the loss replaces the gradient of {name}, so the optimizer would miss it: {fix}")
+    fix = "for channels_last, convert the inputs in the model's forward"
+    return [f"the parameter {name} loses its memory format and trains contiguous: {fix}" for name in traits.strided[:1]]
+
+
+def _check_optimizer(field: str, optimizer: Optimizer, shapes: Mapping[str, torch.Size]) -> list[str]:
+    """Refuse an optimizer that cannot take these parameters, and return a warning for each group that is empty."""
+    made = _try_optimizer(field, optimizer, shapes)
+    for each in made:
+        closure = inspect.signature(each.step).parameters.get("closure")
+        if closure is not None and closure.default is closure.empty:
+            fix = "use one such as torch.optim.Adam"
+            raise UserError(f"{field} is {type(each).__name__}, which needs a closure: {fix}")
+    known = [*OWN_KEYS, *sorted({key for each in made for key in each.defaults} - {"lr"})]
+    notes = []
+    rest = dict(shapes)
+    for number, group in enumerate(optimizer.groups):
+        for key in group:
+            require(key in known, f"{field}.groups", f"must have only the keys {', '.join(known)}", key)
+        if not [rest.pop(name) for name in list(rest) if selects(group, name, rest[name])]:
+            names = ", ".join(list(shapes)[:3])
+            notes.append(f"{field}.groups[{number}]={group} selects no parameter; their names are like {names}")
+    return notes
+
+
+def _try_optimizer(field: str, optimizer: Optimizer, shapes: Mapping[str, torch.Size]) -> list[torch.optim.Optimizer]:
+    """Build torch's optimizers over placeholder parameters of these shapes, which take no memory."""
+    parameters = stand_ins(shapes)
+
+    def takes(name: str) -> bool:
+        try:
+            optimizer.bind({name: parameters[name]}, 1e-3)
+        except (TypeError, ValueError):
+            return False
+        return True
+
+    try:
+        return [*optimizer.bind(parameters, 1e-3).optimizers]
+    except (TypeError, ValueError) as error:
+        refused = [name for name in parameters if not takes(name)]
+        if 0 < len(refused) < len(parameters):
+            fix = "use algorithm/optimizer=muon" if "Muon" in str(error) else "freeze it, or change its group"
+            raise UserError(f"{field} cannot take the parameter {refused[0]} ({error}): {fix}") from error
+        raise UserError(f"{field} cannot be made ({error}): correct its settings") from error

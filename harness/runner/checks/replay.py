@@ -1,0 +1,39 @@
+"""Refuses a `replay` of a run with other settings."""
+
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+from harness.core.contract.interleaving import FILE, read
+from harness.errors import UserError
+from harness.records.canonical import first_difference, plain
+from harness.records.record import Record
+from harness.runner.identity import describe_run
+from harness.runner.setup import Setup
+from harness.settings.build import class_path
+
+
+def check_replay(setup: Setup) -> list[str]:
+    """Refuse to replay a run that differs in anything but hardware and the number of observations."""
+    # The number of observations may differ, since decisions are recorded for every update, observed or not.
+    if setup.settings.replay is None:
+        return []
+    field = f"replay={setup.settings.replay}"
+    directory = Path(setup.settings.replay)
+    read(directory / FILE)
+    other = Record(directory).manifest()
+    own = describe_run(setup, {}, None)
+    workers = {"num_workers": other.get("num_workers")}
+    config = other.get("config", {})
+    config = {**config.get("settings", {}), **config}  # a baseline's manifest has these keys under `settings`
+    budgets = config.get("budget", {}), asdict(setup.settings.budget)
+    ended, epochs = ({key: each.get(key) for key in ("epochs", "steps", "tokens")} for each in budgets)
+    if other.get("pair_id") == own.pair_id and ended == epochs:
+        return []
+    parts = {group: getattr(setup, group) for group in ("algorithm", "problem", "data")}
+    now: dict[str, Any] = {group: {"_target_": class_path(part), **asdict(part)} for group, part in parts.items()}
+    now |= {"hardware": {"num_workers": own.num_workers}, "seed": own.seed, "budget": epochs}
+    then = {key: config.get(key) for key in now} | {"hardware": workers, "budget": ended}
+    differs = first_difference(then, plain(now)) or f"got {other.get('name')!r}"
+    same = "algorithm, problem, data, workers, seed and budget"
+    raise UserError(f"{field} must name a run of the same {same}: {differs}")

@@ -1,0 +1,62 @@
+"""Tests a torch LR scheduler before the run, and makes sure that the optimizer has the options that it sets."""
+
+from dataclasses import replace
+from typing import Any
+
+from algorithms.base import Algorithm
+from algorithms.parts.optimizers.built_in import Momentum, PlainSGD
+from algorithms.parts.optimizers.torch_schedulers import Scheduler, TorchSchedule
+from harness.core.worker.index_sampler import CHUNK
+from harness.errors import UserError
+from harness.runner.checks import Findings
+from harness.runner.setup import Setup
+
+_FEW = 100  # a chunk of fewer samples takes less time than the Python code between two kernel calls
+
+TRIED_STEPS = 5_000  # steps to test; a scheduler that fails later ends the run with the same message
+
+
+def check_scheduler(setup: Setup) -> Findings:
+    """Test the scheduler, and return the setup that will run and warnings of one line each.
+
+    `OneCycleLR` sets a momentum, for which `PlainSGD` has no state. The optimizer is then replaced by `Momentum`.
+
+    Raises:
+        UserError: if the scheduler cannot be made or stepped, or sets an option that the algorithm does not have.
+    """
+    algorithm = setup.algorithm
+    problem = setup.problem
+    schedule = algorithm.known_settings.schedule
+    optimizer = algorithm.known_settings.optimizer
+    if not isinstance(schedule, TorchSchedule):
+        return []
+    budget = max(1, round(setup.epochs * problem.num_samples))
+    scheduler = Scheduler(schedule, algorithm, problem, setup.update_samples, budget)
+    steps = 0 if problem.is_fake else TRIED_STEPS  # a prediction never steps the scheduler
+    rate = scheduler.rate(steps * scheduler.interval)
+    changed = sorted({key for group in rate.groups for key in group.options})
+    if changed and optimizer is None:
+        sets = f"algorithm.schedule={schedule.name} sets {changed[0]}"
+        fix = "give it cycle_momentum=false" if changed == ["momentum"] else "use another algorithm"
+        raise UserError(f"{sets}, and algorithm={setup.choices['algorithm']} has no optimizer: {fix}")
+    if changed and type(optimizer) is PlainSGD:
+        with_state = Momentum(optimizer.weight_decay, momentum=0.0, nesterov=False, groups=optimizer.groups)
+        setup = replace(setup, algorithm=_replace_part(algorithm, optimizer, with_state))
+    chunk = min(scheduler.interval, schedule.chunk_size(CHUNK, problem.num_samples))
+    slow = (
+        f"algorithm.schedule.interval={schedule.interval} calls the native kernel every {chunk} samples, which is slow"
+    )
+    fix = "use a round number of samples, such as algorithm.schedule.interval=1000"
+    return [setup, f"{slow}: {fix}"] if chunk < _FEW and setup.algorithm.releases_gil(problem) else [setup]
+
+
+def schedule_by_samples(setup: Setup) -> Algorithm:
+    """Return the algorithm for a baseline, whose scheduler steps at the same sample counts as this run's."""
+    schedule = setup.algorithm.known_settings.schedule
+    if not isinstance(schedule, TorchSchedule) or schedule.interval != "step":
+        return setup.algorithm
+    return _replace_part(setup.algorithm, schedule, replace(schedule, interval=setup.update_samples))
+
+
+def _replace_part(algorithm: Algorithm, old: object, new: Any) -> Algorithm:
+    return replace(algorithm, **{name: new for name, part in vars(algorithm).items() if part is old})

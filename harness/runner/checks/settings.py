@@ -1,0 +1,63 @@
+"""Warns before a run about settings that work, but perhaps not as the user expects."""
+
+from algorithms.parts.optimizers.built_in import Adam
+from harness.core.contract.preflight import WHOLE_STEP
+from harness.environment import torch_private, torch_versions
+from harness.runner.identity import find_changed_settings
+from harness.runner.program.eager_figures import describe_real_run, is_priced_as_fused
+from harness.runner.setup import Setup
+
+LONG_FOR_ADAM = 0.02  # at least ten times the usual learning rate of Adam
+
+
+def warn_about_settings(setup: Setup) -> list[str]:
+    """Return a warning for each setting that has no effect, and for a batch larger than the training set."""
+    reasons = setup.preflight.unused
+    given = find_changed_settings(setup)
+    notices = [f"algorithm.{key}={given[key]} has no effect with {reasons[key]}" for key in given if key in reasons]
+    size = setup.algorithm.batch_size
+    num_samples = setup.problem.num_samples
+    if setup.algorithm.compared_with != "nothing" and size > num_samples and setup.problem.training_stream is None:
+        notices.append(f"algorithm.batch_size={size}: a batch has some of the {num_samples:,} samples more than once")
+    return notices
+
+
+def warn_about_learning_rate(setup: Setup) -> list[str]:
+    """Return a warning if Adam has a learning rate meant for SGD: Adam moves every element by about that much."""
+    optimizer = setup.algorithm.known_settings.optimizer
+    rate = setup.algorithm.learning_rate
+    unused = "learning_rate" in setup.preflight.unused
+    if unused or not isinstance(optimizer, Adam) or rate < LONG_FOR_ADAM:
+        return []
+    return [
+        f"algorithm.learning_rate={rate:g} suits SGD, but is high for algorithm/optimizer=adam or adamw: try "
+        "algorithm.learning_rate=0.001"
+    ]
+
+
+def note_compiling(setup: Setup) -> list[str]:
+    """Return a notice for a run with values whose algorithm asks for fused kernels."""
+    parts = setup.preflight.eager_parts
+    if parts is None or setup.problem.is_fake:
+        return []
+    is_inner = any(axis.name == "replica" for axis in setup.preflight.axes)
+    setting = "algorithm.inner.fused" if is_inner else "algorithm.fused"
+    if is_priced_as_fused(setup):
+        return [f"kernels are timed as fused, but {describe_real_run(parts)}: {setting}=false times them eagerly"]
+    if parts[0].startswith(WHOLE_STEP):
+        return [f"{setting} compiles nothing: {parts[0]} runs eagerly"]
+    if setup.hardware.clock_kind == "virtual":
+        return [f"operators are timed eagerly here, but a real run compiles them: compare twins with {setting}=false"]
+    cost = "compiling may take a minute, of which only waiting for other workers is on the clock"
+    return [f"{describe_real_run(parts)}; {cost}: {setting}=false compiles nothing"]
+
+
+def list_replaced_defaults(setup: Setup) -> list[str]:
+    """Return a note for each default that has given way to the chosen options."""
+    return [note for note in setup.suited.values() if note]
+
+
+def check_torch(setup: Setup) -> list[str]:
+    """Refuse a torch that lacks what training needs, and warn about a version that was not tested."""
+    torch_private.require("training")
+    return torch_versions.notes()

@@ -1,0 +1,66 @@
+"""Refuses runs whose sizes, taken together, are beyond the limits of `harness/environment/sizes.py`."""
+
+from dataclasses import replace
+
+from harness.environment import sizes
+from harness.errors import UserError
+from harness.runner.setup import Setup
+
+
+def check_ranks(setup: Setup) -> list[str]:
+    """Refuse more workers and servers than can be started or simulated, before anything is computed for each."""
+    hardware = setup.hardware
+    ranks = setup.num_workers + setup.num_servers
+    cause = f"hardware.num_workers={setup.num_workers}"
+    if setup.num_servers > 0:
+        cause += f" with {setup.num_servers:,} servers"
+    sizes.RANKS.check(ranks, cause)
+    if hardware.kind == "simulated" and not setup.problem.is_fake:
+        sizes.SIMULATED_RANKS.check(ranks, cause, "lower it, or predict its steps with fake tensors")
+    if hardware.kind == "simulated" and setup.num_servers:
+        _check_room_for_servers(setup)
+    if hardware.kind == "real" and (loaders := setup.settings.loader.num_workers):
+        here = 1 if hardware.joins_world else setup.num_workers
+        sizes.check_on_cores(sizes.PROCESSES, here * loaders, f"loader.num_workers={loaders}", "lower it")
+    if hardware.kind == "real" and not hardware.joins_world:
+        fix = "lower it, or simulate them with hardware=sim_ethernet"
+        threads = hardware.known_settings.intra_op_threads
+        if not setup.algorithm.releases_gil(setup.problem):
+            sizes.check_on_cores(sizes.PROCESSES, ranks, cause, fix)
+        if threads > 1:
+            cause += f" with hardware.intra_op_threads={threads}"
+        sizes.check_on_cores(sizes.THREADS, ranks * threads, cause, fix)
+    return []
+
+
+def _check_room_for_servers(setup: Setup) -> None:
+    """Refuse servers for which the workers leave no place. The hardware's own refusal would count them as workers."""
+    if _has_room(setup, setup.num_workers):
+        return
+    most = next((number for number in range(setup.num_workers - 1, 0, -1) if _has_room(setup, number)), None)
+    servers = f"{setup.num_servers} server{'s' if setup.num_servers > 1 else ''}"
+    lacks = f"leaves no core of hardware={setup.choices['hardware']} for {servers}"
+    fix = f"set hardware.num_workers={most}, or use hardware=sim_ethernet" if most else "use hardware=sim_ethernet"
+    raise UserError(f"hardware.num_workers={setup.num_workers} {lacks}: {fix}", "hardware.num_workers")
+
+
+def _has_room(setup: Setup, num_workers: int) -> bool:
+    try:
+        replace(setup.hardware, num_workers=num_workers + setup.num_servers)
+    except UserError as error:
+        if error.field != "hardware.num_workers":
+            raise
+        return False
+    return True
+
+
+def check_steps(setup: Setup) -> list[str]:
+    """Refuse too many observations, and too many micro-batches in a predicted step."""
+    budget = setup.settings.budget
+    if setup.problem.is_fake:
+        known = setup.algorithm.known_settings
+        sizes.MICRO_BATCHES.check(known.accumulate * known.micro_batches, "algorithm.accumulate")
+    elif not budget.may_end_early:
+        samples = round(setup.epochs * setup.problem.num_samples)
+        sizes.OBSERVATIONS.check(min(budget.observations, samples), "budget.observations")
+    return []

@@ -1,0 +1,36 @@
+"""Warns about sparse tables that a run treats as dense, and refuses `SparseAdam` without sparse gradients."""
+
+from algorithms.parts.sparse.optimizer import is_sparse_adam
+from harness.errors import UserError
+from harness.runner.program.sparse_tables import explain_dense_gradients, find_sparse_tables, may_have_tables
+from harness.runner.setup import Setup
+
+
+def check_sparse_tables(setup: Setup) -> list[str]:
+    """Return one warning if the time of a run grows with a table that the model has made sparse.
+
+    Raises:
+        UserError: if `SparseAdam` would get no sparse gradients.
+    """
+    notes = _warn_about_tables(setup) if may_have_tables(setup) else []
+    for name, optimizer in vars(setup.algorithm).items():
+        if is_sparse_adam(optimizer) and not find_sparse_tables(setup):
+            why = notes[0] if notes else "the model has none: give an embedding sparse=True"
+            needs = f"algorithm.{name} is SparseAdam, which needs sparse gradients"
+            raise UserError(f"{needs}, and {why}; or use torch.optim.Adam")
+    return notes
+
+
+def _warn_about_tables(setup: Setup) -> list[str]:
+    problem = setup.problem
+    tables = problem.traits.sparse
+    if tables and not find_sparse_tables(setup):
+        return [f"each step goes over all rows of the sparse table {tables[0]}, as {explain_dense_gradients(setup)}"]
+    for name in problem.traits.densified:
+        why = "the model or the loss also uses it as a whole: give that use a parameter of its own"
+        return [f"each step goes over all rows of the sparse table {name}, as {why}"]
+    sharing = setup.algorithm.known_settings.sharing
+    if tables and sharing != "shared":
+        fix = "raise algorithm.merge_every, or set algorithm.sharing=shared"
+        return [f"each merge of algorithm.sharing={sharing} goes over all rows of the sparse table {tables[0]}: {fix}"]
+    return []

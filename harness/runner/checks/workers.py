@@ -1,0 +1,65 @@
+"""Checks the number of workers, and leaves out those among which a model cannot be split."""
+
+import os
+from dataclasses import replace
+
+from hardware.real.world.world import find_world
+from harness.errors import UserError
+from harness.runner.building.default_workers import WORKERS
+from harness.runner.checks import Findings
+from harness.runner.setup import Setup
+
+
+def fit_workers_to_layers(setup: Setup) -> Findings:
+    """Return the setup with the most workers that can split its model, and a note if these are fewer than offered."""
+    offered = setup.num_workers
+    whole = setup.with_workers(offered)
+    if not setup.has_default_workers or not _refuses_workers(whole):
+        return [whole]
+    for num_workers in reversed(range(2, offered)):
+        fewer = setup.with_workers(num_workers)
+        if not _refuses_workers(fewer):
+            return [fewer, f"{WORKERS}={num_workers} replaces the default, since {offered} cannot split this model"]
+    return [whole]
+
+
+def _refuses_workers(setup: Setup) -> bool:
+    try:
+        _ = setup.preflight
+    except UserError as error:
+        return error.field == WORKERS
+    return False
+
+
+def warn_about_workers(setup: Setup) -> list[str]:
+    """Return a warning if some of the workers that the user asks for are not used."""
+    offered = setup.hardware.workers_offered
+    used = setup.num_workers
+    if used == offered or setup.hardware.num_workers is None:
+        return _warn_about_servers(setup)
+    return [f"algorithm={setup.choices['algorithm']} uses {used} of the {offered} workers offered"]
+
+
+def _warn_about_servers(setup: Setup) -> list[str]:
+    """Return a warning if servers take the place of workers, and the user has not set the number of workers."""
+    offered = setup.hardware.workers_offered
+    used = setup.num_workers
+    if setup.hardware.num_workers is not None or not setup.num_servers or used == offered:
+        return []
+    try:
+        replace(setup.hardware, num_workers=offered + setup.num_servers).check_size()
+        remedy = f"set hardware.num_workers={offered}"
+    except UserError:  # the hardware has no room for that many workers plus the servers
+        remedy = f"give those hardware.num_workers={used}"
+    return [
+        f"hardware.num_workers=null: beside its servers this run has {used} of the {offered} workers that runs without "
+        f"servers have: {remedy} to compare them"
+    ]
+
+
+def warn_about_tasks(setup: Setup) -> list[str]:
+    """Return a warning if each task of a Slurm job would do the whole run."""
+    world = find_world(os.environ)
+    if world is None or setup.hardware.joins_world or world.size == 1:
+        return []
+    return [f"each of Slurm's {world.size} tasks is a run of its own: hardware=torchrun makes them ranks of one"]

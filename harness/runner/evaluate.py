@@ -1,0 +1,225 @@
+"""Step 5 of a run: saves its model, evaluates the remaining snapshots, and summarizes the result."""
+
+import math
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from hardware.base import Execution
+from hardware.real.signals import deferred
+from harness.core.evaluation.final_weights import write_models
+from harness.core.worker.program import Program
+from harness.environment.whole_files import add_files
+from harness.errors import Diverged, TwinclockError, Unexpected
+from harness.records.manifest import RunInfo
+from harness.records.metrics import Row, Summary, rates, retarget, summarise
+from harness.records.outcome import Outcome
+from harness.runner.checks.streams import suggest_stream_length
+from harness.runner.evaluation.failures import (
+    find_diverged_search,
+    find_divergence,
+    find_missing_metric,
+    find_missing_model,
+    find_missing_observations,
+    find_missing_weights,
+)
+from harness.runner.evaluation.live import Live
+from harness.runner.evaluation.missed_target import summarize_advice
+from harness.runner.evaluation.replicas import add_exchanges_
+from harness.runner.evaluation.snapshots import Evaluator, Point, join_snapshots
+from harness.runner.evaluation.warnings import find_warning
+from harness.runner.program.eager_figures import predict_eagerly
+from harness.runner.program.prediction import add_predicted_rates
+from harness.runner.program.timed_as import summarize_timed_as
+from harness.runner.resume.attempts import Attempts
+from harness.runner.resume.counts import count_worker_batches
+from harness.runner.resume.rules import explain_rollback
+from harness.runner.setup import Setup
+from harness.state.weights import delete_weights
+from harness.target import Target
+
+_TIMED = ("time/", "perf/", "goodput/", "target/time", "target/exchange", "target/advice")
+
+
+class Executed(NamedTuple):
+    """A run whose workers have returned.
+
+    Args:
+        execution: what the hardware has reported of the last attempt.
+        live: has the rows so far, and the snapshots that are not evaluated yet.
+        label: the text of the run's progress bar.
+        home: the folder for the final model; None if it is not saved.
+    """
+
+    setup: Setup
+    program: Program
+    execution: Execution
+    attempts: Attempts
+    live: Live
+    label: str
+    home: Path | None
+
+
+def evaluate_run(executed: Executed, info: RunInfo) -> Outcome:
+    """Return the rows and the summary of a run. A failure is returned in the outcome, with the results up to it."""
+    setup, program, execution, attempts, live, label, home = executed
+    execution.observations = live.take(execution.observations)
+    is_trained = (
+        live.trains and execution.failure is None and not find_missing_model(execution.observations, setup.num_workers)
+    )
+    has_weights = is_trained and setup.settings.weights.save and live.last and not program.evaluates_on_workers
+    write_weights = partial(_write_weights, setup, live.last, home) if has_weights else None
+    saving_failure = _save_weights(write_weights, home) if write_weights and home else None
+    if execution.may_hold_locks:
+        live.forgo_evaluations()
+    unevaluated, evaluation_failure = live.conclude(execution.observations, label)
+    execution.observations = [seen for seen in execution.observations if not seen.is_probe]
+    summary = _summarize_execution(setup, program, execution, live, attempts, unevaluated)
+    failure = execution.failure or saving_failure or evaluation_failure
+    failure = failure or _find_failure(setup, execution, live, summary, home)
+    if isinstance(failure, Diverged):
+        failure = _add_rollback_advice(failure, setup, attempts, live)
+        if is_trained and home:
+            delete_weights(home)
+    summary = _finish_summary(summary, setup, info, live.rows, failure) | info.stamp(execution.tags)
+    return Outcome(
+        live.rows,
+        summary | _summarize_batches(setup, execution, attempts),
+        execution.facts,
+        execution.tags,
+        failure,
+        timeline=execution.timeline,
+        interleavings=execution.interleavings if _can_replay(setup, execution, attempts) else [],
+        unevaluated=unevaluated,
+        weights=None if failure else write_weights,
+        was_told_to_stop=attempts.was_told_to_stop,
+        probes=live.probes.rows,
+        are_weights_saved=bool(home),
+    )
+
+
+def make_failed_outcome(info: RunInfo, failure: BaseException) -> Outcome:
+    """Return the outcome of a run that failed before anything was observed."""
+    if isinstance(failure, Exception) and not isinstance(failure, TwinclockError):
+        failure = Unexpected.of(failure)
+    return Outcome([], info.stamp([]), {}, [], failure)
+
+
+def _summarize_execution(
+    setup: Setup, program: Program, execution: Execution, live: Live, attempts: Attempts, unevaluated: int
+) -> Summary:
+    """Return the metrics and the warning of an evaluated run. `unevaluated` counts the last rows without losses."""
+    num_samples = setup.problem.num_samples
+    target = setup.settings.target if live.trains else Target(None)
+    add_exchanges_(setup, program, execution, live.rows, live.probes.rows)
+    summary = summarise(execution, live.rows, num_samples, setup.num_workers, target, live.probes.rows)
+    if execution.failure is None:
+        summary = _summarize_attempts(summary, attempts, num_samples)
+    if unevaluated and not summary.get("target/reached"):
+        summary = retarget(summary, live.rows, None)  # the last losses are missing, so the target may have been reached
+    if setup.num_servers:
+        summary["run/num_servers"] = setup.num_servers
+    summary |= {**setup.preflight.metrics, **summarize_timed_as(setup, summary), **setup.scaling.summarize()}
+    is_whole = live.trains and execution.failure is None
+    due_samples = program.budget_samples if program.ending is None else 0
+    if found := find_warning(setup, summary, live.rows, due_samples if is_whole else None):
+        summary["run/warning"] = found
+    if setup.problem.is_fake:
+        summary = add_predicted_rates(summary, num_samples) | setup.presumed()
+    if "predicted/step_s" in summary and execution.failure is None:
+        summary |= predict_eagerly(setup)
+    return summary
+
+
+def _find_failure(
+    setup: Setup, execution: Execution, live: Live, summary: Summary, home: Path | None
+) -> TwinclockError | None:
+    """Return the first reason why a run has no usable result, although no worker has failed."""
+    divergence = find_divergence(live.diverged, setup.problem.num_samples) or find_diverged_search(setup, summary)
+    if not live.trains:
+        return divergence
+    return (
+        find_missing_observations(execution)
+        or find_missing_model(execution.observations, setup.num_workers)
+        or divergence
+        or find_missing_metric(setup, live.rows, setup.settings.target)
+        or find_missing_weights(home)
+    )
+
+
+def _add_rollback_advice(failure: Diverged, setup: Setup, attempts: Attempts, live: Live) -> Diverged:
+    """Return the error with the command that resumes from before the divergence, if there is such a checkpoint."""
+    folder = attempts.attempt.folder
+    diverged_at = live.diverged.samples if live.diverged else math.inf
+    rollback = explain_rollback(setup, folder, diverged_at) if folder else ""
+    return Diverged(f"{failure}; {rollback}") if rollback else failure
+
+
+def _finish_summary(
+    summary: Summary, setup: Setup, info: RunInfo, rows: Sequence[Row], failure: BaseException | None
+) -> Summary:
+    """Return the summary with advice on a missed target, and without the entries that would mislead."""
+    if isinstance(failure, Diverged):  # the last finite losses are not the run's result
+        summary = {key: value for key, value in summary.items() if not key.startswith(("train/", "eval/"))}
+    if failure is None:
+        summary = summary | _lift_other_limits(summarize_advice(summary, rows, setup.algorithm), setup)
+    if info.mixes_clocks:  # virtual and wall seconds do not add up
+        summary = {key: value for key, value in summary.items() if not key.startswith(_TIMED)}
+    return summary
+
+
+def _can_replay(setup: Setup, execution: Execution, attempts: Attempts) -> bool:
+    """Return whether timing has decided something in a run, and the recorded decisions suffice to repeat it."""
+    has_decisions = any(each.claims or each.sources or each.times for each in execution.interleavings)
+    return has_decisions and not setup.algorithm.needs_shared_memory and not attempts.goodput()
+
+
+def _summarize_batches(setup: Setup, execution: Execution, attempts: Attempts) -> Summary:
+    """Return `async/worker_batches` if several workers have claimed their batches as they needed them."""
+    batches = count_worker_batches(
+        attempts.attempt, [] if setup.algorithm.needs_shared_memory else execution.interleavings
+    )
+    if setup.num_workers == 1 or not any(batches):
+        return {}
+    size = setup.preflight.replica_size  # the first worker of a replica claims the batches of all its workers
+    return {"async/worker_batches": [batches[rank - rank % size] for rank in range(setup.num_workers)]}
+
+
+def _summarize_attempts(summary: Summary, attempts: Attempts, num_samples: int) -> Summary:
+    """Return the summary of the last execution with the goodput, time and rates of the whole run."""
+    start = attempts.attempt.start
+    updates = summary["progress/update"]
+    summary = summary | attempts.goodput()
+    if attempts.attempt.spent.total_s:
+        run_s = attempts.spent.total_s
+        summary |= {"time/run_s": run_s} | rates(summary["progress/sample"], updates, run_s, num_samples)
+    if start is not None and attempts.attempt.counted is None and (sent_bytes := summary.pop("comm/bytes_total", None)):
+        summary["comm/bytes_per_update"] = sent_bytes / max(1, updates - start.updates)
+        summary.pop("comm/host_bytes_total", None)
+    return summary
+
+
+def _lift_other_limits(advice: Summary, setup: Setup) -> Summary:
+    """Return the advice with overrides that lift the run's other limits, which would cut `budget.epochs` short."""
+    budget = setup.settings.budget
+    others = {"steps": budget.steps, "tokens": budget.tokens, "seconds": budget.seconds}
+    lifted = "".join(f"budget.{name}=null " for name, limit in others.items() if limit is not None)
+    lifted += "".join(f"{each} " for each in suggest_stream_length(setup))
+    return {key: text.replace("budget.epochs=", f"{lifted}budget.epochs=") for key, text in advice.items()}
+
+
+def _write_weights(setup: Setup, last: Point, home: Path | None, folder: Path) -> None:
+    seen = join_snapshots(last)[0]
+    models = Evaluator(setup.problem, setup.settings.seed).models(seen)
+    write_models(setup.problem, models, {name for each in seen.buffers.values() for name in each}, home, folder)
+
+
+def _save_weights(weights: Callable[[Path], None], folder: Path) -> BaseException | None:
+    """Write the final model before the last evaluations, which may be long. Return any error or interrupt."""
+    try:
+        with deferred() as heard:
+            add_files(folder, weights)
+    except Exception as error:
+        return error if isinstance(error, TwinclockError) else Unexpected.of(error)
+    return KeyboardInterrupt("after the model was saved") if heard else None

@@ -1,0 +1,1 @@
+"""Step 5: evaluates the snapshots of a run, during training and after it, and judges the result."""

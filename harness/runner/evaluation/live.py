@@ -1,0 +1,366 @@
+"""Evaluates the snapshots of a run during training, and turns them into the rows of its history.
+
+Workers pause at most every `EVERY_S`. Each row is appended at once, with a provisional time from one worker's clock,
+and the history is rewritten with the final times when the run ends.
+
+If a pause reaches half of `hardware.timeout_s`, its evaluation is cancelled and done after the run. A pause never ends
+before its evaluation, since under torchrun rank 0 trains in a thread of this process and shares its random generators.
+"""
+
+import math
+import threading
+import time
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
+from dataclasses import replace
+
+import torch
+from typing_extensions import override
+
+from hardware.real.signals import deferred
+from harness.core.checkpoints.attempt import Attempt
+from harness.core.contract.monitor import Monitor
+from harness.core.contract.place import Observation
+from harness.errors import TwinclockError, Unexpected
+from harness.records.metrics import Row, SteadyRates, first_divergence, next_row
+from harness.runner.evaluation.cancelling import Cancelled, Cancelling
+from harness.runner.evaluation.curves import Curves
+from harness.runner.evaluation.probes import Probes
+from harness.runner.evaluation.replicas import evaluate_replicas
+from harness.runner.evaluation.snapshots import CPU, Evaluator, Point, group_by_point, join_snapshots, stamp_point
+from harness.runner.program.evaluation_place import evaluates_on_workers
+from harness.runner.setup import Setup
+from harness.terminal.progress import Progress
+
+EVERY_S = 2.0  # the fewest host seconds of training between two evaluation pauses; a shorter run has none
+GRACE_S = 10.0  # the time for pending evaluations when a run is asked to stop; launchers kill it after 30 s
+
+_NOTHING = torch.empty(0)
+_Key = tuple[int, int, int]
+
+
+class Live(Monitor):
+    """Receives the snapshots of one run, evaluates them, and builds the rows of its history.
+
+    Args:
+        budget_samples: the number of samples in the whole run.
+        curves: receives new rows during the run. Their wall times come from single workers, and are corrected later.
+        update: a callback for the number of samples processed so far.
+        grid: the sample counts of the run's probes.
+
+    Attributes:
+        rows: the rows of executions that have ended.
+        probes: the evaluations that locate the target.
+        last: the snapshots of the last complete evaluation point.
+        diverged: the first snapshot with a metric that is not finite, or None.
+        began_host_s: the host time at which the wall clock of the last execution started; None if it is virtual.
+    """
+
+    def __init__(
+        self,
+        setup: Setup,
+        budget_samples: int,
+        curves: Curves,
+        console: Progress,
+        update: Callable[[int], None],
+        grid: Sequence[int] = (),
+    ) -> None:
+        super().__init__(lambda samples: update(max(samples, self._first_samples)), curves.folder)
+        self._console = console
+        self._first_samples = 0
+        self._setup = setup
+        self._budget = budget_samples
+        self._curves = curves
+        self.trains = setup.algorithm.compared_with != "nothing" and not setup.problem.is_fake
+        self._cancelling = Cancelling()
+        self._is_stopping = False
+        self._is_on_workers = evaluates_on_workers(setup)
+        device = setup.problem.dry_run_device if self.trains and not self._is_on_workers else CPU
+        self.evaluator = Evaluator(setup.problem, setup.settings.seed, device, self._cancelling.possible)
+        self._can_evaluate = True
+        self._start_host_s = time.perf_counter()
+        self._initial = [Observation(0.0, self._start_host_s, 0, 0, _NOTHING, milestone=-1)]
+        self.rows: list[Row] = []
+        self.last: Point = []
+        self.diverged: Observation | None = None
+        self.began_host_s: float | None = None
+        self._lock = threading.Lock()
+        self._due_s = time.perf_counter() + EVERY_S if self.trains else math.inf
+        self._initial_metrics: Mapping[str, float] | None = None
+        evaluate = self.evaluator.metrics
+        target = setup.settings.target
+        self.probes = Probes(
+            target,
+            grid,
+            setup.num_workers,
+            evaluate,
+            self.initial_metrics,
+            self._probe_row,
+            self.evaluator.look_ahead,
+            must_hold=setup.stop_epochs < math.inf or setup.settings.baseline == "tuned",
+            is_smooth=bool(grid) and setup.algorithm.releases_gil(setup.problem),
+        )
+        self._probing: ThreadPoolExecutor | None = None
+
+    @property
+    @override
+    def probes_from(self) -> float:
+        return self.probes.wanted_from
+
+    @property
+    @override
+    def is_stopping(self) -> bool:
+        return self._is_stopping
+
+    @property
+    def knows_initial_metrics(self) -> bool:
+        """Whether the model before the first step has been evaluated."""
+        return self._initial_metrics is not None
+
+    def initial_metrics(self) -> dict[str, float]:
+        """Return the metrics of the initial model; {} if the workers have yet to report them."""
+        if self._initial_metrics is None and not self._is_on_workers:
+            seeds = self._setup.algorithm.seeds(self._setup.settings.seed)
+            self._initial_metrics = self.evaluator.initial_metrics(seeds)
+        return dict(self._initial_metrics or {})
+
+    def stop(self) -> None:
+        """Cancel all evaluation pauses from now on, so that workers can save a checkpoint. Called on a signal."""
+        self._is_stopping = True
+        self._due_s = math.inf
+        self._cancelling.cancel()
+
+    def begin(self, attempt: Attempt) -> None:
+        """Prepare for an execution. A resumed run continues after the rows up to its checkpoint."""
+        self._attempt = attempt
+        self.began_host_s = None
+        self.last = []
+        self._first_samples = attempt.start.samples if attempt.start else 0
+        if not self.rows and (recorded := self._curves.recorded()):
+            self.probes.restart(self._curves.recorded_probes())
+            self._keep_rows([row for row in recorded if _get_metrics(row)], self._first_samples)
+            self._start_host_s -= self.rows[-1]["time/wall_s"] if self.rows else 0.0
+        if self.rows and not self.knows_initial_metrics and self.trains:
+            self._initial_metrics = _get_metrics(self.rows[0])
+        self._open: dict[int, Point] = {}  # the points that some worker has not reached yet, by milestone
+        self._waiting: list[Point] = [] if self.rows else [self._initial]
+        self._metrics: dict[_Key, dict[str, float]] = {}
+        self._last_row, self._rates = self.rows[-1] if self.rows else None, self._new_rates()
+
+    @override
+    def began(self, host_s: float) -> None:
+        self.began_host_s = host_s
+        self._due_s = max(self._due_s, host_s + EVERY_S)
+
+    @override
+    def keep(self, observation: Observation) -> Observation:
+        if observation.initial_metrics is not None:
+            self._initial_metrics = observation.initial_metrics
+        if observation.is_probe:
+            self._keep_probe(observation)
+        else:
+            self._keep_for_row(observation)
+        return replace(observation, parameters=_NOTHING, part=None, buffers={})
+
+    def _keep_probe(self, observation: Observation) -> None:
+        """Receive a probe. A simulation evaluates it at once, so that the run does not depend on the host's speed.
+
+        The evaluation needs another thread, since the rank's thread has the simulator's dispatch modes and the
+        algorithm's autocast enabled.
+        """
+        with self._lock:
+            self.probes.keep(observation)
+        if self.probes.are_waiting and self._setup.hardware.clock_kind == "virtual":
+            self._in_another_thread(self.probes.evaluate)
+
+    @override
+    def write_rows(self) -> None:
+        has_any = self.knows_initial_metrics or any(each is not self._initial for each in self._waiting)
+        if self.trains and has_any and not self._is_stopping:
+            self._in_another_thread(self.evaluate)
+
+    def _in_another_thread(self, evaluate: Callable[[], None]) -> None:
+        threads = torch.get_num_threads()
+        self._probing = self._probing or ThreadPoolExecutor(1, "probes", torch.set_num_threads, (threads,))
+        self._probing.submit(evaluate).result()
+
+    def _keep_for_row(self, observation: Observation) -> None:
+        with self._lock:
+            point = [observation]
+            if observation.member is not None:
+                point = self._open[observation.milestone] = [*self._open.get(observation.milestone, ()), observation]
+            if observation.member is None or len(point) == self._setup.num_workers:
+                self._open.pop(observation.milestone, None)
+                self._waiting.append(point)
+                if not self.last or _make_key(point)[:2] >= _make_key(self.last)[:2]:
+                    self.last = point
+
+    @override
+    def is_due(self) -> bool:
+        return time.perf_counter() >= self._due_s
+
+    @override
+    def wants_pause(self) -> bool:
+        is_waiting = self.probes.are_waiting and self._setup.hardware.clock_kind == "wall"
+        return self.is_due() and (is_waiting or any(each is not self._initial for each in self._waiting))
+
+    @override
+    def evaluate(self) -> None:
+        with self._lock:
+            self._waiting.sort(key=_make_key)
+            count = len(self._waiting)
+        try:
+            for _ in range(count):
+                stamp = self._evaluate_next()
+                if self._last_row is None or stamp.samples >= self._last_row["progress/sample"]:
+                    self._last_row = self._make_row(self._last_row, stamp)
+                    self._curves.add(self._last_row)
+                    if "train/loss" in self._last_row:
+                        self._console.show_loss(self._last_row["train/loss"])
+            self.probes.evaluate()
+            self._curves.keep_probes(self.probes.rows)
+        except Cancelled:
+            return
+        except TwinclockError:
+            raise
+        except Exception as error:
+            raise Unexpected.of(error) from error
+        self._due_s = max(self._due_s, time.perf_counter() + EVERY_S)
+
+    @override
+    def cancel_evaluation(self) -> None:
+        self._cancelling.cancel()
+
+    @override
+    def give_up_pauses(self, reason: str) -> None:
+        self._due_s = math.inf
+        self.show_note(f"further losses are evaluated after the run, since {reason}")
+
+    @override
+    def show_note(self, text: str) -> None:
+        self._console.say(f"note: {text}")
+
+    def forgo_evaluations(self) -> None:
+        """Leave the snapshots that are still waiting without losses, since evaluating them might never end."""
+        self._can_evaluate = False
+
+    def rewind(self, observations: Sequence[Observation], samples: int) -> BaseException | None:
+        """Finish an execution's rows up to the checkpoint that the run restarts from. Return any error, or None."""
+        kept = [seen for seen in observations if seen.samples <= samples]
+        self._waiting = [point for point in self._waiting if _make_key(point)[0] <= samples]
+        failure = self.conclude(kept, None)[1]
+        self._keep_rows(self.rows, samples)
+        return failure
+
+    def take(self, observations: Sequence[Observation]) -> list[Observation]:
+        """Receive the snapshots that the hardware has not passed on yet, and return all without their tensors."""
+        return [seen if seen.parameters is _NOTHING else self.keep(seen) for seen in observations]
+
+    def conclude(self, observations: Sequence[Observation], label: str | None) -> tuple[int, BaseException | None]:
+        """Evaluate the remaining snapshots of an execution, and add all its rows to `rows`.
+
+        Args:
+            observations: the execution's observations, with their final times.
+            label: the text of the progress bar; None for no bar.
+
+        Returns:
+            the number of rows without losses, and the error that has stopped the evaluation, or None.
+        """
+        observations = self.take(observations)
+        self._cancelling.cancel(GRACE_S if self._is_stopping else math.inf)
+        if self._probing is not None:
+            self._probing.shutdown(wait=False)
+            self._probing = None
+        self._waiting.sort(key=_make_key)
+        has_rest = self.trains and self._can_evaluate and (self._waiting or self.probes.are_waiting)
+        failure = self._evaluate_rest(label) if has_rest else None
+        self.probes.conclude([seen for seen in observations if seen.is_probe])
+        observations = [seen for seen in observations if not seen.is_probe]
+        self._rates = self._new_rates()
+        found = [*([] if self.rows else [self._initial]), *group_by_point(observations, self._setup.num_workers)]
+        with deferred() as heard:  # defer Ctrl-C until the rows are built
+            for point in found:
+                self.rows.append(self._make_row(self.rows[-1] if self.rows else None, stamp_point(point)))
+        failure = failure or (KeyboardInterrupt() if heard else None)
+        self._waiting = []
+        self._open = {}
+        return sum(_make_key(point) not in self._metrics for point in found) if self.trains else 0, failure
+
+    def _keep_rows(self, rows: Sequence[Row], samples: int) -> None:
+        """Discard the rows and probes after a checkpoint's sample count."""
+        self.rows = [row for row in rows if row["progress/sample"] <= samples]
+        self._curves.rewind(self.rows)
+        self.probes.restart([row for row in self.probes.rows if row["progress/sample"] <= samples])
+
+    def _evaluate_rest(self, label: str | None) -> BaseException | None:
+        count = len(self._waiting)
+        silent = nullcontext(lambda done: None)
+        with self._console.phase(label, count, of="models evaluated", rate="") if label else silent as update:
+            update(0)
+            try:
+                for done in range(count):
+                    self._evaluate_next()
+                    update(done + 1)
+                self.probes.evaluate()
+            except (KeyboardInterrupt, Cancelled):
+                return KeyboardInterrupt("while the observed models were evaluated")
+            except Exception as error:
+                return error if isinstance(error, TwinclockError) else Unexpected.of(error)
+        return None
+
+    def _evaluate_next(self) -> Observation:
+        """Evaluate and free the first waiting point. Return a snapshot with its counts and times."""
+        point = self._waiting[0]
+        if not self._is_on_workers:
+            self._cancelling.check()
+        if point is self._initial:
+            values = self.initial_metrics()
+        else:
+            self.evaluator.look_ahead([each for each in self._waiting if each is not self._initial])
+            model, spread = join_snapshots(point)
+            are_own = self._setup.algorithm.known_settings.evaluate != "outer"
+            values = self.evaluator.metrics(model) | (spread if are_own else {})
+            if spread and self._setup.settings.evaluate_replicas:
+                values |= evaluate_replicas(self._setup, point, self.evaluator.metrics)
+        self._metrics[_make_key(point)] = values
+        del self._waiting[0]
+        return stamp_point(point)
+
+    def _make_row(self, before: Row | None, stamp: Observation) -> Row:
+        values = self._metrics.get(_make_key([stamp]), {})
+        if before is not None:
+            stamp = replace(stamp, time_s=self._attempt.before(self.began_host_s).total_s + stamp.time_s)
+        row = next_row(before, stamp, values, self._setup.problem.num_samples, self._start_host_s)
+        self.diverged = self.diverged or first_divergence([stamp], [values])
+        if not self._setup.algorithm.synchronous:
+            row |= self._rates.until(_add_samples_in_flight(stamp))
+        if stamp.samples and stamp.time_s > 0 and not self._setup.settings.budget.until_target:
+            left_s = stamp.time_s * max(0, self._budget - stamp.samples) / stamp.samples
+            row["time/left_s"] = min(left_s, max(0.0, (self._setup.settings.budget.seconds or math.inf) - stamp.time_s))
+        return row
+
+    def _probe_row(self, stamp: Observation, values: Mapping[str, float]) -> Row:
+        stamp = replace(stamp, time_s=self._attempt.before(self.began_host_s).total_s + stamp.time_s)
+        return next_row(
+            None, _add_samples_in_flight(stamp), values, self._setup.problem.num_samples, self._start_host_s
+        )
+
+    def _new_rates(self) -> SteadyRates:
+        return SteadyRates([(row["time/run_s"], row["progress/sample"], row["progress/update"]) for row in self.rows])
+
+
+def _add_samples_in_flight(stamp: Observation) -> Observation:
+    """Return a snapshot whose counts include the samples that other workers have processed and not yet counted."""
+    updates = stamp.updates + round(stamp.in_flight * stamp.updates / max(1, stamp.samples))
+    return replace(stamp, samples=stamp.samples + stamp.in_flight, updates=updates, in_flight=0)
+
+
+def _get_metrics(row: Row) -> dict[str, float]:
+    """Return the metrics that `Problem.evaluate` has put into a row; {} if the row was never evaluated."""
+    return {key: value for key, value in row.items() if not key.startswith(("progress/", "time/", "perf/"))}
+
+
+def _make_key(point: Point) -> _Key:
+    stamp = stamp_point(point)
+    return stamp.samples, stamp.milestone, stamp.updates

@@ -1,0 +1,42 @@
+"""Accounts for replicas whose models differ: the metrics of their own models, and the time to average them."""
+
+from collections.abc import Callable, Mapping, Sequence
+from statistics import fmean
+
+from hardware.averaging import evaluates_average
+from hardware.base import Execution
+from harness.core.contract.place import Observation
+from harness.core.worker.program import Program
+from harness.records.metrics import Row
+from harness.runner.evaluation.snapshots import Point, join_snapshots
+from harness.runner.setup import Setup
+from harness.target import EXCHANGE, Target
+
+
+def evaluate_replicas(setup: Setup, point: Point, evaluate: Callable[[Observation], Mapping[str, float]]) -> Row:
+    """Return the mean and the worst value of each metric over the replicas' own models."""
+    size = setup.preflight.replica_size
+    target = setup.settings.target
+    ordered = sorted(point, key=lambda seen: seen.member or 0)
+    replicas = [evaluate(join_snapshots(ordered[first : first + size])[0]) for first in range(0, len(ordered), size)]
+    found = {}
+    for key in replicas[0]:
+        values = [each[key] for each in replicas]
+        rises = (target if key == target.metric else Target(None, key, 0.0)).rises
+        name = key.replace("/", "_")
+        found[f"replicas/mean_{name}"] = fmean(values)
+        found[f"replicas/worst_{name}"] = min(values) if rises else max(values)
+    return found
+
+
+def add_exchanges_(
+    setup: Setup, program: Program, execution: Execution, rows: Sequence[Row], probes: Sequence[Row]
+) -> None:
+    """Add the time of averaging the replicas to each evaluation at which they differ; see `hardware/averaging.py`."""
+    apart = [row for row in (*rows, *probes) if row.get("stat/consensus_distance")]
+    if apart and evaluates_average(program, setup.machine.workers_offered):
+        start_s = setup.settings.target.summary(rows, probes).get("target/time_s") or rows[-1]["time/run_s"]
+        if seconds := setup.machine.time_averaging(program, execution, start_s):
+            for row in apart:
+                row[EXCHANGE] = seconds
+    execution.metrics.pop(EXCHANGE, None)

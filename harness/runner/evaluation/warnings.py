@@ -1,0 +1,113 @@
+"""Warns about a finished run that looks wrong: unstable steps, or a mistake in the algorithm."""
+
+import math
+from collections.abc import Sequence
+
+from harness.core.contract.measures import UNEQUAL
+from harness.problems.streams.stream import Stream
+from harness.records.metrics import Row, Summary
+from harness.runner.program.stream_division import divide_stream, get_stream, is_divided
+from harness.runner.setup import Setup
+from harness.target import Target
+
+LOST = 0.5  # warn if a run reaches its target, but ends with more than this fraction of its initial gap
+_EVEN = 0.02  # shares count as equal if they differ from an equal part of an epoch by at most this fraction
+
+
+def find_warning(setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples: int | None) -> str:
+    """Return a warning, with advice, about a run that has ended; "" if nothing seems wrong.
+
+    Args:
+        budget_samples: the number of samples in the budget; None if the run trained no model, or ended early.
+    """
+    result = _describe_result(setup, summary, rows, budget_samples)
+    repeats = warn_about_repeats(setup, summary)
+    return "; ".join(filter(None, [summary.get("run/uncompiled"), _describe_drift(summary), result, repeats]))
+
+
+def _describe_drift(summary: Summary) -> str:
+    """Return a warning if replicas that should be equal ended with different parameters."""
+    if UNEQUAL not in summary or "run/deaths" in summary:
+        return ""
+    first, *others = summary[UNEQUAL]
+    names = f"{first} and {len(others)} more" if others else first
+    cause = "a forward pass that writes to a parameter, as Embedding(max_norm=...) does, changes only its own replica"
+    fix = "use torch.nn.utils.parametrize"
+    return f"the workers ended with different values of {names}, and the result is worker 0's; {cause}: {fix}"
+
+
+def _describe_result(setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples: int | None) -> str:
+    if rose := _describe_rise(rows) or _warn_about_lost_target(summary, rows):
+        return f"{rose}: try {', or '.join(setup.algorithm.suggest_steadier_settings())}"
+    if budget_samples is None:
+        return ""
+    return _warn_about_no_exchange(setup, summary) or _warn_about_miscount(setup, summary, budget_samples)
+
+
+def _describe_rise(rows: Sequence[Row]) -> str:
+    """Return a phrase that says how far the loss rose; "" if it did not."""
+    first = rows[0].get("train/loss")
+    last = rows[-1].get("train/loss")
+    return f"train/loss rose from {first:.4g} to {last:.4g}" if first is not None and last and last > first else ""
+
+
+def _warn_about_lost_target(summary: Summary, rows: Sequence[Row]) -> str:
+    """Return a warning if a run reached its target and then moved far away from it; else ""."""
+    target = Target.of(summary)
+    if not summary.get("target/time_s") or not LOST * target.gap(rows[0]) < target.gap(rows[-1]) < math.inf:
+        return ""
+    return f"the run only passed through its target, and ended with {target.metric} {rows[-1][target.metric]:.4g}"
+
+
+def _warn_about_no_exchange(setup: Setup, summary: Summary) -> str:
+    """Return a warning if workers that should train one model together exchanged nothing."""
+    algorithm = setup.algorithm
+    together = not algorithm.needs_shared_memory and len(algorithm.seeds(0)) == 1 and "search/trials" not in summary
+    if setup.num_workers == 1 or "comm/bytes_total" in summary or "comm/bytes_per_update" in summary or not together:
+        return ""
+    whose = "the average of their models" if algorithm.decentralised else "that of worker 0"
+    if algorithm.known_settings.evaluate == "outer":
+        fix = "lower algorithm.period, or raise the budget"
+        return f"the workers exchanged nothing, so the outer weights are those of the initial model: {fix}"
+    return f"the workers exchanged nothing: each trained alone, and the result is {whose}"
+
+
+def _warn_about_miscount(setup: Setup, summary: Summary, budget_samples: int) -> str:
+    """Return a warning if far fewer samples were observed than the workers got."""
+    seen = summary["progress/sample"]
+    if setup.algorithm.takes == "own" or "run/deaths" in summary or 2 * seen > budget_samples:
+        return ""
+    observed = f"`train` observed {seen:,} of {budget_samples:,} samples, so that times are wrong"
+    return f"{observed}: call worker.observe(model, samples=len(batch)) after each update"
+
+
+def warn_about_repeats(setup: Setup, summary: Summary) -> str:
+    """Return a warning if the stream ended and was restarted at other than its declared length; else ""."""
+    stream = get_stream(setup)
+    if stream is not None and is_divided(setup):
+        return _warn_about_shares(setup, stream, summary)
+    length = round(summary.get("data/stream_samples_max", 0))
+    if stream is None or length == stream.length or not 0 < length < summary["progress/sample"]:
+        return ""
+    ended = f"{stream.field} ended after {length:,} of the run's {summary['progress/sample']:,} samples"
+    return f"{ended}, and began again: lower the budget, or set problem.epoch_samples={length} if that is meant"
+
+
+def _warn_about_shares(setup: Setup, stream: Stream, summary: Summary) -> str:
+    """Return a warning if shares began again that are not equal parts of the declared length; else ""."""
+    division = divide_stream(setup)
+    if division is None or "data/stream_samples_max" not in summary:
+        return ""
+    if division.resuming == "anew" and stream.is_repeatable:  # a resampled WebDataset draws new shards for each pass
+        return ""
+    mean = summary["data/stream_samples_mean"]
+    longest = summary["data/stream_samples_max"]
+    even = (stream.length or 0) / division.shares
+    if stream.length and max(abs(mean - even), abs(longest - even)) < max(1, _EVEN * even):
+        return ""
+    sizes = f"{mean:,.0f} samples"
+    if mean != longest:
+        sizes += f" on average and {longest:,.0f} at most"
+    taken = f"a worker took {summary['progress/sample'] / division.shares:,.0f}"
+    fix = "lower the budget, or give the workers equal shards and set problem.epoch_samples to their sum"
+    return f"shares of {stream.field} began again after {sizes}, since {taken}: {fix}"

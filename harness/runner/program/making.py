@@ -1,0 +1,65 @@
+"""Makes the program of a run: its samples, its evaluation points, its probes, and how it ends."""
+
+import math
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from harness.core.contract.interleaving import FILE, Interleaving, read
+from harness.core.worker.program import Ending, Program
+from harness.errors import require
+from harness.runner.program.evaluation_place import evaluates_on_workers
+from harness.runner.program.prediction import estimate_needed_samples, find_sample_limit
+from harness.runner.program.probe_points import add_kernel_probes, add_probes
+from harness.runner.program.sparse_tables import find_sparse_tables
+from harness.runner.program.stream_division import divide_stream
+from harness.runner.setup import Setup
+
+
+def make_program(setup: Setup, probes: bool = False) -> Program:
+    """Return the program that the hardware executes. This loads the data.
+
+    Args:
+        probes: whether workers take probes, if the run has a target.
+    """
+    settings = setup.settings
+    budget = settings.budget
+    target = settings.target
+    samples = max(1, round(setup.epochs * setup.problem.num_samples))
+    if setup.problem.is_fake:
+        most = find_sample_limit(setup, samples)
+        samples = min(most, estimate_needed_samples(setup))
+    milestones = budget.milestones(samples, setup.stride)
+    replay = _read_replay(setup) if settings.replay else ()
+    parts = setup.algorithm, setup.problem, setup.data
+    program = Program(*parts, settings.seed, samples, milestones, replay, setup.preflight, loader=settings.loader)
+    if setup.problem.is_fake:
+        return replace(program, savings=partial(setup.algorithm.suggest_savings, setup.problem), most_samples=most)
+    program = replace(
+        program,
+        evaluates_on_workers=evaluates_on_workers(setup),
+        sparse_tables=find_sparse_tables(setup),
+        division=divide_stream(setup),
+    )
+    if setup.timed_as is not None:
+        program = replace(program, timed_as=make_program(setup.large()))
+    if budget.may_end_early:
+        program = replace(program, ending=Ending(budget.seconds or math.inf, budget.until_target, setup.stop_epochs))
+    if not probes or target.level is None or target.resolution is None:
+        return program
+    if setup.algorithm.releases_gil(setup.problem):
+        return add_kernel_probes(program, setup.num_workers, target.resolution)
+    return add_probes(program, setup.step_samples, target.resolution)
+
+
+def _read_replay(setup: Setup) -> list[Interleaving]:
+    """Return the timing decisions of the run to replay, by rank.
+
+    Raises:
+        UserError: if there is no such run, or it had another number of ranks.
+    """
+    field = f"replay={setup.settings.replay}"
+    decided = read(Path(str(setup.settings.replay), FILE))
+    rule = f"must name a run of {setup.num_workers} workers and {setup.num_servers} servers, as this one has"
+    require(len(decided) == setup.num_workers + setup.num_servers, field, rule, f"{len(decided)} ranks")
+    return decided

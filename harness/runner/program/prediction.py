@@ -1,0 +1,54 @@
+"""Decides how many steps a run with fake tensors takes, and removes misleading rates from its summary."""
+
+import math
+
+from harness.budget import MOST_SAMPLES, USUAL_EPOCHS
+from harness.records.metrics import Summary
+from harness.runner.setup import Setup
+
+FAKE_STEPS = 3  # steps to simulate with fake tensors; the first is not measured, and DDP rebuilds buckets in the second
+FAKE_STEPS_IF_SPLIT = 2  # the steps to simulate for a sharded or split model, whose later steps all equal the second
+ASYNCHRONOUS_STEPS = 4  # the fewest steps of an asynchronous worker to measure, since their waiting times differ
+FEDERATED_PERIODS = 6  # periods of a server's rounds to simulate; the first and the last are not measured
+
+
+def find_sample_limit(setup: Setup, budget_samples: int) -> int:
+    """Return the most samples that a prediction may use. The default budget is ignored, since periods may be longer."""
+    budget = setup.settings.budget
+    return (
+        MOST_SAMPLES if (budget.epochs, budget.steps, budget.tokens) == (USUAL_EPOCHS, None, None) else budget_samples
+    )
+
+
+def estimate_needed_samples(setup: Setup) -> int:
+    """Return the number of samples that should suffice for a prediction. The simulator uses more if needed."""
+    algorithm = setup.algorithm
+    preflight = setup.preflight
+    period = preflight.period
+    startup = preflight.startup_steps
+    if preflight.rounds is not None:
+        return math.ceil(FEDERATED_PERIODS * (period or 1) * preflight.rounds.report_samples)
+    if period is None:
+        steps = startup - 1 + (FAKE_STEPS_IF_SPLIT if algorithm.splits_model and algorithm.synchronous else FAKE_STEPS)
+    elif algorithm.synchronous:
+        steps = startup + period + 1  # a period ends when the step after it begins
+    else:  # a worker may claim batches of its next period before the others have finished this one
+        steps = startup + period * (math.ceil(ASYNCHRONOUS_STEPS / period) + 1) + 1
+    return steps * algorithm.batch_size * preflight.batch_of(0, setup.num_workers)[1]
+
+
+def add_predicted_rates(summary: Summary, num_samples: int) -> Summary:
+    """Return a prediction's summary with rates over whole periods, or with no rates if the prediction failed.
+
+    Args:
+        num_samples: the number of samples in an epoch.
+    """
+    if reason := summary.get("predicted/unknown"):
+        misleading = ("perf/", "comm/bytes_per_update")
+        return {key: value for key, value in summary.items() if not key.startswith(misleading)} | {
+            "run/warning": reason
+        }
+    if "predicted/period" not in summary or "perf/samples_per_s" not in summary:
+        return summary
+    rate = summary["predicted/step_samples"] / summary["predicted/step_s"]
+    return summary | {"perf/samples_per_s": rate, "perf/time_per_epoch_s": num_samples / rate}

@@ -1,0 +1,124 @@
+"""Step 6 of a run: writes its record, adds it to the index of runs, and reports it to the tracker and the user."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+from hardware.real.signals import deferred
+from harness.core.checkpoints.folder import CheckpointFolder
+from harness.environment.hidden import scrubbed
+from harness.errors import UserError
+from harness.records import users_code
+from harness.records.index import RunIndex
+from harness.records.manifest import RunInfo, manifest
+from harness.records.metrics import Summary
+from harness.records.outcome import Outcome
+from harness.records.record import Record
+from harness.records.tracker import reporting_errors
+from harness.records.tracking import Tracker
+from harness.runner.baselines.origin import Origin
+from harness.runner.evaluation.curves import Curves
+from harness.runner.resume.earlier_run import describe_resumable
+from harness.runner.resume.preparation import describe_identity
+from harness.runner.resume.stored_settings import describe_first_weights
+from harness.runner.resume.unfinished import describe_interrupt, raise_if_unfinished
+from harness.runner.setup import Setup
+from harness.settings.folders import shown
+from harness.terminal.console import Terminal
+from harness.terminal.summary import show
+
+
+class Recording:
+    """The files and the tracker of one run, from its start on. Either may be absent.
+
+    Args:
+        notes: what the user was told before the run.
+        resumes: whether the folder has the record of an earlier command, which is continued.
+
+    Attributes:
+        curves: passes on the rows of the run during training.
+    """
+
+    def __init__(
+        self,
+        setup: Setup,
+        info: RunInfo,
+        notes: list[str],
+        directory: Path,
+        resumes: bool,
+        tracker: Tracker | None = None,
+    ) -> None:
+        self._setup = setup
+        self._info = info
+        self._tracker = tracker
+        self._record = Record(directory) if setup.tracking.writes_files else None
+        self.curves = Curves(self._record, tracker)
+        if self._record is not None:
+            self._origin = Origin(setup)
+            if resumes:
+                self._record.reopen(_describe_resume(self._record, setup, info, notes))
+            else:
+                self._record.start(_describe_start(directory, setup, info, notes))
+
+    def finish(self, outcome: Outcome) -> None:
+        """Write the outcome to the files, and then send it to the tracker."""
+        if self._record is not None:
+            self._write_files(outcome, self._record)
+        if self._tracker is not None:
+            try:
+                self.curves.track(outcome.rows)
+                outcome.report(self._tracker, self._record)
+            except KeyboardInterrupt as interrupt:
+                raise KeyboardInterrupt(describe_interrupt(outcome, self.curves.folder)) from interrupt
+
+    def show_summary(self, outcome: Outcome, console: Terminal) -> Summary:
+        """Print and return the summary of a run that has finished. For any other run, raise what has ended it."""
+        raise_if_unfinished(outcome, self._setup, console)
+        place = shown(self.curves.folder) if self.curves.folder else ""
+        show(console, self._info.name, outcome.summary, place, self._tracker.hint if self._tracker else "")
+        return outcome.summary
+
+    def _write_files(self, outcome: Outcome, record: Record) -> None:
+        checkpoint = self._setup.settings.checkpoint
+        try:
+            with deferred() as heard:
+                outcome.keep(record)
+                self._origin.add(RunIndex(Path(self._setup.settings.runs_dir)), record)
+                if checkpoint.is_on:  # workers may have imported more of the user's modules
+                    record.amend({"code": users_code.hashes() | record.manifest()["code"]})
+                if checkpoint.is_on and outcome.failure is None:
+                    CheckpointFolder(record.directory).finish(checkpoint.keep)
+        except UserError as error:
+            with suppress(UserError):  # a full disk may still have room for the error
+                record.finish(outcome.summary, "failed", str(error))
+            raise
+        if heard:
+            raise KeyboardInterrupt(describe_interrupt(outcome, record.directory))
+
+
+@contextmanager
+def open_recording(setup: Setup, info: RunInfo, notes: list[str], resumes: bool) -> Iterator[Recording]:
+    """Begin the record of a command's run, with the tracker that its settings name. Errors reach the tracker too."""
+    directory = setup.invocation.directory
+    record = Record(directory) if setup.tracking.writes_files else None
+    with setup.tracking.open(info) as tracker, reporting_errors(tracker, record, info.id):
+        yield Recording(setup, info, notes, directory, resumes, tracker)
+
+
+def _describe_start(directory: Path, setup: Setup, info: RunInfo, notes: list[str]) -> dict[str, Any]:
+    """Return the manifest of a new run."""
+    entries = manifest(info, notes)
+    if setup.settings.checkpoint.is_on:
+        entries |= describe_resumable(setup, info.config, directory)
+        entries |= {"num_samples": setup.problem.num_samples, "step_samples": setup.update_samples}
+    return entries | describe_first_weights(setup) | setup.scaling.describe()
+
+
+def _describe_resume(record: Record, setup: Setup, info: RunInfo, notes: list[str]) -> dict[str, Any]:
+    """Return the manifest entries that a resume replaces. The earlier settings stay in the notices."""
+    earlier = record.manifest()
+    entries = describe_resumable(setup, info.config, record.directory, earlier.get("code"))
+    entries |= describe_identity(info, setup, earlier) | setup.scaling.describe()
+    notices = list(dict.fromkeys([*earlier["notices"], *map(scrubbed, notes)]))
+    return entries | {"config": info.config, "notices": notices}

@@ -1,0 +1,1 @@
+"""Continues runs: after a fault (`attempts.py`), or in a later command (`run_folder.py`)."""

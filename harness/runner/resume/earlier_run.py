@@ -1,0 +1,234 @@
+"""Finds the run that a command continues, and reports what has changed since (docs/guides/checkpoints.md)."""
+
+import os
+import shlex
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, is_dataclass
+from itertools import islice
+from pathlib import Path
+from typing import Any, Literal
+
+from omegaconf import DictConfig
+from typing_extensions import override
+
+from hardware.real.world.world import SRUN, find_world
+from harness.core.checkpoints.folder import CheckpointFolder
+from harness.data_files import reads
+from harness.errors import TooManyFaults, UserError, require
+from harness.libraries import LIBRARIES
+from harness.records import users_code
+from harness.records.canonical import differences, list_settings_kept_off, plain, state_old_behaviour
+from harness.records.jobs import AUTO, Command, Job, jobs_of
+from harness.records.mentions import texts_in
+from harness.records.places import MOST_FILES, Places, places_entry
+from harness.records.record import Record
+from harness.runner.resume.stored_settings import list_derived_settings
+from harness.runner.resume.unused_folder import delete_run_folder
+from harness.runner.setup import Setup
+from harness.settings.build import setting_names
+from harness.settings.folders import folders, shown
+from harness.settings.from_environment import Key, dotted, is_hidden, stands_for
+from harness.settings.invocation import Invocation
+from harness.terminal.commands import typed
+
+# Groups whose option identifies a command, even if the environment chose it.
+NAMING = ("algorithm", "hardware", "problem", "data")
+
+
+def identify_command(config: DictConfig, setup: Setup) -> Command:
+    """Return a run's command with the launcher jobs that may repeat it. It has no jobs if its folder is fixed.
+
+    Raises:
+        UserError: for `resume=auto` without checkpoints.
+    """
+    invocation = setup.invocation
+    saves = setup.settings.checkpoint.is_on
+    asks = config.get("resume") == AUTO
+    require(saves or not asks, f"resume={AUTO}", "needs checkpoints: set checkpoint.every_s, such as to 600", None)
+    jobs = [Job(AUTO)] if asks else jobs_of(os.environ)
+    if not (saves and jobs and invocation.has_new_directory):
+        return Command(Path(), None, [])
+    runs_dir = Path(invocation.hydra.runtime.cwd, setup.settings.runs_dir)
+    identity = {
+        "overrides": sorted(_drop_resume(invocation.overrides)),
+        "options": [invocation.choices[group] for group in NAMING],
+        "folders": [
+            os.path.relpath(each, runs_dir) for each in (invocation.hydra.runtime.cwd, *_list_users_folders(invocation))
+        ],
+        "environment": {dotted(each.key): each.value for each in setup.from_environment},
+    }
+    return Command(runs_dir, identity, jobs)
+
+
+def reenter_earlier_folder(command: Command) -> bool:
+    """Switch the current run to the folder of the command's earlier start. Return whether there is such a folder."""
+    earlier = command.earlier_folder()
+    if earlier is None:
+        return False
+    if Invocation.current().hydra.job.chdir:
+        os.chdir(earlier)
+    delete_run_folder()
+    Invocation.current().move_to(earlier)
+    command.remember(earlier)
+    return True
+
+
+def has_run(directory: Path) -> bool:
+    """Return whether a run has begun in a folder."""
+    try:
+        return "id" in Record(directory).manifest() and "run/status" in Record(directory).summary()
+    except UserError:
+        return False
+
+
+@dataclass(frozen=True)
+class Earlier(Record):
+    """The record of a run that may be resumed. In its manifest, settings that may differ have their current values.
+
+    Such settings are paths into a project that has moved, and values from the environment, which the record does not
+    store.
+
+    Args:
+        config: the present configuration, resolved.
+    """
+
+    setup: Setup
+    config: Mapping[str, Any]
+
+    @override
+    def manifest(self) -> dict[str, Any]:
+        return self._compare_environment()[0]
+
+    def has_same_settings(self) -> bool:
+        """Return whether the stored and current settings are equal, ignoring `tracking` and fields added since."""
+        manifest, others = self._compare_environment()
+        derived = list_derived_settings(self.setup, manifest)
+        if sorted(manifest.get("arguments", ())) == sorted(_drop_resume(self.setup.invocation.arguments)):
+            derived += self.setup.suited  # the same command may have had other defaults in an earlier version
+            derived += list_settings_kept_off(manifest["config"], self.config)
+        if self.setup.settings.checkpoint.resume_from is None:
+            derived.append("checkpoint.resume_from")
+        found = (key for key, _, _ in differences(manifest["config"], plain(self.config)) if key not in derived)
+        known = (key for key in found if _has_setting(manifest["config"], key) or _is_argument(self.setup, key))
+        return not others and all(key.startswith("tracking") for key in known)
+
+    def notes(self) -> list[str]:
+        """Return one line for each change to the environment or the user's code since the run last started."""
+        manifest, others = self._compare_environment()
+        notes = [f"{key} comes from the environment, and has another value than before" for key in others]
+        if files := users_code.changed_files(manifest.get("code", {})):
+            notes.append(f"your code has changed since the run last started: {', '.join(map(shown, files))}")
+        return notes
+
+    def _compare_environment(self) -> tuple[dict[str, Any], list[str]]:
+        """Return the updated manifest, and the settings from the environment whose values have changed."""
+        manifest = state_old_behaviour(super().manifest(), self.config)
+        others = list[str]()
+        read = {dotted(each.key): each for each in self.setup.from_environment}
+
+        def updated(then: Any, now: Any, key: Key) -> Any:
+            setting = read.get(dotted(key))
+            if setting and (is_hidden(setting.recorded) or then == setting.recorded):
+                if then not in (setting.recorded, now) and not stands_for(then, now):
+                    others.append(dotted(key))
+                return now
+            if isinstance(then, dict) and isinstance(now, dict):
+                return {name: updated(value, now.get(name), (*key, name)) for name, value in then.items()}
+            if isinstance(then, list) and isinstance(now, list) and len(then) == len(now):
+                return [updated(*pair, (*key, index)) for index, pair in enumerate(zip(then, now, strict=True))]
+            is_other_path = then != now and all(isinstance(each, str) and os.path.isabs(each) for each in (then, now))
+            has_moved = is_other_path and Places.of(self.directory, manifest).found(then) == Path(now)
+            return now if has_moved or stands_for(then, now) else then
+
+        return manifest | {"config": updated(manifest.get("config", {}), plain(self.config), ())}, others
+
+
+def choose_action(earlier: Earlier, is_asked: bool, is_restart: bool) -> Literal["start", "resume", "done"]:
+    """Return whether a command starts, resumes or skips the run in its folder. A restarted sweep job clears it.
+
+    Args:
+        is_asked: whether `resume=` names the folder.
+        is_restart: whether the command should continue whichever run is in the folder.
+    """
+    setup = earlier.setup
+    directory = earlier.directory
+    is_job = setup.invocation.is_job
+    saves = setup.settings.checkpoint.is_on
+    in_resumed_sweep = is_job and bool(setup.invocation.hydra.sweeper.get("resume"))
+    if not has_run(directory):
+        if is_asked or (saves and CheckpointFolder(directory).latest()):
+            return "resume"  # the resume reports what is wrong with the record
+        with suppress(UserError):
+            if (saves or is_job) and "config" in Record(directory).manifest():  # the run was refused, or killed at once
+                (directory / "manifest.json").unlink()
+        return "start"
+    status = earlier.summary()["run/status"]
+    is_same = earlier.has_same_settings()
+    if is_job and (is_same or in_resumed_sweep):
+        if status == "finished" and (is_same or saves):  # the job may have been resumed alone, with changes
+            return "done"
+        if status not in ("finished", "diverged") and CheckpointFolder(directory).latest():
+            return "resume"
+        CheckpointFolder(directory).delete()
+        earlier.clear()
+        return "start"
+    if not (is_asked or is_restart or (saves and is_same)):
+        return "start"  # `Record.start` then refuses to overwrite the run
+    is_repeated = not is_asked or bool(jobs_of(os.environ))
+    return "done" if status in ("finished", "diverged") and is_same and is_repeated else "resume"
+
+
+def describe_resumable(setup: Setup, config: Mapping[str, Any], directory: Path, earlier: Any = None) -> dict[str, Any]:
+    """Return the manifest entries that `resume=` needs.
+
+    Args:
+        config: the configuration as it is recorded.
+        earlier: the hashes of the user's code that the manifest has so far.
+    """
+    opened = (entry.partition(":")[2] for entry in reads.first_stamps())
+    own = islice((path for path in opened if not path.startswith(LIBRARIES)), MOST_FILES)
+    settings = texts_in({key: config.get(key) for key in ("problem", "algorithm", "weights")})
+    places = places_entry(directory, _list_users_folders(setup.invocation), settings, own)
+    return {"arguments": _drop_resume(setup.invocation.arguments), "code": users_code.hashes(earlier)} | places
+
+
+def explain_resuming(setup: Setup, directory: Path, failure: BaseException | None = None) -> str:
+    """Return a sentence with the command that continues a run after this failure; "" if it has no checkpoint."""
+    if not setup.settings.checkpoint.is_on or (latest := CheckpointFolder(directory).latest()) is None:
+        return ""
+    command = typed("run")
+    if setup.hardware.joins_world and (world := find_world(os.environ)):
+        script = "run.py" if command.endswith("run.py") else f"--no-python {command}"
+        command = f"srun -n {world.size} {command}" if world.launcher == SRUN else f"torchrun ... {script}"
+    epoch = latest.samples / setup.problem.num_samples
+    words = [f"resume={shown(directory)}"]
+    if isinstance(failure, TooManyFaults):  # the same faults come again, and would end the run at the same time
+        faults = setup.settings.faults
+        words.append(f"faults.max_restarts={max(10 * faults.max_restarts, len(faults.times_s), 10)}")
+    return f"to continue from epoch {epoch:.3g}: {command} {shlex.join(words)}"
+
+
+def _list_users_folders(invocation: Invocation) -> list[Path]:
+    return folders(invocation.arguments)[1:]
+
+
+def _drop_resume(arguments: Sequence[str]) -> list[str]:
+    return [each for each in arguments if not each.lstrip("+").startswith(("resume=", "checkpoint.resume_from="))]
+
+
+def _is_argument(setup: Setup, key: str) -> bool:
+    """Return whether a setting is a free-form argument, such as a model's, and not a field of a component."""
+    group, *path = key.split(".")
+    holder = getattr(setup, group) if group in NAMING else None
+    for name in path if holder is not None else ():
+        if not is_dataclass(holder) or name not in (names := setting_names(type(holder))):
+            return name != "_target_"
+        holder = getattr(holder, names[name])
+    return False
+
+
+def _has_setting(config: Any, key: str) -> bool:
+    """Return whether a stored configuration has a setting, given its dotted name from `differences`."""
+    name, _, rest = key.partition(".")
+    return key in config or (bool(rest) and isinstance(config.get(name), dict) and _has_setting(config[name], rest))

@@ -1,0 +1,114 @@
+"""Prevents two processes from working in the folder of the same run, sweep or tuning.
+
+On one host, locking the folder is enough. Network file systems may have no locks, locks that other hosts do not see, or
+locks that outlive a dead host. So the holder also writes its host and pid into a file, and touches that file as a
+heartbeat.
+"""
+
+import fcntl
+import os
+import platform
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import psutil
+
+from harness.errors import UserError
+from harness.settings.folders import shown
+
+FILE = ".running"
+BEAT_S = 5.0  # the interval between heartbeats
+SILENCE_S = 45.0  # a holder without a heartbeat for this long is dead
+SKEW_S = 120.0  # the largest assumed difference between the clocks of two hosts
+
+
+class FolderInUse(UserError):
+    """Another process is still working in the folder."""
+
+
+class _Holder(NamedTuple):
+    host: str
+    pid: int
+    touched_s: float
+
+
+@contextmanager
+def lock_folder(directory: Path, what: str = "run") -> Iterator[None]:
+    """Lock a folder for this block, so that no other process resumes the run, sweep or tuning in it.
+
+    Raises:
+        FolderInUse: if another process is still working in the folder.
+    """
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        is_locked = _is_locked(descriptor)
+        holder = _describe_holder(directory)
+        if _is_alive(holder, is_locked, directory) if holder else is_locked:
+            where = f" (process {holder.pid} on {holder.host})" if holder else ""
+            raise FolderInUse(f"the {what} in {shown(directory)} is still running{where}: end it before it is resumed")
+        with _beat_as_holder(directory.absolute() / FILE):
+            yield
+    finally:
+        os.close(descriptor)
+
+
+def _is_locked(descriptor: int) -> bool | None:
+    """Try to take the lock, and return whether another process has it; None on a file system without locks."""
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as error:
+        return True if isinstance(error, BlockingIOError) else None
+    return False
+
+
+def _describe_holder(directory: Path) -> _Holder | None:
+    try:
+        with (directory / FILE).open(encoding="utf-8") as file:  # NFS refreshes a file's times on open
+            host, pid = file.read().split()
+            return _Holder(host, int(pid), os.fstat(file.fileno()).st_mtime)
+    except (OSError, ValueError):
+        return None
+
+
+def _is_alive(holder: _Holder, is_locked: bool | None, directory: Path) -> bool:
+    if holder.host == platform.node():
+        exists = psutil.pid_exists(holder.pid)
+        if is_locked is False or (is_locked is None and not exists):
+            return False
+        if is_locked and exists:
+            return True
+    if time.time() - holder.touched_s > SILENCE_S + SKEW_S:
+        return False
+    print(
+        f"note: waiting up to {SILENCE_S:g} s for a sign of life of process {holder.pid} on {holder.host}", flush=True
+    )
+    deadline_s = time.monotonic() + SILENCE_S
+    while (now := _describe_holder(directory)) == holder and time.monotonic() < deadline_s:
+        time.sleep(BEAT_S / 10)
+    return now not in (holder, None)
+
+
+@contextmanager
+def _beat_as_holder(path: Path) -> Iterator[None]:
+    over = threading.Event()
+
+    def beat() -> None:
+        while not over.wait(BEAT_S):
+            with suppress(OSError):
+                os.utime(path)
+
+    with suppress(OSError):  # the record reports an unwritable folder later
+        path.write_text(f"{platform.node()} {os.getpid()}\n", encoding="utf-8")
+    thread = threading.Thread(target=beat, name="sign of life", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        over.set()
+        thread.join()
+        with suppress(OSError):
+            path.unlink()

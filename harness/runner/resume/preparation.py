@@ -1,0 +1,109 @@
+"""Prepares a resume: chooses its checkpoint and its identity, and refuses a run that differs from the stored one.
+
+`pipedream` drains before each checkpoint, so it resumes to the weights of an uninterrupted run with the same
+checkpoints. With a longer budget, `federated`, `fedbuff` and `ensemble` keep their shorter last round or batch. If all
+processes were killed, the rows of up to 2 s are missing. An online W&B run also keeps the rows that a resume abandons.
+"""
+
+from dataclasses import replace
+from typing import Any
+
+from harness.core.checkpoints.folder import CheckpointFolder
+from harness.errors import UserError, require
+from harness.records.canonical import digest
+from harness.records.manifest import RunInfo
+from harness.records.record import Record
+from harness.runner.resume.rules import Resume, format_changes
+from harness.runner.setup import Setup
+
+CHANGED = "changed"  # the tag of a run whose settings changed at a resume
+
+
+def prepare_resume(setup: Setup, info: RunInfo, record: Record) -> tuple[RunInfo, list[str]]:
+    """Make the checkpoint to resume from the latest in the run's folder. Return the run's identity, and notes.
+
+    Args:
+        info: the identity that `setup` would have as a new run.
+
+    Raises:
+        UserError: if the run saves no checkpoints, has nothing left to do, or a fixed setting has changed.
+    """
+    manifest = record.manifest()
+    folder = CheckpointFolder(record.directory)
+    size = setup.problem.num_samples
+    resume = Resume(setup, info, folder, manifest, record.summary().get("run/status"))
+    if not setup.settings.checkpoint.is_on:
+        raise UserError(f"{resume.field} names a run without checkpoints: start a new one with checkpoint.every_s=600")
+    resume.check()
+    rule = f"names a run on {manifest.get('num_samples')} training samples: restore its data, or start a new run"
+    require(manifest.get("num_samples", size) == size, resume.field, rule, size)
+    start = resume.start
+    whence = f"epoch {start.samples / size:.3g}, checkpoint {start.number}" if start else "the start: none was saved"
+    notes = [f"resuming from {whence}"]
+    notes += [f"{key} was {old!r}, and is {new!r} from {whence}" for key, old, new in resume.changes]
+    if manifest["problem_id"] != info.problem_id:
+        notes.append("the files of the data or of the initial model were changed or copied since the run began")
+    if later := [str(each.number) for each in folder.kept() if each.number > (start.number if start else 0)]:
+        notes.append(f"the checkpoints after it are deleted: {', '.join(later)}")
+    notes += _describe_changes(resume)
+    folder.go_back(start)
+    # Drop later rows, so that the tracker gets new ones.
+    if resume.status == "diverged" or resume.steering or resume.asked:
+        Record(record.directory).rewrite([row for row in record.rows() if row["progress/sample"] <= resume.samples])
+    identity = _identify_run(resume)
+    if identity.changes and setup.settings.baseline != "none":
+        notes.append("there is no speedup, since a resume has changed the run's settings")
+    return identity, notes
+
+
+def _describe_changes(resume: Resume) -> list[str]:
+    setup = resume.setup
+    notes = []
+    if resume.start is None:
+        return []
+    if resume.moving and setup.problem.traits.is_random:
+        notes.append("in another layout, dropout and augmentation draw other random numbers")
+    if _bends_schedule(resume):
+        then = "the learning rate may jump, since the steps so far followed the earlier budget"
+        notes.append(f"algorithm/schedule follows the budget: from here on it follows the new one; {then}")
+    if resume.limits and resume.start.is_last and setup.algorithm.takes == "own":
+        notes.append("the last round or batch of the earlier budget may have been shorter than in a long run")
+    return notes
+
+
+def _bends_schedule(resume: Resume) -> bool:
+    schedule = resume.setup.algorithm.known_settings.schedule
+    return bool(resume.limits and schedule is not None and schedule.follows_budget)
+
+
+def _identify_run(resume: Resume) -> RunInfo:
+    """Return the run's identity. After a change of settings it describes the last part, and the run has no twin."""
+    manifest = resume.manifest
+    info = resume.info
+    new = [*resume.moving, *resume.steering, *(resume.limits if _bends_schedule(resume) else ())]
+    epoch = resume.samples / resume.setup.problem.num_samples
+    changes = [*manifest.get("changes", ()), *([f"at epoch {epoch:.3g}, {format_changes(new)}"] if new else [])]
+    changes = changes if resume.start else []
+    kept = {key: manifest[key] for key in ("id", "group", "problem_id", "varied")}
+    if not new and changes == manifest.get("changes", []):
+        kept |= {key: manifest[key] for key in ("name", "pair_id")}
+    elif changes:
+        kept |= {"name": f"{info.name}-{CHANGED}", "pair_id": digest([manifest["id"], changes])}
+    mixes_clocks = bool(changes) and (manifest.get("mixes_clocks", False) or manifest["kind"] != info.kind)
+    tags = [*info.tags, *([CHANGED] if changes else [])]
+    return replace(info, **kept, tags=tags, changes=changes, mixes_clocks=mixes_clocks)
+
+
+def describe_identity(info: RunInfo, setup: Setup, manifest: dict[str, Any]) -> dict[str, Any]:
+    """Return the manifest entries that describe a resumed run's identity, given the result of `prepare_resume`."""
+    found = {"name": info.name, "kind": info.kind, "clock": info.clock_kind, "pair_id": info.pair_id}
+    tags = [*dict.fromkeys([*info.tags, *(each for each in manifest["tags"][3:] if each != CHANGED)])]
+    changed: dict[str, Any] = {}
+    if info.changes or "changes" in manifest:
+        changed = {"changes": info.changes, "mixes_clocks": info.mixes_clocks}
+    if (info.num_workers, info.tags[0]) != (
+        manifest["num_workers"],
+        manifest["tags"][0],
+    ) or setup.algorithm.batch_size != manifest["config"]["algorithm"]["batch_size"]:
+        changed["was_resharded"] = True
+    return found | changed | {"num_workers": info.num_workers, "tags": tags, "step_samples": setup.update_samples}

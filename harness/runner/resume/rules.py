@@ -1,0 +1,275 @@
+"""Decides what a resumed run may change, and from which checkpoint it continues (docs/guides/checkpoints.md)."""
+
+import math
+import shlex
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, fields, is_dataclass
+from functools import cached_property
+from typing import Any
+
+from algorithms.parts.compression.compressor import Uncompressed
+from harness.core.checkpoints.folder import Checkpoint, CheckpointFolder
+from harness.errors import UserError, require
+from harness.records.canonical import differences, is_same_class, plain
+from harness.records.manifest import RunInfo
+from harness.runner.program.stream_division import divide_stream, is_divided
+from harness.runner.resume.stored_settings import KEPT, LAYOUT, Typed, has_other_rate
+from harness.runner.setup import Setup
+from harness.sampling.policies import Partitioned
+from harness.settings.folders import shown
+
+# The algorithm's settings that a resume may change, since no saved state depends on them.
+STEERING = ("learning_rate", "schedule", "max_grad_norm")
+MOVING = ("num_workers", "hardware", "kind", "algorithm._target_")
+Change = tuple[str, Any, Any]  # a setting, its earlier value and its present one
+
+
+@dataclass(frozen=True)
+class Resume:
+    """A stored run and the setup that is to continue it. The members raise a UserError if that cannot work.
+
+    Args:
+        info: the identity that the setup would have as a new run.
+    """
+
+    setup: Setup
+    info: RunInfo
+    folder: CheckpointFolder
+    manifest: Mapping[str, Any]
+    status: str | None
+
+    @property
+    def field(self) -> str:
+        """The override `resume=...` that names the run, for error messages."""
+        return f"resume={shown(self.folder.run)}"
+
+    @cached_property
+    def changes(self) -> list[Change]:
+        """All settings that differ from the stored run's. A setting that only one side has counts if it was typed."""
+        manifest = self.manifest
+        info = self.info
+        setup = self.setup
+        then = {key: manifest[key] for key in ("num_workers", "kind")} | {"hardware": manifest["tags"][1]}
+        now = {"num_workers": info.num_workers, "kind": info.kind, "hardware": setup.choices["hardware"]}
+        named = [*differences(then, now)]
+        typed = Typed(setup, manifest)
+        config = plain(info.config)
+        replaced = ("hardware.",) if then["hardware"] != now["hardware"] else ("hardware.num_workers",)
+        classes = [{"_target_": each["algorithm"].get("_target_")} for each in (manifest["config"], config)]
+        is_other = any(differences(classes[0], classes[1]))
+
+        def counts(key: str, old: Any, new: Any) -> bool:
+            if _has_setting(manifest["config"], key) and _has_setting(config, key):
+                return True
+            if is_other and key.startswith("algorithm."):  # only one of the two algorithms has this setting
+                return key.split(".")[1] not in LAYOUT and not (_is_off(old) and _is_off(new))
+            return typed.covers(key) and not _is_default(setup, key)
+
+        found = differences(manifest["config"], config)
+        left_out = ("resume", "checkpoint.resume_from", *replaced)
+        return named + [each for each in found if not each[0].startswith(left_out) and counts(*each)]
+
+    @cached_property
+    def moving(self) -> list[Change]:
+        """The changed settings that decide which rank computes what."""
+        return [each for each in self.changes if each[0] in MOVING or _find_algorithm_field(each[0]) in LAYOUT]
+
+    @cached_property
+    def steering(self) -> list[Change]:
+        """The changed settings that alter the remaining steps.
+
+        A new learning rate that only compensates for `linear_scaling` does not count.
+        """
+        found = [each for each in self.changes if _find_algorithm_field(each[0]) in STEERING[1:]]
+        if not has_other_rate(self.setup, self.manifest):
+            return found
+        own = [each for each in self.changes if each[0] in ("algorithm.learning_rate", "algorithm.linear_scaling")]
+        return [*(own or self.moving)[:1], *found]
+
+    @cached_property
+    def limits(self) -> list[Change]:
+        """The changed settings that decide the run's length."""
+        return [each for each in self.changes if each[0].startswith("budget.") and each[0] != "budget.observations"]
+
+    @cached_property
+    def budget_samples(self) -> int:
+        """The number of samples in the whole run, under the new setup."""
+        return max(1, round(self.setup.epochs * self.setup.problem.num_samples))
+
+    @cached_property
+    def asked(self) -> int | None:
+        """The checkpoint that `resume_from` asks for; None if a repeated command has gone back to it already."""
+        has_ended = self.status in ("finished", "diverged")
+        number = self.setup.settings.checkpoint.resume_from
+        then = self.manifest["config"].get("checkpoint", {})
+        return None if number == then.get("resume_from") and not (has_ended or self.steering) else number
+
+    @cached_property
+    def start(self) -> Checkpoint | None:
+        """The checkpoint to resume from; None to start from the beginning."""
+        kept = self.folder.kept()
+        budget = self.setup.settings.budget
+        size = self.setup.problem.num_samples
+        usable = [each for each in kept if not each.follows_last_step]
+        left = [
+            each
+            for each in usable
+            if each.samples < self.budget_samples and each.spent.total_s < (budget.seconds or float("inf"))
+        ]
+        if self.asked is not None:
+            listed = ", ".join(f"{each.number} (epoch {each.samples / size:.3g})" for each in left) or "it has none"
+            found = [each for each in left if each.number == self.asked]
+            require(bool(found), "checkpoint.resume_from", f"must name a checkpoint of the run: {listed}", self.asked)
+            return found[0]
+        if self.limits and kept and (kept[-1].samples >= self.budget_samples or usable[-1:] != left[-1:]):
+            key, _, new = self.limits[0]
+            done = f"{kept[-1].samples / size:.4g} epochs, {kept[-1].updates} steps and {kept[-1].spent.total_s:.4g} s"
+            fix = "raise each limit that it has reached, or set it to null"
+            raise UserError(f"{key}={new} leaves nothing to do for {self.field}, which is at {done}: {fix}")
+        finite = [each for each in left if each.is_finite or self.status != "diverged"]
+        return (finite or left)[-1] if left else None
+
+    @property
+    def samples(self) -> int:
+        """The number of samples processed before the checkpoint `start`."""
+        return self.start.samples if self.start else 0
+
+    def check(self) -> None:
+        """Refuse settings that a resume cannot change, and a run that has ended and would only repeat itself."""
+        free = [*self.moving, *self.limits]
+        for key, old, new in self.changes:
+            is_fixed = key.partition(".")[0] in KEPT or key == "weights.load"
+            is_fixed |= key == "loader.seed_by" and old is not None
+            is_free = (key, old, new) in free or _find_algorithm_field(key) in STEERING or key == "budget.observations"
+            if is_fixed and not is_free:
+                raise self._make_refusal((key, old, new), "how the run trains")
+        if self.setup.algorithm.plans_by_budget and (planned := [*self.limits, *self.steering]):
+            raise self._make_refusal(planned[0], f"the plan of algorithm={self.setup.choices['algorithm']}")
+        self._check_status()
+        if is_divided(self.setup):
+            self._check_shares()
+        if self.moving:
+            self._check_moving()
+        if self.steering:
+            self._check_steering()
+
+    def _check_status(self) -> None:
+        if self.status == "finished" and self.folder.latest() is None:
+            fix = f"start a new run with weights.load={shown(self.folder.run)}; checkpoint.keep=1 keeps a checkpoint"
+            raise UserError(f"{self.field} names a run that has finished, and has no checkpoint left: {fix}")
+        if self.status == "finished" and not self.limits and self.asked is None:
+            fix = "to make it longer, raise its budget, such as budget.epochs"
+            raise UserError(f"{self.field} names a run that has finished: {fix}")
+        if self.status == "diverged" and not (self.steering or self.moving) and self.asked is None:
+            fix = f"add algorithm.learning_rate={self.setup.algorithm.learning_rate / 4:.3g}"
+            again = f", or checkpoint.resume_from={self.start.number} to try again as it is" if self.start else ""
+            raise UserError(f"{self.field} names a run that has diverged: {fix}{again}")
+
+    def _check_shares(self) -> None:
+        """Refuse other readers of a divided stream, since the checkpoint has the position of each."""
+        changed = list(self.moving)
+        for key, old, new in self.changes:
+            if key == "loader.num_workers":
+                divisions = [divide_stream(self.setup, max(1, each or 0)) for each in (old, new)]
+                if divisions[0] != divisions[1]:
+                    changed.append((key, old, new))
+        if changed:
+            what = "who reads the stream, since each worker and loader has a position in its own share"
+            raise UserError(f"{self._make_refusal(changed[0], what)} with weights.load={shown(self.folder.run)}")
+
+    def _check_moving(self) -> None:
+        setup = self.setup
+        start = self.start
+        first = self.moving[0]
+        if not setup.algorithm.reshards or (start is not None and start.unmovable):
+            own = f"a state of its own ({', '.join(start.unmovable[:3])})" if start and start.unmovable else ""
+            other = f"algorithm={setup.choices['algorithm']} cannot take over another layout's state"
+            raise self._make_refusal(first, f"the layout, since {f'each rank has {own}' if own else other}")
+        if start is not None and start.format == 1:
+            fix = "resume it as it was until it has saved again"
+            raise self._make_refusal(first, "the layout of a checkpoint that an earlier version wrote", fix)
+        if not isinstance(setup.data.at_hand(), Partitioned):
+            raise self._make_refusal(
+                first, f"the layout, since with data={setup.choices['data']} each worker has its own samples"
+            )
+        total = self.manifest.get("step_samples") or (start.step_samples if start else None)
+        if total != setup.update_samples:
+            fix = (
+                "leave out algorithm.batch_size, which is then derived from the global batch"
+                if total
+                else "keep the setting"
+            )
+            raise self._make_refusal(("the global batch", total, setup.update_samples), "how the run trains", fix)
+
+    def _check_steering(self) -> None:
+        algorithm = self.setup.algorithm
+        first = self.steering[0]
+        if self.start is not None and self.start.format == 1 and not algorithm.uses_standard_step:
+            fix = "resume it as it was until it has saved again"
+            raise self._make_refusal(first, "the learning rates in a checkpoint that an earlier version wrote", fix)
+        options = getattr(algorithm.known_settings.schedule, "options", {})
+        fixed = [key for key in ("max_lr", "base_lr") if options.get(key) is not None]
+        if fixed and not any(_find_algorithm_field(key) == "schedule" for key, _, _ in self.steering):
+            raise self._make_refusal(
+                first, f"a learning rate that {fixed[0]} of algorithm.schedule sets", f"change {fixed[0]}"
+            )
+
+    def _make_refusal(self, change: Change, what: str, fix: str = "keep the setting") -> UserError:
+        key, old, new = change
+        return UserError(
+            f"{self.field} cannot change {what} ({key} was {old!r}, is {new!r}): {fix}, or start a new run"
+        )
+
+
+def explain_rollback(setup: Setup, folder: CheckpointFolder, diverged_at: float = math.inf) -> str:
+    """Return advice on resuming a diverged run from an earlier checkpoint; "" if it has none.
+
+    Args:
+        diverged_at: the sample count at the first loss that is not finite. Later weights may be finite, but are
+            useless.
+    """
+    kept = [each for each in folder.kept() if not each.is_last]
+    before = [each for each in kept if each.samples < diverged_at]
+    if not before or setup.algorithm.plans_by_budget:
+        return (
+            "all its checkpoints are later: raise checkpoint.keep to keep earlier ones" if kept and not before else ""
+        )
+    usual, start = (([each for each in some if each.is_finite] or some)[-1] for some in (kept, before))
+    rate = setup.algorithm.learning_rate / 4
+    command = f"{shlex.quote(f'resume={shown(folder.run)}')} algorithm.learning_rate={rate:.3g}"
+    if start is not usual:
+        command += f" checkpoint.resume_from={start.number}"
+    earlier = f" (checkpoint.resume_from={kept[0].number} goes further back)" if kept[0] is not start else ""
+    return f"to go back to epoch {start.samples / setup.problem.num_samples:.3g}, run with {command}{earlier}"
+
+
+def format_changes(changes: Sequence[Change]) -> str:
+    """Format changed settings for a message."""
+    return ", ".join(dict.fromkeys(f"{key} from {old!r} to {new!r}" for key, old, new in changes))
+
+
+def _find_algorithm_field(key: str) -> str:
+    """Return the algorithm's field that a setting belongs to; "" for a setting outside `algorithm`."""
+    return key.split(".")[1] if key.startswith("algorithm.") else ""
+
+
+def _has_setting(config: Any, key: str) -> bool:
+    name, _, rest = key.partition(".")
+    return key in config or (bool(rest) and isinstance(config.get(name), dict) and _has_setting(config[name], rest))
+
+
+def _is_off(value: Any) -> bool:
+    """Return whether a setting is turned off, so that it equals an algorithm without that setting."""
+    if value and isinstance(value, Mapping):
+        return is_same_class(value.get("_target_", ""), f"{Uncompressed.__module__}.{Uncompressed.__name__}")
+    return not value
+
+
+def _is_default(setup: Setup, key: str) -> bool:
+    """Return whether a setting has the default of its field."""
+    group, *path = key.split(".")
+    holder = getattr(setup, group, None) or getattr(setup.settings, group, None)
+    for name in path[:-1]:
+        holder = getattr(holder, name, None)
+    found = [each for each in fields(holder) if [each.name] == path[-1:]] if is_dataclass(holder) else []
+    return any(getattr(holder, each.name) == each.metadata.get("default", each.default) for each in found)

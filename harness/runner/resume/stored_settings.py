@@ -1,0 +1,233 @@
+"""Restores a resumed run's stored settings, even if defaults have changed, and keeps its global batch and rate.
+
+Only what is typed beside `resume=` counts as a change. A setting that the run's version lacked takes its default.
+"""
+
+import math
+from collections.abc import Iterator, Mapping
+from dataclasses import MISSING, fields, is_dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from omegaconf import DictConfig, OmegaConf, open_dict
+
+from harness.core.checkpoints.folder import CheckpointFolder
+from harness.errors import UserError
+from harness.records.canonical import differences, plain
+from harness.records.record import Record
+from harness.runner.build import rebuild_setup
+from harness.runner.building.checkpoint_weights import COPIES
+from harness.runner.building.default_workers import WORKERS
+from harness.runner.checks import apply_checks
+from harness.runner.checks.workers import fit_workers_to_layers
+from harness.runner.identity import identify_problem
+from harness.runner.setup import Setup
+from harness.settings.arguments import is_override
+from harness.settings.build import setting_names
+from harness.settings.folders import shown
+from harness.settings.from_environment import is_hidden, leaves
+
+# These groups keep their stored values. `algorithm` is last, since its settings may refer to the others.
+KEPT = ("problem", "timed_as", "data", "seed", "budget", "algorithm")
+LAYOUT = (  # the settings of algorithms that decide how a step is computed, but not its result
+    *("batch_size", "linear_scaling", "accumulate", "micro_batches", "bucket_bytes", "balance", "pipeline_schedule"),
+    *("mesh", "shard_size", "shard_data", "shard_frozen", "distributed_optimizer", "reshard_after_forward", "prefetch"),
+    *("context_attention", "expert_dispatch", "expert_skew", "float8_cache"),
+    *("all_reduce_gradients", "overlap_gradients"),
+    *("sequence_parallel", "tensor_overlap", "checkpointing", "checkpoint_early_stop", "fused", "attention_kernel"),
+)
+# the default of `budget.epochs` depends on these limits
+_LIMITS = ("budget.steps", "budget.tokens", "budget.seconds", "budget.until_target")
+
+
+class Typed:
+    """The settings and options that the user has typed now, but not when the run last started."""
+
+    def __init__(self, setup: Setup, manifest: Mapping[str, Any]) -> None:
+        new = [each for each in setup.invocation.arguments if each not in manifest.get("arguments", ())]
+        keys = (each.partition("=")[0].lstrip("+~").rpartition("@")[2] for each in new if is_override(each))
+        self.keys = {key.replace("/", ".") for key in keys}
+
+    def covers(self, key: str) -> bool:
+        """Return whether the user has typed this setting, a key below it, or a key above it.
+
+        Typing `algorithm=...` covers only the algorithm's class and its `LAYOUT` settings.
+        """
+        own = self.keys - {"algorithm"}
+        is_layout = key.removeprefix("algorithm.").partition(".")[0] in ("_target_", *LAYOUT)
+        return (
+            any(f"{key}.".startswith(f"{each}.") or each.startswith(f"{key}.") for each in own)
+            or ("algorithm" in self.keys and key.startswith("algorithm.") and is_layout)
+            or (key == "budget.epochs" and not own.isdisjoint(_LIMITS))
+            or "experiment" in own
+        )
+
+
+def restore_settings(config: DictConfig, setup: Setup, record: Record) -> tuple[Setup, list[str]]:
+    """Restore a resumed run's stored settings in `config`, in place. Return the unchecked setup, and notes.
+
+    Raises:
+        UserError: if the workers cannot divide the run's global batch.
+    """
+    manifest = record.manifest()
+    notes = []
+    typed = Typed(setup, manifest)
+    stored = manifest["config"]
+    if WORKERS in setup.suited:  # earlier versions added no workers for federated clients
+        config.hardware.num_workers = manifest["num_workers"]
+        setup = rebuild_setup(config, setup)
+    if _keep_gloo_(config, manifest, typed):
+        setup = rebuild_setup(config, setup)
+    setup = replace(setup, suited=dict.fromkeys(manifest.get("suited", ()), ""))
+    for group in (each for each in KEPT if each in stored and each in config):
+        component = getattr(setup.settings if group in ("seed", "budget") else setup, group)
+        for key, old, new in [*_find_untyped_changes(stored[group], config, group, component, typed)]:
+            with open_dict(config):
+                OmegaConf.update(config, key, old, merge=False)
+            setup = rebuild_setup(config, setup)
+            if key not in list_derived_settings(setup, manifest) and "algorithm" not in typed.keys:
+                notes.append(f"{key} stays {old!r} as in the run so far, though the files now say {new!r}")
+    if derived := _keep_global_batch(apply_checks(setup, [fit_workers_to_layers])[0], record, typed):
+        config.algorithm.update({key: value for key, (value, _) in derived.items()})
+        setup = rebuild_setup(config, setup)
+    setup = split_as_saved(_use_first_weights(setup, record), record)
+    return setup, [*notes, *(note for _, note in derived.values())]
+
+
+def _keep_gloo_(config: DictConfig, manifest: Mapping[str, Any], typed: Typed) -> bool:
+    """Keep a run on gloo that has used it so far, as all runs without `hardware.transport` did. Return whether it did.
+
+    Shared memory would change its speed in mid-run, and the last bits of its sums.
+    """
+    has_used_gloo = manifest["config"]["hardware"].get("transport", "gloo") == "gloo"
+    keeps = has_used_gloo and config.hardware.get("transport") == "auto" and not typed.covers("hardware.transport")
+    if keeps:
+        config.hardware.transport = "gloo"
+    return keeps
+
+
+def split_as_saved(setup: Setup, record: Record) -> Setup:
+    """Return the setup of a resumed run, with the model sharded as its last checkpoint requires."""
+    start = CheckpointFolder(record.directory).latest()
+    return replace(setup, problem=setup.problem.with_old_shards()) if start and start.format == 1 else setup
+
+
+def describe_first_weights(setup: Setup) -> dict[str, str]:
+    """Return the manifest entry that names a new run's copy of its initial weights, if a checkpoint gave them."""
+    file = setup.settings.weights.file
+    runs_dir = Path(setup.settings.runs_dir).absolute()
+    is_copy = file is not None and file.is_relative_to(runs_dir / COPIES)
+    return {"first_weights": str(file.relative_to(runs_dir))} if file and is_copy else {}
+
+
+def _use_first_weights(setup: Setup, record: Record) -> Setup:
+    """Return a setup that loads the run's own copy of its initial weights, since their source may have changed."""
+    name = record.manifest().get("first_weights")
+    settings = setup.settings
+    if not (name and settings.weights.load and (file := Path(settings.runs_dir, name).absolute()).is_file()):
+        return setup
+    settings = replace(settings, weights=replace(settings.weights, load=str(file)))
+    return replace(setup, settings=settings, problem=setup.problem.starting_from(file))
+
+
+def list_derived_settings(setup: Setup, manifest: Mapping[str, Any]) -> list[str]:
+    """Return the settings that a resume has derived or kept, and that may so differ from the command's."""
+    keys = ["algorithm.batch_size", "algorithm.learning_rate"] if manifest.get("was_resharded") else []
+    if manifest["config"].get("hardware", {}).get("transport") == "gloo":
+        keys.append("hardware.transport")
+    return [key for key in keys if key not in Typed(setup, manifest).keys]
+
+
+def _find_untyped_changes(
+    stored: Any, config: DictConfig, key: str, component: Any, typed: Typed
+) -> Iterator[tuple[str, Any, Any]]:
+    """Yield the settings under a key that differ from the stored ones although the user has not typed them."""
+    node = OmegaConf.select(config, key)
+    now = plain(OmegaConf.to_container(node, resolve=True) if OmegaConf.is_config(node) else node)
+    if not any(differences({"": stored}, {"": now})):
+        return
+    if is_dataclass(component) and isinstance(stored, dict) and isinstance(now, dict):
+        names = setting_names(type(component))
+        is_same = not any(differences({"_target_": stored.get("_target_")}, {"_target_": now.get("_target_")}))
+        if now.keys() - {"_target_"} <= names.keys() and (
+            is_same or (key == "algorithm" and "algorithm" in typed.keys)
+        ):
+            for name in (each for each in stored if each in names):
+                yield from _find_untyped_changes(
+                    stored[name], config, f"{key}.{name}", getattr(component, names[name]), typed
+                )
+            return
+    parent, _, name = key.rpartition(".")
+    written = str(OmegaConf.to_container(OmegaConf.select(config, parent) if parent else config).get(name))  # type: ignore[union-attr]
+    follows = "${" in written and any(each in written for each in ("oc.env", "hardware"))
+    follows = follows or any(is_hidden(each) for _, each in leaves(stored))  # the record hides the value
+    if not typed.covers(key) and not follows:
+        yield key, stored, now
+
+
+def _keep_global_batch(setup: Setup, record: Record, typed: Typed) -> dict[str, tuple[Any, str]]:
+    """Return the batch size and learning rate that keep the steps the same in a new layout, each with a note."""
+    manifest = record.manifest()
+    algorithm = setup.algorithm
+    found = {}
+    then = manifest["config"]["algorithm"]
+    latest = CheckpointFolder(record.directory).latest()
+    is_moved = manifest["num_workers"] != setup.num_workers or any(each.startswith("algorithm") for each in typed.keys)
+    if not (algorithm.reshards and is_moved) or (latest and (latest.unmovable or latest.format == 1)):
+        return {}
+    total = manifest.get("step_samples") or (latest.step_samples if latest else 0)
+    if total and "algorithm.batch_size" not in typed.keys and (now := setup.update_samples) != total:
+        batches = now // (algorithm.batch_size or setup.problem.num_samples)
+        if total % batches:
+            fitting = ", ".join(str(each) for each in range(1, min(total, 4 * batches) + 1) if total % each == 0)
+            keeps = f"resume={shown(record.directory)} keeps the global batch of {total} samples"
+            raise UserError(f"{keeps}, which {batches} data parallel workers cannot divide: use {fitting} of them")
+        size = total // batches
+        found["batch_size"] = size, f"algorithm.batch_size is {size}, so that the global batch stays {total}"
+    rate = compute_applied_rate(then, manifest["num_workers"])
+    factor = compute_applied_rate(_describe_scaling(setup, 1.0), setup.num_workers)
+    is_free = not any(key.endswith("learning_rate") for key in typed.keys)
+    if is_free and _find_scaling_factor(then, manifest["num_workers"]) != factor:
+        note = f"algorithm.learning_rate is {rate / factor:g}, so that with linear_scaling the rate stays {rate:g}"
+        found["learning_rate"] = rate / factor, note
+    return found
+
+
+def compute_applied_rate(algorithm: Mapping[str, Any], num_workers: int) -> float:
+    """Return the base learning rate after `linear_scaling`, given the settings of an algorithm."""
+    return float(algorithm["learning_rate"]) * _find_scaling_factor(algorithm, num_workers)
+
+
+def has_other_rate(setup: Setup, manifest: Mapping[str, Any]) -> bool:
+    """Return whether a setup trains at another learning rate than a stored run."""
+    now = compute_applied_rate(_describe_scaling(setup, setup.algorithm.learning_rate), setup.num_workers)
+    return not math.isclose(
+        now, compute_applied_rate(manifest["config"]["algorithm"], manifest["num_workers"]), rel_tol=1e-12
+    )
+
+
+def _describe_scaling(setup: Setup, learning_rate: float) -> dict[str, Any]:
+    return {"learning_rate": learning_rate, "linear_scaling": setup.algorithm.known_settings.linear_scaling}
+
+
+def _find_scaling_factor(algorithm: Mapping[str, Any], num_workers: int) -> int:
+    return num_workers if algorithm.get("linear_scaling") else 1
+
+
+def keep_earlier_values_(config: DictConfig, setup: Setup, record: Record) -> bool:
+    """Set fields that the stored run's version lacked to their old behaviour. Return whether any was set.
+
+    This is needed only if the problem's id differs, as when a BOS token now precedes each document.
+    """
+    manifest = record.manifest()
+    earlier = {each.name: each.metadata.get("earlier", MISSING) for each in fields(setup.problem)}
+    lacking = {
+        key: value
+        for key, value in earlier.items()
+        if value is not MISSING and key not in manifest["config"]["problem"]
+    }
+    if not lacking or manifest["problem_id"] == identify_problem(setup):
+        return False
+    with open_dict(config):
+        config.problem.update(lacking)
+    return True
