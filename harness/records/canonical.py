@@ -63,6 +63,11 @@ def is_same_class(first: str, second: str) -> bool:
     return current_name(first) == current_name(second)
 
 
+def update_class_name(path: str) -> str:
+    """Return today's name of a stored `_target_`. A user's module keeps its name, even if ours had it once."""
+    return current_name(path) if path.startswith("harness.") else path
+
+
 def may_lack_setting(cls: type, key: str, value: Any) -> bool:
     """Return whether a user's copy of an algorithm may lack a setting that its YAML file has gained since."""
     return not is_ours(cls.__module__) and is_added_default(key, value)
