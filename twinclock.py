@@ -22,7 +22,7 @@ if TYPE_CHECKING:  # for editors and type checkers
     from algorithms.parts.compression.compressor import Compression, LossyCompressor
     from algorithms.parts.mixing.matrices import Mixing
     from algorithms.parts.mixing.neighbours import Neighbours
-    from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
+    from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer, PlainSGD
     from algorithms.parts.optimizers.schedules import Schedule
     from algorithms.parts.replica.data_parallel import DataParallel
     from algorithms.parts.replica.outer import OuterAlgorithm
@@ -52,8 +52,10 @@ if TYPE_CHECKING:  # for editors and type checkers
     from harness.problems.batch import Samples
     from harness.problems.built_in.mlp import DigitsMLP
     from harness.problems.layered import Layered
+    from harness.problems.recipe import Recipe
     from harness.records.tracker import Tracker
     from harness.rules import Count, Fraction, Natural, NonNegative, Positive, optional
+    from harness.sampling.splits import Split
 
 _NAMES = {
     "algorithms.base": ("Algorithm", "Axis", "KnownSettings", "Preflight"),
@@ -62,7 +64,7 @@ _NAMES = {
     "algorithms.parts.compression.compressor": ("Compression", "LossyCompressor"),
     "algorithms.parts.mixing.matrices": ("Mixing",),
     "algorithms.parts.mixing.neighbours": ("Neighbours",),
-    "algorithms.parts.optimizers.built_in": ("FlatOptimizer", "Optimizer"),
+    "algorithms.parts.optimizers.built_in": ("FlatOptimizer", "Optimizer", "PlainSGD"),
     "algorithms.parts.optimizers.schedules": ("Schedule",),
     "algorithms.parts.replica.data_parallel": ("DataParallel",),
     "algorithms.parts.replica.outer": ("OuterAlgorithm",),
@@ -92,8 +94,10 @@ _NAMES = {
     "harness.problems.batch": ("Samples",),
     "harness.problems.layered": ("Layered",),
     "harness.problems.built_in.mlp": ("DigitsMLP",),
+    "harness.problems.recipe": ("Recipe",),
     "harness.records.tracker": ("Tracker",),
     "harness.rules": ("Count", "Fraction", "Natural", "NonNegative", "Positive", "optional"),
+    "harness.sampling.splits": ("Split",),
 }
 _DEFINED_AS = {"PlotAxis": "Axis"}  # `Axis` here is an axis of the mesh of workers
 _MODULES = {name: module for module, names in _NAMES.items() for name in names}

@@ -51,6 +51,11 @@ class FedBuff(WithClients):
     buffer_size: Count
     staleness_exponent: NonNegative
 
+    @property
+    @override
+    def clients_per_update(self) -> int:
+        return self.buffer_size
+
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         super().preflight(problem, num_workers, epochs)

@@ -73,6 +73,11 @@ class Federated(WithClients):
     def wanted_workers(self) -> int | None:
         return None if self.queue_clients else self.sampled
 
+    @property
+    @override
+    def clients_per_update(self) -> int:
+        return self.sampled
+
     def sample(self, available: np.ndarray, number: int, seed: int) -> list[int]:
         """Return the clients that take part in a round, at least one.
 

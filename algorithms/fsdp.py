@@ -22,7 +22,7 @@ keep fewer rows or none. A single worker sends nothing. `parts/fsdp/blocks.py` c
 # mypy does not see that `optional` settings are keyword-only, so that required ones may follow them.
 # mypy: disable-error-code="misc"
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal
 
 from typing_extensions import override
@@ -95,15 +95,22 @@ class FSDP(FSDPSettings, ParallelizedAlgorithm, Replicated):
         linear_scaling: whether to multiply the learning rate by the number of workers.
         optimizer: updates the parameters that a worker holds.
         schedule: the learning rate schedule.
+        min_block_parameters: smaller blocks are gathered together, once a step, as by torch's
+            `size_based_auto_wrap_policy`.
     """
 
     optimizer: Optimizer
     schedule: Schedule
+    min_block_parameters: Natural = optional(0)
 
     @property
     @override
     def is_sgd(self) -> bool:  # type: ignore[override]
         return self.param_dtype is None and self.reduce_dtype is None and not self.float8
+
+    @override
+    def describe_split(self, num_workers: int) -> Parallelism:
+        return replace(super().describe_split(num_workers), min_block_parameters=self.min_block_parameters)
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:

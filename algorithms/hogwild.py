@@ -5,7 +5,7 @@
 No lock is ever taken; where samples are sparse, workers seldom touch the same coordinate. Locks of all kinds, replicas
 and rounded models are options (see `SharedModelAlgorithm`), so that the costs that Hogwild! avoids can be
 measured. Deviations: samples come from a shuffled queue instead of with replacement, and the learning rate is constant
-unless `schedule` changes it.
+unless `schedule` changes it. With another `optimizer`, such as Adagrad, the workers share its state too.
 
 On GPUs the model is in the host's shared memory. A worker copies it to its GPU, computes a gradient there, and copies
 the gradient back for the CPU to subtract.
@@ -16,7 +16,17 @@ from typing import ClassVar
 
 from typing_extensions import override
 
-from twinclock import GradientAlgorithm, Problem, SharedModelAlgorithm, SharedReplica, Worker
+from twinclock import (
+    GradientAlgorithm,
+    Optimizer,
+    PlainSGD,
+    Preflight,
+    Problem,
+    SharedModelAlgorithm,
+    SharedReplica,
+    Worker,
+    optional,
+)
 
 
 @dataclass(frozen=True)
@@ -28,11 +38,14 @@ class Hogwild(SharedModelAlgorithm, GradientAlgorithm):
     uses_standard_step: ClassVar[bool] = True
     supports_sparse_gradients: ClassVar[bool] = True  # `gradient` has only the used rows of a sparse embedding
 
+    optimizer: Optimizer = optional(PlainSGD(weight_decay=0.0))
+
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         if self.releases_gil(problem):  # the same loop in native code, which touches only the nonzeros of each sample
             return self.train_by_kernel(worker, problem)
         replica = SharedReplica(self, worker, problem)
+        replica.share_optimizer()
         gradient, _ = replica.gradient()  # every backward pass fills this vector
         for batch in replica.batches():
             learning_rate = self.step(worker)
@@ -40,13 +53,21 @@ class Hogwild(SharedModelAlgorithm, GradientAlgorithm):
                 replica.pull()
                 replica.backward(batch)
                 self.clip_(gradient)
-                replica.add_(gradient, alpha=-learning_rate)
+                if self.optimizer.is_plain:
+                    replica.add_(gradient, alpha=-learning_rate)
+                else:
+                    replica.update_(learning_rate)
             gradient.zero_()
             replica.observe(batch)
 
     @override
+    def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
+        self.check_optimizer(self.optimizer)
+        return super().preflight(problem, num_workers, epochs)
+
+    @override
     def releases_gil(self, problem: Problem) -> bool:
-        return not self.needs_autograd and super().releases_gil(problem)
+        return self.optimizer.is_plain and not self.needs_autograd and super().releases_gil(problem)
 
     @override
     def warm_up(self, problem: Problem) -> None:

@@ -11,6 +11,7 @@ linear_scaling: false  # multiply the learning rate by the number of workers: th
 reshard_after_forward: true  # free each layer after its forward pass, and gather it again for the backward pass; false gathers it once a step
 shard_size: 0  # HSDP: shard the model within groups of this many neighbouring ranks, and replicate it across groups; 0: all workers
 prefetch: 0  # number of layers to all-gather in advance; 0: torch's default prefetching
+min_block_parameters: 0  # blocks with fewer parameters are gathered together, once a step, and stay gathered during it
 checkpointing: false  # activation checkpointing: true recomputes each block in the backward pass; selective keeps attention and every second matmul; attention recomputes only attention
 checkpoint_early_stop: true  # stop recomputing a block once the backward pass has all that it needs
 param_dtype: null  # mixed precision: dtype of gathered parameters and of their computation, such as bfloat16; null: problem.dtype

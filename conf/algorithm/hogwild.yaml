@@ -1,5 +1,6 @@
 # Hogwild!: lock-free SGD of all workers on one shared model (Niu et al., NIPS 2011).
 defaults:
+  - optimizer: sgd
   - schedule: constant
   - _self_
 

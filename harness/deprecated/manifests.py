@@ -17,6 +17,7 @@ ADDED: dict[str, dict[str, Any]] = {
 }
 _INNER = {"inner": {"_target_": "algorithms.parts.replica.inner.SingleWorker"}}
 _CONSTANT = {"_target_": "algorithms.parts.optimizers.schedules.Constant", "warmup_epochs": 0.0, "warmup_start": 0.1}
+_PLAIN_SGD = {"_target_": "algorithms.parts.optimizers.built_in.PlainSGD", "weight_decay": 0.0, "groups": []}
 _FLOAT8: dict[str, Any] = {"float8": False, "float8_skip": []}
 _EXPERTS = {"expert_dispatch": "per_token", "expert_skew": 1.0}
 _IN_A_MESH = {"context_attention": "ring", "float8_cache": False, "shard_size": 0, "prefetch": 0} | _EXPERTS | _FLOAT8
@@ -25,7 +26,8 @@ _IN_A_MESH |= {"all_reduce_gradients": False, "overlap_gradients": False}
 _CHECKPOINTING = {"checkpointing": False, "checkpoint_early_stop": True}
 ADDED_TO_ALGORITHM: dict[str, dict[str, Any]] = {
     "algorithms.ddp.DDP": _FLOAT8,
-    "algorithms.fsdp.FSDP": _FLOAT8,
+    "algorithms.fsdp.FSDP": _FLOAT8 | {"min_block_parameters": 0},
+    "algorithms.hogwild.Hogwild": {"optimizer": _PLAIN_SGD},
     "algorithms.inner.InnerFSDP": _FLOAT8,
     "algorithms.inner.InnerParallel3D": _IN_A_MESH,
     "algorithms.ad_psgd.ADPSGD": _INNER | {"schedule": _CONSTANT},

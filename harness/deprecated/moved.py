@@ -750,6 +750,7 @@ MOVED = {
     "harness.runner.budget": "harness.budget",
     "harness.runner.budget:growing": "harness.budget:space_geometrically",
     "harness.runner.budget_check": "harness.runner.checks.budget",
+    "harness.runner.building.default_workers:WORKERS": "harness.runner.settings:WORKERS",
     "harness.runner.calibrating": "harness.calibration.in_use",
     "harness.runner.cancelling": "harness.runner.evaluation.cancelling",
     "harness.runner.carried": "harness.runner.resume.counts",

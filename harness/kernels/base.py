@@ -43,6 +43,7 @@ class Kernel(ABC):
         relative_cost: time per parameter in cache, in nonzeros of `SparseLinearKernel`
             (experiments/benchmarks/relative_costs.py).
         relative_sample_cost: extra time per sample, compared with that kernel, in its nonzeros.
+        scratch_bytes: the size of `Step.scratch`, for an update whose `read` finds more than one number.
         block: the number of contiguous parameters that form a coordinate.
         rows_name: what its samples are: rows, columns, ...
         model_name: what its model is, if it is not the run's model.
@@ -55,6 +56,7 @@ class Kernel(ABC):
     adds_beyond_model: ClassVar[bool] = False
     relative_cost: float = 1.0
     relative_sample_cost: float = 0.0
+    scratch_bytes: int = 0
     block: int = 1
 
     @property
@@ -125,11 +127,12 @@ class Kernel(ABC):
             salt: the start of the sequence of random numbers, < 2^63; n of them are used.
         """
         access = access or Access()
+        scratch = np.empty(self.scratch_bytes, np.uint8) if self.scratch_bytes else None
         (run if self.is_cached else run_uncached)(
             self.native(),
             native_model(model),
             samples.numpy(),
-            native_step(learning_rate, access),
+            native_step(learning_rate, access, 0 if scratch is None else scratch.ctypes.data),
             np.uint64(salt),
             access.code,
             access.words.numpy() if access.code > ATOMIC or access.delay_s else None,
@@ -173,6 +176,6 @@ def native_model(model: Model) -> np.ndarray | Hot:
     return model.numpy()
 
 
-def native_step(learning_rate: float, access: Access) -> Step:
+def native_step(learning_rate: float, access: Access, scratch: int = 0) -> Step:
     """Return the settings of a chunk in the form that compiled code takes."""
-    return Step(float(learning_rate), access.locking == "atomic", float(access.quantum))
+    return Step(float(learning_rate), access.locking == "atomic", float(access.quantum), scratch)

@@ -112,7 +112,7 @@ def predictions(rows: torch.Tensor, weights: torch.Tensor, width: int) -> torch.
 def _predict(indices: np.ndarray, weights: np.ndarray, width: int, out: np.ndarray) -> None:
     for sample in range(len(out)):
         first, second = _blocks(indices, np.uint64(width), sample)
-        out[sample] = _dot(weights, first, second, np.uint64(width), weights.dtype.type(0), _NUMBERS)
+        out[sample] = dot_rows(weights, first, second, np.uint64(width), weights.dtype.type(0), _NUMBERS)
 
 
 @inlined
@@ -125,7 +125,8 @@ def _blocks(indices: np.ndarray, width: int, sample: int) -> tuple[int, int]:
 
 
 @njit(**INLINE, fastmath={"reassoc"})  # lets the compiler sum with vector instructions
-def _dot(weights: Any, first: int, second: int, width: int, zero: float, step: Step) -> float:
+def dot_rows(weights: Any, first: int, second: int, width: int, zero: float, step: Step) -> float:
+    """Return the dot product of the rows of a model that begin at two positions, with the dtype of `zero`."""
     total = zero
     for k in range(width):
         total += load(weights, first + k, step) * load(weights, second + k, step)
@@ -150,7 +151,7 @@ def _ask_nothing(kernel, weights, sample):
 def _error(kernel, weights, sample, step):
     width = np.uint64(kernel.width)
     first, second = _blocks(kernel.indices, width, sample)
-    return _dot(weights, first, second, width, kernel.values.dtype.type(0), step) - kernel.values[sample]
+    return dot_rows(weights, first, second, width, kernel.values.dtype.type(0), step) - kernel.values[sample]
 
 
 def _descend(kernel, weights, sample, slope, step, salt):

@@ -2,7 +2,8 @@
 
 A kernel is data (rows, labels, ...) and an update in two steps, so that the simulator can let time pass between them:
 
-    read      computes from the current model all that the gradient needs: one number, the slope
+    read      computes from the current model all that the gradient needs: one number, the slope (more go into
+              `Step.scratch`)
     write     adds the resulting changes to the model, which may have changed since
     prefetch  prefetches the rows of a sample that will be visited soon; it has no effect on results
 

@@ -149,3 +149,13 @@ def wait_a_little(turn: int) -> None:
         _pause()
     else:
         yield_cpu()
+
+
+@intrinsic
+def as_pointer(typing_context: Any, address: Any) -> Any:
+    """Return an address as a pointer, from which `numba.carray` makes an array."""
+
+    def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+        return builder.inttoptr(arguments[0], cgutils.voidptr_t)
+
+    return types.voidptr(address), generate

@@ -23,11 +23,16 @@ _SLOT = np.empty(0, np.int32)
 
 
 class Step(NamedTuple):
-    """The settings that all updates of a chunk share."""
+    """The settings that all updates of a chunk share.
+
+    Args:
+        scratch: the address of the worker's own `Kernel.scratch_bytes`, which last from a `read` to its `write`.
+    """
 
     learning_rate: float
     atomic: bool
     quantum: float
+    scratch: int = 0
 
 
 class Hot(NamedTuple):

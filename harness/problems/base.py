@@ -29,11 +29,12 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
-from dataclasses import dataclass, fields, is_dataclass, replace
+from dataclasses import KW_ONLY, dataclass, fields, is_dataclass, replace
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
 
+import numpy as np
 import torch
 from torch import nn
 
@@ -47,7 +48,8 @@ from harness.kernels.base import Kernel
 from harness.problems.batch import Batch, Layout, Samples, read_rows
 from harness.problems.dry_runs import choose_dry_run_mode, dry_run_model, on_dry_run_device
 from harness.problems.on_meta import ModelFacts, examine
-from harness.rules import Component, Count, Positive
+from harness.problems.recipe import Recipe
+from harness.rules import Component, Count, Positive, optional
 from harness.state.building import building_unwatched, seeded_and_watched
 from harness.state.pretrained import tokenizer_beside
 from harness.state.random_streams import RandomStream, forked_generators
@@ -74,6 +76,7 @@ class Problem(Component, ABC):
         minibatch_size: a good minibatch size; the default of `algorithm.batch_size` for batched algorithms.
         minibatch_learning_rate: a good learning rate of sequential SGD with such minibatches.
         target_loss: the default of `target.loss`.
+        recipe: how all algorithms get their defaults; None if they take the values above as they are.
     """
 
     loss_reads: ClassVar[tuple[str, ...]] = ()  # names of the cached tensors that `loss` reads; `to` moves them
@@ -91,6 +94,8 @@ class Problem(Component, ABC):
     minibatch_size: Count
     minibatch_learning_rate: Positive
     target_loss: float | None
+    _: KW_ONLY
+    recipe: Recipe | None = optional(None)
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
@@ -233,6 +238,9 @@ class Problem(Component, ABC):
 
     def prepare_for_use_(self, model: nn.Module) -> None:
         """Undo settings of a trained model that only suit training, before it is saved or handed to the user."""
+
+    def export_model(self, model: nn.Module, folder: Path) -> None:
+        """Write further files of the final model into the run's folder, in formats that other programs read."""
 
     def tokenizer_to_save(self, model: nn.Module) -> Any:
         """Return the tokenizer whose `save_pretrained` is called with the run's folder, or None."""
@@ -379,6 +387,11 @@ class Problem(Component, ABC):
     @cached_property
     def labels(self) -> torch.Tensor | None:
         """The labels of all training samples, shape (samples,), by which data can be split unevenly; None if none."""
+        return None
+
+    @cached_property
+    def user_of_sample(self) -> np.ndarray | None:
+        """The user that each training sample comes from, as numbers or texts, shape (samples,); None if unknown."""
         return None
 
     @cached_property

@@ -15,6 +15,7 @@ from harness.state.weights import file_in, files_of
 from harness.target import Target
 
 EvaluateOn = Literal["auto", "workers", "main"]
+WORKERS = "hardware.num_workers"
 
 
 @dataclass(frozen=True)

@@ -3,6 +3,7 @@
     sharded    equal parts, drawn at random: all workers see the same distribution
     by_label   a few shards of the samples sorted by label: workers see different labels
     dirichlet  every label divided at random, less equally the smaller `alpha` is
+    by_user    whole users of the data, or the parts of a partition of your own
 
 A worker goes through its own samples again and again, in a fresh permutation every time, which depends on the seed, the
 rank and the number of the pass. All workers share one budget: synchronous workers take equal batches, however many
@@ -52,7 +53,7 @@ class LocalData(DataPolicy):
             UserError: if a worker gets none, or the rule needs labels that the problem lacks.
         """
         self.rule.check_labels(problem, "data", "data=sharded")
-        parts = [np.sort(part) for part in self.rule.split(problem, num_workers, seed)]
+        parts = [np.sort(part) for part in self.rule.make_parts(problem, num_workers, seed)]
         for rank, part in enumerate(parts):
             if not len(part):
                 raise UserError(
@@ -120,3 +121,17 @@ class Dirichlet(LocalData):
     def remedy(self) -> str:  # type: ignore[override]
         alpha = max(1, 10 * self.alpha)
         return f"set data.alpha={alpha:g}, take another seed, or use fewer workers (hardware.num_workers)"
+
+
+@dataclass(frozen=True)
+class ByPartition(LocalData):
+    """Every worker has one part of a partition."""
+
+    option: ClassVar[str] = "data.partition"
+
+    partition: Split
+
+    @property
+    @override
+    def rule(self) -> Split:
+        return self.partition

@@ -5,11 +5,13 @@ ByLabel    samples sorted by label and cut into shards, of which every part has 
            section 3)
 Dirichlet  every label's samples are divided in proportions drawn from Dirichlet(alpha) (Yurochkin et al., ICML 2019;
            Hsu, Qi and Brown, arXiv:1909.06335): the smaller alpha, the fewer labels a part has
+ByUser     every user of the data is in one part, as in LEAF (Caldas et al., arXiv:1812.01097)
 
 The parts belong to federated clients (`algorithm/partition`) or to workers with data of their own
 (`local_policies.py`).
 """
 
+import heapq
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
 from typing import ClassVar
@@ -17,7 +19,7 @@ from typing import ClassVar
 import numpy as np
 from typing_extensions import override
 
-from harness.errors import UserError
+from harness.errors import UserError, require
 from harness.problems.base import Problem
 from harness.rules import Component, Count, Positive
 
@@ -26,9 +28,9 @@ _STREAM = 7_368_787  # a salt that separates this random stream from others with
 
 @dataclass(frozen=True)
 class Split(Component, ABC):
-    """A rule that assigns every sample to one part."""
+    """A partition: a rule that assigns samples to federated clients or to workers. A subclass needs only `split`."""
 
-    option: ClassVar[str]  # the option's name, as the user types it
+    option: ClassVar[str] = "<yours>"  # the option's name, as the user types it
 
     def check_labels(self, problem: Problem, group: str, instead: str) -> None:
         """Refuse a problem without labels if the rule needs them.
@@ -43,7 +45,25 @@ class Split(Component, ABC):
 
     @abstractmethod
     def split(self, problem: Problem, num_parts: int, seed: int) -> list[np.ndarray]:
-        """Return the samples of every part, int32. Every sample is in exactly one."""
+        """Return the indices of the samples of every part. Equal arguments must give equal parts."""
+
+    def make_parts(self, problem: Problem, num_parts: int, seed: int) -> list[np.ndarray]:
+        """Return the result of `split` as int32 arrays.
+
+        Raises:
+            UserError: if it is not `num_parts` lists of indices into the training set.
+        """
+        parts = [np.asarray(part) for part in self.split(problem, num_parts, seed)]
+        name = f"{type(self).__name__}.split"
+        require(len(parts) == num_parts, name, f"must return {num_parts} parts", len(parts))
+        for part in (each for each in parts if each.size):
+            are_indices = (
+                part.ndim == 1 and part.dtype.kind in "iu" and 0 <= part.min() <= part.max() < problem.num_samples
+            )
+            rule = f"must return lists of integers from 0 to {problem.num_samples - 1}"
+            require(are_indices, name, rule, part)
+        require(any(part.size for part in parts), name, "must return some samples", 0)
+        return [part.astype(np.int32, copy=False) for part in parts]
 
 
 @dataclass(frozen=True)
@@ -115,6 +135,33 @@ class Dirichlet(Labelled):
             for part, samples in zip(parts, np.split(own, np.round(ends).astype(int)), strict=True):
                 part.append(samples)
         return [np.concatenate(part) for part in parts]
+
+
+@dataclass(frozen=True)
+class ByUser(Split):
+    """Each user's samples stay together. With fewer parts than users, the smallest part takes the next largest user."""
+
+    option: ClassVar[str] = "by_user"
+
+    @override
+    def check_labels(self, problem: Problem, group: str, instead: str) -> None:
+        if problem.user_of_sample is None:
+            fix = f"set problem.user in problem=table or custom, or use {instead}"
+            raise UserError(f"{group}=by_user needs the user of every sample, which this problem lacks: {fix}")
+
+    @override
+    def split(self, problem: Problem, num_parts: int, seed: int) -> list[np.ndarray]:
+        assert problem.user_of_sample is not None
+        _, users, sizes = np.unique(problem.user_of_sample, return_inverse=True, return_counts=True)
+        loads = [(0, part) for part in range(num_parts)]
+        part_of_user = np.empty(len(sizes), np.int64)
+        numbers = _random(seed).permutation(num_parts)  # so that a client's number says nothing about its size
+        for user in np.argsort(-sizes, kind="stable"):
+            load, part = loads[0]
+            part_of_user[user] = numbers[part]
+            heapq.heapreplace(loads, (load + sizes[user], part))
+        parts = part_of_user[users]
+        return np.split(np.argsort(parts, kind="stable"), np.bincount(parts, minlength=num_parts).cumsum()[:-1])
 
 
 def _random(seed: int) -> np.random.Generator:

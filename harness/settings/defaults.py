@@ -38,7 +38,7 @@ class Defaults:
     def has(self, key: str) -> bool:
         """Return whether a setting is as one of our files has it, and the user has not chosen it."""
         value = written(self.config, key)
-        return self._may_change and value is not ABSENT and not self.is_chosen(key) and value == self._in_our_file(key)
+        return self.may_change and value is not ABSENT and not self.is_chosen(key) and value == self._in_our_file(key)
 
     def is_chosen(self, key: str) -> bool:
         """Return whether the command line or a user's file names a setting, or one that the setting refers to."""
@@ -60,10 +60,10 @@ class Defaults:
     @cached_property
     def _chosen(self) -> set[str]:
         typed = (each.partition("=")[0].lstrip("+~").replace("/", ".") for each in self._invocation.overrides)
-        return {*typed, *self._kept, *(find_written_settings(self._invocation) if self._may_change else ())}
+        return {*typed, *self._kept, *(find_written_settings(self._invocation) if self.may_change else ())}
 
     @cached_property
-    def _may_change(self) -> bool:
+    def may_change(self) -> bool:
         """Whether the user's choices are known, and the run is no job of a sweep that an earlier version began."""
         hydra = self._invocation.hydra
         if self._invocation.is_job and hydra.sweeper.get("resume"):

@@ -36,6 +36,7 @@ TINY = {  # Each has about 50 training samples, and `train/loss` covers all of t
         "minibatch_learning_rate": 0.2,
     },
     "digits_mlp": {"test_fraction": 0.97, "hidden_sizes": "[12,12,12]"},
+    "mnist1d": {"samples": 53, "test_samples": 10, "channels": 4, "minibatch_learning_rate": 0.01},
     "cnn": IMAGES | {"channels": 2, "hidden": 12, "minibatch_learning_rate": 0.05},
     "resnet20": IMAGES | {"channels": 2, "blocks": 1, "groups": 2, "minibatch_learning_rate": 0.05},
     "transformer": {"synthetic_characters": 480, "width": 16, "hidden": 16, "context": 8, "heads": 4},
@@ -49,6 +50,8 @@ PROBLEMS_OF = {  # for algorithms that train only some problems
     "dual_coordinate_descent": ("logistic_regression", "svm"),
 }
 LEFT_OUT = ("custom", "huggingface", "sized")  # these problems are a user's code, files or measurements
+LEFT_OUT += ("a9a", "cifar10", "fashion_mnist", "mnist", "mnist1d_published", "movielens", "rcv1", "shakespeare")
+LEFT_OUT += ("word2vec",)  # each variant of its kernel would be compiled for one run
 ALWAYS = {  # The defaults of these settings suit larger runs.
     "period": (1, 2, 3, 5),
     "num_clients": (4, 7),
@@ -328,6 +331,8 @@ def _draw_data(dice: Dice, settings: Settings) -> Settings:
     fitting = [each for each in options if is_native or not each.endswith("_per_node")]
     if settings["problem"] in UNLABELLED:
         fitting = [each for each in fitting if each not in ("by_label", "dirichlet")]
+    if settings["problem"] != "matrix_completion":
+        fitting.remove("by_user")
     data = dice.pick_fitting("data", options, ["partitioned"] if takes == "own" else fitting)
     return {"data": data} | _draw_fields(dice, "data", data, "data", 0.15)
 

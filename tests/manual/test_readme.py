@@ -13,7 +13,7 @@ from experiments.manual.examples import examples
 README = page("README.md")
 SELDOM = "budget.observations=4"  # to evaluate a model takes longer than to train it
 LITTLE = [SELDOM, "budget.epochs=0.2", "tracking=files", "baseline=none"]  # other tests have a baseline
-FIRST = "algorithm=hogwild hardware=numa2"
+FIRST = "algorithm=hogwild hardware=numa2 problem=word2vec"
 
 
 def test_first_command_prints_the_lines_that_the_readme_shows(tmp_path):

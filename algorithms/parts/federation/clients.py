@@ -86,6 +86,11 @@ class WithClients(GradientAlgorithm, ABC):
         return None
 
     @property
+    def clients_per_update(self) -> int:
+        """The number of clients whose changes the server averages in one step."""
+        return 1
+
+    @property
     def compressor(self) -> Compressor:
         """The compressor of clients' messages.
 
@@ -121,7 +126,7 @@ class Clients:
         self._algorithm = algorithm
         self._worker = worker
         self._problem = problem
-        self._parts = algorithm.partition.split(problem, algorithm.num_clients, worker.seed)
+        self._parts = algorithm.partition.make_parts(problem, algorithm.num_clients, worker.seed)
         self.sizes = np.array([len(part) for part in self._parts])
         self.owners = np.flatnonzero(self.sizes)
         self.timetable = algorithm.availability.timetable(algorithm.num_clients, worker.seed)

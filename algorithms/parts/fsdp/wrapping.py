@@ -53,6 +53,7 @@ class Sharding:
         expert_mesh: the ranks that shard each expert under expert parallelism; `mesh` itself if they are the same
             ranks.
         prefetch: the number of blocks that are gathered ahead of the running one; 0 for torch's default.
+        min_block_parameters: blocks with fewer parameters are gathered with the root.
     """
 
     mesh: DeviceMesh
@@ -63,6 +64,7 @@ class Sharding:
     master_dtype: torch.dtype | None = None
     expert_mesh: DeviceMesh | None = None
     prefetch: int = 0
+    min_block_parameters: int = 0
 
     def with_experts_on(self, replicas: dist.ProcessGroup) -> "Sharding":
         """Return a copy whose experts are sharded among `replicas`, the workers that hold the same experts."""
@@ -78,6 +80,7 @@ class Sharding:
         }
         self._prepare_(root, replicated)
         sharded = [block for block in find_untied_blocks(blocks, root) if not replicated.issuperset(block.parameters())]
+        sharded = [block for block in sharded if sum(map(torch.numel, block.parameters())) >= self.min_block_parameters]
         for module in [*sharded, root]:
             module.register_forward_hook(_anchored if self.paths_differ else _without_views, with_kwargs=True)
             options: dict[str, Any] = {

@@ -65,6 +65,7 @@ class Parallelism:
     shard_frozen: bool = False
     reshard_after_forward: bool = True
     prefetch: int = 0
+    min_block_parameters: int = 0
     param_dtype: str | None = None
     reduce_dtype: str | None = None
 

@@ -32,6 +32,7 @@ def plan_sharding(
         policy=policy,
         master_dtype=master_dtype,
         prefetch=settings.prefetch,
+        min_block_parameters=settings.min_block_parameters,
     )
     return sharding.with_experts_on(experts.replicas) if experts else sharding
 

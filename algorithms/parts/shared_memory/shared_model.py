@@ -12,6 +12,7 @@ from typing_extensions import override
 
 from algorithms.base import Algorithm, Preflight, Takes
 from algorithms.flat import flat_parameters
+from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
 from algorithms.parts.shared_memory.kernel_loop import run_kernel
 from algorithms.parts.shared_memory.layout import Layout, LayoutName, find_hot_coordinates, laid_out, parameters_of
@@ -25,6 +26,7 @@ from algorithms.parts.shared_memory.replicas import (
     Sharing,
     as_it_is,
 )
+from algorithms.parts.shared_memory.shared_optimizer import check_shareable
 from harness.core.worker import Worker
 from harness.errors import UserError, require
 from harness.kernels.access import Access, Locking, lock_words, open_mutex
@@ -134,6 +136,11 @@ class SharedModelAlgorithm(Algorithm):
         if self.sharing == "shared":
             found |= dict.fromkeys(("merge", "merge_every"), sharing)
         return found if self.sharing == "hot_replica" else found | {"hot_coordinates": sharing}
+
+    def check_optimizer(self, optimizer: Optimizer) -> None:
+        """Refuse an optimizer that `SharedReplica.share_optimizer` cannot take."""
+        if not optimizer.is_plain:
+            check_shareable(optimizer)
 
     def train_by_kernel(self, worker: Worker, problem: Problem) -> None:
         """Take a step for each sample in the problem's native kernel, until the budget is spent.

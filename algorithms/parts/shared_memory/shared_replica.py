@@ -10,6 +10,7 @@ from algorithms.flat import flat_parameters
 from algorithms.parts.replica.flat import FlatReplica
 from algorithms.parts.replica.replica import Vector
 from algorithms.parts.shared_memory.shared_model import SharedModelAlgorithm
+from algorithms.parts.shared_memory.shared_optimizer import NOT_ON_GPUS, share_state_
 from algorithms.parts.step.gradient import GradientAlgorithm
 from harness.core.worker import Worker
 from harness.errors import UserError
@@ -36,6 +37,8 @@ class SharedReplica(FlatReplica):
         self._shared = algorithm.replica(worker, problem, flat_parameters(module))
         worker.state.track(replica=self._shared)
         self._vector = self._shared.vector(worker)
+        self._is_one_model = algorithm.sharing == "shared"
+        self._writes_seen: int | None = None  # the updates of the shared weights before this worker read them
         super().__init__(algorithm, worker, problem, module=module, weights=self._vector.local)
 
     def locked(self) -> AbstractContextManager[object]:
@@ -44,11 +47,35 @@ class SharedReplica(FlatReplica):
 
     def pull(self) -> None:
         """Copy the shared weights to this worker's GPU. On a CPU there is nothing to do."""
+        self._note_read()
         self._vector.pull()
+
+    @override
+    def backward(self, batch: Samples) -> None:
+        self._note_read()
+        super().backward(batch)
+
+    def share_optimizer(self) -> None:
+        """Prepare `update_`. Workers that share weights then share the state of the algorithm's optimizer too."""
+        settings = self._algorithm.step_settings.optimizer
+        if settings is None or settings.is_plain:
+            return
+        if self._worker.memory.on_gpu:
+            raise UserError(NOT_ON_GPUS)
+        if self._shared.is_private:
+            self._worker.state.track(optimizer=self.optimizer)
+        else:
+            share_state_(self._worker, settings, self.optimizer, self._learning_rate())
+
+    def update_(self, learning_rate: float) -> None:
+        """Take a step of the optimizer on the shared weights. The gradient is neither clipped nor zeroed."""
+        self._model.update(self.optimizer, learning_rate)
+        self._measure_staleness()
 
     def add_(self, update: torch.Tensor, alpha: float = 1.0) -> None:
         """Add `alpha` times a vector like the gradient to the shared weights."""
         self._vector.add_(update, alpha)
+        self._measure_staleness()
 
     @override
     def batches(self) -> Iterator[Samples]:
@@ -69,3 +96,13 @@ class SharedReplica(FlatReplica):
         if weights is not None:
             raise UserError("the shared weights are evaluated: call replica.observe(batch) without weights")
         self._shared.processed(len(batch))
+
+    def _note_read(self) -> None:
+        if self._is_one_model and self._writes_seen is None:
+            self._writes_seen = self._worker.memory.count_writes(0)
+
+    def _measure_staleness(self) -> None:
+        """Record how many updates of other workers this one's gradient has missed."""
+        if self._writes_seen is not None:
+            self._worker.measure("async/staleness", self._worker.memory.count_writes(1) - self._writes_seen)
+            self._writes_seen = None

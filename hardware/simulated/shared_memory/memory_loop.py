@@ -15,8 +15,7 @@ from typing import Any
 
 import numpy as np
 from numba import carray, njit, types
-from numba.core import cgutils
-from numba.extending import intrinsic, overload
+from numba.extending import overload
 
 from hardware.simulated.shared_memory.cache_lines import (
     add_atomically_s,
@@ -29,20 +28,10 @@ from hardware.simulated.shared_memory.memory_locks import has_begun, has_ended, 
 from hardware.simulated.shared_memory.memory_records import BEGIN, NOBODY, READ, STORE, WRITE
 from harness.kernels.access import ATOMIC, PER_COORDINATE
 from harness.kernels.functions import prefetch_sample, read, write
-from harness.kernels.native import INLINE, borrowed, inlined
+from harness.kernels.native import INLINE, as_pointer, borrowed, inlined
 from harness.kernels.numbers import Hot, Step
 
 ATOMICS = 8  # coordinates that an update adds to between two events, since atomic operations follow each other
-
-
-@intrinsic
-def _pointer(typing_context: Any, address: Any) -> Any:
-    """Return the address of an array as a pointer, since models are many, and of many lengths."""
-
-    def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        return builder.inttoptr(arguments[0], cgutils.voidptr_t)
-
-    return types.voidptr(address), generate
 
 
 def _weights_of(worker: Any, like: Any) -> Any:
@@ -56,7 +45,7 @@ def _compile_weights_of(worker, like):
 
 
 def _plain_weights(worker, like):
-    address: Any = _pointer(worker.weights)
+    address: Any = as_pointer(worker.weights)
     return carray(address, (worker.num_weights,), like.dtype)
 
 
@@ -192,13 +181,13 @@ def advance(now_s, until_s, workers, samples, lines, kernel, like, slots, quantu
         row = kernel.indices[kernel.indptr[sample] : kernel.indptr[sample + 1]]
         touched = _contended(like, row, slots, costs.block, loaded.touched[rank])
         shared = _weights_of(worker, like)
-        step = Step(worker.learning_rate, False, quantum)
+        step = Step(worker.learning_rate, False, quantum, worker.scratch)
         if worker.event == READ:
             _read_sample(workers, worker, samples[rank], row, touched, lines, kernel, shared, step, ledger, costs)
             continue
         values = loaded.values[rank]
         additions = loaded.additions[rank]
-        weights = carray(_pointer(worker.weights), (worker.num_weights,), loaded.values.dtype)
+        weights = carray(as_pointer(worker.weights), (worker.num_weights,), loaded.values.dtype)
         if worker.event == WRITE and not _begin_write(
             worker, row, touched, lines, values, additions, weights, locks, ledger, costs
         ):

@@ -18,6 +18,7 @@ WORKER = np.dtype(
         ("learning_rate", np.float64),
         ("pace", np.float64),  # virtual seconds that a second's work takes
         ("slope", np.float64),  # computed at the read, used at the write
+        ("scratch", np.int64),  # address of the further numbers that its read has computed
         ("salt", np.uint64),  # seed of the random numbers of its chunk
         ("seen", np.int64),  # the number of its model's updates when it read
         ("loaded", np.int64),  # the number of its model's updates when it began to write

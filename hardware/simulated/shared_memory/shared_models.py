@@ -287,6 +287,8 @@ class SharedModels:
         )
         longest = int(np.diff(kernel.indptr.numpy()).max())
         num_ranks = len(self._workers)
+        self._scratch = np.zeros((num_ranks, kernel.scratch_bytes), np.uint8)
+        self._workers["scratch"] = [each.ctypes.data for each in self._scratch]
         loaded = Loaded(
             np.zeros((num_ranks, longest * kernel.block), number[:0].numpy().dtype),
             np.zeros((num_ranks, longest), np.int64),

@@ -23,5 +23,6 @@ def write_models(
         (save_merged if problem.merges_adapters else save_weights)(model, folder, changed, home)
         if member:
             rename_for_member(folder, member)
+    problem.export_model(models[0], folder)
     if (tokenizer := problem.tokenizer_to_save(models[0])) is not None:
         tokenizer.save_pretrained(folder)

@@ -46,6 +46,10 @@ class SharedMemory:
         self._shared.add(name)
         return self._place.shared(name, tensor, node)
 
+    def count_writes(self, writes: int) -> int:
+        """Add to the number of updates of the shared model, and return the number before. It gives their staleness."""
+        return self._place.add("writes", writes)
+
     @property
     def shares_values(self) -> bool:
         """Whether other ranks can `get` what this one has `put`, as they can on all built-in hardware."""

@@ -15,6 +15,10 @@ _GENERATORS = (  # the files in harness/ whose code decides the data
     "problems/built_in/synthetic.py",
     "problems/built_in/sparse_linear.py",
     "problems/built_in/matrix_completion.py",
+    "problems/built_in/mnist1d_signals.py",
+    "problems/built_in/word2vec.py",
+    "problems/built_in/word_pairs.py",
+    "data_files/words.py",
     "kernels/sparse_rows.py",
     "data_files/known_ratings.py",
 )

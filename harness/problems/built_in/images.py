@@ -2,7 +2,7 @@
 
 from abc import abstractmethod
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from functools import cached_property
 from pathlib import Path
 from typing import ClassVar
@@ -17,7 +17,7 @@ from harness.data_files.image_files import Images
 from harness.problems.evaluation.classes import AT_ONCE, MeanProbability, evenly, measure
 from harness.problems.evaluation.tested_samples import count_tested_samples, note_untested_samples
 from harness.problems.layered import Layered
-from harness.rules import Count, Natural, ProperFraction
+from harness.rules import Count, Natural, ProperFraction, optional
 
 
 @dataclass(frozen=True)
@@ -31,6 +31,7 @@ class ImageClassification(Layered):
         test_fraction: the fraction of images held out if there is no `path`; files have a test set.
         evaluated_samples: the most images of each set, evenly spaced, on which losses are measured.
         seed: decides which digits are held out.
+        download: whether to download a folder that `harness/data_files/published.py` knows.
     """
 
     loss_reads: ClassVar[tuple[str, ...]] = ("train", "scale")
@@ -39,6 +40,8 @@ class ImageClassification(Layered):
     test_fraction: ProperFraction
     evaluated_samples: Count
     seed: Natural
+    _: KW_ONLY
+    download: bool = optional(False)
 
     @property
     @override
@@ -117,7 +120,9 @@ class ImageClassification(Layered):
 
     @cached_property
     def _files(self) -> list[Path]:
-        return [] if self.path is None else image_files.files_in(datasets.find_folder(self.path))
+        return (
+            [] if self.path is None else image_files.files_in(datasets.find_folder(self.path, download=self.download))
+        )
 
     @cached_property
     def _sets(self) -> tuple[Images, Images, tuple[torch.Tensor, torch.Tensor]]:

@@ -130,6 +130,11 @@ class MatrixCompletion(NativeLoss):
         return self._sets[2][1]
 
     @cached_property
+    @override
+    def user_of_sample(self) -> np.ndarray:
+        return self.rows[:, 0].numpy(force=True)
+
+    @cached_property
     def rarity(self) -> torch.Tensor:
         """The regulariser's scale for each row of [L; R]: all ratings / the row's ratings, shape (users + items,)."""
         return self.kernel.rarity

@@ -22,11 +22,14 @@ import numpy as np
 import torch
 
 from harness.data_files.known_ratings import Ratings
+from harness.data_files.words import END, Words
 from harness.kernels.sparse_rows import SparseRows
 
 Popularity = Literal["zipf", "uniform"]
 _PLANTED = 0.1  # fraction of features with a nonzero weight
 _SPREAD = 0.5  # standard deviation of the logarithm of the term frequency
+_SENTENCE = 20  # words
+_OFF_TOPIC = 0.25  # the fraction of a sentence's words that are drawn from any topic
 
 
 def sparse_rows(
@@ -169,3 +172,16 @@ def _labels(random: np.random.Generator, rows: SparseRows, presence: np.ndarray,
     margins = rows.margins(torch.from_numpy(planted)).numpy()
     flip = np.where(random.random(len(rows)) < noise, -1.0, 1.0)
     return torch.from_numpy(np.where(margins >= 0, flip, -flip))
+
+
+def sentences_on_topics(num_words: int, vocabulary_size: int, num_topics: int, seed: int) -> Words:
+    """Return sentences of 20 words, each on one topic. A word's name gives its topic, as in "topic3_word7"."""
+    random = np.random.default_rng(seed)
+    shape = (-(-num_words // _SENTENCE), _SENTENCE)
+    per_topic = vocabulary_size // num_topics
+    ranks = np.exp(random.random(shape) * np.log(per_topic + 1)).astype(np.int32) - 1  # Zipf's law, from 0
+    own_topics = random.integers(num_topics, size=(shape[0], 1))
+    topics = np.where(random.random(shape) < _OFF_TOPIC, random.integers(num_topics, size=shape), own_topics)
+    numbers = np.pad(ranks * num_topics + topics, ((0, 0), (0, 1)), constant_values=END).astype(np.int32)
+    names = [f"topic{topic}_word{rank}" for rank in range(per_topic) for topic in range(num_topics)]
+    return Words(numbers.ravel(), names)

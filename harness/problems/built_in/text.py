@@ -3,23 +3,28 @@ https://raw.githubusercontent.com/karpathy/char-rnn/master/data/tinyshakespeare/
 """
 
 import math
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 from typing import ClassVar
 
+import numpy as np
 import torch
 from torch import nn
 from typing_extensions import override
 
 from harness.data_files import characters, datasets
+from harness.data_files.text import pieces
 from harness.errors import UserError, require
 from harness.problems.built_in.synthetic import markov_text
 from harness.problems.evaluation.classes import AT_ONCE, MeanProbability, evenly, measure
 from harness.problems.evaluation.tested_samples import count_tested_samples, note_untested_samples
 from harness.problems.tokens.next_token import LanguageModel
 from harness.rules import Count, Natural, ProperFraction, Several
+
+_SPEAKER = re.compile(r"(?:\A|\n\r?\n)([^\r\n:]{1,40}):\r?\n")
 
 
 @dataclass(frozen=True)
@@ -63,6 +68,21 @@ class CharacterTransformer(LanguageModel):
     @override
     def num_samples(self) -> int:
         return self._windows(self._held_out_from)
+
+    @cached_property
+    def user_of_sample(self) -> np.ndarray | None:
+        """The speaker in the middle of each window of a play; None for another text.
+
+        A speech begins with a line such as "ROMEO:", at the start of the text or after an empty line.
+        """
+        if self.path is None:
+            return None
+        speeches = [(each.start(1), each[1]) for each in _SPEAKER.finditer("".join(pieces(self._file)))]
+        if not speeches:
+            return None
+        starts, speakers = zip(*speeches, strict=True)
+        middles = self.context * np.arange(self.num_samples) + self.context // 2
+        return np.array(speakers)[np.maximum(np.searchsorted(starts, middles, side="right") - 1, 0)]
 
     def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
         """Return the input characters, and the character after each; int64, shape (batch, context) each."""

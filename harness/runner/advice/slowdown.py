@@ -15,6 +15,7 @@ from algorithms.parts.federation.clients import WithClients
 from harness.records.metrics import TIMING_FACTOR, Summary, retarget
 from harness.runner.advice.remedies import Kind, format_command, suggest_remedy
 from harness.runner.baselines.references import References
+from harness.runner.building.recipe import get_recipe
 from harness.runner.setup import Setup
 from harness.terminal.summary import written
 
@@ -201,7 +202,7 @@ def _describe_epochs(setup: Setup, run: Summary, baseline: Summary) -> Iterator[
         epochs = run.get("stat/epochs_to_target", run["progress/epoch"])
         took = f"{'' if run['target/reached'] else 'more than '}{epochs:.3g} epochs"
         sentence = f"the target needed {took}, against {needed:.3g} for the baseline"
-        if setup.algorithm.known_settings.linear_scaling is False:
+        if setup.algorithm.known_settings.linear_scaling is False and get_recipe(setup) is None:
             sentence += " (algorithm.linear_scaling=true helps if the model tolerates a larger learning rate)"
         yield Cause(epochs / needed, "epochs", sentence)
 

@@ -11,6 +11,7 @@ from harness.budget import Budget
 from harness.core.checkpoints.attempt import Checkpointing
 from harness.core.checkpoints.faults import Faults
 from harness.records.outcome import Outcome
+from harness.runner.building.recipe import build_recipe_optimizer, get_recipe
 from harness.runner.checks.budget import why_length_matters
 from harness.runner.checks.schedule import schedule_by_samples
 from harness.runner.setup import Setup
@@ -24,8 +25,9 @@ def make_baseline(setup: Setup) -> Setup:
     """Return the baseline's setup: the fastest sequential code, on one worker with one thread of the same hardware.
 
     The baseline is per-sample SGD if the problem has a native kernel that the hardware can run, otherwise SGD with the
-    run's learning rate and batches, good or bad: `baseline=<run id>` names a better one. The kernel takes the problem's
-    learning rate, unless the run is per-sample SGD itself. Data servers are left out, since one worker has all rows.
+    learning rate and batches of the problem's recipe. Without a recipe they are the run's, good or bad. The kernel
+    takes the problem's learning rate, unless the run is per-sample SGD itself. Data servers are left out, since one
+    worker has all rows.
     """
     own = keep_one_worker(setup).algorithm
     problem = setup.problem
@@ -45,8 +47,23 @@ def make_baseline(setup: Setup) -> Setup:
         )
         if isinstance(own, GradientAlgorithm):
             best = replace(best, max_grad_norm=own.max_grad_norm, autocast=own.autocast)
+        best = _apply_recipe(best, setup)
     # Equal baselines have one name, whichever defaults of their runs have given way.
     return replace(make_sequential(setup), algorithm=best, choices=setup.choices | {"algorithm": "sgd"}, suited={})
+
+
+def _apply_recipe(sequential: SGD, setup: Setup) -> SGD:
+    """Return the best sequential run of the problem's recipe, unless the run has a third kind of optimizer."""
+    recipe = get_recipe(setup)
+    if recipe is None or (sequential.releases_gil(setup.problem) and setup.hardware.runs_kernels):
+        return sequential
+    optimizer = build_recipe_optimizer(setup)
+    if type(sequential.optimizer) is type(optimizer):
+        optimizer = sequential.optimizer  # with the run's weight decay
+    elif type(sequential.optimizer) is not PlainSGD:
+        return sequential
+    size = setup.problem.minibatch_size
+    return replace(sequential, learning_rate=recipe.learning_rate, batch_size=size, optimizer=optimizer)
 
 
 def _count_micro_batches(setup: Setup) -> int:

@@ -20,11 +20,12 @@ from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.records.tracking import Tracking
 from harness.runner.building.checkpoint_weights import copy_weights
-from harness.runner.building.default_workers import WORKERS, suit_workers_
+from harness.runner.building.default_workers import suit_workers_
+from harness.runner.building.recipe import follow_recipe_
 from harness.runner.building.stable_rate import suit_rate_to_data_
-from harness.runner.building.suiting import BATCH, EPOCHS, RATE, suit_options_, suit_training_
+from harness.runner.building.suiting import BATCH, EPOCHS, RATE, suit_clients_, suit_options_, suit_training_
 from harness.runner.scaling import Measurements
-from harness.runner.settings import Settings, Weights
+from harness.runner.settings import WORKERS, Settings, Weights
 from harness.runner.setup import Setup
 from harness.sampling.policies import DataPolicy
 from harness.settings.build import build, instantiate
@@ -47,7 +48,10 @@ def build_unscaled_setup(config: DictConfig, kept: Collection[str] = ()) -> Setu
     suit_options_(defaults)
     setup = build_components(config)
     hardware = suit_workers_(defaults, setup.algorithm, setup.hardware, setup.num_servers - setup.num_colocated)
-    return _suit_training(replace(setup, hardware=hardware), defaults)
+    is_free = setup.algorithm.splits_model and not hardware.joins_world and defaults.has(WORKERS)
+    algorithm = suit_clients_(defaults, setup.algorithm, setup.problem)
+    setup = replace(setup, algorithm=algorithm, hardware=hardware, has_default_workers=is_free)
+    return _suit_training(follow_recipe_(defaults, setup), defaults)
 
 
 def _suit_training(setup: Setup, defaults: Defaults) -> Setup:
@@ -65,9 +69,7 @@ def _suit_training(setup: Setup, defaults: Defaults) -> Setup:
         algorithm = replace(algorithm, batch_size=config.algorithm.batch_size)
     if EPOCHS in defaults.notes:
         budget = replace(budget, epochs=config.budget.epochs)
-    setup = replace(setup, algorithm=algorithm, settings=replace(setup.settings, budget=budget), suited=defaults.notes)
-    is_free = algorithm.splits_model and not setup.hardware.joins_world and defaults.has(WORKERS)
-    return replace(setup, has_default_workers=is_free)
+    return replace(setup, algorithm=algorithm, settings=replace(setup.settings, budget=budget), suited=defaults.notes)
 
 
 def build_components(config: DictConfig) -> Setup:

@@ -5,9 +5,8 @@ from dataclasses import replace
 from algorithms.base import Algorithm
 from hardware.base import Hardware
 from harness.errors import UserError
+from harness.runner.settings import WORKERS
 from harness.settings.defaults import Defaults
-
-WORKERS = "hardware.num_workers"
 
 
 def suit_workers_(defaults: Defaults, algorithm: Algorithm, hardware: Hardware, num_servers: int) -> Hardware:

@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import torch
 
 from algorithms.base import Algorithm
@@ -19,7 +20,9 @@ from algorithms.parts.optimizers.torch_optimizers import TorchOptimizer, optimiz
 from hardware.base import Hardware
 from harness.core.contract import interleaving
 from harness.errors import UserError
-from harness.runner.building.default_workers import WORKERS
+from harness.problems.base import Problem
+from harness.runner.settings import WORKERS
+from harness.sampling.splits import ByUser
 from harness.settings.defaults import Defaults, written
 from harness.settings.folders import CONF
 from harness.settings.options import plain
@@ -27,6 +30,7 @@ from harness.settings.suited import table
 
 RATE = "algorithm.learning_rate"
 BATCH = "algorithm.batch_size"
+CLIENTS = "algorithm.num_clients"
 EPOCHS = "budget.epochs"
 SGD_RATE = "problem.minibatch_learning_rate"
 # These settings of a problem do not change which learning rates suit it.
@@ -61,6 +65,17 @@ def suit_training_(defaults: Defaults, algorithm: Algorithm, hardware: Hardware,
         rate = _choose_learning_rate(defaults, algorithm, optimizer)
         if rate is not None and defaults.has(RATE):
             defaults.replace_(RATE, rate, "that suits the optimizer")
+
+
+def suit_clients_(defaults: Defaults, algorithm: Algorithm, problem: Problem) -> Algorithm:
+    """Return the algorithm with one client for each user, if its clients are the users of the data."""
+    if not (isinstance(algorithm, WithClients) and isinstance(algorithm.partition, ByUser) and defaults.has(CLIENTS)):
+        return algorithm
+    if problem.user_of_sample is None:  # the algorithm refuses this
+        return algorithm
+    num_users = len(np.unique(problem.user_of_sample))
+    defaults.replace_(CLIENTS, num_users, "the data have this number of users")
+    return replace(algorithm, num_clients=num_users)
 
 
 def _is_simulated_cluster(hardware: Hardware) -> bool:

@@ -3,7 +3,13 @@
 from harness.errors import UserError, require
 from harness.runner.evaluation.snapshots import Evaluator
 from harness.runner.setup import Setup
+from harness.settings.build import class_path
+from harness.settings.folders import CONF
+from harness.settings.options import with_parts
 from harness.target import LOSS
+
+_DATA = ("path", "label_noise")  # with other values of these settings, a problem has another least loss
+_TARGETS = ("target.loss=", "target.value=", "problem.target_loss=")
 
 
 def check_budget(setup: Setup) -> list[str]:
@@ -58,3 +64,25 @@ def why_length_matters(setup: Setup) -> str:
     if schedule is None or not schedule.follows_budget:
         return ""
     return "the learning rate of algorithm/schedule depends on it"
+
+
+def note_borrowed_target(setup: Setup) -> list[str]:
+    """Say where a default target comes from, if it was chosen for other data than the run's."""
+    problem = setup.problem
+    target = setup.settings.target
+    own = {name: value for name in _DATA if (value := getattr(problem, name, None)) is not None}
+    is_typed = any(each.lstrip("+").startswith(_TARGETS) for each in setup.invocation.overrides)
+    if not own or is_typed or target.metric != LOSS or target.level is None:
+        return []
+    files = {file.stem: with_parts(file, "problem") for file in sorted((CONF / "problem").glob("*.yaml"))}
+    sources = {
+        option: node
+        for option, node in files.items()
+        if (node.get("_target_"), node.get("target_loss")) == (class_path(problem), target.level)
+    }
+    if not sources or any(own.items() <= dict(node.items_ex(resolve=False)).items() for node in sources.values()):
+        return []
+    option, node = next(iter(sources.items()))
+    chosen_for = f"problem.path={node.path}" if node.get("path") else f"the synthetic data of problem={option}"
+    given = " ".join(f"problem.{name}={value}" for name, value in own.items())
+    return [f"target.loss={target.level:g} was chosen for {chosen_for}, not for {given}: set your own, or null"]

@@ -3,6 +3,8 @@
 import os
 
 from algorithms.base import Algorithm
+from algorithms.hogwild import Hogwild
+from algorithms.parts.shared_memory.shared_optimizer import NOT_ON_GPUS
 from hardware.real.transport.choice import find_default_transport
 from hardware.real.world.world import TORCHRUN, find_world
 from harness.calibration.parts import MESSAGES, find_needed_parts
@@ -61,6 +63,14 @@ def check_shared_memory(setup: Setup) -> list[str]:
             f"{lacks}: use hardware={names_of('hardware', lambda h: h.shares_memory)} or "
             f"algorithm={names_of('algorithm', lambda a: not a.needs_shared_memory)}"
         )
+    return []
+
+
+def check_shared_optimizer(setup: Setup) -> list[str]:
+    """Refuse GPUs for an optimizer whose state the workers would have to share."""
+    algorithm = setup.algorithm
+    if isinstance(algorithm, Hogwild) and setup.hardware.has_gpus and not algorithm.optimizer.is_plain:
+        raise UserError(NOT_ON_GPUS)
     return []
 
 

@@ -5,8 +5,8 @@ from dataclasses import replace
 
 from hardware.real.world.world import find_world
 from harness.errors import UserError
-from harness.runner.building.default_workers import WORKERS
 from harness.runner.checks import Findings
+from harness.runner.settings import WORKERS
 from harness.runner.setup import Setup
 
 

@@ -17,10 +17,10 @@ from harness.records.canonical import differences, plain
 from harness.records.record import Record
 from harness.runner.build import rebuild_setup
 from harness.runner.building.checkpoint_weights import COPIES
-from harness.runner.building.default_workers import WORKERS
 from harness.runner.checks import apply_checks
 from harness.runner.checks.workers import fit_workers_to_layers
 from harness.runner.identity import identify_problem
+from harness.runner.settings import WORKERS
 from harness.runner.setup import Setup
 from harness.settings.arguments import is_override
 from harness.settings.build import setting_names
@@ -33,7 +33,7 @@ LAYOUT = (  # the settings of algorithms that decide how a step is computed, but
     *("batch_size", "linear_scaling", "accumulate", "micro_batches", "bucket_bytes", "balance", "pipeline_schedule"),
     *("mesh", "shard_size", "shard_data", "shard_frozen", "distributed_optimizer", "reshard_after_forward", "prefetch"),
     *("context_attention", "expert_dispatch", "expert_skew", "float8_cache"),
-    *("all_reduce_gradients", "overlap_gradients"),
+    *("all_reduce_gradients", "overlap_gradients", "min_block_parameters"),
     *("sequence_parallel", "tensor_overlap", "checkpointing", "checkpoint_early_stop", "fused", "attention_kernel"),
 )
 # the default of `budget.epochs` depends on these limits

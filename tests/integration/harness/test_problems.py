@@ -18,6 +18,7 @@ from harness.settings.build import build
 
 CONF = Path(__file__).parents[3] / "conf"
 NEED_FILES = {"custom", "huggingface", "sized", "table"}  # these have tests of their own
+NEED_FILES |= {"a9a", "cifar10", "fashion_mnist", "mnist", "mnist1d_published", "movielens", "rcv1", "shakespeare"}
 OPTIONS = sorted({path.stem for path in (CONF / "problem").glob("*.yaml")} - NEED_FILES)
 SPARSE = {"synthetic_samples": 400, "synthetic_features": 200, "synthetic_nonzeros_per_sample": 10.0}
 RATINGS = {"synthetic_users": 50, "synthetic_items": 40, "synthetic_ratings": 1000, "rank": 5, "l2": 1e-3}
@@ -30,6 +31,14 @@ SMALL = {
     "svm": SPARSE,
     "least_squares": {"samples": 300, "features": 12},
     "matrix_completion": RATINGS,
+    "word2vec": {
+        "synthetic_tokens": 400,
+        "synthetic_words": 30,
+        "synthetic_topics": 3,
+        "subsample": 0,
+        "vector_size": 6,
+    },
+    "mnist1d": {"samples": 120, "test_samples": 20, "channels": 4, "layers": 2},
     "transformer": TEXT,
     "cnn": {"channels": 2, "hidden": 6},
     "resnet20": {"channels": 2, "blocks": 1, "groups": 1},
@@ -40,8 +49,9 @@ SMALL = {
     "transformer_405b": LLAMA,
 }
 NATIVE = ["logistic_regression", "svm", "least_squares", "matrix_completion"]
+KERNELS = [*NATIVE, "word2vec"]
 ARITHMETIC = ["transformer_8b", "transformer_70b", "transformer_405b", "resnet50", "vgg16"]  # data from a formula
-RANDOM_START = ["digits_mlp", "matrix_completion", "transformer", "cnn", "resnet20", *ARITHMETIC]
+RANDOM_START = ["digits_mlp", "matrix_completion", "transformer", "cnn", "resnet20", "mnist1d", "word2vec", *ARITHMETIC]
 CPU = torch.device("cpu")
 
 
@@ -73,10 +83,10 @@ def order(p, epochs):
 def test_a_problems_yaml_lists_and_describes_every_field(name):
     text = (CONF / "problem" / f"{name}.yaml").read_text()
     node = OmegaConf.create(text)
-    assert set(node) == {"_target_"} | {f.name for f in fields(problem(name))}
+    assert {*node, "recipe"} == {"_target_"} | {f.name for f in fields(problem(name))}
     first, target, *rest = text.splitlines()
     assert first.startswith("# ") and target.startswith("_target_: ")
-    assert all("  # " in line for line in rest)
+    assert all("  # " in line or "_target_" in line for line in rest)
 
 
 @pytest.mark.slow(
@@ -112,9 +122,18 @@ def test_gradient_matches_finite_differences(name):
     assert gradient.norm() > 1e-3
 
 
-@pytest.mark.slow(except_for=["svm-settings1", "least_squares-settings2", "svm-settings4", "least_squares-settings5"])
+@pytest.mark.slow(
+    except_for=[
+        "svm-settings1",
+        "least_squares-settings2",
+        "word2vec-settings4",
+        "svm-settings5",
+        "least_squares-settings6",
+    ]
+)
 @pytest.mark.parametrize(
-    ("name", "settings"), [*((name, {}) for name in NATIVE), ("svm", {"squared": True}), ("least_squares", {"l2": 0.3})]
+    ("name", "settings"),
+    [*((name, {}) for name in KERNELS), ("svm", {"squared": True}), ("least_squares", {"l2": 0.3})],
 )
 def test_native_step_matches_the_torch_step(name, settings):
     p, model, flat = somewhere(name, **settings)

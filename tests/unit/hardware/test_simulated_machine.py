@@ -305,6 +305,8 @@ def test_virtual_time_does_not_depend_on_who_loads_the_data_first(data):
     chosen = ["algorithm=all_reduce", "hardware=sim_dgx", "budget.epochs=0.05"]
     if data.endswith("per_node"):
         chosen = ["algorithm=hogwild", "hardware=sim_numa2", "problem=least_squares", "budget.epochs=1"]
+    if data == "by_user":
+        chosen += ["problem=matrix_completion", "problem.synthetic_ratings=10000"]
     at_once = ["data.prefetch=0"] if data == "streamed" else []
     run = setup("problem=digits_mlp", *chosen, f"data={data}", *at_once, "hardware.num_workers=2", "tracking=none")
     program = make_program(replace(run, problem=replace(run.problem)))  # which nobody has looked at

@@ -1,16 +1,25 @@
 import bz2
 import gzip
 import http.server
+import io
+import tarfile
 import threading
 import unicodedata
+import zipfile
 from functools import partial
+from hashlib import md5
 
+import numpy as np
 import pytest
+from composed import node
+from omegaconf import OmegaConf
 from patience import PATIENCE_S
 
 from harness.data_files.datasets import find, find_folder
 from harness.data_files.libsvm import read
+from harness.data_files.published import SOURCES, Source
 from harness.errors import UserError
+from harness.settings.build import build
 
 TEXT = b"+1 1:0.5 3:2\n-1 2:1\n+1 4:0.25\n"
 
@@ -124,7 +133,7 @@ def test_a_well_known_dataset_is_not_downloaded_unasked(name, file):
 def test_a_well_known_dataset_is_downloaded_once(server, places, monkeypatch):
     folder, address = server
     (folder / "rcv1_train.binary.bz2").write_bytes(bz2.compress(TEXT))
-    monkeypatch.setattr("harness.data_files.datasets._PAGE", address + "/")
+    monkeypatch.setitem(SOURCES, "rcv1_train.binary.bz2", Source(f"{address}/rcv1_train.binary.bz2"))
     fetched = find("rcv1_train.binary", download=True)
     assert fetched == places / "cache/twinclock/rcv1_train.binary.bz2"
     (folder / "rcv1_train.binary.bz2").unlink()
@@ -174,3 +183,80 @@ def test_a_download_that_was_cut_off_later_is_fetched_again_if_that_is_allowed(s
     with pytest.raises(UserError, match=r"is cut off .* problem.download=true"):
         find(f"{address}/toy", download=False)
     assert find(f"{address}/toy", download=True).read_bytes() == TEXT
+
+
+def publish(server, monkeypatch, prefix, files):
+    """Serve files in place of the published ones under a prefix, with their own checksums."""
+    folder, address = server
+    for name, source in [*SOURCES.items()]:
+        if name.startswith(prefix):
+            served = source.address.rpartition("/")[2]
+            (folder / served).write_bytes(files[served])
+            monkeypatch.setitem(
+                SOURCES, name, Source(f"{address}/{served}", md5(files[served]).hexdigest(), source.is_archive)
+            )
+
+
+def make_idx(*shape):
+    return gzip.compress(bytes([0, 0, 8, len(shape)]) + np.array(shape, ">u4").tobytes() + bytes(np.prod(shape)))
+
+
+def make_cifar():
+    packed = io.BytesIO()
+    with tarfile.open(fileobj=packed, mode="w:gz") as archive:
+        for name in (each for each in SOURCES if each.startswith("cifar")):
+            entry = tarfile.TarInfo(name)
+            entry.size = 3073
+            archive.addfile(entry, io.BytesIO(bytes(3073)))
+    return packed.getvalue()
+
+
+def make_movielens():
+    packed = io.BytesIO()
+    with zipfile.ZipFile(packed, "w") as archive:
+        archive.writestr("ml-1m/README", "")
+        archive.writestr("ml-1m/ratings.dat", "".join(f"{user}::{user % 2}::4::0\n" for user in range(10)))
+    return packed.getvalue()
+
+
+MNIST = {f"{part}-images-idx3-ubyte.gz": make_idx(3, 8, 8) for part in ("train", "t10k")}
+MNIST |= {f"{part}-labels-idx1-ubyte.gz": make_idx(3) for part in ("train", "t10k")}
+NAMED = {  # the prefix of a problem's files, what is served in their place, and the training samples in that
+    "mnist": ("mnist/", MNIST, 3),
+    "fashion_mnist": ("fashion-mnist/", MNIST, 3),
+    "cifar10": ("cifar", {"cifar-10-binary.tar.gz": make_cifar()}, 5),
+    "movielens": ("ml-1m/", {"ml-1m.zip": make_movielens()}, 9),
+    "rcv1": ("rcv1_train", {"rcv1_train.binary.bz2": bz2.compress(b"+1 1:1\n-1 2:1\n" * 5)}, 9),
+    "a9a": ("a9a", dict.fromkeys(("a9a", "a9a.t"), b"+1 1:1\n-1 2:1\n"), 2),
+    "shakespeare": ("tinyshakespeare", {"input.txt": b"ROMEO:\nAy.\n\n" * 100}, 16),
+}
+
+
+@pytest.mark.parametrize("name", NAMED)
+def test_a_problem_downloads_its_data_only_when_asked(name, server, monkeypatch, capsys):
+    prefix, files, num_samples = NAMED[name]
+    publish(server, monkeypatch, prefix, files)
+    monkeypatch.setattr("harness.data_files.datasets._DEBIAN", server[0] / "none")
+    settings = node(f"problem/{name}")
+
+    def count_samples(download):
+        return build(
+            OmegaConf.create({"problem": {**OmegaConf.to_container(settings), "download": download}}).problem, "problem"
+        ).num_samples
+
+    with pytest.raises(UserError, match=r"problem\.download=true"):
+        count_samples(False)
+    assert count_samples(True) == num_samples
+    assert capsys.readouterr().err.count("downloading ") == len(files)
+    assert count_samples(False) == num_samples
+
+
+def test_a_download_with_another_checksum_is_refused_and_not_kept(server, places, monkeypatch):
+    publish(server, monkeypatch, "mnist/", MNIST)
+    damaged = server[0] / "t10k-images-idx3-ubyte.gz"
+    damaged.write_bytes(b"something else")
+    with pytest.raises(UserError, match="and the published one is"):
+        find_folder("mnist", download=True)
+    assert not [*(places / "cache/twinclock/mnist").glob("*t10k*")]
+    damaged.write_bytes(MNIST[damaged.name])
+    assert {*MNIST} <= {each.name for each in find_folder("mnist", download=True).iterdir()}

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, ClassVar, Literal, Self
 
+import numpy as np
 import torch
 from torch import nn
 from torch.utils.data import TensorDataset
@@ -74,6 +75,7 @@ class Supervised(Layered):
     evaluated_samples: Count
     seed: Natural
     epoch_samples: Count | None = optional(None)
+    user: Target = optional(None)
     metrics: dict[str, Any] = optional({})
     counting: Literal["auto", "always", "forward", "never"] = optional("auto")
 
@@ -219,6 +221,17 @@ class Supervised(Layered):
             return torch.as_tensor(listed)
         with forked_generators(self.seed):
             return torch.cat([self.gather(each)[-1] for each in torch.arange(self.num_samples).split(_PROBED)])
+
+    @cached_property
+    @override
+    def user_of_sample(self) -> np.ndarray | None:
+        if not self.user or self.training_stream is not None:
+            return None
+        find_user = make_function(imported(self.user, "problem.user"), "problem.user")
+        dataset = self._batches().dataset
+        with forked_generators(self.seed), reported("problem.user has failed", "let it return a sample's user"):
+            users = (find_user(dataset[index]) for index in range(self.num_samples))
+            return np.array([str(each.tolist() if torch.is_tensor(each) else each) for each in users])
 
     def _shape_lazy_layers_(self, model: nn.Module) -> None:
         args, kwargs, _ = tree_unflatten(self._first_row, self._structure)

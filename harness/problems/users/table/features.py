@@ -41,6 +41,7 @@ class Encoded(NamedTuple):
         notices: notes for the user about how the file was read.
         choices: see `Reading`.
         mean: the mean that was subtracted from regression labels.
+        users: the cells of `problem.user` in the training rows.
     """
 
     train: tuple[torch.Tensor, ...]
@@ -50,6 +51,7 @@ class Encoded(NamedTuple):
     notices: list[str]
     choices: Sequence[str] = ()
     mean: float = 0.0
+    users: np.ndarray | None = None
 
 
 def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
@@ -93,7 +95,9 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
         notices.append(f"rows without a label are left out: {(~known).sum():,} of {len(known):,}")
     sets = ((features[part], targets[part]) for part in (slice(count), slice(count, None)))
     mean = float(labels[rows][:count].mean()) if targets.is_floating_point() else 0.0
-    return Encoded(next(sets), next(sets), num_outputs, scale, notices, reading.choices, mean)
+    table = reading.files[0]
+    users = None if problem.user is None else table.cells[table.name(problem.user, "problem.user")][train]
+    return Encoded(next(sets), next(sets), num_outputs, scale, notices, reading.choices, mean, users)
 
 
 def _split(problem: "Table", rows: np.ndarray, first_rows: int) -> tuple[np.ndarray, np.ndarray]:

@@ -6,6 +6,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, Literal
 
+import numpy as np
 import torch
 from torch import nn
 from torch.nn.functional import cross_entropy, mse_loss
@@ -40,6 +41,7 @@ class Table(MLP):
     test_fraction: BelowOne
     evaluated_samples: Count
     seed: Natural
+    user: str | None = optional(None)
     header: bool | None = optional(None)
     metrics: dict[str, Any] = optional({})
 
@@ -52,6 +54,11 @@ class Table(MLP):
     @override
     def train(self) -> tuple[torch.Tensor, ...]:
         return self._encoded.train
+
+    @cached_property
+    @override
+    def user_of_sample(self) -> np.ndarray | None:
+        return self._encoded.users
 
     @property
     @override

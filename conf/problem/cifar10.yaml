@@ -1,0 +1,7 @@
+# CIFAR-10 (Krizhevsky, 2009) with ResNet-20. Its rates were not tuned on these data.
+defaults:
+  - resnet20
+  - _self_
+
+path: cifar-10-batches-bin  # the folder of the binary version; problem.download=true fetches it
+target_loss: null  # train/loss; none was measured

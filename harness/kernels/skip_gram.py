@@ -1,0 +1,199 @@
+"""Per-sample SGD of skip-gram with negative sampling (Mikolov et al., NIPS 2013, section 2.2, equation 4).
+
+    for a word w with its context word and negatives c:  g_c = sigmoid(U_w . V_c) - [c is the context word]
+        V_c <- V_c - eta * g_c * U_w
+        U_w <- U_w - eta * sum_c g_c * V_c        both from the old U_w and V_c
+
+`read` computes each g_c; `write` multiplies them with the vectors of its own time. A coordinate is a row of U or V.
+"""
+
+from typing import ClassVar, NamedTuple
+
+import numpy as np
+import torch
+from numba import carray, njit, types
+from numba.extending import overload
+from typing_extensions import override
+
+from harness.kernels.base import Kernel
+from harness.kernels.factorization import dot_rows
+from harness.kernels.functions import define
+from harness.kernels.native import INLINE, LINE_BYTES, as_pointer, inlined, prefetch
+from harness.kernels.numbers import add, load
+
+# In nonzeros of the sparse linear kernel on the same core, of an Intel Xeon with AVX-512: a row took 7.4, 14 and 41 of
+# them at widths 25, 100 and 300, float32 in a model of 39,000 rows.
+_ROW_COST = 3.5
+_PARAMETER_COST = 0.12
+
+
+class SkipGramKernel(Kernel):
+    """Per-sample SGD of word vectors: the model is [U; V], row after row.
+
+    Args:
+        rows: int32, shape (samples, 2 + negatives), ascending in each sample: the word's row of U, then rows of V.
+        contexts: uint8, shape (samples,): which of a sample's rows of V is the context word, from 0.
+        num_rows: rows of [U; V].
+        width: the length of a vector.
+    """
+
+    name: ClassVar[str] = "skip-gram"
+
+    def __init__(
+        self, rows: torch.Tensor, contexts: torch.Tensor, num_rows: int, width: int, dtype: torch.dtype
+    ) -> None:
+        self.rows = rows
+        self.contexts = contexts
+        self.num_rows = num_rows
+        self.block = width
+        self.scratch_bytes = (width + rows.shape[1]) * dtype.itemsize
+        self.relative_cost = _ROW_COST / width + _PARAMETER_COST
+        self._number = torch.empty(0, dtype=dtype)
+        self._indptr = torch.from_numpy(np.arange(0, rows.numel() + 1, rows.shape[1]))
+
+    @property
+    @override
+    def indptr(self) -> torch.Tensor:
+        return self._indptr
+
+    @property
+    @override
+    def indices(self) -> torch.Tensor:
+        return self.rows.view(-1)
+
+    @property
+    @override
+    def num_coordinates(self) -> int:
+        return self.num_rows
+
+    @override
+    def native(self) -> "_Pairs":
+        views = (part.numpy() for part in (self.indptr, self.indices, self.contexts, self._number))
+        return _Pairs(*views, self.rows.shape[1], self.block)
+
+
+class _Pairs(NamedTuple):
+    indptr: np.ndarray
+    indices: np.ndarray
+    contexts: np.ndarray
+    number: np.ndarray  # an empty array of the dtype in which it computes
+    sample_rows: int
+    width: int
+
+    def prefetch_data(kernel, sample):
+        first = np.uint64(sample) * np.uint64(kernel.sample_rows)
+        prefetch(kernel.indices, first)
+        prefetch(kernel.indices, first + np.uint64(kernel.sample_rows - 1))
+        prefetch(kernel.contexts, np.uint64(sample))
+
+
+@inlined
+def _find_row(kernel, sample, column):
+    """Return the position at which a row of a sample begins; unsigned, which avoids a test for negative ones."""
+    position = np.uint64(sample) * np.uint64(kernel.sample_rows) + np.uint64(column)
+    return np.uint64(np.uint32(kernel.indices[position])) * np.uint64(kernel.width)
+
+
+@inlined
+def _view_scratch(kernel, step):
+    """Return room for the change of U_w, followed by each g_c."""
+    return carray(as_pointer(step.scratch), (kernel.width + kernel.sample_rows,), kernel.number.dtype)
+
+
+def _prefetch_rows(kernel, weights, sample):
+    width = np.uint64(kernel.width)
+    for column in range(kernel.sample_rows):
+        row = _find_row(kernel, sample, column)
+        for k in range(np.uint64(0), width, np.uint64(LINE_BYTES // weights.itemsize)):
+            prefetch(weights, row + k)
+        prefetch(weights, row + width - np.uint64(1))
+
+
+def _prefetch_nothing(kernel, weights, sample):
+    pass
+
+
+def _compute_slopes(kernel, weights, sample, step):
+    number = kernel.number.dtype.type
+    slopes = _view_scratch(kernel, step)[kernel.width :]
+    word = _find_row(kernel, sample, 0)
+    for other in range(kernel.sample_rows - 1):
+        row = _find_row(kernel, sample, other + 1)
+        slopes[other] = dot_rows(weights, word, row, np.uint64(kernel.width), number(0), step)
+    for other in range(kernel.sample_rows - 1):
+        slopes[other] = number(1) / (number(1) + np.exp(-slopes[other]))
+    slopes[kernel.contexts[sample]] -= number(1)
+    return 0.0
+
+
+def _descend(kernel, weights, sample, slope, step, salt):
+    number = kernel.number.dtype.type
+    width = np.uint64(kernel.width)
+    scratch = _view_scratch(kernel, step)
+    word = _find_row(kernel, sample, 0)
+    for k in range(width):
+        scratch[k] = 0
+    for other in range(kernel.sample_rows - 1):
+        scale = number(-step.learning_rate * scratch[kernel.width + other])
+        _update_other(weights, word, _find_row(kernel, sample, other + 1), width, scale, scratch, step, salt)
+    _update_word(weights, word, width, scratch, step, salt)
+
+
+def _update_other(weights, word, row, width, scale, change, step, salt):
+    """Add `scale` times a row of V to `change`, and `scale` times the word's row of U to that row."""
+    raise NotImplementedError
+
+
+def _update_word(weights, word, width, change, step, salt):
+    """Add `change` to the word's row of U."""
+    raise NotImplementedError
+
+
+def _is_of_floats(weights):
+    return isinstance(weights, types.Array) and isinstance(weights.dtype, types.Float)
+
+
+@overload(_update_other, jit_options=INLINE)
+def _compile_update_other(weights, word, row, width, scale, change, step, salt):
+    return _update_other_floats if _is_of_floats(weights) else _update_other_numbers
+
+
+@overload(_update_word, jit_options=INLINE)
+def _compile_update_word(weights, word, width, change, step, salt):
+    return _update_word_floats if _is_of_floats(weights) else _update_word_numbers
+
+
+def _update_other_numbers(weights, word, row, width, scale, change, step, salt):
+    for k in range(width):
+        change[k] += scale * load(weights, row + k, step)
+        add(weights, row + k, scale * load(weights, word + k, step), step, salt)
+
+
+def _update_word_numbers(weights, word, width, change, step, salt):
+    for k in range(width):
+        add(weights, word + k, change[k], step, salt)
+
+
+_update_other_one_by_one = njit(**INLINE)(_update_other_numbers)
+_update_word_one_by_one = njit(**INLINE)(_update_word_numbers)
+
+
+def _update_other_floats(weights, word, row, width, scale, change, step, salt):
+    if step.atomic:
+        _update_other_one_by_one(weights, word, row, width, scale, change, step, salt)
+        return
+    for k in range(width):  # LLVM vectorises this, but not `load` and `add`
+        value = weights[row + k]
+        change[k] += scale * value
+        weights[row + k] = value + scale * weights[word + k]
+
+
+def _update_word_floats(weights, word, width, change, step, salt):
+    if step.atomic:
+        _update_word_one_by_one(weights, word, width, change, step, salt)
+        return
+    for k in range(width):
+        weights[word + k] += change[k]
+
+
+define(_Pairs, _prefetch_rows, _compute_slopes, _descend, ask_hot=_prefetch_nothing)

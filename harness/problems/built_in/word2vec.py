@@ -1,0 +1,199 @@
+"""word2vec: skip-gram with negative sampling (Mikolov, Sutskever, Chen, Corrado, Dean, NIPS 2013, equation 4).
+
+    f(U, V) = mean over pairs (w, c) of  -log sigmoid(U_w . V_c) - sum over negatives n of log sigmoid(-U_w . V_n)
+
+A sample is a word, one word near it, and its negatives. It touches a few rows of a large model, and so suits Hogwild!.
+
+We deviate in that windows, dropped words and negatives are drawn once, and not anew in each epoch. So the loss is a
+finite sum, which every algorithm can minimise. Samples come in random order, and the learning rate is constant unless a
+schedule changes it.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import Annotated, ClassVar
+
+import numpy as np
+import torch
+from torch import nn
+from torch.nn.functional import embedding, one_hot, softplus
+from typing_extensions import override
+
+from harness.data_files import datasets
+from harness.data_files.kept import Arrays
+from harness.data_files.stamps import stamp
+from harness.data_files.text import pieces
+from harness.data_files.words import Words, number_words
+from harness.errors import UserError, require
+from harness.kernels.factorization import predictions
+from harness.kernels.skip_gram import SkipGramKernel
+from harness.problems.base import Problem
+from harness.problems.batch import Samples
+from harness.problems.built_in.generated import load_or_generate
+from harness.problems.built_in.synthetic import sentences_on_topics
+from harness.problems.built_in.word_pairs import draw_pairs, drop_rare_words
+from harness.problems.evaluation.classes import subset
+from harness.problems.evaluation.tested_samples import count_tested_samples, note_untested_samples
+from harness.rules import Count, Natural, NonNegative, ProperFraction, Several, Within
+
+VECTORS = "vectors.bin"
+
+
+class WordVectors(nn.Module):
+    """U and V, as word2vec initialises them: parameters `words` and `contexts`, shape (vocabulary, width) each."""
+
+    def __init__(self, vocabulary_size: int, width: int, dtype: torch.dtype, device: torch.device, seed: int) -> None:
+        super().__init__()
+        draws = torch.rand(vocabulary_size, width, generator=torch.Generator().manual_seed(seed), dtype=dtype)
+        self.words = nn.Parameter(((draws - 0.5) / width).to(device))
+        self.contexts = nn.Parameter(torch.zeros_like(self.words))
+
+    def forward(self, words: torch.Tensor, others: torch.Tensor) -> torch.Tensor:
+        """Return the scores of words, shape (batch,), with other words, shape (batch, others)."""
+        return (embedding(words, self.words)[:, None] * embedding(others, self.contexts)).sum(2)
+
+
+@dataclass(frozen=True)
+class Word2Vec(Problem):
+    """Word vectors of a text. conf/problem/word2vec.yaml describes the settings."""
+
+    loss_reads: ClassVar[tuple[str, ...]] = ("_sets",)
+
+    path: str | None
+    download: bool
+    vector_size: Count
+    window: Count
+    negatives: Annotated[int, Within(1, 100)]
+    subsample: NonNegative
+    min_count: Count
+    test_fraction: ProperFraction
+    evaluated_samples: Count
+    synthetic_tokens: Several
+    synthetic_words: Several
+    synthetic_topics: Count
+    seed: Natural
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        rule = f"must be <= synthetic_words = {self.synthetic_words}"
+        require(self.synthetic_topics <= self.synthetic_words, "problem.synthetic_topics", rule, self.synthetic_topics)
+
+    @property
+    @override
+    def num_samples(self) -> int:
+        return len(self._sets[1][1])
+
+    @property
+    def vocabulary(self) -> list[str]:
+        """The word of each row of the model, the most frequent first."""
+        return self._sets[0].split()
+
+    @cached_property
+    def vocabulary_size(self) -> int:
+        """The number of words that have a vector."""
+        return len(self.vocabulary)
+
+    @cached_property
+    @override
+    def kernel(self) -> SkipGramKernel:
+        return SkipGramKernel(*self._sets[1], 2 * self.vocabulary_size, self.vector_size, getattr(torch, self.dtype))
+
+    @override
+    def model_size(self) -> tuple[int, str]:
+        size = 2 * self.vocabulary_size * self.vector_size * getattr(torch, self.dtype).itemsize
+        return size, f"{self.vocabulary_size:,} words at problem.vector_size={self.vector_size}"
+
+    @override
+    def build_model(self, device: torch.device, seed: int) -> WordVectors:
+        return WordVectors(self.vocabulary_size, self.vector_size, getattr(torch, self.dtype), device, seed)
+
+    def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
+        """Return the rows of [U; V] that the samples touch, and which of those of V are their context words."""
+        rows, contexts = self._sets[1]
+        return rows[samples], contexts[samples]
+
+    @override
+    def loss(self, model: nn.Module, samples: Samples) -> torch.Tensor:
+        rows, contexts = self.rows_of(samples)
+        return _compute_loss(model(rows[:, 0], rows[:, 1:] - self.vocabulary_size), contexts)
+
+    def evaluate(self, model: nn.Module) -> dict[str, float]:
+        """Return the loss on a fixed subset of each set."""
+        return self.evaluate_ensemble([model])
+
+    @torch.no_grad()
+    @override
+    def evaluate_ensemble(self, models: Sequence[nn.Module]) -> dict[str, float]:
+        each = [torch.cat([part.detach().cpu().reshape(-1) for part in model.parameters()]) for model in models]
+        metrics = {}
+        for key, (pairs, contexts) in self._evaluated.items():
+            scores = torch.stack([predictions(pairs, weights, self.vector_size).double() for weights in each]).mean(0)
+            metrics[key] = float(_compute_loss(scores.view(len(contexts), -1), contexts))
+        return metrics
+
+    def export_model(self, model: nn.Module, folder: Path) -> None:
+        """Write U in word2vec's binary format, which gensim's `KeyedVectors.load_word2vec_format` reads."""
+        vectors = model.get_parameter("words").detach().cpu().numpy().astype("<f4")
+        with (folder / VECTORS).open("wb") as file:
+            file.write(f"{len(vectors)} {self.vector_size}\n".encode())
+            for word, vector in zip(self.vocabulary, vectors, strict=True):
+                file.write(f"{word} ".encode() + vector.tobytes() + b"\n")
+
+    @override
+    def data_version(self) -> str:
+        return "" if self.path is None else stamp(datasets.find(self.path, self.download))
+
+    @override
+    def notices(self) -> list[str]:
+        return note_untested_samples(self, self.evaluated_samples, len(self._sets[2][1]))
+
+    @cached_property
+    def _evaluated(self) -> dict[str, tuple[torch.Tensor, torch.Tensor]]:
+        """The pairs of rows that each metric scores, shape (samples * (1 + negatives), 2), and their context words."""
+        sizes = {"train/loss": self.evaluated_samples, "eval/loss": count_tested_samples(self, self.evaluated_samples)}
+        found = {}
+        for (key, most), (rows, contexts) in zip(sizes.items(), self._sets[1:], strict=True):
+            chosen = subset(len(rows), most, self.seed)
+            pairs = torch.stack(torch.broadcast_tensors(rows[chosen, :1], rows[chosen, 1:]), dim=2)
+            found[key] = pairs.view(-1, 2), contexts[chosen]
+        return found
+
+    @cached_property
+    def _sets(self) -> tuple[str, tuple[torch.Tensor, torch.Tensor], tuple[torch.Tensor, torch.Tensor]]:
+        """The vocabulary as one text, then the rows and context words of the training set and of the test set."""
+        source = (self.synthetic_tokens, self.synthetic_words, self.synthetic_topics, self.seed)
+        rules = (self.window, self.negatives, self.subsample, self.seed)
+
+        def generate() -> Arrays:
+            path = None if self.path is None else datasets.find(self.path, self.download)
+            text = self._keep_usable_words(sentences_on_topics(*source) if path is None else number_words(pieces(path)))
+            vocabulary = np.frombuffer(" ".join(text.vocabulary).encode(), np.uint8).copy()
+            return draw_pairs(text, *rules)._asdict() | {"vocabulary": vocabulary}
+
+        data = load_or_generate(("word pairs", self.data_version() or source, self.min_count, *rules), generate)
+        rows = data["rows"]
+        contexts = data["contexts"]
+        split = len(rows) - max(1, round(self.test_fraction * len(rows)))
+        if split < 1:
+            fix = "take a longer text, or set problem.subsample=0"
+            raise UserError(
+                f"problem.test_fraction={self.test_fraction} leaves none of {len(rows)} pairs of words: {fix}"
+            )
+        vocabulary = data["vocabulary"].numpy().tobytes().decode()
+        return vocabulary, (rows[:split], contexts[:split]), (rows[split:], contexts[split:])
+
+    def _keep_usable_words(self, text: Words) -> Words:
+        kept = drop_rare_words(text, self.min_count)
+        if len(kept.vocabulary) <= 2 * self.negatives:
+            leaves = f"problem.min_count={self.min_count} leaves {len(kept.vocabulary)} different words"
+            needs = f"problem.negatives={self.negatives} needs {2 * self.negatives + 1}"
+            raise UserError(f"{leaves}, and {needs}: lower one of them, or take a longer text")
+        return kept
+
+
+def _compute_loss(scores: torch.Tensor, contexts: torch.Tensor) -> torch.Tensor:
+    """Return the mean loss of scores, shape (batch, 1 + negatives), given the column of each context word."""
+    signs = 1 - 2 * one_hot(contexts.long(), scores.shape[1])
+    return softplus(signs * scores).sum(1).mean()

@@ -1,0 +1,40 @@
+"""A problem's recipe: its best sequential training, and how that follows the global batch B.
+
+    learning rate  ~  (1 + critical_batch / B) ^ -exponent
+    epochs         ~   1 + B / critical_batch
+
+These are equations 2.6 and 2.11 of McCandlish, Kaplan and Amodei (arXiv:1812.06162), with the exponent of their
+appendix A.2. Small batches follow the linear scaling rule. Beyond the critical batch, the rate grows no further.
+"""
+
+from dataclasses import dataclass
+
+from harness.rules import Component, NonNegative, Positive
+
+
+@dataclass(frozen=True)
+class Recipe(Component):
+    """How a problem trains best on one worker, with batches of its `minibatch_size`.
+
+    Args:
+        optimizer: an option of `algorithm/optimizer`.
+        learning_rate: the best rate of that optimizer.
+        exponent: 1 if the rate is proportional to small batches, as for SGD; 0.5 for Adam.
+        critical_batch: the global batch that needs twice the samples of very small batches.
+        epochs: a budget in which most algorithms reach the target.
+    """
+
+    optimizer: str
+    learning_rate: Positive
+    exponent: NonNegative
+    critical_batch: Positive
+    epochs: Positive
+
+    def compare_steps(self, batch: float, other: float) -> float:
+        """Return how many steps of the batch `other` do the work of one step of `batch`.
+
+        >>> recipe = Recipe("sgd", 0.1, 1.0, 300, 1.0)
+        >>> round(recipe.compare_steps(200, 100), 2), round(recipe.compare_steps(10**9, 100), 2)
+        (1.6, 4.0)
+        """
+        return (1 + self.critical_batch / other) / (1 + self.critical_batch / batch)

@@ -1,0 +1,77 @@
+"""A problem's recipe gives every algorithm its defaults, and the baseline its settings."""
+
+import pytest
+import torch
+from composed import checked, execution, setup, typed_setup
+
+from algorithms.parts.optimizers.built_in import Adam, PlainSGD
+from harness.runner.baselines.setups import make_baseline
+
+TINY = ["problem=mnist1d", "problem.samples=2000", "problem.test_samples=10", "problem.channels=4", "tracking=none"]
+# The rate at a global batch B is then 0.4 / (1 + 300 / B).
+TINY += ["problem.minibatch_size=100", "problem.minibatch_learning_rate=0.1", "problem.recipe.critical_batch=300"]
+TINY += ["problem.recipe.epochs=1", "hardware=sim_ethernet", "hardware.num_workers=3"]
+ADAM = ["problem.recipe.optimizer=adam", "problem.recipe.learning_rate=0.01", "problem.recipe.exponent=0.5"]
+
+
+@pytest.mark.parametrize(
+    ("settings", "batch_size", "learning_rate", "epochs"),
+    [
+        ("algorithm=sgd", 100, 0.1, 1.0),
+        ("algorithm=all_reduce", 100, 0.2, 1.5),
+        ("algorithm=gossip", 100, 0.2, 1.5),
+        ("algorithm=fsdp", 100, 0.2, 1.5),
+        ("algorithm=pipeline", 600, 0.267, 2.3),
+        ("algorithm=parameter_server algorithm.consistency=synchronous", 100, 0.2, 1.5),
+        ("algorithm=parameter_server", 100, 0.0667, 1.5),
+        ("algorithm=hogwild hardware=sim_numa2", 100, 0.0667, 1.5),
+        ("algorithm=federated", 100, 0.308, 3.3),
+        ("algorithm=fedbuff", 100, 0.308, 3.3),
+        ("algorithm=all_reduce algorithm.batch_size=300", 300, 0.3, 3.0),
+        ("algorithm=all_reduce algorithm.linear_scaling=true", 100, 0.1, 1.5),
+        ("algorithm=all_reduce algorithm.learning_rate=0.7 budget.epochs=4", 100, 0.7, 4.0),
+        ("algorithm=diloco", 100, 0.004, 1.5),
+    ],
+)
+def test_defaults_follow_the_global_batch(settings, batch_size, learning_rate, epochs):
+    run = setup(*TINY, *settings.split())
+    assert (run.algorithm.batch_size, run.algorithm.learning_rate, run.epochs) == (batch_size, learning_rate, epochs)
+
+
+@pytest.mark.parametrize("settings", ["algorithm=all_reduce algorithm.learning_rate=0.7", "algorithm=pipeline"])
+def test_the_baseline_is_the_recipes_sequential_run(settings):
+    best = make_baseline(setup(*TINY, *settings.split())).algorithm
+    assert (best.batch_size, best.learning_rate, best.optimizer) == (100, 0.1, PlainSGD(0.0))
+
+
+def test_a_problem_with_a_kernel_keeps_it_for_its_baseline():
+    run = setup("algorithm=hogwild", "problem=word2vec", "problem.synthetic_tokens=20000", "hardware=sim_cpu")
+    assert make_baseline(run).algorithm.batch_size == run.algorithm.batch_size == 1
+
+
+def test_the_recipes_optimizer_replaces_plain_sgd_unless_that_is_chosen():
+    run = setup(*TINY, *ADAM, "algorithm=all_reduce", "algorithm.optimizer.weight_decay=0.5")
+    assert isinstance(run.algorithm.optimizer, Adam) and run.algorithm.optimizer.weight_decay == 0.5
+    assert (run.algorithm.learning_rate, make_baseline(run).algorithm.learning_rate) == (0.0141, 0.01)
+    chosen = typed_setup(*TINY, *ADAM, "algorithm=all_reduce", "algorithm/optimizer=sgd")
+    assert (chosen.algorithm.optimizer, chosen.algorithm.learning_rate) == (PlainSGD(0.0), 0.2)
+    assert isinstance(make_baseline(chosen).algorithm.optimizer, Adam)
+
+
+def test_a_target_of_other_data_says_where_it_comes_from(tmp_path):
+    (tmp_path / "prose.txt").write_text("Some words. " * 200)
+    chosen = ["algorithm=all_reduce", "problem=transformer", "hardware=sim_cpu", f"problem.path={tmp_path}/prose.txt"]
+    (note,) = (each for each in checked(*chosen)[1] if "target.loss" in each)
+    assert note.startswith("target.loss=0.6 was chosen for the synthetic data of problem=transformer, not for ")
+    for others in (chosen[:-1], [*chosen, "target.loss=2"], [*TINY, "algorithm=sgd"]):
+        assert not [each for each in checked(*others)[1] if "was chosen for" in each]
+    assert [each for each in checked(*TINY, "algorithm=sgd", "problem.label_noise=0")[1] if "was chosen for" in each]
+
+
+def test_fsdp_gathers_small_blocks_together_with_the_same_result():
+    run = [*TINY, "algorithm=fsdp", "problem.dtype=float64", "budget.steps=2", "budget.observations=1"]
+    together = execution(*run)
+    apart = execution(*run, "algorithm.min_block_parameters=1")
+    torch.testing.assert_close(together.observations[-1].parameters, apart.observations[-1].parameters)
+    assert together.observations[-1].time_s < apart.observations[-1].time_s / 2
+    assert setup(*run, "algorithm.reshard_after_forward=false").algorithm.min_block_parameters == 0
