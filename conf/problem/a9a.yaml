@@ -12,7 +12,7 @@ target_loss: 0.33  # train/loss; about 85 % of the test set are then right, afte
 recipe:  # gives every algorithm its defaults, and the baseline its settings (docs/guides/problems.md)
   _target_: harness.problems.recipe.Recipe
   optimizer: sgd  # an option of algorithm/optimizer
-  learning_rate: ${problem.minibatch_learning_rate}  # its best rate for batches of minibatch_size
+  learning_rate: ${..minibatch_learning_rate}  # its best rate for batches of minibatch_size
   exponent: 1.0  # the rate is proportional to (1 + critical_batch / global batch) ^ -exponent
   critical_batch: 100  # the global batch that needs twice the samples of very small batches
   epochs: 3.0  # the budget for batches of minibatch_size; it grows with the global batch

@@ -21,7 +21,7 @@ target_loss: 1.6  # train/loss; about 0.65 epochs of sequential SGD on the gener
 recipe:  # gives every algorithm its defaults, and the baseline its settings (docs/guides/problems.md)
   _target_: harness.problems.recipe.Recipe
   optimizer: sgd  # an option of algorithm/optimizer
-  learning_rate: ${problem.minibatch_learning_rate}  # its best rate for batches of minibatch_size
+  learning_rate: ${..minibatch_learning_rate}  # its best rate for batches of minibatch_size
   exponent: 1.0  # the rate is proportional to (1 + critical_batch / global batch) ^ -exponent
   critical_batch: 4000  # the global batch that needs twice the samples of very small batches
   epochs: 1.2  # the budget for batches of minibatch_size; it grows with the global batch

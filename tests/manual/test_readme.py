@@ -14,12 +14,13 @@ README = page("README.md")
 SELDOM = "budget.observations=4"  # to evaluate a model takes longer than to train it
 LITTLE = [SELDOM, "budget.epochs=0.2", "tracking=files", "baseline=none"]  # other tests have a baseline
 FIRST = "algorithm=hogwild hardware=numa2 problem=word2vec"
+SMALL_TEXT = ["problem.synthetic_tokens=60000", "problem.synthetic_words=1000", "target.loss=3.0"]
 
 
 def test_first_command_prints_the_lines_that_the_readme_shows(tmp_path):
     assert f"ARGS ?= {FIRST}\n" in page("Makefile")
     (example,) = (each for each in examples(README) if each.commands == f"python run.py {FIRST}")
-    outcome = command(*FIRST.split(), "hardware.num_workers=2", SELDOM, runs_dir=tmp_path)
+    outcome = command(*FIRST.split(), "hardware.num_workers=2", *SMALL_TEXT, SELDOM, runs_dir=tmp_path)
     assert outcome.returncode == 0, outcome.stderr
     assert len(example.excerpt(outcome.stdout).splitlines()) == len(example.shown.splitlines()), outcome.stdout
 

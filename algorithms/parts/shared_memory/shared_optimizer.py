@@ -16,7 +16,6 @@ from algorithms.parts.optimizers.bound import BoundOptimizer
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
 from harness.core.worker import Worker
 from harness.errors import UserError
-from harness.state.stateful import Stateful
 
 NOT_ON_GPUS = (
     "algorithm/optimizer must be plain sgd with a shared model on GPUs, which cannot share an optimizer's state: use "
@@ -25,14 +24,6 @@ NOT_ON_GPUS = (
 _STEPS = 3  # of the dry run that compares the shared state with torch's own
 
 State = dict[str, dict[str, torch.Tensor]]  # by the name of a parameter, and then by torch's key
-
-
-class SharedState(Stateful):
-    """The tensors that hold all workers' optimizer state. Rank 0 saves them in checkpoints."""
-
-    def __init__(self, worker: Worker, tensors: list[torch.Tensor]) -> None:
-        self.tensors = tensors
-        self.stateful = ("tensors",) if worker.rank == 0 else ()
 
 
 def check_shareable(optimizer: Optimizer) -> None:
@@ -60,15 +51,14 @@ def share_state_(worker: Worker, settings: Optimizer, optimizer: FlatOptimizer, 
     parameters = {name: parameter for parameter, name in optimizer.bound.names.items()}
     shapes = {name: parameter.shape for name, parameter in parameters.items()}
     initial = _find_initial_state(settings, shapes, next(iter(parameters.values())).dtype, learning_rate)
-    tensors = []
     for key in sorted({key for state in initial.values() for key in state}):
         parts = {name: _expand_like(state[key], shapes[name]) for name, state in initial.items() if key in state}
         shared = worker.memory.shared(f"optimizer's {key}", torch.cat([each.flatten() for each in parts.values()]))
         views = shared.split([each.numel() for each in parts.values()])
         for (name, part), view in zip(parts.items(), views, strict=True):
             optimizer.bound.optimizers[0].state[parameters[name]][key] = view.view(part.shape)
-        tensors.append(shared)
-    worker.state.track(optimizer_state=SharedState(worker, tensors))
+        if worker.rank == 0:
+            worker.state.track(**{f"optimizer_{key}": shared})
 
 
 def _expand_like(value: torch.Tensor, shape: torch.Size) -> torch.Tensor:

@@ -119,7 +119,11 @@ class SharedSteps(SharedModelAlgorithm, GradientAlgorithm):
 def test_the_step_of_a_shared_replica_is_plain_sgd():
     problem = problem_of(Architecture())
     chosen = "algorithm=hogwild", "hardware=sim_numa2"
-    found = train_variant(problem, lambda usual: SharedSteps(**vars(usual)), *chosen, workers=1)
+
+    def make_variant(usual):
+        return SharedSteps(**{key: value for key, value in vars(usual).items() if key != "optimizer"})
+
+    found = train_variant(problem, make_variant, *chosen, workers=1)
     assert_equal(found, by_pytorch(problem, "sgd"))
 
 

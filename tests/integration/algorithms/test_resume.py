@@ -72,6 +72,7 @@ VARIANTS = [
     "hogwild data=sharded_per_node",
     "hogwild algorithm.batch_size=5",
     "svrg algorithm.batch_size=5",
+    "hogwild algorithm/optimizer=adam algorithm.batch_size=5",
 ]
 REPEATABLE = ("federated", "ensemble")  # their workers are not in lockstep, yet timing decides nothing
 DRAINS = ("pipedream",)  # its pipeline drains before a checkpoint, which changes the staleness of some steps
@@ -141,7 +142,7 @@ TRAINING = sorted({*options("algorithm")} - {*UNTRAINED})
         "sgd algorithm/optimizer=sign",
         "ddp algorithm/compression=power_sgd",
         "parameter_server algorithm.pull_every=3 algorithm.push_buckets=3 algorithm/compression=top_k",
-        "case74",
+        "case75",
     ]
 )
 @pytest.mark.parametrize("case", [*TRAINING, *VARIANTS])
@@ -191,10 +192,11 @@ TIMED = [
     "ad_psgd",
     "async_diloco",
     *NATIVE,
+    "hogwild algorithm/optimizer=adam algorithm.batch_size=5",
 ]
 
 
-@pytest.mark.slow(except_for=["fedbuff", "svrg", "coordinate_descent"])
+@pytest.mark.slow(except_for=["fedbuff", "svrg", "coordinate_descent", TIMED[-1]])
 @pytest.mark.parametrize("case", [*TIMED, *(each for each in VARIANTS if each.split()[0] in TIMED[1:4])])
 def test_one_asynchronous_worker_resumes_to_the_same_weights(case, tmp_path):
     """With one worker timing decides nothing, so that a checkpoint must lead to the same weights here too."""

@@ -54,7 +54,8 @@ def load(component):
 
 def assert_names_every_field(part, name):
     cls = target_class(part, name)
-    assert set(part) - {"_target_"} | FROM_MEASUREMENTS.get(cls.__name__, set()) == set(setting_names(cls)), name
+    named = set(part) | FROM_MEASUREMENTS.get(cls.__name__, set())
+    assert named - {"_target_", "recipe"} == set(setting_names(cls)) - {"recipe"}, name  # few problems have a recipe
 
 
 def nodes(node, name):
@@ -109,7 +110,8 @@ def test_yaml_of_a_part_builds_and_names_every_field(subgroup):
     for option in composed.options(subgroup):
         part = with_parts(CONF / subgroup / f"{option}.yaml", subgroup)
         build(part, subgroup.replace("/", "."))
-        assert_names_every_field(part, subgroup)
+        if not part._target_.startswith("torch."):  # its settings are some of the arguments of torch's class
+            assert_names_every_field(part, subgroup)
 
 
 @pytest.mark.parametrize("path", sorted(CONF.rglob("*.yaml")), ids=lambda p: p.relative_to(CONF).as_posix())

@@ -158,7 +158,7 @@ def test_the_baseline_steps_its_scheduler_after_as_many_samples_as_the_run():
         (typed(f"{TORCH}.Nothing"), "schedule.name must name a scheduler"),
         (["algorithm/schedule=torch", "algorithm.schedule.interval=batch"], "interval must be step, epoch or"),
         (["algorithm/schedule=torch", "budget.epochs=null", "budget.seconds=1"], "leaves the number of samples open"),
-        (["algorithm=hogwild", "hardware=sim_cpu", *typed(f"{TORCH}.OneCycleLR")], "cycle_momentum=false"),
+        (["algorithm=sgld", "hardware=sim_cpu", *typed(f"{TORCH}.OneCycleLR")], "cycle_momentum=false"),
     ],
 )
 def test_unusable_schedulers_are_refused_before_the_run(settings, message):
