@@ -39,7 +39,7 @@ ALGORITHMS = {
     "fashion_mnist": ("hogwild", "all_reduce", "gossip"),
 }
 TWO_CORES = ("hardware=cpu", "hardware.num_workers=2")
-WORKERS = (2, 4, 8, 16, 32)
+WORKERS = (2, 4, 8, 16)
 
 
 def set_up_run(*overrides: str) -> Setup:
