@@ -29,7 +29,8 @@ OPTIMIZER = "algorithm.optimizer"
 MICRO_BATCHES = "algorithm.micro_batches"
 LOCAL_EPOCHS = "algorithm.local_epochs"
 SMALLEST_BLOCK = "algorithm.min_block_parameters"
-_PROBLEMS_RATES = (f"${{{SGD_RATE}}}", "${problem.learning_rate}")
+_BATCH_RATE = f"${{{SGD_RATE}}}"
+_SAMPLE_RATE = "${problem.learning_rate}"
 _PROBLEMS_BATCH = "${problem.minibatch_size}"
 _MICRO_BATCHES_PER_WORKER = 2  # smaller micro-batches cost more than their shorter bubble saves
 _SMALLEST_BLOCK = 100_000  # FSDP's hooks take milliseconds for each block, and gathering such a one saves 0.4 MB
@@ -141,7 +142,8 @@ def _choose_rate_(defaults: Defaults, setup: Setup, recipe: Recipe, batch: int, 
     """Scale a rate that is the problem's own. A rate in the algorithm's file is meant for that algorithm."""
     algorithm = setup.algorithm
     optimizer = algorithm.known_settings.optimizer or PlainSGD(0.0)
-    if written(defaults.config, RATE) not in _PROBLEMS_RATES or algorithm.takes == "samples":
+    scaled = [_BATCH_RATE] if algorithm.takes == "samples" else [_BATCH_RATE, _SAMPLE_RATE]
+    if written(defaults.config, RATE) not in scaled:
         return setup
     if type(optimizer) is type(build_recipe_optimizer(setup)):
         rate = recipe.learning_rate

@@ -1,11 +1,16 @@
 """A problem's recipe gives every algorithm its defaults, and the baseline its settings."""
 
+from dataclasses import dataclass
+
 import pytest
 import torch
 from composed import checked, execution, setup, typed_setup
 
 from algorithms.parts.optimizers.built_in import Adam, PlainSGD
 from harness.runner.baselines.setups import make_baseline
+from harness.runner.build import build_setup
+from harness.settings.composing import composed
+from twinclock import GradientAlgorithm, SharedModelAlgorithm
 
 TINY = ["problem=mnist1d", "problem.samples=2000", "problem.test_samples=10", "problem.channels=4", "tracking=none"]
 # The rate at a global batch B is then 0.4 / (1 + 300 / B).
@@ -75,3 +80,17 @@ def test_fsdp_gathers_small_blocks_together_with_the_same_result():
     torch.testing.assert_close(together.observations[-1].parameters, apart.observations[-1].parameters)
     assert together.observations[-1].time_s < apart.observations[-1].time_s / 2
     assert setup(*run, "algorithm.reshard_after_forward=false").algorithm.min_block_parameters == 0
+
+
+@dataclass(frozen=True)
+class OwnHogwild(SharedModelAlgorithm, GradientAlgorithm):
+    def train(self, worker, problem):
+        raise NotImplementedError
+
+
+def test_a_users_algorithm_on_a_shared_model_gets_the_rate_of_hogwild():
+    config = composed([*TINY, "algorithm=hogwild", "hardware=sim_numa2"], as_hydra=True)
+    config.algorithm._target_ = f"{__name__}.OwnHogwild"
+    config.algorithm.batch_size = "${problem.minibatch_size}"
+    config.algorithm.learning_rate = "${problem.minibatch_learning_rate}"
+    assert build_setup(config).algorithm.learning_rate == 0.0667
