@@ -266,7 +266,8 @@ class Channel:
         self._places = {
             rank: place for place, rank in enumerate(simulated.tolist())
         }  # each rank's index among the simulated ranks
-        self._words, self._group = listed(ranks), frozenset(ranks)
+        self._words = listed(ranks)
+        self._group = frozenset(ranks)
         self._meetings: dict[int, _Meeting] = {}
         self._mailbox = Mailbox(fabric, ranks)
 

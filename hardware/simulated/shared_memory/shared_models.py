@@ -325,7 +325,8 @@ class SharedModels:
         crowding = self._memory.crowding(rank, len(self._workers))  # the loop applies this factor update by update
         crowding *= self._memory.ranks_at(rank, len(self._workers))  # `_turn` applies this factor
         worker["pace"] = self._paces[rank].factor(self._engine.env.now) / crowding
-        worker["weights"], worker["num_weights"] = cold.data_ptr(), cold.numel()
+        worker["weights"] = cold.data_ptr()
+        worker["num_weights"] = cold.numel()
         if isinstance(model, SplitModel):
             worker["hot"] = model.hot.data_ptr()
         worker["model"] = place.index

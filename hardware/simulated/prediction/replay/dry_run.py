@@ -107,7 +107,8 @@ class DryRun:
             if recording.tape.net_bytes != held_bytes:
                 raise NotRepeatable("autocast keeps its weights")
         self._hand_over(output)
-        found, recording.tape = BlockPass(recording.tape, Like.of(output)), Tape()
+        found = BlockPass(recording.tape, Like.of(output))
+        recording.tape = Tape()
         found.collected_bytes = max(0, watchers.collected_bytes() - before_bytes - found.output.storage_bytes)
         self._watched["output"] = weakref.ref(output.untyped_storage(), lambda _: self._cut("output"))
         end = None

@@ -38,7 +38,8 @@ def measure(
     def seen(watcher: Reductions) -> None:
         nonlocal hits, labels
         if classified := _classified(last[0], last[1], watcher.labelled):
-            hits, labels = hits + int((classified[0].argmax(1) == classified[1]).sum()), labels + len(classified[1])
+            hits += int((classified[0].argmax(1) == classified[1]).sum())
+            labels += len(classified[1])
         measurement.add(*classified or last)
 
     if (loss := whole_loss(terms, batches, loss_of, seen)) is None:
