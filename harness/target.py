@@ -29,6 +29,8 @@ LOST_AT_END = 0.1
 # Probes confirm a crossing until the samples have grown by this factor. There are at least this many of them.
 HOLDING_GROWTH = 1.2
 HOLDING_PROBES = 4
+BLOWN_UP = 0.25  # a run has blown up if its last training loss exceeds the initial one by this fraction of it
+BLEW_UP = "run/blew_up"
 KEYS: tuple[str, ...] = ("target/value", "target/metric", "target/mode", "target/reached", "target/time_s")
 KEYS += ("target/samples_per_s", "target/exchange_s", "target/lost")
 KEYS += ("target/advice", "target/uncertainty_frac", "stat/epochs_to_target", "stat/steps_to_target")
@@ -188,6 +190,17 @@ class Target(Component):
 def in_order(rows: Sequence[_AnyRow], probes: Sequence[_AnyRow]) -> list[_AnyRow]:
     """Return the rows of a history and its probes together, in the order of their samples."""
     return sorted([*rows, *probes], key=lambda row: row["progress/sample"]) if probes else [*rows]
+
+
+def has_blown_up(summary: _Row, rows: Sequence[_Row]) -> bool:
+    """Return whether a run ended with a training loss far above the initial one, and without holding a target.
+
+    >>> [has_blown_up({}, [{LOSS: 0.69}, {LOSS: last}]) for last in (0.3, 0.7, 22.5)]
+    [False, False, True]
+    """
+    losses = [row[LOSS] for row in rows if LOSS in row]
+    is_held = summary.get("target/time_s") and not summary.get("target/lost")
+    return bool(losses) and not is_held and losses[-1] - losses[0] > BLOWN_UP * abs(losses[0])
 
 
 def is_rough(summary: _Row) -> bool:

@@ -23,6 +23,7 @@ from harness.compare.references import ID, OWN_ID, own_id, references
 from harness.compare.runs import Run
 from harness.errors import UserError
 from harness.records.metrics import COMMON_KEYS, TIMING_FACTOR, compare, compare_at_common_value
+from harness.target import BLEW_UP
 
 TUNED = "speedup/baseline_tuned"
 LIMIT = "speedup/baseline_limit"
@@ -74,6 +75,9 @@ def shared(runs: Sequence[Run]) -> tuple[list[Run], list[Baseline]]:
 
 def against(run: Run, baseline: Run | None) -> Run:
     """Return a run with its speedups against a baseline; unchanged if the baseline is None or not comparable."""
+    if run.has_blown_up:  # earlier versions recorded speedups for such a run
+        kept = {key: each for key, each in run.summary.items() if not is_speedup(key)}
+        return run.changed(summary=kept | {BLEW_UP: True})
     if baseline is None or not _is_comparable(run, baseline):
         return run
     if "run/changes" in run.summary or (LIMIT in run.summary and baseline.id == own_id(run)):
@@ -96,6 +100,11 @@ def depends_on_baseline(key: str) -> bool:
     return key in ("stat/efficiency_ratio", *COMMON_KEYS) or (
         key.startswith("speedup/") and key not in _OF_ANY_BASELINE
     )
+
+
+def is_speedup(key: str) -> bool:
+    """Return whether a key of `summary.json` compares a run with another one."""
+    return depends_on_baseline(key) or key.startswith("speedup/")
 
 
 def _compared(run: Run, best: Baseline | None) -> Run:

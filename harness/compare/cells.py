@@ -27,6 +27,11 @@ class Cell:
         return any(run.is_disturbed for run in self.runs)
 
     @property
+    def has_blown_up(self) -> bool:
+        """Whether one of the runs blew up or diverged. The cell then has no speedup."""
+        return any(run.has_blown_up for run in self.runs)
+
+    @property
     def kind(self) -> str:
         """The clock of the runs: "real" or "simulated"."""
         return self.runs[0].kind

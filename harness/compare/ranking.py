@@ -130,8 +130,11 @@ class Line:
         """Speedups against the sequential baseline, by the names in `SPEEDUPS`.
 
         They are geometric means over the runs that reached the target together with their baseline, so that the first
-        is the product of the others. Without such a run, only the throughput of whole runs is known.
+        is the product of the others. Without such a run, only the throughput of whole runs is known. A cell that blew
+        up has none.
         """
+        if self.cell.has_blown_up:
+            return {}
         reached = [run for run in self.cell.runs if all(key in run.summary for key in SPEEDUPS.values())]
         found = {
             name: quantity(Cell(reached or self.cell.runs), partial(value, key=key)) for name, key in SPEEDUPS.items()
@@ -148,7 +151,7 @@ class Line:
 
         They are geometric means over the runs that have them, and absent if the cell has a speedup to the target.
         """
-        if "time_to_target" in self.speedups:
+        if "time_to_target" in self.speedups or self.cell.has_blown_up:
             return {}
         found = {name: quantity(self.cell, partial(value, key=key)) for name, key in COMMON.items()}
         known = {name: each for name, each in found.items() if each is not None}
@@ -370,7 +373,7 @@ def _ranks(lines: Sequence[Line | None]) -> dict[int, int]:
 
 def _order(line: Line) -> tuple:
     """Return a line's sort key: first how many seeds held the target, then the time or the target's metric."""
-    missed = line.failed_share
+    missed = line.failed_share + line.cell.has_blown_up  # a cell that blew up comes after all others
     if line.time is not None and missed < 1:
         return missed, line.time.value / line.work
     if line.missed_loss is None:

@@ -19,7 +19,7 @@ from harness.compare.labels import COLUMNS, differing, in_brackets, labelled, se
 from harness.errors import UserError
 from harness.records.canonical import normalize_manifest
 from harness.records.record import Record
-from harness.target import Target, in_order
+from harness.target import BLEW_UP, Target, has_blown_up, in_order
 from harness.terminal.commands import typed
 from harness.terminal.summary import is_disturbed
 
@@ -88,6 +88,17 @@ class Run:
         if 0 < self.target.gap(self.summary) < math.inf and not self.is_retargeted:
             with suppress(UserError):  # the table can be shown without the history
                 return "target/lost" in self.target.summary(self.rows, Record(self.directory).probes())
+        return False
+
+    @cached_property
+    def has_blown_up(self) -> bool:
+        """Whether the run's loss ended far above the initial one, or is not finite. Such a run has no speedup."""
+        if self.status == "diverged" or BLEW_UP in self.summary:
+            return True
+        if self.is_script or (self.summary.get("target/time_s") and not self.has_lost_target):
+            return False
+        with suppress(UserError):  # earlier versions did not record it, and their history may be gone
+            return has_blown_up({}, self.rows)
         return False
 
     @property

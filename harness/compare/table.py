@@ -197,7 +197,7 @@ def _line(row: Row, line: Line, table: Table, unit: str, is_undecided: bool) -> 
         RANKED_BY[table.key].replace(" to ", " to\n"): _time(line, unit),
         " ": f"virtual {unit}" if line.cell.runs[0].clock == "virtual" else unit,
         "95%\ninterval": _range(line.time, unit),
-        "  ": ", ".join(filter(None, (line.reached, "not held" * bool(line.lost), "undecided" * is_undecided))),
+        "  ": ", ".join(filter(None, (line.reached, _mark_failure(line), "undecided" * is_undecided))),
         LOSS if metric == target.LOSS else f"{metric}\nat the end": _number(line.missed_loss),
         "error": _error_or_mark(row, line),
         ANOTHER.replace(" ", "\n"): (signed(row.error.signed) if row.error else "yes") if is_another_machine else "",
@@ -210,6 +210,13 @@ def _line(row: Row, line: Line, table: Table, unit: str, is_undecided: bool) -> 
         "memory": _bytes(line.quantity("memory")),
         "MFU\n%": _percent(line.cell.values("predicted/mfu")),
     }
+
+
+def _mark_failure(line: Line) -> str:
+    """Return the mark of a line that blew up with a finite loss, or that did not hold its target."""
+    if any(run.has_blown_up and run.status == "finished" for run in line.cell.runs):
+        return "blew up"
+    return "not held" if line.lost else ""
 
 
 def _rates(line: Line, unit: str) -> dict[str, str]:

@@ -2,7 +2,7 @@
 
 The deciding command repeats all seeds until the target, for at most 1.2 times the longest time to the target of the
 leader's seeds and their own. A run that must know its length, as with a cosine schedule, gets the epochs that take as
-long. A run that diverged has lost.
+long. A run that blew up has lost.
 """
 
 from collections.abc import Sequence
@@ -55,7 +55,7 @@ class Undecided:
 def undecided(lines: Sequence[Line]) -> list[Undecided]:
     """Return the cells that may yet beat the fastest of some lines on one clock, in the order of their ranks.
 
-    A run that diverged has lost. A short run does not count if the same training also ran with a budget that is long
+    A run that blew up has lost. A short run does not count if the same training also ran with a budget that is long
     enough to decide.
     """
     if not lines:
@@ -69,14 +69,14 @@ def undecided(lines: Sequence[Line]) -> list[Undecided]:
         return []
     decided = {_training(run) for run in runs if run.directory not in short}
     found = []
-    for line in others:
+    for line in (each for each in others if not each.cell.has_blown_up):
         if open_runs := [run for run in line.cell.runs if run.directory in short and _training(run) not in decided]:
             found.append(Undecided(line, leader, min(run.summary["time/run_s"] for run in open_runs)))
     return found
 
 
 def _is_short(run: Run, leader_s: float) -> bool:
-    has_missed = run.status == "finished" and TARGET not in run.summary
+    has_missed = not run.has_blown_up and TARGET not in run.summary
     return has_missed and run.summary.get("time/run_s", leader_s) < leader_s
 
 
