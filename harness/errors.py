@@ -2,6 +2,7 @@
 
     TwinclockError
     ├── UserError (ValueError)   a setting that cannot work: the message names field, value, rule and fix
+    │   ├── UnknownSetting       a key that the class of its component lacks
     │   ├── Unfit                a problem that an algorithm cannot train; the command line lists those it can
     │   └── DoesNotFit           a prediction needs more memory than a simulated device has
     ├── Diverged                 the loss or the model is no longer finite
@@ -43,6 +44,10 @@ class UserError(TwinclockError, ValueError):
     def __init__(self, message: str = "", field: str = "") -> None:
         super().__init__(message)
         self.field = field
+
+
+class UnknownSetting(UserError):
+    """The class of a component has no setting with the key that `field` names."""
 
 
 class Unfit(UserError):

@@ -39,12 +39,14 @@ def without_settings_of_swept(arguments: Sequence[str]) -> list[str]:
     Hydra composes a sweep itself with the default of each swept choice, which may lack such a setting. Jobs get all
     arguments: `harness.commands.run.callbacks` adds them back for each job.
 
-    >>> without_settings_of_swept(["-m", "algorithm=ddp,fsdp", "algorithm.linear_scaling=true", "problem.seed=1"])
-    ['-m', 'algorithm=ddp,fsdp', 'problem.seed=1']
+    >>> without_settings_of_swept(["-m", "algorithm=ddp,fsdp", "algorithm.linear_scaling=true", "budget.steps=1"])
+    ['-m', 'algorithm=ddp,fsdp', 'budget.steps=1']
     """
     overrides = {each: parsed([each])[0] for each in arguments if is_override(each) and not of_hydra(each)}
     varied = {_place(each) for each in overrides.values() if each.is_sweep_override()}
-    varies_any = "experiment" in varied or any(each.key_or_group == "sweep" for each in overrides.values())
+    if "algorithm" in varied:
+        varied.add("problem")  # the default problem depends on the algorithm
+    varies_any = any(each.key_or_group in ("experiment", "sweep") for each in overrides.values())  # a file may sweep
 
     def depends(override: Override) -> bool:
         place = override.key_or_group.replace("/", ".")

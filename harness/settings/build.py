@@ -23,7 +23,7 @@ from omegaconf.errors import OmegaConfBaseException
 
 from harness.data_files import reads
 from harness.environment.sizes import check_setting
-from harness.errors import UserError, require
+from harness.errors import UnknownSetting, UserError, require
 from harness.records.canonical import may_lack_setting
 from harness.rules import annotated_in, check, hints_of
 from harness.settings.folders import found
@@ -88,7 +88,8 @@ def instantiate(cls: type, values: Mapping[str, Any], field: str) -> Any:
     given = {}
     for key, value in values.items():
         if key not in names:
-            raise UserError(_no_field(cls, key, field) or unknown_key(_join(field, key), key, [*names]))
+            path = _join(field, key)
+            raise UnknownSetting(_no_field(cls, key, field) or unknown_key(path, key, [*names]), path)
         if value != "???":
             name = names[key]
             given[name] = converted(value, hints[name], _join(field, key))

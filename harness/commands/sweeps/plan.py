@@ -2,9 +2,11 @@
 
 import itertools
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
 from typing import Any
 
 from hydra.core.config_loader import ConfigLoader
@@ -13,14 +15,16 @@ from hydra.core.override_parser.types import Override
 from omegaconf import DictConfig, open_dict
 from rich.console import Console
 
+from harness.commands.sweeps.fitting import Fitted, explain_omissions, fit_settings
 from harness.commands.sweeps.log import terminal
-from harness.environment.hidden import scrubbed
+from harness.commands.sweeps.resume import has_every_combination
 from harness.environment.sizes import JOBS
 from harness.errors import UserError
 from harness.runner.build import build_setup
 from harness.settings.invocation import make_current, restored
-from harness.settings.mistakes import MISTAKES, sentence
+from harness.settings.mistakes import MISTAKES
 from harness.settings.varied import folder_name, label, num_values, parsed, settings_of
+from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
 
 
@@ -50,7 +54,7 @@ class Job:
 
 
 def plan(sweep: DictConfig, loader: ConfigLoader, overrides: Sequence[str]) -> list[Job]:
-    """Return the jobs of a sweep.
+    """Return the jobs of a sweep, and print which settings only some of them have.
 
     Args:
         sweep: the configuration of the sweep itself.
@@ -60,28 +64,31 @@ def plan(sweep: DictConfig, loader: ConfigLoader, overrides: Sequence[str]) -> l
     Raises:
         UserError: if no job can run.
     """
-    jobs: list[Job] = []
-    everything = combinations(overrides, loader)
-    with _shown(len(everything)) as update:
-        for overrides_of_job in everything:
-            jobs.append(_checked(sweep, loader, len(jobs), overrides_of_job))
-            update(len(jobs))
+    may_omit = not has_every_combination(Path(sweep.hydra.sweep.dir))
+    folders: dict[tuple, str] = {}
+    with closing(_show_progress(combinations(overrides, loader))) as everything:
+        fitted = fit_settings(everything, partial(_check_job, sweep, loader, folders), may_omit)
+    jobs = [_make_job(sweep, number, each, folders.get(each.overrides)) for number, each in enumerate(fitted)]
     if all(job.refusal for job in jobs):
         job = next((job for job in jobs if "did you mean" in job.refusal), jobs[0])
         alike = len({job.refusal for job in jobs}) == 1
-        raise UserError(job.refusal if alike else f"no job of this sweep can run: with {job.label}, {job.refusal}")
+        which = "" if job.refusal.startswith(job.label) else f"with {job.label}, "
+        raise UserError(job.refusal if alike else f"no job of this sweep can run: {which}{job.refusal}")
+    for note in explain_omissions(fitted):
+        Terminal().say(f"note: {note}")
     return jobs
 
 
-@contextmanager
-def _shown(total: int) -> Iterator[Callable[[int], None]]:
-    """Show on a terminal how many jobs have been checked: a hundred take several seconds."""
+def _show_progress(everything: Sequence[list[str]]) -> Generator[list[str], None, None]:
+    """Yield the combinations, and show on a terminal how many have been checked: a hundred take several seconds."""
     silent = Console(quiet=True)
     with (
         terminal() as screen,
-        Progress(silent, screen=screen or silent).phase("checking", total, of="jobs", rate="") as update,
+        Progress(silent, screen=screen or silent).phase("checking", len(everything), of="jobs", rate="") as update,
     ):
-        yield update
+        for number, overrides in enumerate(everything, start=1):
+            yield overrides
+            update(number)
 
 
 def combinations(overrides: Sequence[str], loader: ConfigLoader | None = None) -> list[list[str]]:
@@ -115,27 +122,32 @@ def _values(override: Override) -> list[str]:
     return [f"{key}={value}" for value in override.sweep_string_iterator()]
 
 
-def _checked(sweep: DictConfig, loader: ConfigLoader, number: int, overrides: Sequence[str]) -> Job:
-    """Return a job, after checking it by building its configuration and components as its run would."""
-    given = parsed(overrides)
-    varies = sweep.hydra.callbacks.report.varies
-    refusal = ""
-    settings = settings_of(given)
-    varied = {key: settings[key] for key in varies if key in settings}
-    folder = folder_name(number, choices(sweep, overrides), settings.get("seed", sweep.seed), varied)
+def _check_job(
+    sweep: DictConfig, loader: ConfigLoader, folders: dict[tuple, str], overrides: Sequence[str], number: int
+) -> None:
+    """Build a job's configuration and components as its run would, and enter the name of its folder in `folders`."""
     try:
         config = loader.load_sweep_config(sweep, list(overrides))
         with open_dict(config):
             config.hydra.job.num = number
         with restored():
             make_current(config)
-            folder = str(config.hydra.sweep.subdir)
+            folders[tuple(overrides)] = str(config.hydra.sweep.subdir)
             build_setup(config)
-    except MISTAKES as error:
-        refusal = scrubbed(sentence(error, overrides))
+    except MISTAKES:
+        raise
     except Exception:
-        refusal = ""  # a bug in the user's own component: let the job run and show the traceback
-    return Job(number, overrides, folder, label(given, varies), refusal)
+        return  # a bug in the user's own component: let the job run and show the traceback
+
+
+def _make_job(sweep: DictConfig, number: int, fitted: Fitted, folder: str | None) -> Job:
+    """Return the job of a combination. If it could not be composed, its folder gets the default name."""
+    given = parsed(fitted.overrides)
+    varies = sweep.hydra.callbacks.report.varies
+    settings = settings_of(given)
+    varied = {key: settings[key] for key in varies if key in settings}
+    usual = folder_name(number, choices(sweep, fitted.overrides), settings.get("seed", sweep.seed), varied)
+    return Job(number, [*fitted.overrides], folder or usual, label(given, varies), fitted.refusal)
 
 
 def choices(sweep: DictConfig, overrides: Sequence[str]) -> Mapping[str, Any]:

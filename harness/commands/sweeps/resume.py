@@ -22,6 +22,7 @@ from harness.terminal.commands import typed
 
 FILE = SWEEP_FILE
 KEY = "resume="
+FITS = "settings_fit_options"  # a key of the file, which the sweeps of earlier versions lack
 
 
 def begin(directory: Path, arguments: Sequence[str], continues: bool) -> None:
@@ -39,12 +40,20 @@ def begin(directory: Path, arguments: Sequence[str], continues: bool) -> None:
     try:
         directory.mkdir(parents=True, exist_ok=True)
         values = (value.strip("'\"") for each in arguments for value in re.split("[=,]", each)[1:])
-        content = {"arguments": list(arguments), "command": _identity(arguments), SWEEP_MARK: True}
+        content = {"arguments": list(arguments), "command": _identity(arguments), SWEEP_MARK: True, FITS: True}
         content |= places_entry(directory, folders(arguments)[1:], values)
         path.write_text(to_json(content, indent=2) + "\n", encoding="utf-8")
     except OSError as error:
         raise UserError(unwritable(path, error)) from error
     _command(arguments).remember(directory)
+
+
+def has_every_combination(directory: Path) -> bool:
+    """Return whether an earlier version began the sweep in a folder, and has numbered a job for every combination."""
+    try:
+        return FITS not in json.loads((directory / FILE).read_text(encoding="utf-8"))
+    except (OSError, ValueError, TypeError):
+        return False
 
 
 def how_to_continue(directory: Path) -> str:

@@ -8,8 +8,8 @@ from typing import Any
 
 from omegaconf import DictConfig
 
+from harness.commands.sweeps.fitting import explain_omissions, fit_settings
 from harness.commands.sweeps.plan import combinations
-from harness.environment.hidden import scrubbed
 from harness.errors import UserError, require
 from harness.records.canonical import digest
 from harness.runner.baselines.setups import make_baseline
@@ -110,7 +110,7 @@ def set_up_trial(config: DictConfig) -> tuple[Setup, list[str]]:
 def rows_of(
     settings: Sequence[str], keys: Sequence[str], config_dir: Path | None, hidden: Sequence[str] = ()
 ) -> tuple[list[Row], list[str]]:
-    """Return the rows of a command line, and a sentence for each combination that cannot run.
+    """Return the rows of a command line, and notes on the settings and combinations that are left out.
 
     Args:
         keys: the settings to tune in addition to the learning rate.
@@ -123,23 +123,26 @@ def rows_of(
     common = set.intersection(*map(set, everything))
     rows: dict[str, Row] = {}
     refused: dict[str, str] = {}
-    for overrides in everything:
+    folder = str(config_dir.absolute()) if config_dir else None
+
+    def make_row(overrides: Sequence[str], _: int) -> Row:
         own = [each for each in overrides if each not in common]
-        try:
-            row = _row(
-                Case(tuple(overrides), str(config_dir.absolute()) if config_dir else None, tuple(hidden)), own, keys
-            )
-        except UserError as error:
-            refused[shlex.join(own)] = scrubbed(str(error))
+        return _row(Case(tuple(overrides), folder, tuple(hidden)), own, keys)
+
+    fitted = fit_settings(everything, make_row)
+    for each in fitted:
+        if each.built is None:
+            refused[shlex.join(word for word in each.overrides if word not in common)] = each.refusal
         else:
-            rows.setdefault(digest([row.series, row.setup.num_workers]), row)
+            rows.setdefault(digest([each.built.series, each.built.setup.num_workers]), each.built)
     if not rows:
         first = min(refused, key=lambda label: "did you mean" not in refused[label])
         is_alike = len({*refused.values()}) == 1
         raise UserError(refused[first] if is_alike else f"no combination can run: with {first}, {refused[first]}")
     for key in {*keys} - {key for row in rows.values() for key, _ in row.question.others}:
         raise UserError(f"--tune {key} is no setting of these algorithms: name a number, such as algorithm.batch_size")
-    return [*rows.values()], [f"{own} is left out: {reason}" for own, reason in refused.items()]
+    left_out = [f"{own} is left out: {reason}" for own, reason in refused.items()]
+    return [*rows.values()], [*explain_omissions(fitted), *left_out]
 
 
 def baselines_of(rows: Sequence[Row]) -> list[Row]:

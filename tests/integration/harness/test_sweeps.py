@@ -15,12 +15,16 @@ from pages import page
 from harness.commands.run import hydra_main
 from harness.commands.run.resume import continued
 from harness.commands.sweeps import journal, resume
+from harness.commands.sweeps.fitting import fit_settings
 from harness.commands.sweeps.journal import Ended
 from harness.commands.sweeps.log import redirect_output
 from harness.commands.sweeps.objective import read_objective
 from harness.commands.sweeps.plan import combinations
 from harness.errors import UserError
+from harness.runner.build import build_setup
 from harness.settings.arguments import without_settings_of_swept
+from harness.settings.composing import composed, quoted
+from harness.settings.invocation import restored
 from harness.settings.varied import folder_name, for_name, parsed, varying
 
 QUICK = ["experiment=smallest", "problem.samples=200", "problem.features=5", "baseline=none"]
@@ -73,15 +77,86 @@ def records(runs, name="summary"):
     return {int(path.parent.name.partition("-")[0]): json.loads(path.read_text()) for path in found}
 
 
-def test_jobs_that_lack_a_given_setting_are_refused_by_name(tmp_path):
-    swept = ["algorithm=gossip,all_reduce", "algorithm.linear_scaling=true"]
-    done = command("-m", *SIMULATED, *swept, runs_dir=tmp_path)
-    refused, finished = records(tmp_path).values()
-    assert done.returncode == 1
-    assert refused["run/status"] == "failed" and "algorithm.linear_scaling" in refused["run/error"]
-    assert finished["run/status"] == "finished" and "linear_scaling=True" in finished["run/name"]
-    (told,) = [line for line in done.stdout.splitlines() if "algorithm=gossip" in line]
-    assert refused["run/error"] in told
+def test_a_setting_applies_to_the_algorithms_that_have_it(tmp_path):
+    swept = ["algorithm=all_reduce,parameter_server,gossip", "algorithm.consistency=synchronous,asynchronous"]
+    fixed = ["algorithm/mixing=complete", "hardware/compute=fixed", "hardware.num_workers=2", "budget.steps=2"]
+    done = command("-m", *SIMULATED, *swept, *fixed, runs_dir=tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+    manifests = records(tmp_path, "manifest")
+    assert {number: [*each["varied"].values()] for number, each in manifests.items()} == {
+        0: ["all_reduce"],
+        1: ["parameter_server", "synchronous"],
+        2: ["parameter_server", "asynchronous"],
+        3: ["gossip"],
+    }
+    assert "mixing=complete" in manifests[3]["name"]
+    assert done.stdout.count("algorithm.consistency applies only to algorithm=parameter_server") == 1
+    before = records(tmp_path)
+    again = command("-m", "resume=last", runs_dir=tmp_path)
+    assert again.returncode == 0 and records(tmp_path) == before
+
+
+def fit(*settings):
+    """Return the swept values of each combination that a command line leaves, or its refusal."""
+
+    def build(overrides, _):
+        with restored():
+            build_setup(composed(overrides, as_hydra=True))
+
+    found = fit_settings(combinations([*map(quoted, settings)]), build)
+    return [each.refusal or " ".join(word.partition("=")[2] for word in each.overrides) for each in found]
+
+
+@pytest.mark.parametrize(
+    ("settings", "left"),
+    [
+        (["algorithm=sgd,pipeline", "algorithm/pipeline_schedule=gpipe"], ["sgd", "pipeline gpipe"]),
+        (["algorithm=ddp,parallel_3d", "algorithm.mesh={tensor:2}"], ["ddp", "parallel_3d {tensor:2}"]),
+        (["algorithm=ddp,diloco", "algorithm/optimizer@algorithm.outer=adam"], ["ddp", "diloco adam"]),
+        (
+            ["algorithm=ddp", "algorithm/optimizer=sgd,momentum", "algorithm.optimizer.momentum=0.5,0.7"],
+            ["ddp sgd", "ddp momentum 0.5", "ddp momentum 0.7"],
+        ),
+        (["hardware=cpu,sim_ethernet", "hardware.network.latency_s=0.1"], ["cpu", "sim_ethernet 0.1"]),
+        (["problem=least_squares,svm", "problem.condition=2,3"], ["least_squares 2", "least_squares 3", "svm"]),
+    ],
+)
+def test_options_run_once_without_the_settings_that_they_lack(settings, left):
+    assert fit(*settings) == left
+
+
+@pytest.mark.parametrize(
+    ("settings", "said"),
+    [
+        (["algorithm=ddp,local_sgd", "algorithm.period=0"], "algorithm.period must"),
+        (["algorithm=ddp,local_sdg", "algorithm.period=2"], "did you mean local_sgd?"),
+        (["algorithm=ddp,fsdp", "algorithm.period=2"], "algorithm.period is not a setting"),
+        (["algorithm=ddp,fsdp", "algorithm.batch_sise=2", "seed=x"], "did you mean batch_size?"),
+    ],
+)
+def test_nothing_runs_if_no_job_can_use_a_setting(settings, said):
+    refusals = fit(*settings)
+    assert refusals and all(said in each for each in refusals), refusals
+
+
+@pytest.mark.slow
+def test_a_sweep_of_an_earlier_version_keeps_the_numbers_of_its_jobs(tmp_path):
+    swept = ["algorithm=all_reduce,local_sgd", "algorithm.period=2,4", "budget.steps=2", f"runs_dir={tmp_path}"]
+    resume.begin(tmp_path / "sweeps/old", ["-m", *SIMULATED, *swept], continues=False)
+    file = tmp_path / "sweeps/old" / resume.FILE
+    file.write_text(file.read_text().replace(resume.FITS, "unknown"))
+    command("-m", "resume=last", runs_dir=tmp_path)
+    statuses = [each.status for each in journal.read(sweep(tmp_path)).values()]
+    assert statuses == ["refused", "refused", "finished", "finished"]
+
+
+@pytest.mark.slow
+def test_a_setting_of_the_swept_algorithms_default_problem_is_accepted(tmp_path):
+    swept = ["algorithm=pipeline,model_parallel", "problem.hidden_sizes=[4,4]", "hardware.num_workers=2"]
+    done = command(
+        "-m", *swept, "hardware=sim_ethernet", "budget.steps=1", "baseline=none", "tracking=files", runs_dir=tmp_path
+    )
+    assert done.returncode == 0, done.stderr
 
 
 @pytest.mark.slow
@@ -89,11 +164,11 @@ def test_a_preset_may_choose_an_optimizer_for_the_swept_algorithms(tmp_path):
     (tmp_path / "experiment").mkdir()
     preset = "# @package _global_\ndefaults: [smallest, {override /algorithm/optimizer: adamw}]\n"
     (tmp_path / "experiment/mine.yaml").write_text(preset)
-    own = ["--config-dir", str(tmp_path), *SIMULATED[1:], "experiment=mine", "algorithm=all_reduce,hogwild"]
+    own = ["--config-dir", str(tmp_path), *SIMULATED[1:], "experiment=mine", "algorithm=all_reduce,svrg"]
     done = command("-m", *own, runs_dir=tmp_path)
     finished, refused = records(tmp_path).values()
     assert finished["run/status"] == "finished" and "optimizer=adamw" in finished["run/name"], done.stderr
-    assert refused["run/error"].startswith("algorithm=hogwild has no algorithm/optimizer")
+    assert refused["run/error"].startswith("algorithm=svrg has no algorithm/optimizer")
 
 
 def test_a_setting_that_no_job_has_is_refused_before_the_first_one_starts(tmp_path):
@@ -205,8 +280,8 @@ def test_the_documented_sweep_commands_run(tmp_path, line):
 
 
 def test_settings_of_swept_options_are_checked_by_the_jobs_not_by_the_sweep():
-    given = ["-m", "algorithm=a,b", "algorithm.x=1", "algorithm/mixing=torus", "problem.seed=1", "hydra.verbose=true"]
-    assert without_settings_of_swept(given) == ["-m", "algorithm=a,b", "problem.seed=1", "hydra.verbose=true"]
+    given = ["-m", "algorithm=a,b", "algorithm.x=1", "algorithm/mixing=torus", "budget.steps=1", "hydra.verbose=true"]
+    assert without_settings_of_swept(given) == ["-m", "algorithm=a,b", "budget.steps=1", "hydra.verbose=true"]
     assert without_settings_of_swept(["-m", "sweep=mine", "algorithm.x=1"]) == ["-m", "sweep=mine"]  # it may vary all
     parts = ["algorithm/optimizer@algorithm.outer=adam,sgd", "algorithm.outer.momentum=1", "algorithm.period=1"]
     assert without_settings_of_swept(parts) == [parts[0], parts[2]]

@@ -1,0 +1,127 @@
+"""Applies each setting of a sweep or a tuning to the combinations whose options have it.
+
+With `algorithm=all_reduce,parameter_server algorithm.consistency=synchronous,asynchronous`, all-reduce runs once,
+without that setting. Only an attempt shows what an option has, since users' files and classes may add settings.
+"""
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Generic, TypeVar
+
+from hydra.errors import ConfigCompositionException
+
+from harness.environment.hidden import scrubbed
+from harness.errors import UnknownSetting
+from harness.settings.mistakes import MISTAKES, sentence
+
+Built = TypeVar("Built")
+Attempt = Callable[[Sequence[str], int], Built]
+
+
+@dataclass(frozen=True)
+class Fitted(Generic[Built]):
+    """One combination of values, without the settings that its options lack.
+
+    Args:
+        overrides: the overrides that remain.
+        built: what the attempt has returned for them; None if they are refused.
+        refusal: why the combination cannot run, in one sentence; "" if it can.
+        lacking: by the key of each override that was left out, the error that it causes in a single run.
+    """
+
+    overrides: tuple[str, ...]
+    built: Built | None = None
+    refusal: str = ""
+    lacking: Mapping[str, str] = field(default_factory=dict)
+
+
+def fit_settings(
+    combinations: Iterable[Sequence[str]], attempt: Attempt[Built], may_omit: bool = True
+) -> list[Fitted[Built]]:
+    """Return the combinations without the settings that their options lack. Those that become equal appear once.
+
+    If no combination that can run has a setting, the setting is a mistake, and the result holds only refusals.
+
+    Args:
+        combinations: the overrides of each combination.
+        attempt: builds a run, given its overrides and its index in the result, or raises one of `MISTAKES`.
+        may_omit: False to refuse a combination that lacks a setting.
+    """
+    attempts: dict[tuple[str, ...], tuple[Fitted[Built], str]] = {}
+    found: dict[tuple[str, ...], Fitted[Built]] = {}
+    for overrides in map(tuple, combinations):
+        lacking: dict[str, str] = {}
+        while True:
+            if overrides not in attempts:
+                attempts[overrides] = _try_overrides(overrides, len(found), attempt)
+            fitted, unknown = attempts[overrides]
+            keys = [key for key in map(_read_key, overrides) if f"{key}.".startswith(f"{unknown}.")]
+            if not (may_omit and keys):
+                break
+            lacking |= dict.fromkeys(keys, fitted.refusal)
+            overrides = tuple(each for each in overrides if _read_key(each) not in keys)
+        found.setdefault(overrides, replace(fitted, lacking=lacking))
+    return _refuse_unused_setting([*found.values()])
+
+
+def explain_omissions(combinations: Sequence[Fitted]) -> Iterator[str]:
+    """Yield a sentence for each setting that some combinations run without. It names the options that have it.
+
+    >>> ddp = Fitted(("algorithm=ddp", "seed=0"), lacking={"algorithm.period": ""})
+    >>> [*explain_omissions([ddp, Fitted(("algorithm=local_sgd", "seed=0", "algorithm.period=2"))])]
+    ['algorithm.period applies only to algorithm=local_sgd, since the other choices have no such setting']
+    """
+    runnable = [each for each in combinations if not each.refusal]
+    keys_by_owners: dict[str, list[str]] = {}
+    for key in dict.fromkeys(key for each in runnable for key in each.lacking):
+        having = [_read_values(each) for each in runnable if key not in each.lacking]
+        others = [_read_values(each) for each in runnable if key in each.lacking]
+        keys_by_owners.setdefault(_name_owners(having, others), []).append(key)
+    for owners, keys in keys_by_owners.items():
+        verb = "applies" if len(keys) == 1 else "apply"
+        yield scrubbed(f"{' and '.join(keys)} {verb} only to {owners}, since the other choices have no such setting")
+
+
+def _try_overrides(overrides: tuple[str, ...], index: int, attempt: Attempt[Built]) -> tuple[Fitted[Built], str]:
+    """Return the result of an attempt, and the unknown key at which it has failed, or ""."""
+    try:
+        return Fitted(overrides, attempt(overrides, index)), ""
+    except MISTAKES as error:
+        return Fitted(overrides, refusal=scrubbed(sentence(error, overrides))), _find_unknown_key(error)
+
+
+def _find_unknown_key(error: BaseException | None) -> str:
+    """Return the setting or group that an error, or one of its causes, reports as unknown; "" for other errors."""
+    if error is None:
+        return ""
+    if isinstance(error, UnknownSetting):
+        return error.field
+    named = re.match(r"Could not override '([^']+)'", str(error))
+    return named[1] if named and isinstance(error, ConfigCompositionException) else _find_unknown_key(error.__cause__)
+
+
+def _refuse_unused_setting(combinations: list[Fitted[Built]]) -> list[Fitted[Built]]:
+    """Return the combinations, or only refusals if all that can run lack the same setting."""
+    runnable = [each for each in combinations if not each.refusal] or combinations
+    for key in runnable[0].lacking if runnable else ():
+        if all(key in each.lacking for each in runnable):
+            # If a combination has the setting, its refusal is the mistake, such as a wrong value.
+            having = [each for each in combinations if key not in each.lacking]
+            return having or [replace(each, built=None, refusal=each.lacking[key]) for each in combinations]
+    return combinations
+
+
+def _name_owners(having: Sequence[Mapping[str, str]], others: Sequence[Mapping[str, str]]) -> str:
+    """Return the values that tell the combinations with a setting from the others, such as "algorithm=ddp,fsdp"."""
+    values = {key: [*dict.fromkeys(each[key] for each in having if key in each)] for key in having[0]}
+    telling = [key for key in values if any(each[key] not in values[key] for each in others if key in each)]
+    return " ".join(f"{key}={','.join(values[key])}" for key in telling) or "some of the combinations"
+
+
+def _read_values(combination: Fitted) -> dict[str, str]:
+    return {_read_key(each): each.partition("=")[2] for each in combination.overrides}
+
+
+def _read_key(override: str) -> str:
+    return override.partition("=")[0].lstrip("+")
