@@ -52,9 +52,20 @@ class RunFolder:
         self._locks = locks
         self._setup: Setup | None = None
         self._notes: list[str] = []
+        self._calibration: dict[str, Any] = {}
         self.resumes = False
         self.has_ended = False
         self.is_accepted = False
+
+    def restore_calibration(self) -> bool:
+        """Give the configuration the calibrated constants of the folder's earlier run. Return whether it has changed.
+
+        The settings then no longer refer to a calibration, so the earlier manifest's entry is kept for the new one.
+        """
+        has_changed = restore_calibration_(self._config)
+        if has_changed:
+            self._calibration = Record(Invocation.current().directory).manifest().get("calibration", {})
+        return has_changed
 
     def enter(self, setup: Setup) -> Setup:
         """Find and lock the folder. Return the setup to check, with the stored settings if the run is resumed."""
@@ -62,7 +73,7 @@ class RunFolder:
         self._setup = setup
         self._command = identify_command(config, setup)
         is_restart = reenter_earlier_folder(self._command)
-        if is_restart and restore_calibration_(config):
+        if is_restart and self.restore_calibration():
             setup = rebuild_setup(config, setup)
         directory = setup.invocation.directory
         may_be_shared = self._is_asked or setup.invocation.is_job or setup.settings.checkpoint.is_on
@@ -101,6 +112,7 @@ class RunFolder:
         earlier = self._read_earlier(setup)
         settings = dict(earlier.config)
         info = describe_run(setup, settings, invocation.directory.parent.name if invocation.is_job else None)
+        info = replace(info, calibration=self._calibration or info.calibration)
         if self.resumes:
             kept, changes = prepare_resume(setup, replace(info, config=settings), earlier)
             info = replace(kept, config=info.config)
@@ -147,7 +159,7 @@ def open_run_folder(config: DictConfig, resumes: bool, console: Terminal) -> Ite
     with as_hydra_run(config), ExitStack() as locks:
         folder = RunFolder(config, resumes or config.get("resume") not in (None, False, AUTO), console, locks)
         try:
-            restore_calibration_(config)
+            folder.restore_calibration()
             yield folder
         except Exception as error:
             if folder.is_accepted:

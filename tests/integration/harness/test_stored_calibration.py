@@ -25,6 +25,7 @@ from harness.compare.labels import differing, settings
 from harness.environment.system import allowed_cpus
 from harness.errors import UserError
 from harness.records import stored_calibration
+from harness.records.record import Record
 from harness.runner.program.making import make_program
 from harness.runner.run import run_config
 from harness.settings.composing import composed
@@ -218,6 +219,24 @@ def test_a_resumed_run_keeps_its_constants_and_a_label_tells_it_from_a_later_run
     ids = [f"calibration={each['calibration']['id']}" for each in (first, later)]
     labels = differing([settings(each, "hardware") for each in (resumed, later)])
     assert labels == [ids[0], f"latency_s=0.001,{ids[1]}"]
+
+
+def test_a_job_that_starts_again_in_a_resumed_sweep_keeps_its_calibration(machine, cache, tmp_path):
+    def run_job():
+        given = [*ALL_REDUCE, "baseline=none", "tracking=files", "budget.steps=2", f"runs_dir={tmp_path}"]
+        with restored():
+            config = composed([*given, "hydra.mode=MULTIRUN"], as_hydra=True)
+            Invocation.current().move_to(tmp_path / "job")
+            run_config(OmegaConf.masked_copy(config, [key for key in config if key != "hydra"]))
+        return Record(tmp_path / "job").manifest()
+
+    first = run_job()
+    Record(tmp_path / "job").finish({}, "interrupted")
+    begin_later_command(cache)
+    machine.times[drift.STEP] *= 1.5
+    again = run_job()
+    assert again["id"] != first["id"] and again["calibration"] == first["calibration"]
+    assert settings(again, "hardware") == settings(first, "hardware")
 
 
 def test_a_calibration_of_gloo_gets_shared_memory_added_and_its_runs_keep_gloo(machine, cache, tmp_path):
