@@ -34,6 +34,9 @@ from harness.kernels.base import Kernel, Model, SplitModel
 from harness.problems.base import Problem
 from harness.rules import Count, NonNegative, Positive
 
+# Replicas stayed steady on the default problem if each one missed at most this many samples of the others at a merge.
+UNSEEN_SAMPLES = 2048
+
 
 @dataclass(frozen=True)
 class SharedModelAlgorithm(Algorithm):
@@ -95,7 +98,8 @@ class SharedModelAlgorithm(Algorithm):
             require(
                 self.layout == "as_given" or self._can_renumber(problem.kernel), "algorithm.layout", rule, self.layout
             )
-            return Preflight(notes=self._notes(problem.kernel), unused=self._unused())
+            notes = [*self._notes(problem.kernel), *self._note_overshoot(num_workers)]
+            return Preflight(notes=notes, unused=self._unused())
         rule = "needs a native kernel (algorithm.batch_size=1, and a problem that has one, on CPUs)"
         without_kernel: dict[str, tuple] = {
             "sharing": ("shared", "replica_per_worker", "replica_per_node"),
@@ -128,6 +132,16 @@ class SharedModelAlgorithm(Algorithm):
             return []
         replicates = f"replicates all {kernel.num_coordinates:,} coordinates of the model, as replica_per_worker does"
         return [f"algorithm.hot_coordinates={self.hot_coordinates} {replicates}"]
+
+    def _note_overshoot(self, num_workers: int) -> list[str]:
+        """Warn if the changes of more than two replicas are summed after long stretches without a merge."""
+        if self.sharing != "replica_per_worker" or self.merge == "average" or num_workers <= 2:
+            return []
+        steady = max(1, UNSEEN_SAMPLES // (num_workers - 1))
+        if self.merge_every <= steady:
+            return []
+        cause = f"{num_workers} replicas that add up their changes every {self.merge_every:,} samples can blow up"
+        return [f"{cause}: if the loss rises, set algorithm.merge_every={steady}, or use two workers"]
 
     def _unused(self) -> dict[str, str]:
         sharing = f"algorithm.sharing={self.sharing}"
