@@ -5,6 +5,15 @@
     target  - - - - - o x - - - - -    x: the crossing, on the straight line between the last probe that misses the
                           o               target and the first that meets it
 
+A crossing counts only if the run holds the value. This file has the only definition of that:
+
+1. The evaluations after a crossing judge it, until the samples have grown by a fifth and one of them meets the target
+   again, or until the run ends. They refute it if most of them miss the target by more than the noise of SGD, or if one
+   misses it by far. The first crossing that they do not refute counts.
+2. No crossing counts if the run collapses later: it blows up, or ends half of the way back to its initial model.
+
+The first rule does not depend on the budget. So a run that ends at its target gets the same time as a longer one.
+
 For a run without probes, or a target other than the run's own, the crossing comes from the history's rows.
 """
 
@@ -22,18 +31,20 @@ LOSS = "train/loss"
 EXCHANGE = "time/exchange_s"  # a row has this key if its model is an average that the workers would still have to form
 # A crossing is rough if the evaluations around it are further apart than this fraction of the samples so far.
 ROUGH = 0.05
-# A run has lost its target if most evaluations from the crossing on, or the last one, miss it by more than these
-# fractions of the initial gap. Smaller misses are the usual noise of SGD.
-LOST_MOSTLY = 0.025
-LOST_AT_END = 0.1
-# Probes confirm a crossing until the samples have grown by this factor. There are at least this many of them.
+# These are fractions of the initial model's gap to the target.
+LOST_MOSTLY = 0.025  # a crossing is refuted if most evaluations that judge it miss the target by more than this
+LOST_ONCE = 0.1  # it is also refuted if one of them misses the target by more than this
+COLLAPSED = 0.5  # a run has collapsed if most of its last evaluations miss the target by more than this
+# Evaluations judge a crossing until the samples have grown by this factor. There are at least this many of them.
 HOLDING_GROWTH = 1.2
 HOLDING_PROBES = 4
 BLOWN_UP = 0.25  # a run has blown up if its last training loss exceeds the initial one by this fraction of it
 BLEW_UP = "run/blew_up"
-KEYS: tuple[str, ...] = ("target/value", "target/metric", "target/mode", "target/reached", "target/time_s")
-KEYS += ("target/samples_per_s", "target/exchange_s", "target/lost")
-KEYS += ("target/advice", "target/uncertainty_frac", "stat/epochs_to_target", "stat/steps_to_target")
+GIVEN_UP = "run/given_up"
+CROSSING_KEYS: tuple[str, ...] = ("target/time_s", "target/samples_per_s", "target/exchange_s")
+CROSSING_KEYS += ("target/uncertainty_frac", "stat/epochs_to_target", "stat/steps_to_target")
+KEYS: tuple[str, ...] = ("target/value", "target/metric", "target/mode", "target/reached", "target/lost")
+KEYS += ("target/advice", *CROSSING_KEYS)
 
 _RISING = re.compile(
     r"(?!.*(loss|error)).*(^|[/_])(acc|accuracy|auc|auroc|bleu|f1|m?iou|precision|recall|r2|reward)(_|$)"
@@ -101,13 +112,13 @@ class Target(Component):
         return self.level - row[self.metric] if self.rises else row[self.metric] - self.level
 
     def summary(self, rows: Sequence[_Row], probes: Sequence[_Row] = ()) -> dict[str, Any]:
-        """Return when the target was first reached (docs/reference/metrics.md); nothing if there is no target.
+        """Return when the target was reached and held (docs/reference/metrics.md); nothing if there is no target.
 
         Time, samples and steps are interpolated by the same fraction, but not inside the first update that changes the
         model, before whose end nobody has a better one. A target met by the initial model has time 0 and no rate.
 
         Args:
-            rows: the history. It is used only if no probe meets the target.
+            rows: the history. Of its later rows, only those after the last probe can be a crossing.
             probes: the probes that the run made for this target. Pass probes for another target as part of `rows`.
         """
         if self.level is None:
@@ -117,11 +128,13 @@ class Target(Component):
             "target/metric": self.metric,
             "target/mode": "max" if self.rises else "min",
         }
-        touches = self._count_unheld(rows[0], probes) if rows else 0
-        pair = self._around([*rows[:1], *probes], touches) or self._around(in_order(rows, probes))
-        if pair is None:
-            return found | {"target/reached": False}
-        before, after = pair
+        curve = self._join(rows, probes)
+        number = self._find_crossing(curve)
+        if number is None or (number > 0 and self._has_collapsed(in_order(rows, probes))):
+            has_touched = any(self.gap(row) <= 0 for row in curve)
+            return found | {"target/reached": False} | ({"target/lost": True} if has_touched else {})
+        after = curve[number]
+        before = curve[number - 1] if number and self.gap(curve[number - 1]) > 0 else after
         is_exact = after.get("progress/update", math.inf) - before.get("progress/update", 0) <= 1
         # The first probe of minibatches follows one step, whatever updates a server has counted since.
         is_exact |= bool(probes) and after is probes[0] and after["progress/update"] < after["progress/sample"]
@@ -138,53 +151,51 @@ class Target(Component):
             found["target/samples_per_s"] = at["progress/sample"] / at["time/run_s"]
             width = 0 if is_exact else after["progress/sample"] - before["progress/sample"]
             found["target/uncertainty_frac"] = width / at["progress/sample"]
-            later = {row["progress/sample"]: row for row in in_order(rows, probes)}
-            since = [row for samples, row in later.items() if samples >= after["progress/sample"]]
-            if after in probes[:touches] or self.is_lost(rows[0], since):
-                found["target/lost"] = True
         return found
 
-    def is_lost(self, initial: _Row, later: Sequence[_Row]) -> bool:
-        """Return whether a run only touched the target, given its evaluations from the crossing on."""
-        whole = self.gap(initial)
-        gaps = [math.inf if math.isnan(self.gap(row)) else self.gap(row) for row in later if self.metric in row]
-        return whole > 0 and bool(gaps) and (median_low(gaps) > LOST_MOSTLY * whole or gaps[-1] > LOST_AT_END * whole)
-
     def is_confirmed(self, initial: _Row, probes: Sequence[_Row]) -> bool:
-        """Return whether a probe meets the target, and enough later ones show that the run holds it."""
-        rest = probes[self._count_unheld(initial, probes) :]
-        return any(self.gap(row) <= 0 and self._take_confirming(rest[number:]) for number, row in enumerate(rest))
+        """Return whether the probes so far show that a run holds the target, so that later ones cannot refute it."""
+        curve = [initial, *probes]
+        number = self._find_crossing(curve)
+        return number is not None and (number == 0 or bool(self._take_judges(curve[number:])))
 
-    def _take_confirming(self, probes: Sequence[_Row]) -> Sequence[_Row]:
-        """Return the first probe with those that judge it, of which the last meets the target; else nothing."""
-        for number, row in enumerate(probes[HOLDING_PROBES:], HOLDING_PROBES):
-            if row["progress/sample"] >= HOLDING_GROWTH * probes[0]["progress/sample"] and self.gap(row) <= 0:
-                return probes[: number + 1]
+    def _join(self, rows: Sequence[_Row], probes: Sequence[_Row]) -> list[_Row]:
+        """Return the initial model, the probes, and the rows after them, with one evaluation per sample count."""
+        later = [row for row in rows[1:] if not probes or row["progress/sample"] > probes[-1]["progress/sample"]]
+        curve: list[_Row] = []
+        for row in (*rows[:1], *probes, *later):
+            if self.metric in row and not (curve and self._is_repetition(row, curve[-1])):
+                curve.append(row)
+        return curve
+
+    def _is_repetition(self, row: _Row, before: _Row) -> bool:
+        return all(row.get(key) == before.get(key) for key in (self.metric, "progress/sample", "time/run_s"))
+
+    def _find_crossing(self, curve: Sequence[_Row]) -> int | None:
+        """Return the position of the first evaluation that meets the target and that later ones do not refute."""
+        for number, row in enumerate(curve):
+            if self.gap(row) <= 0 and (number == 0 or not self._is_refuted(curve[number:], self.gap(curve[0]))):
+                return number
+        return None
+
+    def _is_refuted(self, since: Sequence[_Row], whole: float) -> bool:
+        """Return whether the evaluations from a crossing on refute it. `whole` is the gap of the initial model."""
+        gaps = [self.gap(row) for row in self._take_judges(since) or since]
+        return median_low(gaps) > LOST_MOSTLY * whole or max(gaps) > LOST_ONCE * whole
+
+    def _take_judges(self, since: Sequence[_Row]) -> Sequence[_Row]:
+        """Return a crossing with the evaluations that judge it; nothing if the last of them is still to come."""
+        for number, row in enumerate(since[HOLDING_PROBES:], HOLDING_PROBES):
+            if row["progress/sample"] >= HOLDING_GROWTH * since[0]["progress/sample"] and self.gap(row) <= 0:
+                return since[: number + 1]
         return []
 
-    def _count_unheld(self, initial: _Row, probes: Sequence[_Row]) -> int:
-        """Return the number of first probes, up to the last one that meets the target and that later ones refute."""
-        count = 0
-        for number in (number for number, row in enumerate(probes) if self.gap(row) <= 0):
-            confirming = self._take_confirming(probes[number:])
-            if not self.is_lost(initial, sorted(confirming, key=self.gap)):  # the worst one counts as the end
-                break
-            count = number + 1
-        return count
-
-    def _around(self, rows: Sequence[_Row], skipped: int = 0) -> tuple[_Row, _Row] | None:
-        """Return the first row that meets the target and the row before it, or None.
-
-        Args:
-            skipped: the number of rows after the initial one that do not count as meeting it.
-        """
-        before = None
-        for number, row in enumerate(rows):
-            if self.gap(row) <= 0 and not 0 < number <= skipped:
-                return before or row, row
-            if self.metric in row:
-                before = None if self.gap(row) <= 0 else row
-        return None
+    def _has_collapsed(self, evaluations: Sequence[_Row]) -> bool:
+        """Return whether a run has blown up, or its last evaluations are far from the target."""
+        curve = [row for row in evaluations if self.metric in row]
+        last = [row for row in curve if HOLDING_GROWTH * row["progress/sample"] >= curve[-1]["progress/sample"]]
+        is_far = median_low(map(self.gap, last)) > COLLAPSED * self.gap(curve[0])
+        return is_far or (self.metric == LOSS and has_blown_up({}, curve))
 
 
 def in_order(rows: Sequence[_AnyRow], probes: Sequence[_AnyRow]) -> list[_AnyRow]:
@@ -199,8 +210,14 @@ def has_blown_up(summary: _Row, rows: Sequence[_Row]) -> bool:
     [False, False, True]
     """
     losses = [row[LOSS] for row in rows if LOSS in row]
-    is_held = summary.get("target/time_s") and not summary.get("target/lost")
+    is_held = bool(summary.get("target/time_s"))
     return bool(losses) and not is_held and losses[-1] - losses[0] > BLOWN_UP * abs(losses[0])
+
+
+def drop_crossing(summary: _Row) -> dict[str, Any]:
+    """Return the summary of a run that has reached its target, as that of a run that did not hold it."""
+    kept = {key: value for key, value in summary.items() if key not in CROSSING_KEYS}
+    return kept | {"target/reached": False, "target/lost": True}
 
 
 def is_rough(summary: _Row) -> bool:

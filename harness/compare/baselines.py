@@ -2,7 +2,11 @@
 
 A run's own baseline has the run's learning rate, so a rate that harms the baseline would look like a speedup. The best
 setting reaches the target with the most seeds, and then in the shortest time by the geometric mean. Each run is
-compared with that setting's run of its own seed.
+compared with that setting's run of its own seed. If no setting reaches the target, the best one is that which gets
+closest in the time of the shortest run. A setting that blew up is never the best.
+
+A run loses nothing by that: it keeps its own baseline if the best one misses the target with its seed, and the own one
+reaches it or has a better value in common with the run.
 
 Runs with `baseline=<run id>` keep their baseline. So do searches and ensembles, which are compared with themselves on
 one worker. A baseline whose folder is gone counts as far as the recorded speedups describe it, and only for the
@@ -14,6 +18,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from statistics import fmean
 from typing import Any
 
 from harness.compare.cells import Cell, least_disturbed
@@ -23,7 +28,7 @@ from harness.compare.references import ID, OWN_ID, own_id, references
 from harness.compare.runs import Run
 from harness.errors import UserError
 from harness.records.metrics import COMMON_KEYS, TIMING_FACTOR, compare, compare_at_common_value
-from harness.target import BLEW_UP
+from harness.target import BLEW_UP, is_rough
 
 TUNED = "speedup/baseline_tuned"
 LIMIT = "speedup/baseline_limit"
@@ -53,7 +58,7 @@ class Baseline:
     def of_seed(self, seed: int) -> Run:
         """Return the baseline's run with this seed (the median of several), or its median run if none has the seed."""
         runs = [run for run in self.cell.runs if run.seed == seed] or self.cell.runs
-        runs = [run for run in runs if _TIME in run.summary] or runs
+        runs = [run for run in runs if _TIME in run.summary] or _take_longest(runs)
         return sorted(runs, key=lambda run: _order(Cell([run])))[len(runs) // 2]
 
     def is_that_of(self, run: Run) -> bool:
@@ -114,8 +119,27 @@ def _compared(run: Run, best: Baseline | None) -> Run:
     found = against(run, run.own_baseline if is_timed_beside else best.of_seed(run.seed))
     if found.baseline is None:
         return found
+    if _TIME not in found.baseline.summary:
+        own = against(run, run.own_baseline)
+        if _rate_comparison(own) > _rate_comparison(found):
+            return own
     kept = {key: each for key, each in found.summary.items() if not (best.is_tuned and key == "speedup/tune_command")}
     return found.changed(summary=kept | {TUNED: best.is_tuned})
+
+
+def _rate_comparison(run: Run) -> float:
+    """Return a number that is larger if a run is compared with its baseline at a better value."""
+    if "speedup/time_to_target" in run.summary:
+        return math.inf
+    if "target/common_value" not in run.summary:
+        return -math.inf
+    return run.summary["target/common_value"] * (1 if run.target.rises else -1)
+
+
+def _take_longest(runs: Sequence[Run]) -> list[Run]:
+    """Return the runs that processed the most samples."""
+    most = max(run.summary.get("progress/sample", 0) for run in runs)
+    return [run for run in runs if run.summary.get("progress/sample", 0) == most]
 
 
 def _best(runs: Sequence[Run], known: Mapping[str, Run]) -> Baseline | None:
@@ -125,9 +149,13 @@ def _best(runs: Sequence[Run], known: Mapping[str, Run]) -> Baseline | None:
     found: dict[tuple, list[Run]] = {}
     for run in (known[each] for each in filter(None, ids) if each in known and _is_sequential(known[each])):
         found.setdefault(_setting(run), []).append(run)
-    if not found:
+    cells = [cell for cell in map(_cell, found.values()) if not cell.has_blown_up or cell.values(_TIME)]
+    if not cells:
         return None
-    best = min(map(_cell, found.values()), key=_order)
+    best = min(cells, key=_order)
+    if not best.values(_TIME):
+        shortest_s = min(run.summary.get("time/run_s", 0.0) for cell in cells for run in _take_longest(cell.runs))
+        best = min(cells, key=lambda cell: (_measure_gap(cell, shortest_s), _order(cell)))
     tuned = {run.summary.get(ID) for run in runs if run.summary.get(TUNED)}
     tuned |= {own_id(run) for run in runs if run.manifest["config"].get("baseline") == "tuned"}
     return Baseline(best, len({name for name, *_ in found}), any(run.id in tuned for run in best.runs))
@@ -142,16 +170,29 @@ def _setting(run: Run) -> tuple:
 
 
 def _cell(runs: Sequence[Run]) -> Cell:
-    """Return a setting's runs as a cell, dropping runs that missed the target if another run of the seed reached it."""
-    seeds = {run.seed for run in runs if _TIME in run.summary}
-    return least_disturbed([run for run in runs if _TIME in run.summary or run.seed not in seeds])
+    """Return a setting's runs as a cell. Of each seed, it has the runs that tell most about the time to the target."""
+    marks = [(_TIME in run.summary, not is_rough(run.summary)) for run in runs]
+    best = {run.seed: mark for mark, run in sorted(zip(marks, runs, strict=True), key=lambda pair: pair[0])}
+    return least_disturbed([run for run, mark in zip(runs, marks, strict=True) if mark == best[run.seed]])
+
+
+def _measure_gap(cell: Cell, time_s: float) -> float:
+    """Return by how much a setting's longest runs miss the target at best, within a time; infinite if unknown."""
+    with suppress(UserError):  # a baseline whose folder is gone has no curve
+        return fmean(
+            min((run.target.gap(row) for row in run.evaluations if row["time/run_s"] <= time_s), default=math.inf)
+            for run in _take_longest(cell.runs)
+        )
+    return math.inf
 
 
 def _order(cell: Cell) -> tuple[int, float, float]:
     """Return the sort key of a setting. Settings that never reach the target are ordered by throughput."""
-    seeds = {run.seed for run in cell.runs if _TIME in run.summary and not run.has_lost_target}
+    seeds = {run.seed for run in cell.runs if _TIME in run.summary}
     time, rate = (quantity(cell, partial(value, key=key)) for key in (_TIME, "perf/samples_per_s"))
-    return -len(seeds), time.value if time else math.inf, -rate.value if rate else 0.0
+    # A rough time counts at its latest, so that it does not replace an exact one by the luck of its interpolation.
+    latest = 1 + max((run.summary["target/uncertainty_frac"] for run in cell.runs if is_rough(run.summary)), default=0)
+    return -len(seeds), latest * time.value if time else math.inf, -rate.value if rate else 0.0
 
 
 def _is_sequential(run: Run) -> bool:

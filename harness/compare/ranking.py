@@ -107,7 +107,7 @@ class Line:
 
     @property
     def _missed(self) -> list[Run]:
-        return [run for run in self.cell.runs if self.key not in run.summary]
+        return [run for run in self.cell.runs if self.key not in run.summary and not run.has_lost_target]
 
     @property
     def reached(self) -> str:

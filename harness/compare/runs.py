@@ -18,13 +18,18 @@ from typing import Any
 from harness.compare.labels import COLUMNS, differing, in_brackets, labelled, settings
 from harness.errors import UserError
 from harness.records.canonical import normalize_manifest
+from harness.records.metrics import COMMON_KEYS, TIMING_KEYS
 from harness.records.record import Record
-from harness.target import BLEW_UP, Target, has_blown_up, in_order
+from harness.target import BLEW_UP, KEYS, Target, drop_crossing, has_blown_up, in_order
 from harness.terminal.commands import typed
 from harness.terminal.summary import is_disturbed
 
 SEARCHED_IF_NAMED = ("baselines", "wandb")
 COMPARED = ("finished", "diverged")  # statuses of complete runs
+# These keys of a summary depend on when its run reached the target.
+AT_TARGET = {"speedup/time_to_target", "stat/efficiency_ratio", "speedup/parallel_efficiency", "speedup/baseline_s"}
+AT_TARGET |= {"speedup/throughput", "speedup/throughput_over", "speedup/self", "speedup/self_over"}
+AT_TARGET |= {"speedup/cause", "speedup/command", "speedup/advice", *COMMON_KEYS, *TIMING_KEYS}
 
 MANIFEST = {  # required keys and their types; every run has had them since the first release
     **dict.fromkeys(("id", "name", "kind", "clock", "pair_id", "problem_id"), str),
@@ -78,24 +83,17 @@ class Run:
         """The target of the summary; its `level` is None if there is none."""
         return Target.of(self.summary)
 
-    @cached_property
+    @property
     def has_lost_target(self) -> bool:
-        """Whether the run reached its target and did not hold it. Earlier versions did not record that."""
-        if not self.summary.get("target/time_s"):
-            return False
-        if self.status == "diverged" or "target/lost" in self.summary:
-            return True
-        if 0 < self.target.gap(self.summary) < math.inf and not self.is_retargeted:
-            with suppress(UserError):  # the table can be shown without the history
-                return "target/lost" in self.target.summary(self.rows, Record(self.directory).probes())
-        return False
+        """Whether the run met its target and did not hold it. It then has no time to the target."""
+        return "target/lost" in self.summary
 
     @cached_property
     def has_blown_up(self) -> bool:
         """Whether the run's loss ended far above the initial one, or is not finite. Such a run has no speedup."""
         if self.status == "diverged" or BLEW_UP in self.summary:
             return True
-        if self.is_script or (self.summary.get("target/time_s") and not self.has_lost_target):
+        if self.is_script or self.summary.get("target/time_s"):
             return False
         with suppress(UserError):  # earlier versions did not record it, and their history may be gone
             return has_blown_up({}, self.rows)
@@ -261,7 +259,31 @@ def read_run(directory: Path) -> Run | Skipped:
     reason = _refusal(run)
     if reason:
         return Skipped(directory, reason)
-    return replace(run, manifest=normalize_manifest(run.manifest))
+    return replace(run, manifest=normalize_manifest(run.manifest), summary=judge_crossing(record, run.summary))
+
+
+def judge_crossing(record: Record, summary: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a stored summary with today's verdict on whether its run held the target.
+
+    Earlier versions recorded the first touch of the target. Only a run that did not end at its target is in doubt.
+    """
+    if not summary.get("target/time_s"):
+        return summary
+    target = Target.of(summary)
+    is_marked = "target/lost" in summary
+    kept = {key: value for key, value in summary.items() if key not in AT_TARGET}
+    if summary.get("run/status") == "diverged":
+        return drop_crossing(kept)
+    if not is_marked and not 0 < target.gap(summary) < math.inf:
+        return summary
+    found = {}
+    with suppress(UserError):  # the table can be shown without the history
+        found = target.summary(record.rows(), record.probes())
+    if not is_marked and "target/lost" not in found:
+        return summary
+    if "target/time_s" not in found:
+        return drop_crossing(kept)
+    return {key: value for key, value in kept.items() if key not in KEYS} | found
 
 
 def _refusal(run: Run) -> str:

@@ -8,9 +8,9 @@ from dataclasses import replace
 from difflib import get_close_matches
 from typing import Literal
 
-from harness.compare.runs import Run, Skipped, distinguished, with_readable_rows
+from harness.compare.runs import AT_TARGET, Run, Skipped, distinguished, with_readable_rows
 from harness.errors import UserError
-from harness.records.metrics import COMMON_KEYS, TIMING_KEYS, retarget
+from harness.records.metrics import retarget
 from harness.target import Target
 
 Wanted = Target | str | float  # a target, a text such as "eval/accuracy>=0.9", or a value of each run's own metric
@@ -18,9 +18,6 @@ TEST_SUBSET = "target/test_samples_max"  # marks a run whose new target may be m
 
 _TYPED = re.compile(r"(?:([^<>=]+?)\s*(<=|>=|<|>|=)\s*)?([^<>=]+)")
 _MODES: dict[str, Literal["auto", "min", "max"]] = {"<": "min", ">": "max", "=": "auto"}
-_AT_TARGET = {"speedup/time_to_target", "stat/efficiency_ratio", "speedup/parallel_efficiency", "speedup/baseline_s"}
-_AT_TARGET |= {"speedup/throughput", "speedup/throughput_over", "speedup/self", "speedup/self_over"}
-_AT_TARGET |= {"speedup/cause", "speedup/command", "speedup/advice", *COMMON_KEYS, *TIMING_KEYS}
 
 
 def with_target(runs: Sequence[Run], wanted: Wanted, option: str) -> tuple[list[Run], list[Skipped]]:
@@ -65,7 +62,7 @@ def retargeted(run: Run, target: Target) -> Run:
         summary[TEST_SUBSET] = evaluated_samples
     return run.changed(
         manifest={**run.manifest, "config": config | {"target": config.get("target", {}) | settings}},
-        summary={key: value for key, value in summary.items() if key not in _AT_TARGET},
+        summary={key: value for key, value in summary.items() if key not in AT_TARGET},
         is_retargeted=True,
     )
 

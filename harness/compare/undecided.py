@@ -2,7 +2,7 @@
 
 The deciding command repeats all seeds until the target, for at most 1.2 times the longest time to the target of the
 leader's seeds and their own. A run that must know its length, as with a cosine schedule, gets the epochs that take as
-long. A run that blew up has lost.
+long. A run that blew up or was given up has lost.
 """
 
 from collections.abc import Sequence
@@ -14,6 +14,7 @@ from harness.compare.labels import depends_on_length, training
 from harness.compare.ranking import EPOCH, TARGET, Line
 from harness.compare.repeating import command
 from harness.compare.runs import Run
+from harness.target import GIVEN_UP
 
 MARGIN = 1.2  # the deciding run's budget as a multiple of the leader's time, since real times vary
 LIMITS = ("epochs", "steps", "tokens", "seconds")  # a run ends at the first of these limits that it reaches
@@ -76,7 +77,7 @@ def undecided(lines: Sequence[Line]) -> list[Undecided]:
 
 
 def _is_short(run: Run, leader_s: float) -> bool:
-    has_missed = not run.has_blown_up and TARGET not in run.summary
+    has_missed = TARGET not in run.summary and GIVEN_UP not in run.summary and not run.has_blown_up
     return has_missed and run.summary.get("time/run_s", leader_s) < leader_s
 
 

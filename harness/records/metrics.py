@@ -200,9 +200,9 @@ def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None =
 def compare_at_common_value(
     rows: Sequence[Mapping[str, Any]], baseline: Sequence[Mapping[str, Any]], target: Target
 ) -> Summary:
-    """Return the speedup and the statistical efficiency at the best value that a run and its baseline both reached.
+    """Return the speedup and the statistical efficiency at the best value that a run and its baseline both hold.
 
-    The result is empty if either run never did better than its initial model.
+    The result is empty if either run holds no better value than that of its initial model.
 
     Args:
         rows, baseline: all evaluations of each run, in the order of their samples.
@@ -211,16 +211,19 @@ def compare_at_common_value(
     curves = [[row[target.metric] for row in each if target.metric in row] for each in (rows, baseline)]
     if not all(curves):
         return {}
-    value = min(map(max, curves)) if target.rises else max(map(min, curves))
-    own, other = map(replace(target, value=value).summary, (rows, baseline))
-    if "target/samples_per_s" not in own or "target/samples_per_s" not in other:
-        return {}
-    return {
-        "speedup/time_to_common_value": other["target/time_s"] / own["target/time_s"],
-        "stat/efficiency_at_common_value": other["stat/epochs_to_target"] / own["stat/epochs_to_target"],
-        "target/common_value": value,
-        "target/common_uncertainty_frac": max(each["target/uncertainty_frac"] for each in (own, other)),
-    }
+    sign = -1 if target.rises else 1
+    best = max(min(sign * each for each in curve) for curve in curves)
+    initial = min(sign * curve[0] for curve in curves)
+    for value in sorted({each for curve in curves for each in curve if best <= sign * each < initial})[::sign]:
+        own, other = map(replace(target, value=value).summary, (rows, baseline))
+        if "target/samples_per_s" in own and "target/samples_per_s" in other:
+            return {
+                "speedup/time_to_common_value": other["target/time_s"] / own["target/time_s"],
+                "stat/efficiency_at_common_value": other["stat/epochs_to_target"] / own["stat/epochs_to_target"],
+                "target/common_value": value,
+                "target/common_uncertainty_frac": max(each["target/uncertainty_frac"] for each in (own, other)),
+            }
+    return {}
 
 
 def baseline_entries(baseline: Summary) -> Summary:

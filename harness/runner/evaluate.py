@@ -37,7 +37,7 @@ from harness.runner.resume.counts import count_worker_batches
 from harness.runner.resume.rules import explain_rollback
 from harness.runner.setup import Setup
 from harness.state.weights import delete_weights
-from harness.target import Target
+from harness.target import BLEW_UP, GIVEN_UP, Target, drop_crossing, has_blown_up
 
 _TIMED = ("time/", "perf/", "goodput/", "target/time", "target/exchange", "target/advice")
 
@@ -123,7 +123,12 @@ def _summarize_execution(
     summary |= {**setup.preflight.metrics, **summarize_timed_as(setup, summary), **setup.scaling.summarize()}
     is_whole = live.trains and execution.failure is None
     due_samples = program.budget_samples if program.ending is None else 0
-    if found := find_warning(setup, summary, live.rows, due_samples if is_whole else None):
+    stall = live.probes.describe_stall() if is_whole and not summary.get("target/reached") else ""
+    if stall:
+        summary[GIVEN_UP] = True
+    if is_whole and has_blown_up(summary, live.rows):
+        summary[BLEW_UP] = True
+    if found := find_warning(setup, summary, live.rows, due_samples if is_whole else None, stall):
         summary["run/warning"] = found
     if setup.problem.is_fake:
         summary = add_predicted_rates(summary, num_samples) | setup.presumed()
@@ -162,6 +167,8 @@ def _finish_summary(
     """Return the summary with advice on a missed target, and without the entries that would mislead."""
     if isinstance(failure, Diverged):  # the last finite losses are not the run's result
         summary = {key: value for key, value in summary.items() if not key.startswith(("train/", "eval/"))}
+        if summary.get("target/time_s"):
+            summary = drop_crossing(summary)
     if failure is None:
         summary = summary | _lift_other_limits(summarize_advice(summary, rows, setup.algorithm), setup)
     if info.mixes_clocks:  # virtual and wall seconds do not add up

@@ -88,7 +88,7 @@ def _target(summary: dict[str, Any]) -> str:
         return f"none set; {loss}"
     goal = Target.of(summary)
     if not summary.get("target/reached"):
-        return f"{goal} not reached; {loss}"
+        return f"{goal} not {'held' if summary.get('target/lost') else 'reached'}; {loss}"
     if "target/time_s" not in summary:
         return f"{goal} reached; {loss}"
     about = "about " if is_rough(summary) else ""
@@ -301,16 +301,16 @@ def _spread(summary: dict[str, Any]) -> str:
 
 
 def _at_common_value(summary: dict[str, Any]) -> str:
-    """Return the speedup at the best value that the run and its baseline both reached, and its two factors.
+    """Return the speedup at the best value that the run and its baseline both hold, and its two factors.
 
     >>> found = {"speedup/time_to_common_value": 1.5, "stat/efficiency_at_common_value": 0.5}
     >>> _at_common_value(found | {"target/common_value": 0.41, "target/common_uncertainty_frac": 0.2})
-    'about 1.5x to train/loss 0.41, the best that both reached = 3x throughput x 0.5x statistical efficiency'
+    'about 1.5x to train/loss 0.41, the best that both hold = 3x throughput x 0.5x statistical efficiency'
     """
     speedup = summary["speedup/time_to_common_value"]
     efficiency = summary["stat/efficiency_at_common_value"]
     about = "about " if summary["target/common_uncertainty_frac"] > ROUGH else ""
-    value = f"{Target.of(summary).metric} {summary['target/common_value']:.4g}, the best that both reached"
+    value = f"{Target.of(summary).metric} {summary['target/common_value']:.4g}, the best that both hold"
     factors = f"{speedup / efficiency:.3g}x throughput x {efficiency:.3g}x statistical efficiency"
     return f"{about}{speedup:.3g}x to {value} = {factors}"
 
@@ -321,6 +321,8 @@ def _baseline(summary: dict[str, Any]) -> str:
     if summary.get("speedup/baseline_tuned"):
         return "its learning rate and batch size are tuned"
     command = summary.get("speedup/tune_command")
+    if command and command in summary.get("run/warning", ""):
+        return "not tuned, so the speedup may be too large; the warning's command tunes it"
     return f"not tuned, so the speedup may be too large; to tune it and this run: {command}" if command else ""
 
 
@@ -333,7 +335,7 @@ def _no_speedup(summary: dict[str, Any]) -> str:
     if "target/value" not in summary:
         return "no speedup to a target, since there is none"
     if not summary["target/reached"]:
-        return "no speedup to the target, which was not reached"
+        return f"no speedup to the target, which was not {'held' if summary.get('target/lost') else 'reached'}"
     missed = summary["target/time_s"] > 0
     return f"no speedup to the target, which {'the baseline has not reached' if missed else 'the initial model meets'}"
 

@@ -7,6 +7,7 @@ from numbers import Real
 from harness.errors import UserError
 from harness.records.metrics import Summary
 from harness.settings.invocation import Invocation
+from harness.target import BLEW_UP
 
 DEFAULT = "target/time_s"
 NEEDS_TARGET = (  # keys that exist only if the run and its baseline reached the target
@@ -20,12 +21,13 @@ NEEDS_TARGET = (  # keys that exist only if the run and its baseline reached the
 
 
 def read_objective(summary: Summary, key: str) -> float:
-    """Return a number of the run's summary, or the worst possible one if the run missed or lost its target.
+    """Return a number of the run's summary, or the worst possible one if the run missed its target or blew up.
 
     Raises:
         UserError: if the summary has no such number; the message names similar ones.
     """
-    if key in NEEDS_TARGET and summary.get("target/lost"):
+    is_lost = key in NEEDS_TARGET and summary.get("target/lost")  # earlier versions recorded a time for such a run
+    if is_lost or (BLEW_UP in summary and not key.startswith(("train/", "eval/"))):
         return get_worst_objective()
     value = summary.get(key)
     if isinstance(value, Real) and math.isfinite(value):

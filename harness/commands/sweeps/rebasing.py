@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from harness.commands.dashboard import update_runs
 from harness.commands.sweeps.log import LOG
-from harness.compare.baselines import TUNED, depends_on_baseline
+from harness.compare.baselines import TUNED, is_speedup
 from harness.compare.ranking import tables
 from harness.compare.references import ID
 from harness.compare.runs import Run
@@ -29,7 +29,11 @@ def rebase(runs: Sequence[Run]) -> Iterator[str]:
     changed = []
     for run in (run for cell in cells for run in (*cell.runs, *cell.replaced)):
         before = recorded[run.directory].summary
-        if ID in before and any(before.get(key, False) != run.summary.get(key, False) for key in (ID, TUNED)):
+        if (
+            ID in before
+            and ID in run.summary
+            and any(before.get(key, False) != run.summary.get(key, False) for key in (ID, TUNED))
+        ):
             try:
                 _rewrite_summary(run, recorded[run.directory])
                 changed.append(run.directory)
@@ -43,7 +47,7 @@ def rebase(runs: Sequence[Run]) -> Iterator[str]:
 def _rewrite_summary(run: Run, recorded: Run) -> None:
     """Replace the speedups in a job's summary, and note the change in the job's log."""
     kept = {key: value for key, value in recorded.summary.items() if key in run.summary}
-    new = {key: value for key, value in run.summary.items() if depends_on_baseline(key) or key.startswith("speedup/")}
+    new = {key: value for key, value in run.summary.items() if is_speedup(key)}
     Record(run.directory).finish(kept | new, "finished")
     with suppress(OSError), (run.directory / LOG).open("a", encoding="utf-8") as log:
         log.write(f"note: summary.json now has the speedups against the sweep's best baseline, {new[ID]}\n")

@@ -23,7 +23,7 @@ from typing import Any
 
 from harness.commands.tune.executing import as_overrides
 from harness.commands.tune.study import Winner
-from harness.compare.runs import Run
+from harness.compare.runs import judge_crossing
 from harness.compare.statistics import Interval, geometric_mean, ratio, unpaired_ratio
 from harness.records.metrics import Summary, compare
 from harness.records.record import Record
@@ -53,8 +53,8 @@ class Measured:
         The records decide, since the results in a tuning of an earlier version do not say whether a run held it.
         """
         records = {seed: Record(Path(run.record)) for seed, run in self.winner.runs.items() if run.reached}
-        runs = {seed: Run(record.directory, {}, record.summary()) for seed, record in records.items()}
-        return {seed: dict(run.summary) for seed, run in runs.items() if not run.has_lost_target}
+        summaries = {seed: judge_crossing(record, record.summary()) for seed, record in records.items()}
+        return {seed: dict(summary) for seed, summary in summaries.items() if "target/lost" not in summary}
 
     @property
     def is_whole(self) -> bool:

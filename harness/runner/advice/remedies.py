@@ -3,8 +3,8 @@
 The command changes the settings behind the largest cause. If no setting is known to remove it, the command trains
 sequentially, which was measured to be faster.
 
-The other commands have not been run. They should beat this run, but not always its baseline. Replicas and local steps
-change convergence, and can fail if the learning rate is already near its limit.
+The other commands have not been run. They should beat this run, but not always its baseline. They take no larger steps
+than the baseline has taken: local steps get its learning rate, and at most two replicas add up their changes.
 """
 
 import json
@@ -171,7 +171,9 @@ def _average_less_often(setup: Setup, cost: float, steps: float) -> list[str]:
         return _change_settings(setup, period=period)
     if class_path(algorithm) not in REPLICATED or algorithm.known_settings.linear_scaling:
         return []
-    switched = _switch_algorithm(setup, "local_sgd")
+    # A rate that suits the global batch may be too large for the steps of one worker.
+    rate = min(algorithm.learning_rate, make_baseline(setup).algorithm.learning_rate)
+    switched = _switch_algorithm(replace(setup, algorithm=replace(algorithm, learning_rate=rate)), "local_sgd")
     return switched and [*switched, _format_override("period", period)]
 
 

@@ -13,9 +13,8 @@ from typing import NamedTuple
 
 from algorithms.parts.federation.clients import WithClients
 from harness.records.metrics import TIMING_FACTOR, Summary, retarget
-from harness.runner.advice.remedies import Kind, format_command, suggest_remedy
+from harness.runner.advice.remedies import REPLICAS, Kind, format_command, suggest_remedy
 from harness.runner.baselines.references import References
-from harness.runner.building.recipe import get_recipe
 from harness.runner.setup import Setup
 from harness.terminal.summary import written
 
@@ -66,6 +65,8 @@ def explain_slowdown(setup: Setup, summary: Summary, references: References) -> 
     reached = "target/time_s" in summary or "target/time_s" not in baseline
     is_faster_alone = is_slower(summary, alone) or summary.get("speedup/self", 1) < 1
     settings = suggest_remedy(first.kind, setup, reached, is_faster_alone, first.cost, summary)
+    if "algorithm.sharing=replica_per_worker" in settings:
+        found["speedup/cause"] += f"; replicas avoid that, but more than {REPLICAS} of them can blow up"
     return found | ({"speedup/command": format_command(setup, settings)} if settings else {})
 
 
@@ -86,8 +87,8 @@ def find_causes(setup: Setup, run: Summary, baseline: Summary, alone: Summary) -
     lost = run.get("perf/disturbed_frac", 0.0)
     disturbance = Cause(_estimate_gain(lost), "disturbance", f"other programs took {lost:.0%} of a worker's time")
     if lost >= SWAMPED:
-        return [disturbance, *_describe_epochs(setup, run, baseline)]
-    found = [disturbance, *_describe_epochs(setup, run, baseline), *_explain_time(setup, run, baseline, alone)]
+        return [disturbance, *_describe_epochs(run, baseline)]
+    found = [disturbance, *_describe_epochs(run, baseline), *_explain_time(setup, run, baseline, alone)]
     if run.get("target/exchange_s"):
         share = run["target/exchange_s"] / run["target/time_s"]
         found = [each._replace(cost=1 / (share + (1 - share) / each.cost)) for each in found if each.cost]
@@ -197,13 +198,11 @@ def _describe_communication(run: Summary) -> str:
     return sentence
 
 
-def _describe_epochs(setup: Setup, run: Summary, baseline: Summary) -> Iterator[Cause]:
+def _describe_epochs(run: Summary, baseline: Summary) -> Iterator[Cause]:
     if needed := baseline.get("stat/epochs_to_target"):
         epochs = run.get("stat/epochs_to_target", run["progress/epoch"])
         took = f"{'' if run['target/reached'] else 'more than '}{epochs:.3g} epochs"
         sentence = f"the target needed {took}, against {needed:.3g} for the baseline"
-        if setup.algorithm.known_settings.linear_scaling is False and get_recipe(setup) is None:
-            sentence += " (algorithm.linear_scaling=true helps if the model tolerates a larger learning rate)"
         yield Cause(epochs / needed, "epochs", sentence)
 
 

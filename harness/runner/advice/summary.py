@@ -3,6 +3,7 @@
 from harness.records import accuracy
 from harness.records.manifest import RunInfo
 from harness.records.outcome import Outcome
+from harness.runner.advice.fixed_rate import warn_about_fixed_rate
 from harness.runner.advice.loading import advise_on_loading
 from harness.runner.advice.slowdown import explain_slowdown
 from harness.runner.advice.tune_command import summarize_tuning
@@ -23,3 +24,5 @@ def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: Refer
         if references.baseline is None or not references.baseline.limit:
             summary.update(summarize_tuning(setup))
         summary.update(explain_slowdown(setup, summary, references))
+        if warning := warn_about_fixed_rate(setup, summary):
+            summary["run/warning"] = "; ".join(filter(None, [summary.get("run/warning"), warning]))

@@ -14,6 +14,7 @@ from harness.runner.baselines.setups import match_run_length
 from harness.runner.baselines.tuned import tune_baseline_once
 from harness.runner.program.timed_as import why_untimed
 from harness.runner.setup import Setup
+from harness.target import BLEW_UP
 from harness.terminal.progress import Progress
 
 
@@ -34,8 +35,11 @@ class Baselines:
     references: References | None = None
 
     def compare(self, outcome: Outcome) -> Outcome:
-        """Return the outcome with its speedups. The run's own results outlast any failure in here."""
+        """Return the outcome with its speedups, unless it blew up. The run's results outlast any failure in here."""
         if outcome.failure is not None:
+            return outcome
+        if BLEW_UP in outcome.summary:
+            self.references = None
             return outcome
         may_end_early = self.setup.settings.budget.may_end_early
         setup = match_run_length(self.setup, outcome) if may_end_early else self.setup

@@ -13,6 +13,7 @@ from harness.runner.checks.budget import why_length_matters, why_no_early_end
 from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
 from harness.runner.setup import Setup
+from harness.target import GIVEN_UP
 from harness.terminal.commands import typed
 from harness.terminal.progress import Progress
 from harness.tuning.settings import Tuned
@@ -89,9 +90,10 @@ def score_trial(setup: Setup, outcome: Outcome) -> Result:
     if failure is not None:
         return Result(error=scrubbed(str(failure)), is_refused=isinstance(failure, UserError))
     is_confirmed = target.is_confirmed(outcome.rows[0], outcome.probes)
+    is_spent |= GIVEN_UP in summary
     if summary.get("target/lost") and (is_confirmed or is_spent):
         return Result(error=f"the run reached {target} and did not hold it: choose an easier target, or a larger batch")
-    if summary.get("target/reached") and not summary.get("target/lost"):
+    if summary.get("target/reached"):
         found = Result(summary["stat/epochs_to_target"], summary["target/time_s"], 0.0, summary["progress/epoch"])
         return replace(found, is_cut_short=not (is_confirmed or is_spent))
     left = max(0.0, target.gap(outcome.rows[-1])) / target.gap(outcome.rows[0])

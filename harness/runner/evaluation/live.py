@@ -30,6 +30,7 @@ from harness.runner.evaluation.probes import Probes
 from harness.runner.evaluation.replicas import evaluate_replicas
 from harness.runner.evaluation.snapshots import CPU, Evaluator, Point, group_by_point, join_snapshots, stamp_point
 from harness.runner.program.evaluation_place import evaluates_on_workers
+from harness.runner.program.probe_points import is_probed_by_chunks
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
 
@@ -98,8 +99,8 @@ class Live(Monitor):
             self.initial_metrics,
             self._probe_row,
             self.evaluator.look_ahead,
-            must_hold=setup.stop_epochs < math.inf or setup.settings.baseline == "tuned",
-            is_smooth=bool(grid) and setup.algorithm.releases_gil(setup.problem),
+            may_give_up=setup.settings.budget.until_target,
+            is_smooth=bool(grid) and is_probed_by_chunks(setup),
         )
         self._probing: ThreadPoolExecutor | None = None
 
@@ -138,11 +139,9 @@ class Live(Monitor):
         self.last = []
         self._first_samples = attempt.start.samples if attempt.start else 0
         if not self.rows and (recorded := self._curves.recorded()):
-            self.probes.restart(self._curves.recorded_probes())
-            self._keep_rows([row for row in recorded if _get_metrics(row)], self._first_samples)
+            evaluated = [row for row in recorded if _get_metrics(row)]
+            self._keep_rows(evaluated, self._curves.recorded_probes(), self._first_samples)
             self._start_host_s -= self.rows[-1]["time/wall_s"] if self.rows else 0.0
-        if self.rows and not self.knows_initial_metrics and self.trains:
-            self._initial_metrics = _get_metrics(self.rows[0])
         self._open: dict[int, Point] = {}  # the points that some worker has not reached yet, by milestone
         self._waiting: list[Point] = [] if self.rows else [self._initial]
         self._metrics: dict[_Key, dict[str, float]] = {}
@@ -250,7 +249,7 @@ class Live(Monitor):
         kept = [seen for seen in observations if seen.samples <= samples]
         self._waiting = [point for point in self._waiting if _make_key(point)[0] <= samples]
         failure = self.conclude(kept, None)[1]
-        self._keep_rows(self.rows, samples)
+        self._keep_rows(self.rows, self.probes.rows, samples)
         return failure
 
     def take(self, observations: Sequence[Observation]) -> list[Observation]:
@@ -287,11 +286,13 @@ class Live(Monitor):
         self._open = {}
         return sum(_make_key(point) not in self._metrics for point in found) if self.trains else 0, failure
 
-    def _keep_rows(self, rows: Sequence[Row], samples: int) -> None:
+    def _keep_rows(self, rows: Sequence[Row], probes: Sequence[Row], samples: int) -> None:
         """Discard the rows and probes after a checkpoint's sample count."""
         self.rows = [row for row in rows if row["progress/sample"] <= samples]
         self._curves.rewind(self.rows)
-        self.probes.restart([row for row in self.probes.rows if row["progress/sample"] <= samples])
+        if self.rows and not self.knows_initial_metrics and self.trains:
+            self._initial_metrics = _get_metrics(self.rows[0])
+        self.probes.restart([row for row in probes if row["progress/sample"] <= samples])
 
     def _evaluate_rest(self, label: str | None) -> BaseException | None:
         count = len(self._waiting)

@@ -136,8 +136,10 @@ def suggest_batch_size(times: float, batch: float, algorithm: Algorithm, num_wor
         batch: the number of samples in one update.
 
     Returns:
-        None if no such size exists, or if the algorithm picks its own samples.
+        None if no such size exists, if the algorithm picks its own samples, or if its rate is scaled for the batch.
     """
+    if algorithm.known_settings.linear_scaling:
+        return None
     own = algorithm.batch_size
     batches = min(batch / own, num_workers) if own else 1.0  # the number of batches that one update averages
     size = math.floor(own / min(times, batches))

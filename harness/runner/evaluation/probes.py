@@ -2,12 +2,9 @@
 
 Workers take a snapshot whenever their samples have grown by `target.resolution`. These probes depend on neither the
 budget nor `budget.observations`, so the crossing does not either. Most probes are skipped while the metric is far from
-the target, and all once the target is met.
+the target, and all once they have confirmed that the run holds it (`harness/target.py`).
 
-A simulation evaluates its probes at once, so that the time to the target does not depend on the host's speed. Rows
-decide only if no probe meets the target, so a noisy curve may touch it in a row somewhat earlier.
-
-In a tuning, further probes must confirm a crossing (`harness/target.py`). If they do not, the run trains on.
+A simulation evaluates its probes at once, so that the time to the target does not depend on the host's speed.
 """
 
 import math
@@ -17,6 +14,7 @@ from dataclasses import replace
 from harness.core.contract.place import Observation
 from harness.records.metrics import Row
 from harness.runner.evaluation.snapshots import Point, join_snapshots, stamp_point
+from harness.runner.evaluation.stalling import describe_stall
 from harness.target import Target
 
 # After n samples, a convex curve that has the fraction f of its gap to the target left needs at least f * n more.
@@ -36,12 +34,12 @@ class Probes:
         initial: returns the metrics of the initial model.
         row_of: builds a row from a snapshot and its metrics.
         look_ahead: is told which probes may be evaluated next, in their order.
-        must_hold: whether probes continue beyond the target, until they confirm that the run holds it.
+        may_give_up: whether probes end if the run has stalled. A run until the target then ends too.
         is_smooth: whether probes are many updates apart, so that the slope of their curve shows how far the target is.
 
     Attributes:
         rows: the evaluated probes, with the same keys as the rows of a history.
-        wanted_from: the sample count from which probes are still needed; infinite once the target is met.
+        wanted_from: the sample count from which probes are still needed; infinite once they have decided.
     """
 
     def __init__(
@@ -53,10 +51,10 @@ class Probes:
         initial: Callable[[], Metrics],
         row_of: Callable[[Observation, Metrics], Row],
         look_ahead: Callable[[Sequence[Point]], None] = lambda coming: None,
-        must_hold: bool = False,
+        may_give_up: bool = False,
         is_smooth: bool = False,
     ) -> None:
-        self._must_hold = must_hold
+        self._may_give_up = may_give_up
         self._is_smooth = is_smooth
         self._look_ahead = look_ahead
         self._target = target
@@ -71,8 +69,7 @@ class Probes:
         """Start a new execution, keeping these probe rows of earlier executions."""
         self.rows = [*rows]
         self._earlier = len(rows)
-        is_met = any(self._target.gap(row) <= 0 for row in rows)
-        self.wanted_from = math.inf if is_met and not self._must_hold else 0.0  # else the next probe decides
+        self.wanted_from = math.inf if rows and self._have_decided() else 0.0
         self._open: dict[int, Point] = {}  # the probes that some worker has not reached yet, by index
         self._waiting: dict[int, Point] = {}
         self._evaluated: dict[int, Metrics] = {}
@@ -118,13 +115,19 @@ class Probes:
         ]
         self.restart([*self.rows[: self._earlier], *own])
 
+    def describe_stall(self) -> str:
+        """Return why the run is given up; "" if it is not."""
+        return describe_stall(self._target, self._initial(), self.rows) if self._may_give_up and self.rows else ""
+
+    def _have_decided(self) -> bool:
+        """Return whether the probes so far show that the run holds its target, or that it has stalled."""
+        return self._target.is_confirmed(self._initial(), self.rows) or bool(self.describe_stall())
+
     def _next_after(self, samples: int) -> float:
-        gap = min(map(self._target.gap, self.rows))
-        whole = self._target.gap(self._initial())
-        if gap <= 0 < whole and self._must_hold and not self._target.is_confirmed(self._initial(), self.rows):
-            return samples + 1
-        if gap <= 0 or whole <= 0:
+        if self._have_decided():
             return math.inf
+        gap = max(0.0, min(map(self._target.gap, self.rows)))
+        whole = self._target.gap(self._initial())
         earlier = [self._target.gap(row) for row in self.rows if row["progress/sample"] <= samples / 2]
         if self._is_smooth and earlier and min(earlier) > gap:  # only the gain of the later half counts then
             whole = min(whole, min(earlier) - gap)

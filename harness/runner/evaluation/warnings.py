@@ -1,6 +1,5 @@
 """Warns about a finished run that looks wrong: unstable steps, or a mistake in the algorithm."""
 
-import math
 from collections.abc import Sequence
 
 from harness.core.contract.measures import UNEQUAL
@@ -8,19 +7,21 @@ from harness.problems.streams.stream import Stream
 from harness.records.metrics import Row, Summary
 from harness.runner.program.stream_division import divide_stream, get_stream, is_divided
 from harness.runner.setup import Setup
-from harness.target import Target
+from harness.target import BLEW_UP, Target
 
-LOST = 0.5  # warn if a run reaches its target, but ends with more than this fraction of its initial gap
 _EVEN = 0.02  # shares count as equal if they differ from an equal part of an epoch by at most this fraction
 
 
-def find_warning(setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples: int | None) -> str:
+def find_warning(
+    setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples: int | None, stall: str = ""
+) -> str:
     """Return a warning, with advice, about a run that has ended; "" if nothing seems wrong.
 
     Args:
         budget_samples: the number of samples in the budget; None if the run trained no model, or ended early.
+        stall: why the run was given up, if it was.
     """
-    result = _describe_result(setup, summary, rows, budget_samples)
+    result = _describe_result(setup, summary, rows, budget_samples, stall)
     repeats = warn_about_repeats(setup, summary)
     return "; ".join(filter(None, [summary.get("run/uncompiled"), _describe_drift(summary), result, repeats]))
 
@@ -36,25 +37,30 @@ def _describe_drift(summary: Summary) -> str:
     return f"the workers ended with different values of {names}, and the result is worker 0's; {cause}: {fix}"
 
 
-def _describe_result(setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples: int | None) -> str:
-    if rose := _describe_rise(rows) or _warn_about_lost_target(summary, rows):
-        return f"{rose}: try {', or '.join(setup.algorithm.suggest_steadier_settings())}"
+def _describe_result(
+    setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples: int | None, stall: str
+) -> str:
+    if unsteady := stall or _describe_rise(summary, rows) or _warn_about_lost_target(summary, rows):
+        return f"{unsteady}: try {', or '.join(setup.algorithm.suggest_steadier_settings())}"
     if budget_samples is None:
         return ""
     return _warn_about_no_exchange(setup, summary) or _warn_about_miscount(setup, summary, budget_samples)
 
 
-def _describe_rise(rows: Sequence[Row]) -> str:
+def _describe_rise(summary: Summary, rows: Sequence[Row]) -> str:
     """Return a phrase that says how far the loss rose; "" if it did not."""
     first = rows[0].get("train/loss")
     last = rows[-1].get("train/loss")
-    return f"train/loss rose from {first:.4g} to {last:.4g}" if first is not None and last and last > first else ""
+    if first is None or not last or last <= first:
+        return ""
+    verdict = ", so the run blew up and has no speedup" if BLEW_UP in summary else ""
+    return f"train/loss rose from {first:.4g} to {last:.4g}{verdict}"
 
 
 def _warn_about_lost_target(summary: Summary, rows: Sequence[Row]) -> str:
-    """Return a warning if a run reached its target and then moved far away from it; else ""."""
+    """Return a warning if a run met its target and did not hold it; else ""."""
     target = Target.of(summary)
-    if not summary.get("target/time_s") or not LOST * target.gap(rows[0]) < target.gap(rows[-1]) < math.inf:
+    if not summary.get("target/lost") or target.metric not in rows[-1]:
         return ""
     return f"the run only passed through its target, and ended with {target.metric} {rows[-1][target.metric]:.4g}"
 

@@ -1,11 +1,17 @@
-"""Chooses the sample counts at which workers take probes; `probes.py` evaluates the probes."""
+"""Chooses the sample counts at which workers take probes; `probes.py` evaluates the probes.
 
+A noisy curve seems to reach its target sooner if it is evaluated more often. A native kernel can be observed only
+between its chunks. So a run with smaller steps, whose baseline is such a kernel, takes its probes at the same counts.
+"""
+
+import math
+import sys
 from dataclasses import replace
 
 from harness.budget import USUAL_OBSERVATIONS, space_geometrically
-from harness.core.worker.chunks import FIRST_CHUNKS
+from harness.core.worker.chunks import FIRST_CHUNKS, Chunking, ChunkSize
 from harness.core.worker.program import Program
-from harness.runner.setup import find_usual_chunk
+from harness.runner.setup import Setup, find_usual_chunk
 
 # The chunks of all workers together have at most this fraction of the samples so far. Smaller chunks would slow real
 # workers down: each call of a kernel costs as much time as some 300 updates.
@@ -27,4 +33,35 @@ def add_kernel_probes(program: Program, num_workers: int, resolution: float) -> 
     chunk = find_usual_chunk(num_samples, num_workers)
     growth = min(max(resolution, 1 / USUAL_OBSERVATIONS), PIECE / num_workers)
     probes = space_geometrically(max(1, min(chunk, num_samples // FIRST_PIECES)), resolution, program.budget_samples)
+    if num_workers == 1:
+        probes = _move_to_chunk_ends(probes, ChunkSize(chunk, Chunking(num_samples, sys.maxsize, 1, growth, chunk)))
+    probes = [samples for samples in probes if samples <= program.budget_samples]
     return replace(program, probes=probes, chunk=chunk, chunk_growth=growth)
+
+
+def add_baseline_probes(program: Program, step_samples: int, resolution: float) -> Program:
+    """Return a program that probes its first minibatch, and then the steps at which a sequential kernel is probed."""
+    steps = {math.ceil(samples / step_samples) for samples in add_kernel_probes(program, 1, resolution).probes}
+    steps |= {1} if step_samples > 1 else set()
+    return replace(program, probes=[step * step_samples for step in sorted(steps)])
+
+
+def is_probed_by_chunks(setup: Setup) -> bool:
+    """Return whether a run is a native kernel, or has smaller steps than the chunks of the kernel of its baseline."""
+    problem = setup.problem
+    if setup.algorithm.releases_gil(problem):
+        return True
+    first_chunk = min(find_usual_chunk(problem.num_samples, 1), problem.num_samples // FIRST_CHUNKS)
+    return problem.kernel is not None and setup.hardware.runs_kernels and setup.step_samples < first_chunk
+
+
+def _move_to_chunk_ends(points: list[int], chunks: ChunkSize) -> list[int]:
+    """Return the sample counts at which a single worker ends the chunks that contain these points."""
+    ends = [0]
+    for point in points:
+        end = ends[-1]
+        while end < point:
+            size = chunks.after(end)
+            end += size * (math.ceil((point - end) / size) if size == chunks else 1)
+        ends.append(end)
+    return sorted({*ends[1:]})

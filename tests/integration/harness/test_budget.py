@@ -12,7 +12,7 @@ from harness.runner.evaluation.warnings import find_warning
 from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
 from harness.runner.program.making import make_program
-from harness.target import Target, is_rough
+from harness.target import HOLDING_GROWTH, HOLDING_PROBES, Target, is_rough
 from harness.terminal.progress import Progress
 
 DIGITS = ("problem=digits_mlp", "hardware=sim_ethernet", "hardware.num_workers=2", "tracking=none")
@@ -103,10 +103,11 @@ def test_real_workers_end_together_at_the_time_budget(run):
     assert found.rows[-1]["progress/sample"] > 0 and "train/loss" in found.rows[-1]
 
 
-def test_a_run_with_an_accuracy_to_stop_at_ends_at_the_step_that_reaches_it():
+def test_a_run_with_an_accuracy_to_stop_at_ends_once_it_has_held_it():
     found = outcome_of(*FAST, "target.metric=eval/accuracy", "target.value=0.7", "budget.until_target=true")
     assert found.summary["eval/accuracy"] >= 0.7 and found.summary["target/mode"] == "max"
-    assert 0 <= found.summary["progress/update"] - found.summary["stat/steps_to_target"] < 2
+    steps = found.summary["stat/steps_to_target"]
+    assert HOLDING_GROWTH * steps <= found.summary["progress/update"] < HOLDING_GROWTH * steps + HOLDING_PROBES
 
 
 def test_steps_and_tokens_are_converted_to_samples():
@@ -140,10 +141,11 @@ def test_an_impossible_budget_or_target_is_refused(settings, said):
         setup("algorithm=all_reduce", *DIGITS, *settings)
 
 
-@pytest.mark.parametrize(("last", "warns"), [(0.5, False), (1.5, True)])
+@pytest.mark.parametrize(("last", "warns"), [(0.42, False), (1.5, True)])
 def test_a_run_that_reaches_its_target_and_leaves_it_again_gets_a_warning(last, warns):
-    rows = [{"train/loss": loss} for loss in (2.0, 0.3, last)]
-    found = find_warning(setup(*FAST), {"target/value": 0.4, "target/time_s": 1.0}, rows, None)
+    rows = [{"progress/sample": number, "train/loss": loss} for number, loss in enumerate((2.0, 0.3, last))]
+    summary = Target(0.4).summary([row | {"time/run_s": row["progress/sample"]} for row in rows])
+    found = find_warning(setup(*FAST), summary, rows, None)
     assert found.startswith("the run only passed through its target") == warns
 
 

@@ -138,9 +138,10 @@ def test_the_target_is_interpolated_with_one_fraction_on_all_axes():
     }
 
 
-def test_the_first_crossing_counts_even_if_the_loss_rises_again():
-    found = to_target(rows_of([(0, 0, 4.0), (1, 100, 1.0), (2, 200, 3.0), (3, 300, 0.5)]), 2.5)
-    assert found["target/time_s"] == 0.5
+@pytest.mark.parametrize(("rise", "time_s"), [(2.6, 0.5), (3.0, 2.2)])
+def test_the_first_crossing_counts_unless_the_loss_rises_far_above_the_target(rise, time_s):
+    found = to_target(rows_of([(0, 0, 4.0), (1, 100, 1.0), (2, 200, rise), (3, 300, 0.5)]), 2.5)
+    assert found["target/time_s"] == time_s
 
 
 def test_a_missed_target_is_reported_without_times():

@@ -81,7 +81,10 @@ def test_a_comparison_ranks_a_run_that_falls_back_as_a_miss(tmp_path, is_old):
     record = Record(write_trained(tmp_path / "a", "touching", make_rows(0.84, 0.85, 0.47), target=ACCURATE))
     assert read_objective(record.summary(), "target/time_s") == math.inf
     if is_old:
-        record.finish({key: each for key, each in record.summary().items() if key != "target/lost"}, "finished")
+        touched = ACCURATE.summary(make_rows(0.84))
+        record.finish(
+            {key: each for key, each in record.summary().items() if key != "target/lost"} | touched, "finished"
+        )
     assert "no run held the target" in repr(twinclock.compare(tmp_path))
     write_trained(tmp_path / "b", "steady", make_rows(0.5, 0.85, 0.83), target=ACCURATE)
     text = repr(twinclock.compare(tmp_path))

@@ -1,0 +1,36 @@
+"""Warns if a statistical efficiency of about 1 / workers comes from the learning rate, and not from the algorithm.
+
+Workers that average their steps make fewer steps in an epoch. At the baseline's learning rate these steps are no longer
+than the baseline's, so the run needs as many of them, whatever the algorithm.
+"""
+
+from harness.records.metrics import Summary
+from harness.runner.baselines.setups import FOUND, make_baseline
+from harness.runner.setup import Setup
+
+ABOUT = 1.4  # an efficiency counts as 1 / workers if it is within this factor of it
+
+
+def warn_about_fixed_rate(setup: Setup, summary: Summary) -> str:
+    """Return a warning with the command for a fair comparison; "" if the learning rate does not explain the run."""
+    efficiency = summary.get("stat/efficiency_ratio", summary.get("stat/efficiency_at_common_value"))
+    workers = setup.num_workers
+    if efficiency is None or workers == 1 or not 1 / ABOUT <= efficiency * workers <= ABOUT:
+        return ""
+    if not _averages_at_baseline_rate(setup):
+        return ""
+    cause = "since the workers average their steps at the learning rate of one worker"
+    fair = summary.get("speedup/tune_command")
+    fix = f"for a fair comparison: {fair}" if fair else "for a fair comparison, raise algorithm.learning_rate"
+    return f"the statistical efficiency is about 1 / workers, {cause}; {fix}"
+
+
+def _averages_at_baseline_rate(setup: Setup) -> bool:
+    """Return whether each worker has the baseline's batch size and learning rate, and the workers average."""
+    algorithm = setup.algorithm
+    if setup.settings.baseline not in FOUND or algorithm.compared_with != "sgd":
+        return False
+    baseline = make_baseline(setup).algorithm
+    is_same = (algorithm.learning_rate, algorithm.batch_size) == (baseline.learning_rate, baseline.batch_size)
+    averages = algorithm.decentralised or setup.step_samples > algorithm.batch_size
+    return is_same and averages and not algorithm.known_settings.linear_scaling

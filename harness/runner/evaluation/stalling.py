@@ -1,0 +1,63 @@
+"""Decides when a run that should train until its target has died, so that it can be given up.
+
+A run has stalled if it has had an accident, and has then stayed far from the target for long without improving. A
+plateau without an accident, such as that before a model begins to learn, never counts.
+"""
+
+import math
+from collections.abc import Mapping, Sequence
+from statistics import median
+from typing import Any
+
+from harness.target import BLOWN_UP, LOSS, Target
+
+# A stall lasts for at least this fraction of the run's samples, and at least so many epochs, updates and probes.
+STALLED_FRAC = 0.75
+STALLED_EPOCHS = 10
+STALLED_UPDATES = 200
+STALLED_PROBES = 6
+# These are fractions of the way from the initial loss to the target, or to 0 if the target has another metric.
+FAR = 0.5  # a stalled run has more than this left
+FALLEN_BACK = 0.1  # it is an accident if a run stays this much above its lowest loss
+IMPROVING = 0.01  # a noisy run still improves if it gains this much from one half of a stall to the other
+
+_Row = Mapping[str, Any]
+
+
+def describe_stall(target: Target, initial: _Row, probes: Sequence[_Row]) -> str:
+    """Return why a run is given up, as a phrase; "" if it may still reach its target.
+
+    Args:
+        initial: the metrics of the initial model.
+    """
+    stall = _take_stall([row for row in probes if LOSS in row])
+    if not stall or LOSS not in initial:
+        return ""
+    first = initial[LOSS]
+    way = target.gap(initial) if target.metric == LOSS else abs(first)
+    losses = [row[LOSS] for row in stall]
+    earlier = losses[: len(losses) // 2]
+    later = losses[len(losses) // 2 :]
+    level = median(later)
+    is_improving = max(later) < min(earlier) or level < median(earlier) - IMPROVING * way
+    if is_improving or min(losses) < first - (1 - FAR) * way:
+        return ""
+    lowest = min(row.get(LOSS, math.inf) for row in probes)
+    highest = max(row.get(LOSS, -math.inf) for row in probes)
+    if highest - first > BLOWN_UP * abs(first):
+        accident = f"rose from {first:.4g} to {highest:.4g}"
+    elif min(losses) - lowest > FALLEN_BACK * way:
+        accident = f"fell back from {lowest:.4g}"
+    else:
+        return ""
+    epochs = f"from epoch {stall[0]['progress/epoch']:.3g} to {stall[-1]['progress/epoch']:.3g}"
+    return f"the run was given up, since {LOSS} {accident} and did not improve {epochs}, where it is {level:.4g}"
+
+
+def _take_stall(probes: Sequence[_Row]) -> Sequence[_Row]:
+    """Return the fewest last probes that span the length of a stall; none if the run is too short."""
+    for number in range(len(probes) - STALLED_PROBES, -1, -1):
+        epochs, updates = (probes[-1][key] - probes[number][key] for key in ("progress/epoch", "progress/update"))
+        if epochs >= max(STALLED_EPOCHS, STALLED_FRAC * probes[-1]["progress/epoch"]) and updates >= STALLED_UPDATES:
+            return probes[number:]
+    return []
