@@ -1,4 +1,4 @@
-"""Save a workspace on Weights & Biases that shows all runs of some folders; online, upload the offline runs too."""
+"""Save a W&B workspace with the report's figures and the runs of some folders; online, upload offline runs too."""
 
 import shlex
 import sys
@@ -9,13 +9,14 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from harness.compare.runs import MANIFEST, Run, Skipped, read_runs
+from harness.compare.runs import MANIFEST, Run, Skipped, read_runs, with_readable_rows
 from harness.compare.sentences import counted
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError, unwritable
 from harness.records.canonical import digest
 from harness.records.record import Record
 from harness.records.tracking import WandB
+from harness.records.wandb_comparison import write_comparison
 from harness.records.wandb_offline import folders as wandb_folders
 from harness.records.wandb_offline import unsent
 from harness.records.wandb_revisions import Revision, revise
@@ -25,15 +26,20 @@ from harness.terminal.commands import typed
 from harness.terminal.console import status_of
 
 if TYPE_CHECKING:
-    from harness.records.wandb_workspace import Workspace
+    from harness.records.wandb_workspace import ShownReport, Workspace
 
 
 @dataclass(frozen=True)
 class _Tracked:
-    """A run, and the settings with which it is on W&B."""
+    """A run, and the settings with which it is on W&B.
+
+    Args:
+        is_compared: whether the report has the run. It lacks those that have failed or were interrupted.
+    """
 
     run: Run
     settings: WandB
+    is_compared: bool
 
     @property
     def id(self) -> str:
@@ -49,10 +55,11 @@ def dashboard(paths: Sequence[str]) -> Iterator[str]:
     Raises:
         UserError: if none of the runs is on W&B, or W&B rejects the runs or the workspace.
     """
-    runs, skipped = _runs_in(paths)
-    if not runs:
+    runs, skipped = read_runs(paths)
+    unfinished = _read_unfinished(skipped)
+    if not runs and not unfinished:
         raise UserError(f"{skipped[0].directory}: {skipped[0].reason}")
-    projects = _by_project(runs)
+    projects = _by_project(runs, unfinished)
     if not projects:
         raise UserError(f"no run in {shlex.join(paths)} is on W&B: a dashboard shows runs with tracking=wandb")
     is_online = WandB.of_run({}).mode == "online"
@@ -64,7 +71,8 @@ def end_with_workspace(folder: Path) -> Iterator[str]:
     """Save the workspace of a sweep or a tuning, if its runs are on W&B; yield lines to print. An error is a note."""
     paths = [shown(folder)]
     try:
-        for tracked in _by_project(_runs_in(paths)[0]):
+        runs, skipped = read_runs(paths)
+        for tracked in _by_project(runs, _read_unfinished(skipped)):
             yield from _upload_or_keep(tracked, paths)
     except Exception as error:  # the runs are complete, and nothing in W&B's libraries may fail the command
         yield scrubbed(f"note: there is no workspace for W&B: {error}")
@@ -95,22 +103,23 @@ def _find_settings(directory: Path, manifest: Mapping[str, Any]) -> WandB | None
     return next((each for each in (settings, *above) if wandb_folders(each, run_id)), settings)
 
 
-def _runs_in(paths: Sequence[str]) -> tuple[list[Run], list[Skipped]]:
-    """Return the results of `read_runs`, with the runs that have failed or were interrupted added to the first."""
-    runs, skipped = read_runs(paths)
+def _read_unfinished(skipped: Sequence[Skipped]) -> list[Run]:
+    """Return the runs that `read_runs` has skipped because they have failed or were interrupted."""
+    runs = []
     for record in (Record(each.directory) for each in skipped):
         with suppress(UserError):
             if record.manifest().keys() >= MANIFEST.keys():  # a refused job has only its settings
                 runs.append(Run(record.directory, record.manifest(), record.summary()))
-    return runs, skipped
+    return runs
 
 
-def _by_project(runs: Sequence[Run]) -> list[list[_Tracked]]:
+def _by_project(runs: Sequence[Run], unfinished: Sequence[Run]) -> list[list[_Tracked]]:
     """Return the runs that are on W&B, grouped by their project, since a workspace belongs to one."""
     projects: dict[tuple[str | None, str], list[_Tracked]] = {}
-    for run in runs:
+    for number, run in enumerate([*runs, *unfinished]):
         if settings := _find_settings(run.directory, run.manifest):
-            projects.setdefault((settings.entity, settings.project), []).append(_Tracked(run, settings))
+            tracked = _Tracked(run, settings, is_compared=number < len(runs))
+            projects.setdefault((settings.entity, settings.project), []).append(tracked)
     return list(projects.values())
 
 
@@ -136,10 +145,12 @@ def _upload(tracked: Sequence[_Tracked]) -> Iterator[str]:
     lost = (each for each in tracked if each.settings.mode == "offline" and not wandb_folders(each.settings, each.id))
     yield from revise([Revision.of_record(each.settings, Record(each.run.directory)) for each in lost])
     folders = _unsent_folders(tracked)
+    report = _write_report(tracked)
     with wandb_runs.uploading(settings, "the dashboard"):
         usual_entity = wandb_runs.default_entity()  # unlike `wandb sync`, this soon fails if the server is down
-        workspace = _workspace(tracked, settings.entity or usual_entity)
-        wandb_runs.sync_folders(folders)  # the first run creates the project, which the workspace needs
+        workspace = _workspace(tracked, settings.entity or usual_entity, report)
+        # The first run creates the project, which the workspace needs.
+        wandb_runs.sync_folders([*folders, *(unsent(settings, report.id) if report else [])])
         url = workspace.save().url
     if folders:
         yield f"uploaded    {counted(len(folders), 'offline run')}"
@@ -148,7 +159,7 @@ def _upload(tracked: Sequence[_Tracked]) -> Iterator[str]:
 
 def _keep_offline(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterator[str]:
     settings = tracked[0].settings
-    workspace = _workspace(tracked, settings.entity or "")
+    workspace = _workspace(tracked, settings.entity or "", _write_report(tracked))
     file = Path(settings.directory, "wandb", f"dashboard-{digest(sorted(each.id for each in tracked))}.json")
     try:
         file.parent.mkdir(parents=True, exist_ok=True)
@@ -160,11 +171,26 @@ def _keep_offline(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterator
     yield f"to upload   WANDB_MODE=online {typed('dashboard')} {shlex.join(paths)}"
 
 
-def _workspace(tracked: Sequence[_Tracked], entity: str) -> "Workspace":
+def _write_report(tracked: Sequence[_Tracked]) -> "ShownReport | None":
+    """Write the report's figures and table as an offline run of W&B; None if no run can be compared."""
     try:
-        from harness.records.wandb_workspace import ShownRun, build_workspace  # noqa: PLC0415 - imports wandb
+        from harness.records.wandb_workspace import ShownReport  # noqa: PLC0415 - imports wandb
     except ImportError as error:
         raise UserError(f"a dashboard needs wandb-workspaces ({error}): pip install 'wandb-workspaces<0.5'") from error
+    from harness.compare.reports.upload import TABLE, describe_comparison  # noqa: PLC0415 - imports Plotly
+    from harness.records.wandb_runs import contained  # noqa: PLC0415 - imports wandb
+
+    runs, _ = with_readable_rows([each.run for each in tracked if each.is_compared])
+    if not runs:
+        return None
+    comparison, parts = describe_comparison(runs)
+    with contained("offline"):
+        return ShownReport(write_comparison(tracked[0].settings, comparison)[0], TABLE, parts)
+
+
+def _workspace(tracked: Sequence[_Tracked], entity: str, report: "ShownReport | None") -> "Workspace":
+    from harness.records.wandb_workspace import ShownRun, build_workspace  # noqa: PLC0415 - imports wandb
+
     runs = [
         ShownRun(each.id, each.run.algorithm, each.run.pair_id, each.run.kind != "real", dict(each.run.summary))
         for each in tracked
@@ -172,7 +198,7 @@ def _workspace(tracked: Sequence[_Tracked], entity: str) -> "Workspace":
     algorithms = ", ".join(dict.fromkeys(each.run.manifest["tags"][0] for each in tracked))
     groups = {each.run.manifest.get("group") for each in tracked}
     origin = (groups.pop() if len(groups) == 1 else None) or counted(len(runs), "run")
-    return build_workspace(runs, f"{origin}: {algorithms}", tracked[0].settings.project, entity)
+    return build_workspace(runs, f"{origin}: {algorithms}", tracked[0].settings.project, entity, report)
 
 
 def main() -> int:

@@ -113,6 +113,8 @@ def _is_for_user(frame: FrameType | None, path: str) -> bool:
         package = module.partition(".")[0]
         if file.startswith(("<frozen importlib", _FINDERS)) and not path.endswith(".py"):
             return False  # the import system's search, or a library's own setup
+        if module.startswith("wandb.sdk.data_types."):
+            return False  # W&B reads back the picture that a metric is about to log
         if file.startswith(_OWN_FOLDERS):
             is_import = module == "harness.settings.build" and path.endswith(".py") and not path.startswith(LIBRARIES)
             return is_import or module.startswith(("harness.problems.users.custom", "harness.problems.streams"))

@@ -2,6 +2,7 @@
 
 import os
 import platform
+import re
 import secrets
 import subprocess
 import sys
@@ -16,6 +17,7 @@ from typing import Any
 from harness.data_files.stamps import joined, status_stamp
 from harness.environment.limits import cpu_quota, memory_limit
 from harness.environment.system import allowed_cpus, processor
+from harness.environment.working_directory import project_folder
 from harness.records.canonical import digest
 
 PACKAGES = ("twinclock", "torch", "numpy", "numba", "simpy", "wandb", "transformers", "peft")
@@ -41,6 +43,8 @@ class RunInfo:
         mixes_clocks: whether one part of the run was real and another simulated, so that it has no run time.
         calibration: the `id` of the calibration that the hardware uses, and the `settings` that come from it.
         suited: the settings whose defaults have given way to the chosen options.
+        working_git: the `commit` and the `remote` of the repository in which the user works; empty outside of one.
+        folder: the run's folder, for its tracker; None if the run writes no files.
     """
 
     id: str
@@ -59,6 +63,8 @@ class RunInfo:
     mixes_clocks: bool = False
     calibration: Mapping[str, Any] = field(default_factory=dict)
     suited: Sequence[str] = ()
+    working_git: Mapping[str, str] = field(default_factory=lambda: find_working_git())
+    folder: Path | None = None
 
     def stamp(self, tags: Sequence[str]) -> dict[str, Any]:
         """Return the entries of a summary that identify the run, with `tags` as `run/tags`."""
@@ -143,6 +149,7 @@ def manifest(info: RunInfo, notices: Sequence[str]) -> dict[str, Any]:
         "host": host(),
         "versions": versions(),
         **git_state(Path(__file__)),
+        **({"working_git": dict(info.working_git)} if info.working_git else {}),
         **({"calibration": dict(info.calibration)} if info.calibration else {}),
         "config": info.config,
         "varied": dict(info.varied),
@@ -190,17 +197,33 @@ def host() -> dict[str, Any]:
 def git_state(file: Path) -> dict[str, Any]:
     """Return commit and dirty flag of the repository that tracks `file`, under the key "git"; empty if none does."""
     # An installed package may lie inside another project's repository, which does not track it.
-    if _git(file, "ls-files", "--error-unmatch", file.name) is None:
+    if _git(file.parent, "ls-files", "--error-unmatch", file.name) is None:
         return {}
-    commit = _git(file, "rev-parse", "HEAD")
-    changes = _git(file, "status", "--porcelain")
+    commit = _git(file.parent, "rev-parse", "HEAD")
+    changes = _git(file.parent, "status", "--porcelain")
     return {} if commit is None else {"git": {"commit": commit, "dirty": bool(changes)}}
 
 
-def _git(file: Path, *arguments: str) -> str | None:
+def find_working_git() -> dict[str, str]:
+    """Return the `commit` and the `remote` of the working directory's repository. WANDB_DISABLE_GIT leaves them out."""
+    is_disabled = os.environ.get("WANDB_DISABLE_GIT", "").lower() in ("1", "true", "t", "yes", "y", "on")
+    return {} if is_disabled else dict(_read_working_git(project_folder()))
+
+
+@lru_cache(1)
+def _read_working_git(folder: Path) -> dict[str, str]:
+    """Ask git once for all jobs of a sweep. The user name and the password in a remote's URL are left out."""
+    commit = _git(folder, "rev-parse", "HEAD")
+    if commit is None:
+        return {}
+    remote = _git(folder, "config", "--get", "remote.origin.url")
+    return {"commit": commit} | ({"remote": re.sub(r"(?<=://).*@", "", remote)} if remote else {})
+
+
+def _git(folder: Path, *arguments: str) -> str | None:
     try:
         done = subprocess.run(
-            ["git", "-C", str(file.parent), *arguments], capture_output=True, text=True, check=True, timeout=30
+            ["git", "-C", str(folder), *arguments], capture_output=True, text=True, check=True, timeout=30
         )
     except (OSError, subprocess.SubprocessError):
         return None

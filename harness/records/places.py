@@ -11,6 +11,7 @@ from typing import Any, Self
 import yaml
 
 from harness.environment.hidden import scrubbed, unscrubbed
+from harness.environment.working_directory import project_folder
 from harness.records.mentions import existing
 
 KEY = "places"
@@ -28,7 +29,8 @@ def places_entry(folder: Path, option_folders: Sequence[Path], *mentioned: Itera
     kinds = [map(str, each.absolute().glob("*/*.yaml")) for each in option_folders]
     kinds += [iter(sorted(existing(texts, [Path()]))) for texts in mentioned]  # type: ignore[misc]
     files = sorted({scrubbed(path) for kind in kinds for path in islice(kind, MOST_FILES)})
-    return {KEY: {"folder": scrubbed(os.path.abspath(folder)), "working": scrubbed(os.getcwd()), "files": files}}
+    working = scrubbed(str(project_folder()))
+    return {KEY: {"folder": scrubbed(os.path.abspath(folder)), "working": working, "files": files}}
 
 
 @dataclass(frozen=True)

@@ -3,6 +3,7 @@
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
@@ -12,12 +13,20 @@ from harness.records.record import Record
 
 
 class Tracker(ABC):
-    """Reports one run. As a context manager it ends the report on exit, as failed unless `finish` was called."""
+    """Reports one run. As a context manager it ends the report on exit, as failed unless `finish` was called.
+
+    To add a logger, write a dataclass that derives from this class, and name it as `_target_` in `tracking/NAME.yaml`.
+    Each run gets its own copy, on which it calls `begin`, then `log` for new rows, and `finish` once.
+    docs/guides/wandb.md has an example.
+    """
 
     @property
-    @abstractmethod
     def hint(self) -> str:
         """One line that tells the user how to view the run; "" if there is nothing to view."""
+        return ""
+
+    def begin(self, name: str, folder: Path, config: Mapping[str, Any]) -> None:  # noqa: B027 - optional
+        """Receive the run's name, its folder and its settings before the first row. A resumed run calls this again."""
 
     @abstractmethod
     def log(self, rows: Sequence[Row]) -> None:

@@ -22,28 +22,7 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class Tracking(ABC):
-    """The service that runs are reported to.
-
-    A complete example:
-
-        class Printed(Tracker):
-            '''Prints the last loss.'''
-
-            hint = ""
-
-            def log(self, rows):
-                print(rows[-1]["train/loss"])
-
-            def finish(self, summary, exit_code, tags=()):
-                print("done")
-
-        @dataclass(frozen=True)
-        class Print(Tracking):
-            '''To the terminal.'''
-
-            def open(self, info):
-                return Printed()
-    """
+    """The service that runs are reported to. Users need only a `Tracker`, which `users_tracker.py` wraps."""
 
     writes_files: ClassVar[bool] = True  # whether the run writes its own record files
 
@@ -130,10 +109,11 @@ class WandB(Tracking):
     def of_run(cls, config: Mapping[str, Any]) -> "WandB":
         """Return the W&B project of a run with this configuration, or the default if it was not tracked there.
 
-        The current WANDB_MODE decides whether W&B is used online, whatever mode the run had.
+        The current WANDB_MODE and WANDB_DIR apply, whatever mode and directory the run had.
         """
         usual = {"project": "twinclock", "entity": None, "id": None, "directory": config.get("runs_dir", "runs")}
         found = usual | {key: value for key, value in config.get("tracking", {}).items() if key in usual}
+        found["directory"] = os.environ.get("WANDB_DIR") or found["directory"]
         return cls(**found, mode=os.environ.get("WANDB_MODE", "offline"))
 
     @classmethod

@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from harness.records.canonical import digest, plain
+from harness.records.logged import read_logged
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary
 
@@ -16,11 +17,14 @@ OVER_EPOCHS = ("train/*", "eval/*", "ensemble/*", "perf/*", "async/*", "stat/*")
 CURVES = ("train/", "eval/")  # prefixes of the keys that are also plotted over run time
 BY_TIME = "by_time/"  # the prefix of their copies, since W&B plots a key over only one axis
 COUNTERS = ("progress/epoch", "progress/sample", "progress/update", "time/run_s", "time/wall_s", "time/left_s")
+POSITION = "progress/sample"  # the key that tells the rows of a run apart
+OPTIONS = ("algorithm", "hardware", "problem")  # the first tags of a run name its options of these groups
 
 
 def run_fields(settings: "WandB", info: RunInfo, tags: Sequence[str] = ()) -> dict[str, Any]:
     """Return the arguments of `wandb.init` that describe a run, with further `tags`."""
     group = settings.group or info.group
+    options = dict(zip(OPTIONS, info.tags, strict=False))
     return {
         "id": settings.run_id(info.id),
         "name": shorten_name(settings.name or info.name),
@@ -28,7 +32,7 @@ def run_fields(settings: "WandB", info: RunInfo, tags: Sequence[str] = ()) -> di
         "group": group and shorten_name(group),
         "job_type": info.kind,
         "tags": list(dict.fromkeys(shorten_name(tag, MAX_TAG) for tag in (*info.tags, *settings.tags, *tags))),
-        "config": plain(info.config) | {"pair_id": info.pair_id},
+        "config": plain(info.config) | {"pair_id": info.pair_id, "option": options},
     }
 
 
@@ -61,14 +65,15 @@ def metric_definitions(info: RunInfo) -> list[dict[str, Any]]:
     ]
 
 
-def logged_row(row: Row) -> dict[str, Any]:
-    """Return a row with the copies of its curves that are plotted over run time."""
-    return plain(row | {f"{BY_TIME}{key}": value for key, value in row.items() if key.startswith(CURVES)})
+def logged_row(info: RunInfo, row: Row) -> dict[str, Any]:
+    """Return a row with what the user's metrics have logged, and with the copies of its curves over run time."""
+    copies = {f"{BY_TIME}{key}": value for key, value in row.items() if key.startswith(CURVES)}
+    return read_logged(info.folder, row.get(POSITION)).values | plain(row | copies)
 
 
 def logged_summary(info: RunInfo, summary: Mapping[str, Any]) -> Summary:
-    """Return a summary with `pair_id`, by which a filter finds both twins."""
-    return plain(summary) | {"pair_id": info.pair_id}
+    """Return a summary with `pair_id`, by which a filter finds both twins, and with the metrics' last logs."""
+    return read_logged(info.folder, summary.get(POSITION)).values | plain(summary) | {"pair_id": info.pair_id}
 
 
 def running_summary(info: RunInfo) -> Summary:

@@ -15,24 +15,36 @@ HEADER = b":W&B\xe1\xbe\x00"  # a signature, a magic number, and version 0
 BLOCK_BYTES = 2**15
 CHUNK_HEADER = struct.Struct("<IHB")  # the checksum, the length and the type of a chunk
 WHOLE, FIRST, MIDDLE, LAST = 1, 2, 3, 4  # the types of chunks; a record is split where a block ends
-HISTORY, SUMMARY, STATS, METRIC, RUN, EXIT, ENVIRONMENT = 2, 3, 7, 12, 17, 18, 26  # the fields of `Record`
+HISTORY, SUMMARY, FILES, STATS, METRIC, RUN, EXIT, ENVIRONMENT = 2, 3, 6, 7, 12, 17, 18, 26  # the fields of `Record`
 
 
-def encode_run(fields: Mapping[str, Any], started_s: int, resumes: bool) -> bytes:
+def encode_run(fields: Mapping[str, Any], started_s: int, resumes: bool, git: Mapping[str, str] | None = None) -> bytes:
     """Return the record with which a run begins.
 
     Args:
         fields: id, entity, project, config, group, job_type, name, notes and tags, as `wandb.init` takes them.
         started_s: the run's start, in seconds since 1970.
         resumes: whether the rows are appended to those that the server has under this id.
+        git: the `commit` and the `remote` of the user's repository.
     """
     numbers = {"id": 1, "entity": 2, "project": 3, "group": 6, "job_type": 7, "name": 8, "notes": 9}
     parts = [_field(number, fields[name]) for name, number in numbers.items() if fields[name]]
     parts.append(_field(4, _items(fields["config"])))
     parts += [_field(10, tag) for tag in fields["tags"]]
     parts.append(_field(17, _field(1, started_s)))
+    parts += [_field(21, _repository(git))] if git else []
     parts.append(_field(24, resumes))
     return _field(RUN, b"".join(parts))
+
+
+def encode_environment(git: Mapping[str, str]) -> bytes:
+    """Return the record from which W&B makes `wandb-metadata.json`, with only the user's repository."""
+    return _field(ENVIRONMENT, _field(9, _repository(git)) + _field(199, "twinclock"))
+
+
+def encode_files(paths: Iterable[str]) -> bytes:
+    """Return the record that uploads pictures or other media, given their paths in the run's folder `files`."""
+    return _field(FILES, b"".join(_field(1, _field(1, path) + _field(3, 2)) for path in paths))
 
 
 def encode_metric(name: str, step_metric: str | None = None, hidden: bool = False, summary: str | None = None) -> bytes:
@@ -122,6 +134,10 @@ def field_numbers(record: bytes) -> set[int]:
 
 def _checksum(kind: int, chunk: bytes) -> int:
     return zlib.crc32(bytes([kind]) + chunk)
+
+
+def _repository(git: Mapping[str, str]) -> bytes:
+    return _field(1, git.get("remote", "")) + _field(2, git["commit"])
 
 
 def _items(values: Mapping[str, Any]) -> bytes:

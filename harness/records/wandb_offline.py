@@ -17,11 +17,20 @@ from typing import TYPE_CHECKING, Any
 
 from typing_extensions import override
 
+from harness.environment.working_directory import typed_in
 from harness.records import wandb_log
+from harness.records.logged import copy_logged_files
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary
 from harness.records.tracker import Tracker
-from harness.records.wandb_content import logged_row, logged_summary, metric_definitions, run_fields, running_summary
+from harness.records.wandb_content import (
+    POSITION,
+    logged_row,
+    logged_summary,
+    metric_definitions,
+    run_fields,
+    running_summary,
+)
 
 if TYPE_CHECKING:
     from harness.records.tracking import WandB
@@ -45,6 +54,22 @@ def unsent(settings: "WandB", run_id: str) -> list[Path]:
     return [each for each in offline if not (each / f"run-{run_id}.wandb.synced").exists()]
 
 
+def describe_offline(settings: "WandB", parts: Sequence[Path]) -> str:
+    """Return the commands that show and upload an offline run, with paths that work where the user has typed."""
+    home = Path(settings.directory, "wandb")
+    everything = str(home) if home.is_absolute() else os.path.relpath(home, typed_in())
+    own = [os.path.relpath(each, typed_in()) for each in parts]
+    return f"wandb leet {shlex.quote(everything)}; to upload: wandb sync {shlex.join(own)}"
+
+
+def mark_latest(folder: Path) -> None:
+    """Point the link `latest-run`, which W&B's commands follow, to a run's folder if the file system has links."""
+    link = folder.with_name("latest-run")
+    with suppress(OSError):
+        link.unlink(missing_ok=True)
+        link.symlink_to(folder.name)
+
+
 class OfflineRun:
     """The offline copy of a run. Its methods raise OSError if the disk refuses them.
 
@@ -65,9 +90,7 @@ class OfflineRun:
     @property
     def hint(self) -> str:
         """The commands that show and upload the run."""
-        parts = [os.path.relpath(each) for each in unsent(self._settings, self._id) or [self._folder]]
-        everything = shlex.quote(str(Path(self._settings.directory, "wandb")))
-        return f"wandb leet {everything}; to upload: wandb sync {shlex.join(parts)}"
+        return describe_offline(self._settings, unsent(self._settings, self._id) or [self._folder])
 
     def parts(self) -> list[Path]:
         """Return the run's offline folders. W&B's service makes a further one each time that it begins the run.
@@ -94,7 +117,10 @@ class OfflineRun:
         """
         parts = list(dict.fromkeys(each.absolute() for each in (*self.parts(), *absorbed)))
         records = [*self._beginning(parts, tags), *self._encoded(rows, first_step=0)]
-        records += self._kept(parts, OF_SERVICE if rows else OF_SERVICE | {wandb_log.HISTORY})
+        kept = self._kept(parts, OF_SERVICE if rows else OF_SERVICE | {wandb_log.HISTORY, wandb_log.FILES})
+        if self._info.working_git and not any(wandb_log.ENVIRONMENT in wandb_log.field_numbers(each) for each in kept):
+            kept.append(wandb_log.encode_environment(self._info.working_git))
+        records += kept
         runtime_s = int(rows[-1].get("time/wall_s", 0)) if rows else 0
         times = {"_runtime": runtime_s, "_wandb": {"runtime": runtime_s}} | ({"_step": len(rows) - 1} if rows else {})
         records.append(wandb_log.encode_summary(logged_summary(self._info, summary) | times))
@@ -118,11 +144,8 @@ class OfflineRun:
         )
 
     def mark_latest(self) -> None:
-        """Point the link `latest-run`, which W&B's commands follow, to this run if the file system has links."""
-        link = self._folder.with_name("latest-run")
-        with suppress(OSError):
-            link.unlink(missing_ok=True)
-            link.symlink_to(self._folder.name)
+        """Make this the run that W&B's commands open."""
+        mark_latest(self._folder)
 
     def _new_folder(self, started: datetime) -> Path:
         folder = Path(self._settings.directory, "wandb", f"{PREFIX}{started:{TIME_FORMAT}}-{self._id}").absolute()
@@ -136,7 +159,7 @@ class OfflineRun:
         fields = run_fields(self._settings, self._info, tags)
         fields |= {"entity": self._settings.entity, "project": self._settings.project}
         others = [each for each in folders(self._settings, self._id) if each.absolute() not in parts]
-        run = wandb_log.encode_run(fields, self._started_s, resumes=bool(self._settings.id and others))
+        run = wandb_log.encode_run(fields, self._started_s, bool(self._settings.id and others), self._info.working_git)
         return [run, *(wandb_log.encode_metric(**each) for each in metric_definitions(self._info))]
 
     def _encoded(self, rows: Sequence[Row], first_step: int) -> list[bytes]:
@@ -144,7 +167,9 @@ class OfflineRun:
         for step, row in enumerate(rows, first_step):
             wall_s = row.get("time/wall_s", 0)
             times = {"_runtime": wall_s, "_timestamp": self._started_s + wall_s}
-            records.append(wandb_log.encode_row(logged_row(row) | times, step))
+            if files := copy_logged_files(self._info.folder, row.get(POSITION), self._folder / "files"):
+                records.append(wandb_log.encode_files(files))
+            records.append(wandb_log.encode_row(logged_row(self._info, row) | times, step))
         return records
 
     def _kept(self, parts: Sequence[Path], kinds: set[int]) -> list[bytes]:

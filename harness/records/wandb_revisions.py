@@ -12,6 +12,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Self
 
+from harness.environment.working_directory import typed_in
 from harness.errors import UserError, unwritable
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row
@@ -46,9 +47,9 @@ class Revision:
         Raises:
             UserError: if they cannot be read.
         """
-        manifest = {"group": None, "created": datetime.now().isoformat()} | record.manifest()
-        names = manifest.keys() & {each.name for each in fields(RunInfo)}
-        info = RunInfo(clock_kind=manifest["clock"], **{name: manifest[name] for name in names})
+        manifest = {"group": None, "working_git": {}, "created": datetime.now().isoformat()} | record.manifest()
+        stored = {each.name: manifest[each.name] for each in fields(RunInfo) if each.name in manifest}
+        info = RunInfo(clock_kind=manifest["clock"], folder=record.directory, **stored)
         return cls(
             settings, info, record.summary(), rows=record.rows(), started=datetime.fromisoformat(manifest["created"])
         )
@@ -81,7 +82,7 @@ def revise(revisions: Sequence[Revision]) -> Iterator[str]:
         except OSError as error:
             raise UserError(unwritable(Path(each.settings.directory, "wandb"), error)) from error
     if refused := [each for each in offline if each.settings.mode == "online"]:
-        folder = shlex.quote(os.path.relpath(Path(refused[0].settings.directory, "wandb")))
+        folder = shlex.quote(os.path.relpath(Path(refused[0].settings.directory, "wandb"), typed_in()))
         yield f"the server has not taken all runs, so some are kept offline; to upload: wandb sync {folder}"
 
 
@@ -93,7 +94,7 @@ def _write_online(revisions: Sequence[Revision], done: set[str]) -> None:
         for each in revisions:
             run = wandb_tracker.begin_run(each.settings, each.info, resumes=bool(folders(each.settings, each.id)))
             try:
-                wandb_tracker.send_missing_rows(run, each.rows)
+                wandb_tracker.send_missing_rows(run, each.info, each.rows)
                 wandb_tracker.replace_summary(run, each.info, each.summary)
             finally:
                 run.finish(exit_code=exit_code_of(each.summary))

@@ -1,35 +1,41 @@
-"""Runs and comparisons on Weights & Biases. This is the only module that imports `wandb` (0.31).
+"""Runs and comparisons on Weights & Biases. Only this module and `wandb_media` import `wandb` (0.31).
 
 W&B gets a copy of the rows and the summary that are in a run's files. Only the parent process sends them.
 """
 
 from __future__ import annotations
 
+import logging
 import os
 import shlex
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+from urllib.parse import quote
 
 from harness.environment.patching import patch
 from harness.errors import UserError
-from harness.records.canonical import plain
 from harness.records.metrics import Row
-from harness.records.wandb_offline import unsent
+from harness.records.wandb_comparison import ComparisonRun, write_comparison
+from harness.records.wandb_offline import describe_offline, mark_latest, unsent
 
 if TYPE_CHECKING:
     from plotly.graph_objects import Figure
 
     from harness.records.tracking import WandB
 
+logger = logging.getLogger(__name__)
+
 MAX_ROWS = 2000  # the most rows per call of `log`: W&B draws no more points, and each takes 0.1 ms
-INIT_TIMEOUT_S = 10.0
+INIT_TIMEOUT_S = 90.0  # W&B's own default, which WANDB_INIT_TIMEOUT replaces
+SILENT_WAIT_S = 5.0  # the user is told if the start of a run takes longer
 FINISH_TIMEOUT_S = 15.0  # rows are sent during the run, so that little is left at its end
-UPLOAD_TIMEOUT_S = 60.0  # the timeout for uploading the figures of a comparison
+UPLOAD_TIMEOUT_S = 60.0  # the timeout for uploading one offline run
 
 
 @contextmanager
@@ -81,12 +87,26 @@ def upload_comparison(
     Raises:
         UserError: if W&B cannot be reached or refuses the comparison.
     """
+    keyed = {f"figures/{title}": figure for title, figure in figures.items()}
+    return publish_comparison(settings, ComparisonRun(name, config, summary, keyed))
+
+
+def publish_comparison(settings: WandB, comparison: ComparisonRun) -> str:
+    """Write a comparison as an offline run, and upload it if W&B is online. Return one line on how to view it.
+
+    Raises:
+        UserError: if the run cannot be written, or W&B cannot be reached or refuses it.
+    """
+    with contained("offline"):
+        run_id, folder = write_comparison(settings, comparison)
+    mark_latest(folder)
+    if settings.mode != "online":
+        return describe_offline(settings, [folder])
     with uploading(settings, "the comparison"):
-        run = begin(settings, UPLOAD_TIMEOUT_S, name=name, job_type="comparison", config=plain(config))
-        with finishing(run, exit_code=0):
-            run.log({f"figures/{title}": wandb.Plotly(figure) for title, figure in figures.items()})
-            run.summary.update(plain(summary))
-        return how_to_look(settings, run)
+        usual_entity = default_entity()  # unlike `wandb sync`, this soon fails if the server is down
+        sync_folders(unsent(settings, run_id))
+        project = f"{quote(settings.entity or usual_entity)}/{quote(settings.project)}"
+        return f"{wandb.setup().settings.app_url}/{project}/runs/{run_id}"
 
 
 @contextmanager
@@ -154,27 +174,56 @@ def start_service(settings: WandB) -> None:
         wandb.setup()
 
 
-def begin(settings: WandB, finish_timeout_s: float | None = None, on_gpus: bool = False, **who: Any) -> wandb.Run:
-    """Begin a run, passing `who` on to `wandb.init`. A run on real GPUs also gets W&B's system charts."""
+def begin(
+    settings: WandB,
+    finish_timeout_s: float | None = None,
+    on_gpus: bool = False,
+    git: Mapping[str, str] | None = None,
+    **who: Any,
+) -> wandb.Run:
+    """Begin a run, passing `who` on to `wandb.init`. A run on real GPUs also gets W&B's system charts.
+
+    Args:
+        git: the `commit` and the `remote` of the user's repository, as the run's manifest has them.
+    """
     Path(settings.directory).mkdir(parents=True, exist_ok=True)
-    return wandb.init(
-        project=settings.project,
-        entity=settings.entity,
-        mode="online" if settings.mode == "online" else "offline",
-        dir=settings.directory,
-        reinit="create_new",
-        settings=wandb.Settings(
-            console="off",
-            disable_git=True,
-            finish_timeout=finish_timeout_s or FINISH_TIMEOUT_S,
-            finish_timeout_raises=True,
-            init_timeout=INIT_TIMEOUT_S,
-            save_code=False,
-            silent=True,
-            x_disable_stats=not on_gpus,  # W&B's system monitor would disturb workers on CPUs
-        ),
-        **who,
+    timeout_s = float(os.environ.get("WANDB_INIT_TIMEOUT") or INIT_TIMEOUT_S)
+    own = wandb.Settings(
+        console="off",
+        disable_git=not git,
+        finish_timeout=finish_timeout_s or FINISH_TIMEOUT_S,
+        finish_timeout_raises=True,
+        git_commit=(git or {}).get("commit"),
+        git_remote_url=(git or {}).get("remote"),
+        init_timeout=timeout_s,
+        save_code=False,
+        silent=True,
+        x_disable_stats=not on_gpus,  # W&B's system monitor would disturb workers on CPUs
     )
+    with _explain_wait(timeout_s):
+        return wandb.init(
+            project=settings.project,
+            entity=settings.entity,
+            mode="online" if settings.mode == "online" else "offline",
+            dir=settings.directory,
+            reinit="create_new",
+            settings=own,
+            **who,
+        )
+
+
+@contextmanager
+def _explain_wait(timeout_s: float) -> Iterator[None]:
+    """Tell the user what is being waited for, if the block takes long."""
+    sentence = "W&B has not answered yet. The run's end waits up to %g s for it (WANDB_INIT_TIMEOUT), training does not"
+    timer = threading.Timer(SILENT_WAIT_S, logger.warning, (sentence, timeout_s))
+    timer.daemon = True
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+        timer.join()
 
 
 def _require_key() -> None:
@@ -220,9 +269,8 @@ def how_to_look(settings: WandB, run: wandb.Run) -> str:
     """Return the address of an online run, or the commands that show and upload an offline one."""
     if settings.mode == "online":
         return str(run.url)
-    return (
-        f"wandb leet {shlex.quote(str(Path(settings.directory) / 'wandb'))}; to upload: {sync_command(settings, run)}"
-    )
+    parts = (*unsent(settings, run.id), Path(run.settings.sync_dir))
+    return describe_offline(settings, list(dict.fromkeys(each.absolute() for each in parts)))
 
 
 def sync_command(settings: WandB, run: wandb.Run) -> str:

@@ -17,10 +17,12 @@ from typing_extensions import override
 
 from harness.errors import UserError
 from harness.records import wandb_runs
+from harness.records.logged import copy_logged_files
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary
 from harness.records.tracker import Tracker
 from harness.records.wandb_content import (
+    POSITION,
     is_on_gpus,
     logged_row,
     logged_summary,
@@ -37,32 +39,35 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 START_WAIT_S = 3.0  # most starts finish within this wait, and so do not compete with training for cores
-POSITION = "progress/sample"  # the key by which the server's summary tells a resumed run which rows it has
 
 
 def begin_run(settings: "WandB", info: RunInfo, resumes: bool) -> Any:
     """Begin a run on W&B, or a further part of a resumed one, and set its name, config and chart axes."""
     fields = run_fields(settings, info)
-    run = wandb_runs.begin(settings, on_gpus=is_on_gpus(info), resume="allow" if resumes else None, **fields)
+    resume = "allow" if resumes else None
+    run = wandb_runs.begin(settings, on_gpus=is_on_gpus(info), git=info.working_git, resume=resume, **fields)
     # A W&B sweep agent's parameters replace ours, so `algorithm: ddp` would hide the algorithm's settings.
     groups = {key: value for key, value in fields["config"].items() if isinstance(value, Mapping)}
-    if hidden := {f"{key}_settings": value for key, value in groups.items() if isinstance(run.config.get(key), str)}:
+    hidden = {f"{key}_settings": value for key, value in groups.items() if run.config.get(key) != value}
+    if hidden and run.sweep_id:
         run.config.update(hidden, allow_val_change=True)
     for definition in metric_definitions(info):
         run.define_metric(**definition)
     return run
 
 
-def send_rows(run: Any, rows: Sequence[Row]) -> None:
-    """Log rows, thinned to what W&B can draw."""
+def send_rows(run: Any, info: RunInfo, rows: Sequence[Row]) -> None:
+    """Log rows, thinned to what W&B can draw, with the pictures that the user's metrics have logged."""
     for row in wandb_runs.thin(rows, wandb_runs.MAX_ROWS):
-        run.log(logged_row(row))
+        for name in copy_logged_files(info.folder, row.get(POSITION), Path(run.dir)):
+            run.save(Path(run.dir, name), base_path=run.dir, policy="now", glob=False)
+        run.log(logged_row(info, row))
 
 
-def send_missing_rows(run: Any, rows: Sequence[Row]) -> None:
+def send_missing_rows(run: Any, info: RunInfo, rows: Sequence[Row]) -> None:
     """Log the rows that come after the last one that the server has."""
     uploaded = run.summary.get(POSITION, -1)
-    send_rows(run, [row for row in rows if row[POSITION] > uploaded])
+    send_rows(run, info, [row for row in rows if row[POSITION] > uploaded])
 
 
 def replace_summary(run: Any, info: RunInfo, summary: Mapping[str, Any]) -> None:
@@ -112,17 +117,17 @@ class RunTracker(Tracker):
     def log(self, rows: Sequence[Row]) -> None:
         with self._lock:
             self._logged_rows += rows
-            if self._run is not None:
+            if self._run is not None and self._info is not None:
                 with self._guarded("log"):
-                    send_rows(self._run, rows)
+                    send_rows(self._run, self._info, rows)
 
     @override
     def catch_up(self, rows: Sequence[Row]) -> None:
         with self._lock:
             self._recorded_rows = rows
-            if self._run is not None:
+            if self._run is not None and self._info is not None:
                 with self._guarded("log"):
-                    send_missing_rows(self._run, rows)
+                    send_missing_rows(self._run, self._info, rows)
 
     @override
     def replace_rows(self, rows: Sequence[Row]) -> None:
@@ -133,8 +138,14 @@ class RunTracker(Tracker):
         info, self._info = self._info, None
         if info is None:
             return
-        if self._starter is not None:
-            self._starter.join()
+        try:
+            if self._starter is not None:
+                self._starter.join()
+        except KeyboardInterrupt:
+            self._has_failed = True
+            self._settle_offline(info, None, summary, exit_code, tags)
+            logger.warning("W&B was not waited for, the run is kept offline: %s", self._hint)
+            raise
         run, self._run = self._run, None
         with self._guarded("finish"), contained(self._settings.mode):
             if run is None:
@@ -173,8 +184,8 @@ class RunTracker(Tracker):
             self._run = run
             self._hint = wandb_runs.how_to_look(self._settings, run)
             replace_summary(run, info, running_summary(info))
-            send_missing_rows(run, self._recorded_rows)
-            send_rows(run, self._logged_rows)
+            send_missing_rows(run, info, self._recorded_rows)
+            send_rows(run, info, self._logged_rows)
 
     @contextmanager
     def _guarded(self, what: str) -> Iterator[None]:

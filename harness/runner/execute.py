@@ -6,6 +6,7 @@ from functools import partial
 
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.kernels.compiling import announced
+from harness.records.logged import catch_logs
 from harness.records.manifest import RunInfo
 from harness.records.outcome import Outcome
 from harness.runner.evaluate import Executed, evaluate_run, make_failed_outcome
@@ -32,6 +33,8 @@ def execute_run(
     program = make_program(setup, probes=setup.algorithm.compared_with != "nothing")
     if home is not None and program.evaluates_on_workers:
         program = replace(program, weights_folder=str(home.absolute()))
+    if program.evaluates_on_workers:
+        program = replace(program, catch_logs=partial(catch_logs, curves.folder and curves.folder.absolute()))
     saves = setup.settings.checkpoint.is_on
     attempts = Attempts(setup, CheckpointFolder(curves.folder.absolute()) if saves and curves.folder else None)
     rate = "samples/s (host)" if setup.hardware.clock_kind == "virtual" else "samples/s"
@@ -39,6 +42,7 @@ def execute_run(
     with announced(progress.say), progress.phase(label, total, rate=rate) as show:
         update = show if watch is None else partial(_call_both, show, watch)
         live = Live(setup, program.budget_samples, curves, progress, update, program.probes)
+        live.evaluator.folder = curves.folder
         execution = attempts.execute(program, live, progress.say)
     return Executed(setup, program, execution, attempts, live, label, home)
 

@@ -1,9 +1,14 @@
 """Step 6 of a run: writes its record, adds it to the index of runs, and reports it to the tracker and the user."""
 
+import logging
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
+
+from rich.console import Console
+from typing_extensions import override
 
 from hardware.real.signals import deferred
 from harness.core.checkpoints.folder import CheckpointFolder
@@ -98,12 +103,45 @@ class Recording:
 
 
 @contextmanager
-def open_recording(setup: Setup, info: RunInfo, notes: list[str], resumes: bool) -> Iterator[Recording]:
-    """Begin the record of a command's run, with the tracker that its settings name. Errors reach the tracker too."""
+def open_recording(
+    setup: Setup, info: RunInfo, notes: list[str], resumes: bool, screen: Console | None = None
+) -> Iterator[Recording]:
+    """Begin the record of a command's run, with the tracker that its settings name. Errors reach the tracker too.
+
+    Args:
+        screen: a terminal that also shows the tracker's warnings, if everything else is printed to a log.
+    """
     directory = setup.invocation.directory
     record = Record(directory) if setup.tracking.writes_files else None
-    with setup.tracking.open(info) as tracker, reporting_errors(tracker, record, info.id):
+    info = replace(info, folder=directory if record else None)
+    if record and resumes:
+        info = replace(info, working_git=record.manifest().get("working_git", {}))
+    with _show_warnings(screen), setup.tracking.open(info) as tracker, reporting_errors(tracker, record, info.id):
         yield Recording(setup, info, notes, directory, resumes, tracker)
+
+
+@contextmanager
+def _show_warnings(screen: Console | None) -> Iterator[None]:
+    """Print the warnings of trackers on a terminal too, so that a sweep never waits for a server in silence."""
+    logger = logging.getLogger("harness.records")
+    handlers = [] if screen is None else [_ScreenHandler(screen), logging.StreamHandler()]
+    for handler in handlers:
+        logger.addHandler(handler)
+    try:
+        yield
+    finally:
+        for handler in handlers:
+            logger.removeHandler(handler)
+
+
+class _ScreenHandler(logging.Handler):
+    def __init__(self, screen: Console) -> None:
+        super().__init__(logging.WARNING)
+        self._screen = screen
+
+    @override
+    def emit(self, record: logging.LogRecord) -> None:
+        self._screen.print(scrubbed(record.getMessage()), markup=False, highlight=False, soft_wrap=True)
 
 
 def _describe_start(directory: Path, setup: Setup, info: RunInfo, notes: list[str]) -> dict[str, Any]:

@@ -44,7 +44,7 @@ def run_config(config: DictConfig, screen: Console | None = None, resumes: bool 
         setup, notes = check_setup(setup)  # 2. check
         setup, info, notes = folder.accept(setup, notes)
 
-        with open_recording(setup, info, notes, folder.resumes) as recording:
+        with open_recording(setup, info, notes, folder.resumes, screen) as recording:
             try:
                 baselines = find_baselines(setup, progress, recording.curves.folder)  # 3. baselines
                 executed = execute_run(setup, info.name, progress, recording.curves)  # 4. execute

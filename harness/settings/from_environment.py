@@ -21,7 +21,7 @@ from harness.records.canonical import digest, plain, update_class_name
 from harness.rules import hints_of
 
 # The variables that W&B reads itself and displays, so they are not hidden. conf/tracking/wandb.yaml has them too.
-OF_WANDB = re.compile(r"WANDB_(PROJECT|ENTITY|MODE|NAME|NOTES|TAGS|RUN_GROUP|RUN_ID)\b")
+OF_WANDB = re.compile(r"WANDB_(PROJECT|ENTITY|MODE|DIR|NAME|NOTES|TAGS|RUN_GROUP|RUN_ID)\b")
 # These settings and `_target_` are never hidden, since readers of records need their values.
 NAMING = ("baseline", "objective", "target.metric", "problem.dtype")
 _HIDDEN = re.compile(r"(.*\$\{.*) #([0-9a-f]{8})", re.DOTALL)

@@ -34,9 +34,9 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(text)
 
     def fail(self):
-        """Answer 429, answer nothing until the server ends, or close the connection."""
-        if self.server.trouble == "429":
-            self.send_error(429)
+        """Answer with an error status, answer nothing until the server ends, or close the connection."""
+        if self.server.trouble.isdigit():
+            self.send_error(int(self.server.trouble))
         elif self.server.trouble == "slow":
             self.server.is_closing.wait()
 
@@ -98,7 +98,7 @@ def of_resumed(calls, run_id):
 def serving():
     """A server that keeps what it is asked in `calls`: names of operations or paths, and what came with them.
 
-    Set its `trouble` to "429", "slow" or "down" to make it fail.
+    Set its `trouble` to a status such as "429", to "slow" or "down" to make it fail.
     """
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         server.calls, server.trials, server.trouble, server.is_closing = [], [], None, threading.Event()

@@ -4,6 +4,7 @@ import shlex
 import sys
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from datetime import datetime
 from math import inf
 from pathlib import Path
@@ -116,6 +117,7 @@ def launch(
         raise KeyboardInterrupt
     if isinstance(last.failure, OutputClosed):
         raise last.failure
+    info = replace(info, folder=directory if record else None)
     with setup.tracking.open(info) as tracker:  # only now: ranks are forked, and the script may use W&B itself
         tracker.log(rows)
         outcome.report(tracker, record)

@@ -24,6 +24,7 @@ from harness.errors import UserError, require
 from harness.records.canonical import digest
 from harness.records.manifest import RunInfo, new_run_id, run_name
 from harness.records.tracking import Tracking
+from harness.records.users_tracker import as_tracking
 from harness.settings.build import build
 from harness.settings.composing import composed
 from harness.settings.from_environment import recorded_config, settings_from_environment, with_types
@@ -69,7 +70,7 @@ def set_up(options: Options, sweep: str | None = None) -> ScriptSetup:
         config.tracking.id = None  # WANDB_RUN_ID names the script's own run
     options = _laid_out(config.hardware, options)
     hardware = build(config.hardware, "hardware")
-    tracking = build(config.tracking, "tracking")
+    tracking = as_tracking(build(config.tracking, "tracking"))
     _check(options, hardware.workers_offered)
     if hardware.known_settings.tf32 is not None or hardware.known_settings.cudnn_benchmark:
         fix = "set torch.backends.cuda.matmul.allow_tf32 and torch.backends.cudnn.benchmark in the script"

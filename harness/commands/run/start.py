@@ -3,6 +3,7 @@
 from omegaconf import DictConfig
 
 from harness.commands.run.callbacks import Report
+from harness.commands.run.own_folder import keep_runs_together
 from harness.commands.sweeps.job import run_job
 from harness.commands.sweeps.objective import DEFAULT, read_objective
 from harness.runner.run import run_config
@@ -16,6 +17,7 @@ def start(config: DictConfig) -> float:
         TwinclockError: if a run fails that is not part of a sweep.
     """
     key = config.get("objective", DEFAULT)  # a copy of an earlier version's config.yaml has no objective
-    if Invocation.current().is_job:
-        return run_job(config, key, raises=Report.hands_on)
-    return read_objective(run_config(config), key)
+    with keep_runs_together(config):
+        if Invocation.current().is_job:
+            return run_job(config, key, raises=Report.hands_on)
+        return read_objective(run_config(config), key)

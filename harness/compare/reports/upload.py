@@ -1,20 +1,38 @@
-"""Uploads a comparison as a run of its own to Weights & Biases, with figures as panels and results as columns."""
+"""Uploads a comparison as a run of its own to Weights & Biases, with the report's conclusion, figures and table."""
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
+from harness.compare.answer import headlines
 from harness.compare.plots.catalogue import drawn
 from harness.compare.ranking import tables
 from harness.compare.records import Record, records
 from harness.compare.runs import Run
 from harness.records.tracking import WandB
-from harness.records.wandb_runs import upload_comparison
+from harness.records.wandb_comparison import ComparisonRun
+from harness.records.wandb_content import shorten_name
+from harness.records.wandb_runs import publish_comparison
 from harness.settings.from_environment import with_tracking
 
 COLUMNS = re.compile(
     r"\w*(_time_s|_speedup|statistical_efficiency|_error|_spread|_verdict|_undecided|_is_rough|_per_s)(_low|_high)?"
 )
+TABLE = "table"  # the key of the report's table on W&B
+MAX_KEY = 100  # the most characters of a part of a key, which W&B also uses as the name of a file
+
+
+class Part(NamedTuple):
+    """What the report shows of one problem.
+
+    Args:
+        headlines: the labels and sentences with which the report opens, the conclusion first.
+        figure_keys: the keys of its figures on W&B, the most important first.
+    """
+
+    problem: str
+    headlines: Sequence[tuple[str, str]]
+    figure_keys: Sequence[str]
 
 
 def upload(runs: Sequence[Run]) -> str:
@@ -23,13 +41,36 @@ def upload(runs: Sequence[Run]) -> str:
     Raises:
         UserError: if W&B refuses the upload.
     """
-    figures = {
-        f"{as_key(table.problem)}/{plot.name}": figure for table in tables(runs) for plot, figure in drawn(table)
-    }
-    summary = {key: value for record in records(runs) for key, value in _columns(record).items()}
-    config = {"runs": [run.id for run in runs], "pair_ids": sorted({run.pair_id for run in runs})}
     settings = WandB.of_run(with_tracking(runs[0].manifest["config"]))
-    return upload_comparison(settings, f"comparison of {len(runs)} runs", config, summary, figures)
+    return publish_comparison(settings, describe_comparison(runs)[0])
+
+
+def describe_comparison(runs: Sequence[Run]) -> tuple[ComparisonRun, list[Part]]:
+    """Return the W&B run that shows what the report of these runs shows, and the report's parts."""
+    figures = {}
+    parts: list[Part] = []
+    for table in tables(runs):
+        namesakes = sum(as_key(part.problem) == as_key(table.problem) for part in parts)
+        section = f"figures/{_as_short_key(table.problem)}{f'_{namesakes + 1}' if namesakes else ''}"
+        own = {f"{section}/{_as_short_key(plot.name)}": figure for plot, figure in drawn(table)}
+        figures |= own
+        parts.append(Part(table.problem, [*headlines(table)], [*own]))
+    rows = records(runs)
+    groups = {run.manifest.get("group") for run in runs}
+    comparison = ComparisonRun(
+        name=f"comparison of {len(runs)} runs",
+        config={"runs": [run.id for run in runs], "pair_ids": sorted({run.pair_id for run in runs})},
+        summary={key: value for record in rows for key, value in _columns(record).items()},
+        figures=figures,
+        tables={TABLE: rows},
+        notes="\n".join(f"{part.problem}: {part.headlines[0][1]}" for part in parts if part.headlines) or None,
+        group=groups.pop() if len(groups) == 1 else None,
+    )
+    return comparison, parts
+
+
+def _as_short_key(text: str) -> str:
+    return as_key(shorten_name(text, MAX_KEY))
 
 
 def _columns(record: Record) -> Mapping[str, Any]:

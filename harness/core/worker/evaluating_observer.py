@@ -105,11 +105,13 @@ class EvaluatingObserver(Observer):
                 self._evaluator.save(shards, buffers, Path(self._program.weights_folder))
             if not needs_metrics:
                 return stamp
-            stamp = replace(stamp, metrics=self._evaluator.metrics(shards, buffers, is_last) | spread)
+            with self._program.catch_logs(None if stamp.is_probe else stamp.samples):
+                stamp = replace(stamp, metrics=self._evaluator.metrics(shards, buffers, is_last) | spread)
         del shards
         self._make_room()
         if self._needs_initial:
-            stamp = replace(stamp, initial_metrics=self._evaluator.initial_metrics(is_last))
+            with self._program.catch_logs(0):
+                stamp = replace(stamp, initial_metrics=self._evaluator.initial_metrics(is_last))
             self._needs_initial = False
         return stamp
 

@@ -19,11 +19,11 @@ from harness.core.contract.loading import Loader
 from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.records.tracking import Tracking
+from harness.records.users_tracker import as_tracking
 from harness.runner.building.checkpoint_weights import copy_weights
 from harness.runner.building.default_workers import suit_workers_
 from harness.runner.building.recipe import follow_recipe_
-from harness.runner.building.stable_rate import suit_rate_to_data_
-from harness.runner.building.suiting import BATCH, EPOCHS, RATE, suit_clients_, suit_options_, suit_training_
+from harness.runner.building.suiting import RATE, suit_clients_, suit_options_, suit_training_
 from harness.runner.scaling import Measurements
 from harness.runner.settings import WORKERS, Settings, Weights
 from harness.runner.setup import Setup
@@ -31,6 +31,7 @@ from harness.sampling.policies import DataPolicy
 from harness.settings.build import build, instantiate
 from harness.settings.defaults import Defaults
 from harness.settings.fake_problem import built_large_problem, built_problem
+from harness.settings.folder_names import check_job_folder
 from harness.settings.from_environment import settings_from_environment, with_types
 from harness.settings.invocation import Invocation
 from harness.target import Target
@@ -51,25 +52,21 @@ def build_unscaled_setup(config: DictConfig, kept: Collection[str] = ()) -> Setu
     is_free = setup.algorithm.splits_model and not hardware.joins_world and defaults.has(WORKERS)
     algorithm = suit_clients_(defaults, setup.algorithm, setup.problem)
     setup = replace(setup, algorithm=algorithm, hardware=hardware, has_default_workers=is_free)
-    return _suit_training(follow_recipe_(defaults, setup), defaults)
+    setup = _suit_training(follow_recipe_(defaults, setup), defaults)
+    check_job_folder(setup.invocation, defaults.notes)
+    return setup
 
 
 def _suit_training(setup: Setup, defaults: Defaults) -> Setup:
-    """Return the setup with a default batch size, learning rate and budget that suit its optimizer and hardware."""
-    algorithm = setup.algorithm
-    budget = setup.settings.budget
-    config = defaults.config
-    suit_training_(defaults, algorithm, setup.hardware, lambda: setup.num_workers)
-    suit_rate_to_data_(defaults, algorithm, setup.problem)
+    """Return the setup with the workers of its clients and the default learning rate of its optimizer."""
+    suit_training_(defaults, setup.algorithm, setup.hardware)
     if WORKERS in defaults.notes:
-        setup = replace(setup, hardware=_build_component(config, "hardware", Hardware))
+        setup = replace(setup, hardware=_build_component(defaults.config, "hardware", Hardware))
     if RATE in defaults.notes:
-        algorithm = replace(algorithm, learning_rate=config.algorithm.learning_rate)
-    if BATCH in defaults.notes:
-        algorithm = replace(algorithm, batch_size=config.algorithm.batch_size)
-    if EPOCHS in defaults.notes:
-        budget = replace(budget, epochs=config.budget.epochs)
-    return replace(setup, algorithm=algorithm, settings=replace(setup.settings, budget=budget), suited=defaults.notes)
+        setup = replace(
+            setup, algorithm=replace(setup.algorithm, learning_rate=defaults.config.algorithm.learning_rate)
+        )
+    return replace(setup, suited=defaults.notes)
 
 
 def build_components(config: DictConfig) -> Setup:
@@ -121,6 +118,8 @@ def _build_component(config: DictConfig, group: str, base: type) -> Any:
         other = ", or `defaults: [custom, _self_]` to name a model, a dataset and a loss" if group == "problem" else ""
         raise UserError(f"{group} names no class: its YAML file needs a line `_target_: module.Class`{other}")
     component = built_problem(node) if group == "problem" else build(node, group)
+    if base is Tracking:
+        return as_tracking(component)
     if not isinstance(component, base):
         path = f"{base.__module__}.{base.__name__}"
         raise UserError(f"{group}._target_={node['_target_']} is of another kind: derive it from {path}")

@@ -7,6 +7,7 @@ from hardware.averaging import evaluates_average
 from hardware.base import Execution
 from harness.core.contract.place import Observation
 from harness.core.worker.program import Program
+from harness.records.logged import catch_logs
 from harness.records.metrics import Row
 from harness.runner.evaluation.snapshots import Point, join_snapshots
 from harness.runner.setup import Setup
@@ -18,7 +19,8 @@ def evaluate_replicas(setup: Setup, point: Point, evaluate: Callable[[Observatio
     size = setup.preflight.replica_size
     target = setup.settings.target
     ordered = sorted(point, key=lambda seen: seen.member or 0)
-    replicas = [evaluate(join_snapshots(ordered[first : first + size])[0]) for first in range(0, len(ordered), size)]
+    with catch_logs():  # only the run's model logs pictures
+        replicas = [evaluate(join_snapshots(ordered[at : at + size])[0]) for at in range(0, len(ordered), size)]
     found = {}
     for key in replicas[0]:
         values = [each[key] for each in replicas]

@@ -4,6 +4,7 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
+from pathlib import Path
 from statistics import fmean
 
 import torch
@@ -14,6 +15,7 @@ from harness.core.contract.spool import release_pages
 from harness.environment.system import return_freed_memory
 from harness.inspection.eager import eager
 from harness.problems.base import Problem
+from harness.records.logged import catch_logs
 from harness.state.buffers import Buffers, joined_buffers, load_buffers_, mean_buffers
 from harness.state.parameters import flat_parameters, load_parameters_, trainable
 from harness.state.random_streams import forked_generators
@@ -33,6 +35,9 @@ class Evaluator:
         seed: the run's seed.
         device: the device of the models.
         cancellable: returns a context that another thread or a signal may end.
+
+    Attributes:
+        folder: the run's folder, which keeps what metrics pass to `wandb.log`; None to discard that.
     """
 
     def __init__(
@@ -46,6 +51,7 @@ class Evaluator:
         self._seed = seed
         self._device = device
         self._cancellable = cancellable
+        self.folder: Path | None = None
         self._built: dict[tuple[int, int], tuple[nn.Module, dict[str, torch.Tensor]]] = {}
         self._begun: dict[tuple, Callable[[], dict[str, float]]] = {}  # the evaluations that `look_ahead` has begun
 
@@ -70,7 +76,10 @@ class Evaluator:
         if finish is not None:
             with _use_one_thread(), self._cancellable():
                 return finish()
-        return self._evaluate_models(self.models(seen)) if seen.metrics is None else dict(seen.metrics)
+        if seen.metrics is not None:
+            return dict(seen.metrics)
+        with catch_logs(self.folder, None if seen.is_probe else seen.samples):
+            return self._evaluate_models(self.models(seen))
 
     def look_ahead(self, coming: Sequence[Point]) -> None:
         """Begin to evaluate the next point and those after it, if the problem can do that in one pass over its data."""
@@ -90,9 +99,9 @@ class Evaluator:
     def initial_metrics(self, seeds: Sequence[int]) -> dict[str, float]:
         """Return the metrics of the initial model. With several seeds, the models form an ensemble."""
         self._built.clear()
-        values = self._evaluate_models(
-            [self._get_model(seed, seeds[:row].count(seed))[0] for row, seed in enumerate(seeds)]
-        )
+        models = [self._get_model(seed, seeds[:row].count(seed))[0] for row, seed in enumerate(seeds)]
+        with catch_logs(self.folder, 0):
+            values = self._evaluate_models(models)
         return_freed_memory()  # free the memory of the initial parameters
         return values
 

@@ -41,9 +41,10 @@ INFO = RunInfo(
     "pair",
     "problem",
     "sweep",
-    ["virtual-sockets"],
+    ["sgd", "sim_numa2", "svm", "virtual-sockets"],
     {"a": {"b": [1, 2]}},
 )
+OPTIONS = {"algorithm": "sgd", "hardware": "sim_numa2", "problem": "svm"}
 ON_GPUS = replace(INFO, kind="real", config={"hardware": {"backend": "nccl"}})  # such a run needs W&B's service
 ROWS = [
     {"progress/epoch": i / 4, "progress/sample": 10 * i, "time/run_s": 0.1 * i, "train/loss": 1 / (i + 1)}
@@ -120,8 +121,8 @@ def test_wandbs_own_tool_reads_the_rows_and_summary_from_the_offline_files(tmp_p
     found = json.loads(inspect(tmp_path, "--summary"))
     assert without_internals(found["summary"]) == record.summary() | {"pair_id": "pair"}
     assert (found["state"], found["exit_code"]) == ("finished", 0)
-    assert found["config"] == {"a": {"b": [1, 2]}, "pair_id": "pair"}
-    assert (found["run_id"], found["name"], found["tags"]) == ("ab12", INFO.name, ["virtual-sockets", "late"])
+    assert found["config"] == {"a": {"b": [1, 2]}, "pair_id": "pair", "option": OPTIONS}
+    assert (found["run_id"], found["name"], found["tags"]) == ("ab12", INFO.name, [*INFO.tags, "late"])
     run = next(json.loads(line) for line in inspect(tmp_path).splitlines() if '"type":"run"' in line)["run"]
     assert (run["job_type"], run["run_group"], run["project"]) == ("simulated", "sweep", "project")
 
@@ -155,8 +156,8 @@ def test_a_comparison_is_its_own_wandb_run_with_figures_and_errors(tmp_path):
     assert "wandb sync" in hint and service() is None
 
 
-def test_a_comparison_that_wandb_rejects_is_an_error(tmp_path, monkeypatch):
-    monkeypatch.setattr(wandb_runs, "INIT_TIMEOUT_S", 1.0)
+def test_a_comparison_that_wandb_rejects_is_an_error(tmp_path, server):
+    server.trouble = "403"
     with pytest.raises(UserError, match="WANDB_MODE=offline"):
         upload_comparison(wandb(tmp_path, "online"), "twins", {}, {}, {})
     assert service() is None
@@ -385,7 +386,7 @@ def test_name_tags_and_notes_come_from_settings_or_from_the_environment(tmp_path
         pass
     run = records(tmp_path, "run")[0]
     assert (run["display_name"], run["notes"], run["run_id"], run["project"]) == ("=1e3", "x: ${y}", "007", "q")
-    assert run["tags"] == ["virtual-sockets", "a", "b"]
+    assert run["tags"] == [*INFO.tags, "a", "b"]
     with pytest.raises(UserError, match=r"tracking\.id \(WANDB_RUN_ID\) names one run"):
         settings.open(INFO)
     with pytest.raises(UserError, match=r"tracking\.tags .* at most 64"):

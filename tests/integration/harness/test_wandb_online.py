@@ -110,6 +110,10 @@ def test_a_dashboard_is_uploaded_with_the_real_twin_as_its_baseline(tmp_path):
     (run_set,) = json.loads(view["spec"])["section"]["runSets"]
     assert base64.b64decode(run_set["baselineRunId"]).decode() == f"Run:v1:{twin['id']}:project:{ENTITY}"
     assert f"/{ENTITY}/project?nw=" in printed
+    (comparison,) = {each["name"] for each in buckets(calls, "comparison")}
+    assert comparison in run_set["filters"]["filters"][0]["value"]
+    table = streamed(calls, comparison, "wandb-summary.json")[-1]["table"]
+    assert "hogwild" in dict(calls)[f"PUT /upload/{table['path']}"]
 
 
 @pytest.mark.slow

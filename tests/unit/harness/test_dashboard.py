@@ -9,15 +9,19 @@ from commands import module
 from patience import PATIENCE_S
 from run_folders import write_run, write_twins
 from trained_runs import write_sweep
+from wandb_files import read_offline
 
-from harness.commands.dashboard import dashboard
+from harness.commands.dashboard import dashboard, end_with_workspace
 from harness.commands.sweeps.ending import conclude
+from harness.compare.answer import headlines
+from harness.compare.plots.catalogue import drawn
+from harness.compare.ranking import tables
+from harness.compare.records import records
+from harness.compare.runs import read_runs
 from harness.errors import UserError
 from harness.records import wandb_log
 from harness.records.record import Record
 from harness.terminal.commands import typed
-
-WORKERS = "summary:run/num_workers"
 
 
 @pytest.fixture(autouse=True)
@@ -52,35 +56,60 @@ def test_an_offline_dashboard_is_a_file_that_pairs_the_twins(tmp_path):
     run_set, _ = saved(tmp_path / "runs")
     assert real["id"] in base64.b64decode(run_set["baselineRunId"]).decode()
     (those,) = run_set["filters"]["filters"]
-    assert those["value"] == [real["id"], simulated["id"]]
+    assert those["value"][1:] == [real["id"], simulated["id"]]
 
 
-def test_a_dashboard_shows_all_runs_in_four_panels_and_folds_the_rest(tmp_path):
+def test_a_dashboard_shows_the_curves_of_all_runs_and_compares_those_that_finished(tmp_path):
     for workers in range(1, 13):
         status = "failed" if workers == 12 else "finished"
         write_run(tmp_path / str(workers), workers=workers, config=tracked(tmp_path), run__status=status)
     list(dashboard([str(tmp_path)]))
-    run_set, (first, *rest) = saved(tmp_path)
-    assert len(run_set["filters"]["filters"][0]["value"]) == 12 and not run_set["grouping"]
-    assert plotted(first) == [
-        (WORKERS, "summary:speedup/time_to_target"),
-        (WORKERS, "summary:stat/efficiency_ratio"),
-        ("time/run_s", "train/loss"),
-        (None, "time/run_s"),
-    ]
-    assert [panel["config"]["limit"] for panel in first["panels"][2:]] == [12, 12]
-    assert first["isOpen"] and rest and not any(each["isOpen"] for each in rest)
+    run_set, sections = saved(tmp_path)
+    comparison, *shown = run_set["filters"]["filters"][0]["value"]
+    assert len(shown) == 12 and not run_set["grouping"]
+    assert read_offline(tmp_path, comparison).config["runs"] == shown[:11]
+    (of_runs,) = [each for each in sections if each["name"] == "Runs"]
+    assert plotted(of_runs) == [("time/run_s", "train/loss"), (None, "time/run_s")]
+    assert all(panel["config"]["limit"] >= 12 for panel in of_runs["panels"])
 
 
-@pytest.mark.parametrize("has_any_reached", [False, True])
-def test_runs_that_missed_the_target_are_shown_at_their_common_value(tmp_path, has_any_reached):
-    write_run(tmp_path / "missed", config=tracked(tmp_path), speedup__time_to_common_value=1.5)
-    if has_any_reached:
-        write_run(tmp_path / "reached", workers=4, config=tracked(tmp_path), speedup__time_to_target=3.0)
+def test_a_dashboard_of_failed_runs_has_no_comparison(tmp_path):
+    write_run(tmp_path / "one", config=tracked(tmp_path), run__status="failed")
     list(dashboard([str(tmp_path)]))
-    section = saved(tmp_path)[1][has_any_reached]
-    keys = ("speedup/time_to_common_value", "stat/efficiency_at_common_value")
-    assert section["isOpen"] and plotted(section)[:2] == [(WORKERS, f"summary:{key}") for key in keys]
+    assert saved(tmp_path)[1][0]["name"] == "Runs" and not [*tmp_path.glob("wandb/offline-run-*")]
+
+
+def test_a_workspace_opens_with_the_conclusion_the_figures_and_the_table_of_the_report(tmp_path):
+    sweep = write_sweep(tmp_path, {0.1: [2, 3], 0.2: [1, 2]}, tracked(tmp_path))
+    said = [*end_with_workspace(sweep)]
+    assert [line.split()[0] for line in said] == ["dashboard", "to"]
+    runs, _ = read_runs([sweep])
+    (table,) = tables(runs)
+    run_set, sections = saved(tmp_path)
+    logged = read_offline(tmp_path, run_set["filters"]["filters"][0]["value"][0])
+    (conclusion,), first, (of_table,) = (each["panels"] for each in sections[:3])
+    assert next(iter(headlines(table)))[1] in conclusion["config"]["value"].replace("\\", "")
+    panels = [panel for each in sections for panel in each["panels"]]
+    keys = [key for panel in panels for key in panel["config"].get("mediaKeys", ())]
+    figures = [figure for _, figure in drawn(table)]
+    assert len(first) == min(4, len(figures)) > 1 and all(each["isOpen"] for each in sections[:3])
+    for key, figure in zip(keys, figures, strict=True):
+        assert logged.read_file(logged.rows[0][key])["layout"] == json.loads(figure.to_json())["layout"]
+    assert "Scatter Plot" not in {panel["viewType"] for panel in panels} and '"table"' in json.dumps(of_table)
+    stored = logged.read_file(logged.summary["table"])
+    rows = [dict(zip(stored["columns"], row, strict=True)) for row in stored["data"]]
+    assert [{key: row[key] for key in row if row[key] is not None} for row in rows] == records(runs)
+    list(dashboard([str(sweep)]))
+    assert len([*tmp_path.glob("wandb/offline-run-*")]) == 1, "the same comparison is written once"
+
+
+@pytest.mark.parametrize("group", ["rate=0.1+more", "a" * 200])
+def test_any_name_of_a_sweep_gives_a_workspace(tmp_path, group):
+    Record(write_run(tmp_path / "one", config=tracked(tmp_path))).amend({"group": group})
+    list(dashboard([str(tmp_path)]))
+    (file,) = tmp_path.glob("wandb/dashboard-*.json")
+    name = json.loads(file.read_text())["displayName"]
+    assert name.startswith(group[:4]) and name.endswith("hogwild") and len(name) <= 128
 
 
 def test_runs_that_are_not_on_wandb_are_refused(tmp_path):
@@ -107,7 +136,7 @@ def test_the_winners_of_a_tuning_are_runs_with_curves_in_its_workspace(tmp_path)
     done = module("harness.commands.tune", *settings, cwd=tmp_path, timeout_s=10 * PATIENCE_S)
     assert done.returncode == 0 and "WANDB_MODE=online" in done.stdout, done
     winners = [Record(each) for each in tmp_path.glob("runs/tunings/*/runs/*")]
-    shown = saved(tmp_path / "runs")[0]["filters"]["filters"][0]["value"]
+    shown = saved(tmp_path / "runs")[0]["filters"]["filters"][0]["value"][1:]
     assert len(shown) == 2 and set(shown) == {each.manifest()["id"] for each in winners}
     for each in winners:
         (file,) = tmp_path.glob(f"runs/wandb/offline-run-*/run-{each.manifest()['id']}.wandb")
