@@ -25,6 +25,7 @@ class Tracking(ABC):
     """The service that runs are reported to. Users need only a `Tracker`, which `users_tracker.py` wraps."""
 
     writes_files: ClassVar[bool] = True  # whether the run writes its own record files
+    label: ClassVar[str] = "W&B"  # the label of the tracker's hint in a run's summary
 
     @abstractmethod
     def open(self, info: RunInfo) -> Tracker:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 from typing_extensions import override
 
@@ -37,6 +37,8 @@ def as_tracking(component: Any) -> Tracking:
 @dataclass(frozen=True)
 class UsersTracking(Tracking):
     """Reports each run to a copy of a user's tracker. The original stays unopened, so workers can receive it."""
+
+    label: ClassVar[str] = "tracker"
 
     tracker: Tracker
 

@@ -81,7 +81,8 @@ class Recording:
         """Print and return the summary of a run that has finished. For any other run, raise what has ended it."""
         raise_if_unfinished(outcome, self._setup, console)
         place = shown(self.curves.folder) if self.curves.folder else ""
-        show(console, self._info.name, outcome.summary, place, self._tracker.hint if self._tracker else "")
+        hint = self._tracker.hint if self._tracker else ""
+        show(console, self._info.name, outcome.summary, place, hint, self._setup.tracking.label)
         return outcome.summary
 
     def _write_files(self, outcome: Outcome, record: Record) -> None:

@@ -17,13 +17,14 @@ SHORT_S = 0.05  # the speed of a baseline with less wall time than this is mostl
 DISTURBED = 0.1  # a run is disturbed if a worker loses this fraction of its time to other programs
 
 
-def show(console: Console, title: str, summary: dict[str, Any], files: str, tracking: str) -> None:
+def show(console: Console, title: str, summary: dict[str, Any], files: str, tracking: str, tracker: str = "W&B") -> None:
     """Print a run's summary: target, efficiencies, speedups and where to look.
 
     Args:
         summary: the run's summary (docs/reference/metrics.md). A line whose keys are absent is left out.
         files: the run's directory.
-        tracking: how to look at the run in W&B, or "".
+        tracking: how to look at the run in its tracker, or "".
+        tracker: the label of that line.
     """
     lines = [
         ("timed as", timed_as(summary)),
@@ -65,7 +66,7 @@ def show(console: Console, title: str, summary: dict[str, Any], files: str, trac
         ("doubt", _doubt(summary)),
         ("twin", _twin(summary)),
         ("files", files),
-        ("W&B", tracking),
+        (tracker, tracking),
     ]
     show_lines(console, title, lines)
     if table := primitives(summary):

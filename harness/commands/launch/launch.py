@@ -125,7 +125,7 @@ def launch(
         console.say(f"note: {note}")
     timeline, unwritten = _write_timeline(last, options.timeline)
     if last.failure is None or rows[1:] or summary.get("predicted/reads"):
-        show(console, summary, timeline, shown(directory) if record else "", tracker.hint)
+        show(console, summary, timeline, shown(directory) if record else "", tracker.hint, setup.tracking.label)
     if isinstance(last.failure, KeyboardInterrupt):
         raise last.failure
     return summary, last.failure or unwritten

@@ -19,13 +19,14 @@ SCALINGS = {
 LISTED = 5  # operators, and places that read values, that are printed; summary.json has all
 
 
-def show(console: Console, summary: Summary, timeline: str, files: str, tracking: str) -> None:
+def show(console: Console, summary: Summary, timeline: str, files: str, tracking: str, tracker: str = "W&B") -> None:
     """Print the summary of a run; a line whose keys are absent is left out.
 
     Args:
         timeline: a line about the file of --timeline, or "".
         files: the run's folder, or "".
-        tracking: how to look at the run in W&B, or "".
+        tracking: how to look at the run in its tracker, or "".
+        tracker: the label of that line.
     """
     lines = [
         ("steps", _steps(summary)),
@@ -50,7 +51,7 @@ def show(console: Console, summary: Summary, timeline: str, files: str, tracking
         ("disturbed", _disturbed(summary)),
         ("timeline", timeline),
         ("files", files),
-        ("W&B", tracking),
+        (tracker, tracking),
     ]
     show_lines(console, summary["run/name"], lines)
 

@@ -1,11 +1,11 @@
 """Says when two runs have the same result, so that one can be found in the index of runs as a baseline."""
 
-import os
 from dataclasses import asdict, replace
 from functools import cache
 from pathlib import Path
 from typing import Any
 
+from harness.environment.working_directory import project_folder
 from harness.records.dependencies import Dependencies, installed_packages
 from harness.records.index import RunIndex, code_digest, key
 from harness.records.manifest import host, versions
@@ -26,7 +26,7 @@ class Origin:
         self.dependencies = Dependencies(components, Path(setup.settings.runs_dir))
         self.key = run_key(setup)
         if self.dependencies.has_user_code:  # relative paths in user code depend on the working directory
-            self.key = key({"run": self.key, "folder": os.getcwd()})
+            self.key = key({"run": self.key, "folder": str(project_folder())})
 
     def add(self, index: RunIndex, record: Record) -> None:
         """Add the run to the index, once it has ended."""
