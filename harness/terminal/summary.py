@@ -17,7 +17,9 @@ SHORT_S = 0.05  # the speed of a baseline with less wall time than this is mostl
 DISTURBED = 0.1  # a run is disturbed if a worker loses this fraction of its time to other programs
 
 
-def show(console: Console, title: str, summary: dict[str, Any], files: str, tracking: str, tracker: str = "W&B") -> None:
+def show(
+    console: Console, title: str, summary: dict[str, Any], files: str, tracking: str, tracker: str = "W&B"
+) -> None:
     """Print a run's summary: target, efficiencies, speedups and where to look.
 
     Args:
