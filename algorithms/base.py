@@ -210,6 +210,17 @@ class Algorithm(Component, ABC):
         """
         return Preflight()
 
+    def count_batch_samples(self, problem: Problem) -> int:
+        """Return the samples in a worker's batch. Where `batch_size` may be 0, that stands for all of its samples."""
+        return self.batch_size or problem.num_samples
+
+    def count_stale_updates(self, num_workers: int) -> int:
+        """Return how many updates of one model are computed at a time and then added up; 1 if they are averaged.
+
+        These updates share the default learning rate of the global batch.
+        """
+        return 1 if self.synchronous or self.decentralised else num_workers
+
     def servers(self) -> int:
         """Return the number of server ranks. They are numbered after the workers, and run `serve`."""
         return 0

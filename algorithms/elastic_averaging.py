@@ -69,6 +69,10 @@ class ElasticAveraging(OuterAlgorithm):
     schedule: Schedule
 
     @override
+    def count_stale_updates(self, num_workers: int) -> int:
+        return 1  # every worker steps on a model of its own
+
+    @override
     def servers(self) -> int:
         return 1
 

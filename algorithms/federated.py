@@ -5,6 +5,7 @@
     server:           x <- server's step along the mean over S, by samples, of (x - y_k);  c <- c + sum over S of d_k
 
     FedAvg    mu = 0, c = 0, plain server steps of learning rate 1 (McMahan et al., Algorithm 1)
+    FedSGD    FedAvg with one local epoch, and all samples of a client as its batch (McMahan et al., section 2)
     FedProx   mu > 0 (Li et al., MLSys 2020, Algorithm 2)
     FedAdam   Adam at the server (Reddi et al., ICLR 2021, Algorithm 2), and other optimizers likewise. Deviation: it is
               torch's, which corrects the bias of its moments, where theirs begin at 0 and tau^2; tau is epsilon

@@ -90,6 +90,10 @@ class ParameterServer(ServerAlgorithm):
         return self.synchronous and self.push_buckets > 1 and are_independent
 
     @override
+    def count_stale_updates(self, num_workers: int) -> int:
+        return 1 if self.by_rounds else self.num_replicas(num_workers)
+
+    @override
     def train(self, worker: Worker, problem: Problem) -> None:
         replica = self.replica(worker, problem, steps=self.pull_every > 1)
         servers = self.connect(worker, replica, pull_every=self.pull_every)

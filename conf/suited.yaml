@@ -25,35 +25,21 @@ clashes:  # defaults that an option of another group would refuse
 # A class of torch.optim, or your own, gets the default of its argument `lr`.
 learning_rate: {Adam: 4.0e-3, Muon: 1.0e-2, SignSGD: 1.0e-3}
 
-workers:  # how algorithms combine the batches of their workers
-  # These average the batches, so that more workers take fewer steps in an epoch.
-  averaging: [ad_psgd, all_reduce, async_diloco, choco_sgd, ddp, demo, diloco, elastic_averaging, fsdp, fsdp_plain, gossip,
-              local_sgd, megatron, muloco, nanotron, parallel_3d, sparseloco, stochastic_gradient_push, streaming_diloco,
-              torchtitan, zero1, zero1_plain]
-  # These add up stale gradients, so that the workers share the highest learning rate.
-  adding: [parameter_server]
-
-measured:  # by problem. These hold for the problem's default data and model only
+# For two problems without a tuned recipe. `recipe` scales their own rate and budget with the global batch, as one in a
+# problem's file does (docs/guides/problems.md), but is no baseline, since faster settings exist.
+problems:
   logistic_regression:
-    global_batch: 4096  # up to here the linear scaling rule holds; beyond it, budget.epochs grows in proportion
-    largest_batch: 2048  # a worker's batch grows towards global_batch up to this size, which hides the fixed cost of a step
+    recipe: {exponent: 1.0, critical_batch: 4096, epochs: 10.0}
     learning_rate: {Adam: 0.3, Muon: 0.3, SignSGD: 0.1}
     algorithms:
       dual_coordinate_descent: {problem.l2: 1.0e-6}
-      ensemble: {algorithm.batch_size: 2048, algorithm.learning_rate: 1024.0}
-      fedbuff: {algorithm.learning_rate: 768.0, algorithm.local_epochs: 1}
-      federated: {algorithm.learning_rate: 768.0, algorithm.local_epochs: 1}
+      fedbuff: {algorithm.local_epochs: 1}
+      federated: {algorithm.local_epochs: 1}
       hyperparameter_search:
         algorithm.trials: 4
         algorithm.space.learning_rate: log_uniform(128, 1024)
         algorithm.space.batch_size: one_of(1024, 2048)
-      sgld: {algorithm.learning_rate: 0.25, algorithm.temperature: 0.1}  # at 1 the loss stays above the target
-      sparseloco: {algorithm.learning_rate: 0.3, algorithm.outer_learning_rate: 0.5}
-    on_gpus:  # where no native kernel runs
-      hogwild: {algorithm.batch_size: 512, algorithm.learning_rate: 128.0}
-      sgd: {algorithm.batch_size: 2048, algorithm.learning_rate: 512.0}
+      sgld: {algorithm.temperature: 0.1}  # at 1 the loss stays above the target
+      sparseloco: {algorithm.outer_learning_rate: 0.5}
   digits_mlp:
-    global_batch: 64
-    epochs: {model_parallel: 4.0, pipedream: 4.0, pipeline: 3.0, tensor_parallel: 3.0}  # their steps take long to simulate
-    algorithms:
-      hogwild: {algorithm.batch_size: 16, algorithm.learning_rate: 0.15}  # there is no native kernel for single samples
+    recipe: {exponent: 0.0, critical_batch: 64, epochs: 10.0}

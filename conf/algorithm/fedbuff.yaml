@@ -11,7 +11,7 @@ defaults:
 
 _target_: algorithms.fedbuff.FedBuff
 learning_rate: ${problem.minibatch_learning_rate}  # learning rate of a client's steps, times the schedule's factor when it is sampled
-batch_size: ${problem.minibatch_size}  # samples per step of a client
+batch_size: ${problem.minibatch_size}  # samples per step of a client; 0 for all of its samples
 num_clients: 100  # clients, each with a shard of the training set; `data` has no effect. As many train at a time as there are workers
 local_epochs: 5  # epochs of a client over its own samples before it sends its update
 proximal: 0.0  # mu of FedProx, such as 0.01 (Li et al., 2020)

@@ -11,7 +11,7 @@ defaults:
 
 _target_: algorithms.federated.Federated
 learning_rate: ${problem.minibatch_learning_rate}  # learning rate of a client's steps, times the schedule's factor when it is sampled
-batch_size: ${problem.minibatch_size}  # samples per step of a client
+batch_size: ${problem.minibatch_size}  # samples per step of a client; 0 for all of its samples, which with local_epochs=1 is FedSGD
 num_clients: 100  # clients, each with a shard of the training set; `data` has no effect
 participation: 0.1  # fraction of the clients that is sampled in a round: C = 0.1 in section 3
 queue_clients: false  # false: a simulated cluster gets a worker for each sampled client; true: clients queue for hardware.num_workers, as they always do on real hardware, on a simulated machine's cores and on a single worker

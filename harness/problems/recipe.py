@@ -9,7 +9,7 @@ appendix A.2. Small batches follow the linear scaling rule. Beyond the critical 
 
 from dataclasses import dataclass
 
-from harness.rules import Component, NonNegative, Positive
+from harness.rules import Component, NonNegative, Positive, optional
 
 
 @dataclass(frozen=True)
@@ -22,6 +22,8 @@ class Recipe(Component):
         exponent: 1 if the rate is proportional to small batches, as for SGD; 0.5 for Adam.
         critical_batch: the global batch that needs twice the samples of very small batches.
         epochs: a budget in which most algorithms reach the target.
+        is_sharp: whether max(1, x) takes the place of 1 + x, so that scaling is perfect up to the critical batch and
+            ends there (Shallue et al., arXiv:1811.03600).
     """
 
     optimizer: str
@@ -29,6 +31,7 @@ class Recipe(Component):
     exponent: NonNegative
     critical_batch: Positive
     epochs: Positive
+    is_sharp: bool = optional(False)
 
     def compare_steps(self, batch: float, other: float) -> float:
         """Return how many steps of the batch `other` do the work of one step of `batch`.
@@ -37,4 +40,6 @@ class Recipe(Component):
         >>> round(recipe.compare_steps(200, 100), 2), round(recipe.compare_steps(10**9, 100), 2)
         (1.6, 4.0)
         """
+        if self.is_sharp:
+            return min(batch, self.critical_batch) / min(other, self.critical_batch)
         return (1 + self.critical_batch / other) / (1 + self.critical_batch / batch)

@@ -107,7 +107,7 @@ class Setup:
     def update_samples(self) -> int:
         """The number of samples in an optimizer step. Unlike `step_samples`, it counts all batches of a replica."""
         batches = self.preflight.batches_of_update(self.num_workers, self.algorithm.synchronous)
-        return (self.algorithm.batch_size or self.problem.num_samples) * batches
+        return self.algorithm.count_batch_samples(self.problem) * batches
 
     @property
     def stride(self) -> int:
@@ -117,7 +117,7 @@ class Setup:
 
     def _step_samples(self, preflight: Preflight) -> int:
         batches = preflight.batch_of(0, self.num_workers)[1] if self.algorithm.synchronous else 1
-        return (self.algorithm.batch_size or self.problem.num_samples) * batches
+        return self.algorithm.count_batch_samples(self.problem) * batches
 
     def _count_epochs(self, preflight: Preflight) -> float:
         budget = self.settings.budget

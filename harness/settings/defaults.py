@@ -50,12 +50,17 @@ class Defaults:
         usual = with_parts(CONF / "algorithm" / f"{self.choices['algorithm']}.yaml", "algorithm")
         return written(self.config, "algorithm.optimizer._target_") == written(usual, "optimizer._target_")
 
+    def differs(self, key: str) -> bool:
+        """Return whether a setting has another value than our file gives it, whoever has written it."""
+        return bool(written(self.config, key) != self._in_our_file(key))
+
     def replace_(self, key: str, value: Any, reason: str) -> None:
-        """Replace a setting in the configuration, and note the reason."""
-        is_new = OmegaConf.select(self.config, key) != value
+        """Replace a setting in the configuration, by a value or an interpolation, and note the reason."""
+        before = OmegaConf.select(self.config, key)
         OmegaConf.update(self.config, key, value)
-        shown = f"{value:g}" if isinstance(value, float) else {None: "null", False: "false"}.get(value, value)
-        self.notes[key] = f"{key}={shown} replaces the default, since {reason}" if is_new else ""
+        now = OmegaConf.select(self.config, key)
+        shown = f"{now:g}" if isinstance(now, float) else "null" if now is None else "false" if now is False else now
+        self.notes[key] = f"{key}={shown} replaces the default, since {reason}" if now != before else ""
 
     @cached_property
     def _chosen(self) -> set[str]:

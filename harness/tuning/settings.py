@@ -16,6 +16,7 @@ FIRST_STEPS = 16  # the length in steps of the first trials, if no similar case 
 BETTER = 0.98  # another value wins only if it takes less than this fraction of the best time
 CLEARLY = 0.75  # with one seed, a value leads only if it takes less than this fraction, since seeds vary by 10% or more
 SLOWER = 6.0  # a neighbouring value is given up after this multiple of the best value's epochs
+_DECAYS = ("momentum", "outer_momentum", "beta1", "beta2")  # these average over 1 / (1 - value) steps
 
 
 @dataclass(frozen=True)
@@ -88,6 +89,25 @@ def neighbours(value: float) -> list[float]:
     if isinstance(value, int):
         return [each for each in (value // 2, 2 * value) if each]
     return [float(f"{value * 2**power:.3g}") for power in (-0.5, 0.5)]
+
+
+def _list_next_values(key: str, value: float) -> list[float]:
+    """Return the neighbours of a setting's value. For a momentum or one of Adam's betas, 1 - value doubles or halves.
+
+    >>> _list_next_values("algorithm.optimizer.momentum", 0.9), _list_next_values("algorithm.optimizer.beta2", 0.999)
+    ([0.8, 0.95], [0.998, 0.9995])
+    >>> _list_next_values("algorithm.optimizer.momentum", 0.2)
+    [0.1, 0.6]
+    """
+    if not _is_decay(key):
+        return neighbours(value)
+    lower = max(1 - 2 * (1 - value), value / 2)  # a small value halves, since some optimizers need one above 0
+    higher = 1 - (1 - value) / 2
+    return [round(each, 12) for each in (lower, higher)]
+
+
+def _is_decay(key: str) -> bool:
+    return key.rpartition(".")[2] in _DECAYS
 
 
 class _Candidate:
@@ -183,12 +203,13 @@ def _along(key: str, best: _Candidate, tried: list[_Candidate]) -> Search[_Candi
 def _untried(centre: _Candidate, key: str, tried: Sequence[_Candidate]) -> list[Settings]:
     """Return the settings that differ from a candidate's by one step of one setting, and have not been tried."""
     own = dict(centre.others)
-    near = [tuple((own | {key: value}).items()) for value in neighbours(own[key])]
+    near = [tuple((own | {key: value}).items()) for value in _list_next_values(key, own[key])]
     return [others for others in near if not any(_are_alike(others, each.others) for each in tried)]
 
 
 def _are_alike(one: Settings, other: Settings) -> bool:
-    return all(math.isclose(a, b, rel_tol=0.02) for (_, a), (_, b) in zip(one, other, strict=True))
+    pairs = ((1 - a, 1 - b) if _is_decay(key) else (a, b) for (key, a), (_, b) in zip(one, other, strict=True))
+    return all(math.isclose(a, b, rel_tol=0.02) for a, b in pairs)
 
 
 def _finalists(leader: _Candidate, tried: Sequence[_Candidate]) -> list[_Candidate]:

@@ -33,7 +33,7 @@ VARIANTS = {
     },
     **{f"{name}-gpus": f"algorithm={name} {TEXT} hardware=sim_dgx" for name in ("all_reduce", "fsdp", "torchtitan")},
     "all_reduce-scaled": f"algorithm=all_reduce algorithm.linear_scaling=true algorithm/schedule=cosine {MLP}",
-    "hogwild-autograd": f"algorithm=hogwild {MLP} hardware=sim_numa2",
+    "hogwild-autograd": f"algorithm=hogwild {MLP} algorithm.learning_rate=0.1 hardware=sim_numa2",
     "pipeline-gpus": f"algorithm=pipeline {TEXT} algorithm.micro_batches=2 hardware=sim_dgx",
     "tensor_parallel-sequence": f"algorithm=tensor_parallel algorithm.sequence_parallel=true {TEXT} hardware=sim_dgx",
     "parallel_3d-context": f"{MESH} algorithm.mesh.context=2",

@@ -33,7 +33,7 @@ from harness.core.contract.repeats import equal_step
 from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem
-from harness.rules import Count, NonNegative, Positive
+from harness.rules import Count, Natural, NonNegative, Positive
 from harness.sampling.splits import Split
 from harness.state.random_streams import RandomStream
 
@@ -47,6 +47,7 @@ class WithClients(GradientAlgorithm, ABC):
     """An algorithm whose workers train the clients of one server.
 
     Args:
+        batch_size: the number of samples in a client's step; 0 for all of its samples, as in FedSGD.
         num_clients: the number of clients, each of which has a part of the training set.
         local_epochs: E, the number of passes that a client makes over its samples each time it is sampled.
         proximal: mu, the weight of FedProx's proximal term.
@@ -64,6 +65,7 @@ class WithClients(GradientAlgorithm, ABC):
     is_sgd: ClassVar[bool] = False
     takes: ClassVar[Takes] = "own"
 
+    batch_size: Natural
     num_clients: Count
     local_epochs: Count
     proximal: NonNegative
@@ -75,6 +77,14 @@ class WithClients(GradientAlgorithm, ABC):
     schedule: Schedule
     server: Optimizer
     server_learning_rate: Positive
+
+    @override
+    def count_batch_samples(self, problem: Problem) -> int:
+        return self.batch_size or -(-problem.num_samples // self.num_clients)  # of a client of the mean size
+
+    @override
+    def count_stale_updates(self, num_workers: int) -> int:
+        return 1  # the server averages the clients' changes
 
     @override
     def servers(self) -> int:
@@ -148,7 +158,9 @@ class Clients:
         left = task.samples
         while left:
             order = random.permutation(self._parts[task.client])[:left]
-            yield from self._worker.sampler.batches_of(torch.from_numpy(order), self._algorithm.batch_size)
+            yield from self._worker.sampler.batches_of(
+                torch.from_numpy(order), self._algorithm.batch_size or len(order)
+            )
             left -= len(order)
 
 

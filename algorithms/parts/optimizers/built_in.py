@@ -14,7 +14,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import KW_ONLY, dataclass
-from typing import Any
+from typing import Annotated, Any
 
 import torch
 from torch import nn
@@ -25,7 +25,7 @@ from algorithms.parts.optimizers.bound import BoundOptimizer
 from algorithms.parts.optimizers.parameter_groups import check_group, torch_groups
 from algorithms.parts.optimizers.scheduled_rate import ScheduledRate
 from harness.errors import require
-from harness.rules import BelowOne, Component, NonNegative, Positive, optional
+from harness.rules import BelowOne, Component, NonNegative, Positive, Within, optional
 from harness.state.parameters import Slot
 
 
@@ -119,11 +119,12 @@ class Momentum(Optimizer):
     """SGD with momentum.
 
     Args:
-        momentum: the momentum factor, mu.
+        momentum: the momentum factor, mu. A negative one can offset the momentum that asynchrony adds (Mitliagkas et
+            al., arXiv:1605.09774).
         nesterov: whether to use Nesterov momentum.
     """
 
-    momentum: BelowOne
+    momentum: Annotated[float, Within(-1, 1, "()")]
     nesterov: bool
 
     def __post_init__(self) -> None:
@@ -133,8 +134,13 @@ class Momentum(Optimizer):
 
     @override
     def over(self, parameters: Sequence[nn.Parameter], learning_rate: float) -> torch.optim.Optimizer:
+        # Torch's constructor refuses a negative momentum. Its step computes one, and takes it from a parameter group.
+        given: list[Any] = list(parameters)
+        if self.momentum < 0:
+            groups = given if isinstance(given[0], dict) else [{"params": given}]
+            given = [{"momentum": self.momentum} | group for group in groups]
         return torch.optim.SGD(
-            parameters, learning_rate, self.momentum, weight_decay=self.weight_decay, nesterov=self.nesterov
+            given, learning_rate, max(self.momentum, 0.0), weight_decay=self.weight_decay, nesterov=self.nesterov
         )
 
 

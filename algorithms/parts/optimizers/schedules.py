@@ -7,6 +7,7 @@
     ramp         grows linearly from warmup_start to 1 in the first warmup_epochs (Goyal et al., arXiv:1706.02677, 2.2)
     constant     1
     step_decay   decay^floor(e / every) (Goyal et al., section 5.1: 0.1 every 30 epochs)
+    inverse_time (1 + e / offset_epochs)^-power: 1/t (Robbins and Monro 1951), or 1/sqrt(t) with a power of 0.5
     cosine       f + (1 - f) (1 + cos(pi e / E)) / 2 (Loshchilov and Hutter, ICLR 2017, equation 5, without restarts)
     linear       falls in a line from 1 at the end of the warm-up to f
     wsd          stays 1, and falls to f in the last part of the run (Hu et al., arXiv:2404.06395)
@@ -105,6 +106,26 @@ class StepDecay(Schedule):
     @override
     def shape(self, epochs: float, total_epochs: float) -> float:
         return self.decay ** math.floor(epochs / self.every)
+
+
+@dataclass(frozen=True)
+class InverseTime(Schedule):
+    """A learning rate that falls as a power of the time.
+
+    Args:
+        offset_epochs: the epochs that are added to the time, so that the factor begins at 1.
+        power: 1 for a rate that falls as 1/t, and 0.5 for 1/sqrt(t).
+
+    >>> [InverseTime(0.0, 0.1, offset_epochs=2.0, power=1.0).factor(epochs, 9.0) for epochs in (0, 2, 6)]
+    [1.0, 0.5, 0.25]
+    """
+
+    offset_epochs: Positive
+    power: Positive
+
+    @override
+    def shape(self, epochs: float, total_epochs: float) -> float:
+        return (1 + epochs / self.offset_epochs) ** -self.power
 
 
 @dataclass(frozen=True)

@@ -42,7 +42,8 @@ def execute(hardware: "Simulated", program: Program, progress: Callable[[int], N
 
     others = {rank: device(each) for rank, each in hardware.compute_from_rank.items()}
     saving = replace(attempt.settings, bytes_per_s=attempt.settings.bytes_per_s / ratio)
-    player = Player(profile, algorithm.batch_size, _MATMULS * len(large) * algorithm.known_settings.accumulate)
+    batch_size = algorithm.count_batch_samples(program.problem)
+    player = Player(profile, batch_size, _MATMULS * len(large) * algorithm.known_settings.accumulate)
     if algorithm.synchronous:
         player.steps_before = attempt.start.updates if attempt.start else 0
     execution = replace(hardware, compute=device(hardware.compute), compute_from_rank=others).followed(

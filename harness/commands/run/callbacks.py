@@ -1,6 +1,7 @@
 """Hydra callbacks that print the error of a failed run, and the comparison at the end of a sweep."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -11,6 +12,7 @@ from hydra.types import RunMode
 from omegaconf import DictConfig, OmegaConf, open_dict
 
 from harness.settings.arguments import is_override, of_hydra
+from harness.settings.folder_names import list_named_settings
 from harness.settings.mistakes import MISTAKES, say, sentence
 from harness.settings.varied import parsed, varying
 
@@ -32,6 +34,14 @@ class Report(Callback):
         self, directory: str | None = None, varies: Sequence[str] = (), width: int = 0, number: int | None = None
     ) -> None:
         """Accept the settings that each job of a sweep reads from the configuration, in its own process."""
+
+    def on_run_start(self, config: DictConfig, **kwargs: Any) -> None:
+        """Give a folder that is named by settings the values that the run will use."""
+        if list_named_settings(config, "hydra.run.dir"):
+            from harness.runner.building.folder_name import name_folder_  # noqa: PLC0415 - slow imports, unlike --help
+
+            with suppress(Exception):  # the run builds the same components, and reports the error
+                name_folder_(config, "hydra.run.dir")
 
     def on_job_end(self, config: DictConfig, job_return: JobReturn, **kwargs: Any) -> None:
         """Print the error of a failed run, after the worker's own traceback. Jobs of a sweep write it to their log."""

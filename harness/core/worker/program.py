@@ -133,7 +133,7 @@ class Program:
     def pass_size(self) -> int:
         """The number of samples in a micro-batch, or in a batch if there is no gradient accumulation."""
         known = self.algorithm.known_settings
-        samples = min(self.algorithm.batch_size, self.problem.num_samples)
+        samples = min(self.algorithm.count_batch_samples(self.problem), self.problem.num_samples)
         return max(1, -(-samples // (known.accumulate * known.micro_batches)))
 
     def layout(self, num_ranks: int) -> str:

@@ -42,7 +42,7 @@ class Sampler:
         self.epoch = self.position = 0
         self._reader = Reader(place, program, self._indices)
         batches = program.preflight.batches_of_update(program.workers(place.num_workers), program.algorithm.synchronous)
-        self.step_samples = (program.algorithm.batch_size or program.problem.num_samples) * batches
+        self.step_samples = program.algorithm.count_batch_samples(program.problem) * batches
         self._data = program.data
         self._stream = None
         self._sees_values = not program.problem.is_fake

@@ -54,7 +54,7 @@ class Tracked:
         self._num_ranks = place.num_workers - program.data.servers()
         workers = program.workers(place.num_workers)
         batches = program.preflight.batches_of_update(workers, program.algorithm.synchronous)
-        self.step_samples = (program.algorithm.batch_size or program.problem.num_samples) * batches
+        self.step_samples = program.algorithm.count_batch_samples(program.problem) * batches
         self.objects: dict[str, Any] = {}
         self.streams: dict[str, Any] = {}
         self.runtime: dict[str, Any] = {}

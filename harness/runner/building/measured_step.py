@@ -289,7 +289,7 @@ def _strip_run(setup: Setup, scaling: Scaling) -> Setup:
 
 def _count_samples(setup: Setup) -> int:
     """Return the samples in one batch of every worker."""
-    return (setup.algorithm.batch_size or setup.problem.num_samples) * setup.preflight.batch_of(0, setup.num_workers)[1]
+    return setup.algorithm.count_batch_samples(setup.problem) * setup.preflight.batch_of(0, setup.num_workers)[1]
 
 
 def _predict_step(setup: Setup, factor: float) -> float:

@@ -2,6 +2,9 @@
 
 The workers' batches add up to a global batch, and the recipe gives its learning rate and epochs. Workers that each
 update one model with stale gradients share that rate. Workers that split one batch get the sum of their usual batches.
+
+Each default depends on the options and on the global batch, and never on whether another setting was typed. Only what
+an algorithm declares counts, so that algorithms with the same steps, and users' copies, get the same defaults.
 """
 
 import math
@@ -14,9 +17,12 @@ from omegaconf import DictConfig, OmegaConf, open_dict
 from algorithms.base import Preflight
 from algorithms.parts.federation.clients import WithClients
 from algorithms.parts.optimizers.built_in import Optimizer, PlainSGD
+from algorithms.parts.replica.outer import OuterAlgorithm
+from algorithms.parts.step.gradient import GradientAlgorithm
 from harness.errors import UserError
 from harness.problems.recipe import Recipe
-from harness.runner.building.suiting import BATCH, EPOCHS, RATE, SGD_RATE
+from harness.runner.building.stable_rate import find_stable_rate
+from harness.runner.building.suiting import BATCH, BATCH_RATE, EPOCHS, RATE, get_problem_entry
 from harness.runner.checks import apply_checks
 from harness.runner.checks.sizes import check_ranks
 from harness.runner.checks.workers import fit_workers_to_layers
@@ -29,28 +35,32 @@ OPTIMIZER = "algorithm.optimizer"
 MICRO_BATCHES = "algorithm.micro_batches"
 LOCAL_EPOCHS = "algorithm.local_epochs"
 SMALLEST_BLOCK = "algorithm.min_block_parameters"
-_BATCH_RATE = f"${{{SGD_RATE}}}"
 _SAMPLE_RATE = "${problem.learning_rate}"
 _PROBLEMS_BATCH = "${problem.minibatch_size}"
+_UNSTABLE = "larger steps are not stable on this data"
 _MICRO_BATCHES_PER_WORKER = 2  # smaller micro-batches cost more than their shorter bubble saves
 _SMALLEST_BLOCK = 100_000  # FSDP's hooks take milliseconds for each block, and gathering such a one saves 0.4 MB
 
 
 def follow_recipe_(defaults: Defaults, setup: Setup) -> Setup:
     """Replace the defaults of the optimizer, batch, learning rate and budget, and return the setup that has them."""
-    recipe = get_recipe(setup)
-    if recipe is None or not defaults.may_change or setup.algorithm.compared_with == "nothing":
+    if not defaults.may_change or setup.algorithm.compared_with == "nothing":
         return setup
-    usual = setup.problem.minibatch_size
-    is_native = setup.algorithm.releases_gil(setup.problem)
-    if is_native and (setup.hardware.runs_kernels or not setup.hardware.has_gpus):
-        return _choose_epochs_(defaults, setup, recipe, usual)
-    setup = _choose_optimizer_(defaults, setup)
-    setup = _choose_blocks_(defaults, setup)
-    setup, num_batches = _choose_batch_(defaults, setup, recipe)
-    batch = setup.algorithm.batch_size or setup.problem.num_samples
-    setup = _choose_rate_(defaults, setup, recipe, batch, num_batches)
-    return _choose_epochs_(defaults, setup, recipe, batch * num_batches)
+    tuned = get_recipe(setup)
+    recipe = tuned or _read_untuned_recipe(defaults, setup)
+    if recipe is None:
+        return _limit_rate_(defaults, setup)
+    if _keeps_single_samples(setup):
+        return _choose_epochs_(defaults, setup, recipe, setup.problem.minibatch_size)
+    setup = _choose_minibatch_(defaults, setup, recipe)
+    if tuned:
+        setup = _choose_optimizer_(defaults, setup)
+        setup = _choose_layout_(defaults, setup, tuned)
+    elif setup.algorithm.splits_model and not (recipe.exponent or _has_default_epochs(defaults, setup)):
+        return setup  # nothing follows the global batch, and counting its parts takes a dry run
+    global_batch = _count_global_batch(setup)
+    setup = _choose_rate_(defaults, setup, recipe, global_batch)
+    return _choose_epochs_(defaults, setup, recipe, global_batch)
 
 
 def get_recipe(setup: Setup) -> Recipe | None:
@@ -62,6 +72,25 @@ def get_recipe(setup: Setup) -> Recipe | None:
 def build_recipe_optimizer(setup: Setup) -> Optimizer:
     """Return the optimizer of a run's recipe."""
     return build(_read_optimizer(setup), "problem.recipe.optimizer")
+
+
+def _read_untuned_recipe(defaults: Defaults, setup: Setup) -> Recipe | None:
+    """Return the recipe that conf/suited.yaml has for the problem, or None."""
+    scaling = get_problem_entry(defaults).get("recipe")
+    return Recipe("sgd", setup.problem.minibatch_learning_rate, **scaling, is_sharp=True) if scaling else None
+
+
+def _keeps_single_samples(setup: Setup) -> bool:
+    """Return whether the algorithm has a native kernel here. Settings such as weight decay may yet rule it out."""
+    algorithm = setup.algorithm
+    if algorithm.batch_size != 1 or (setup.hardware.has_gpus and not setup.hardware.runs_kernels):
+        return False
+    if isinstance(algorithm, GradientAlgorithm):
+        algorithm = replace(algorithm, max_grad_norm=None, autocast=None)
+    if type(getattr(algorithm, "optimizer", None)) is PlainSGD:
+        plain: dict[str, Any] = {"optimizer": PlainSGD(0.0)}
+        algorithm = replace(algorithm, **plain)
+    return algorithm.releases_gil(setup.problem)
 
 
 def _read_optimizer(setup: Setup) -> DictConfig:
@@ -93,80 +122,122 @@ def _choose_optimizer_(defaults: Defaults, setup: Setup) -> Setup:
     return replace(setup, algorithm=replace(algorithm, **changed))
 
 
-def _choose_blocks_(defaults: Defaults, setup: Setup) -> Setup:
-    """Gather small blocks together, unless the user has chosen how single blocks are gathered."""
-    if not all(map(defaults.has, (SMALLEST_BLOCK, "algorithm.reshard_after_forward", "algorithm.prefetch"))):
+def _choose_minibatch_(defaults: Defaults, setup: Setup, recipe: Recipe) -> Setup:
+    """Give minibatches, and the problem's rate for them, to an algorithm whose file asks for single samples."""
+    if setup.algorithm.takes != "rows":
         return setup
-    return _replace_setting_(defaults, setup, SMALLEST_BLOCK, _SMALLEST_BLOCK, "smaller blocks are slow to gather")
-
-
-def _choose_batch_(defaults: Defaults, setup: Setup, recipe: Recipe) -> tuple[Setup, int]:
-    """Return the setup with its batch, and the number of different batches that its workers train on at a time."""
-    algorithm = setup.algorithm
-    usual = setup.problem.minibatch_size
-    is_default = defaults.has(BATCH) or written(defaults.config, BATCH) == _PROBLEMS_BATCH
-    if is_default and algorithm.batch_size == 1 and algorithm.takes == "rows":
+    if setup.algorithm.batch_size == 1 and defaults.has(BATCH):
+        usual = setup.problem.minibatch_size
         setup = _replace_setting_(defaults, setup, BATCH, usual, "single samples have no native kernel here")
-    if isinstance(algorithm, WithClients):
-        if defaults.has(LOCAL_EPOCHS):
-            setup = _replace_setting_(defaults, setup, LOCAL_EPOCHS, 1, "the problem needs only a few epochs")
-        return setup, algorithm.clients_per_update
-    if algorithm.takes == "own":
-        return setup, 1
-    if not algorithm.splits_model:
-        return setup, setup.num_workers
-    num_workers, num_batches = _count_batches(setup)
+    suits_sample_rate = setup.algorithm.batch_size == 1 and recipe.optimizer == "sgd"
+    if not suits_sample_rate and written(defaults.config, RATE) == _SAMPLE_RATE:
+        setup = _replace_setting_(defaults, setup, RATE, BATCH_RATE, "that is the problem's rate for minibatches")
+    return setup
+
+
+def _choose_layout_(defaults: Defaults, setup: Setup, recipe: Recipe) -> Setup:
+    """Choose the settings that make a step fast: its blocks, its micro-batches and a batch that workers share."""
+    if defaults.has(SMALLEST_BLOCK):
+        setup = _replace_setting_(defaults, setup, SMALLEST_BLOCK, _SMALLEST_BLOCK, "smaller blocks are slow to gather")
+    if isinstance(setup.algorithm, WithClients) and defaults.has(LOCAL_EPOCHS):
+        setup = _replace_setting_(defaults, setup, LOCAL_EPOCHS, 1, "the problem needs only a few epochs")
+    if not setup.algorithm.splits_model:
+        return setup
+    usual = setup.problem.minibatch_size
+    num_workers, preflight = find_layout(setup)
+    num_batches = preflight.batch_of(0, num_workers)[1]
     sharing = num_workers // num_batches
-    has_micro_batches = algorithm.known_settings.micro_batches > 1
-    parts = _MICRO_BATCHES_PER_WORKER * sharing if has_micro_batches and sharing > 1 else 1
-    if is_default and sharing > 1:
+    has_stages = any(axis.name == "pipeline" and axis.size > 1 for axis in preflight.axes)
+    parts = _MICRO_BATCHES_PER_WORKER * sharing if has_stages and hasattr(setup.algorithm, "micro_batches") else 1
+    if sharing > 1 and (defaults.has(BATCH) or written(defaults.config, BATCH) == _PROBLEMS_BATCH):
         # Each micro-batch is a usual batch, while the global batch is at most twice the critical one.
         count = max(sharing, min(parts, int(2 * recipe.critical_batch / usual / num_batches)))
         setup = _replace_setting_(defaults, setup, BATCH, usual * count, f"{sharing} workers share a batch")
-    if has_micro_batches and defaults.has(MICRO_BATCHES):
+    if defaults.has(MICRO_BATCHES):
         parts = min(parts, setup.algorithm.batch_size)
         setup = _replace_setting_(defaults, setup, MICRO_BATCHES, parts, "smaller micro-batches compute more slowly")
-    return setup, num_batches
+    return setup
 
 
-def _count_batches(setup: Setup) -> tuple[int, int]:
-    """Return the workers that split a model, and their different batches. The checks report a layout that fails."""
+def find_layout(setup: Setup) -> tuple[int, Preflight]:
+    """Return the number of workers that the checks will leave, and their axes. The checks report a failure."""
     preflight = Preflight()
     with suppress(UserError):
         setup, _ = apply_checks(setup, [check_ranks, fit_workers_to_layers])
         preflight = setup.preflight
-    return setup.num_workers, preflight.batch_of(0, setup.num_workers)[1]
+    return setup.num_workers, preflight
 
 
-def _choose_rate_(defaults: Defaults, setup: Setup, recipe: Recipe, batch: int, num_batches: int) -> Setup:
+def _count_global_batch(setup: Setup) -> int:
+    """Return the samples that all workers together train one model on at a time."""
+    algorithm = setup.algorithm
+    batch = algorithm.count_batch_samples(setup.problem)
+    if isinstance(algorithm, WithClients):
+        return batch * algorithm.clients_per_update
+    if algorithm.takes == "own":
+        return batch
+    if algorithm.splits_model:
+        num_workers, preflight = find_layout(setup)
+        return batch * preflight.batch_of(0, num_workers)[1]
+    if isinstance(algorithm, OuterAlgorithm):
+        with suppress(UserError):
+            return max(1, algorithm.num_replicas(setup.num_workers)) * algorithm.step_samples(setup.num_workers)
+    return batch * setup.num_workers
+
+
+def _choose_rate_(defaults: Defaults, setup: Setup, recipe: Recipe, global_batch: int) -> Setup:
     """Scale a rate that is the problem's own. A rate in the algorithm's file is meant for that algorithm."""
     algorithm = setup.algorithm
-    optimizer = algorithm.known_settings.optimizer or PlainSGD(0.0)
-    scaled = [_BATCH_RATE] if algorithm.takes == "samples" else [_BATCH_RATE, _SAMPLE_RATE]
-    if written(defaults.config, RATE) not in scaled:
+    kind = type(algorithm.known_settings.optimizer or PlainSGD(0.0))
+    if written(defaults.config, RATE) != BATCH_RATE:
         return setup
-    if type(optimizer) is type(build_recipe_optimizer(setup)):
+    if kind is (type(build_recipe_optimizer(setup)) if get_recipe(setup) else PlainSGD):
         rate = recipe.learning_rate
         exponent = recipe.exponent
-    elif type(optimizer) is PlainSGD:
+    elif kind is PlainSGD:
         rate = setup.problem.minibatch_learning_rate
         exponent = 1.0
     else:
         return setup
-    if algorithm.known_settings.linear_scaling:
-        num_batches = 1
-    steps = recipe.compare_steps(batch * num_batches, setup.problem.minibatch_size)
-    reason = f"the problem's recipe gives it for a global batch of {batch * num_batches}"
-    if num_batches > 1 and not (algorithm.synchronous or algorithm.decentralised or isinstance(algorithm, WithClients)):
-        steps /= num_batches
-        reason += f", in {num_batches} stale updates"
-    return _replace_setting_(defaults, setup, RATE, float(f"{rate * steps**exponent:.3g}"), reason)
+    batch = algorithm.batch_size if algorithm.known_settings.linear_scaling else global_batch
+    reason = f"the problem's recipe gives it for a global batch of {batch}"
+    rate *= recipe.compare_steps(batch, setup.problem.minibatch_size) ** exponent
+    stable = find_stable_rate(defaults, setup.problem) if kind is PlainSGD else math.inf
+    if stable < rate:
+        rate = stable
+        reason = _UNSTABLE
+    updates = _count_stale_updates(setup)
+    if updates > 1:
+        rate /= updates**exponent
+        reason += f", in {updates} stale updates"
+    is_exact = rate == algorithm.learning_rate or rate == round(rate)
+    return _replace_setting_(defaults, setup, RATE, rate if is_exact else float(f"{rate:.3g}"), reason)
+
+
+def _limit_rate_(defaults: Defaults, setup: Setup) -> Setup:
+    """Keep SGD stable on a problem without a recipe."""
+    is_sgd = type(setup.algorithm.known_settings.optimizer) is PlainSGD
+    if is_sgd and written(defaults.config, RATE) == BATCH_RATE:
+        stable = find_stable_rate(defaults, setup.problem)
+        if stable < setup.algorithm.learning_rate:
+            return _replace_setting_(defaults, setup, RATE, float(f"{stable:.3g}"), _UNSTABLE)
+    return setup
+
+
+def _count_stale_updates(setup: Setup) -> int:
+    with suppress(UserError):  # the checks report a layout that fails
+        return setup.algorithm.count_stale_updates(1 if setup.algorithm.takes == "own" else setup.num_workers)
+    return 1
+
+
+def _has_default_epochs(defaults: Defaults, setup: Setup) -> bool:
+    return defaults.has(EPOCHS) and bool(setup.settings.budget.epochs)
 
 
 def _choose_epochs_(defaults: Defaults, setup: Setup, recipe: Recipe, global_batch: int) -> Setup:
-    budget = setup.settings.budget
-    if not (defaults.has(EPOCHS) and budget.epochs):
+    if not _has_default_epochs(defaults, setup):
         return setup
+    budget = setup.settings.budget
     usual = setup.problem.minibatch_size
     growth = max(1.0, global_batch / usual / recipe.compare_steps(global_batch, usual))
     epochs = math.ceil(round(10 * recipe.epochs * growth * len(setup.algorithm.seeds(0)), 6)) / 10
@@ -176,4 +247,5 @@ def _choose_epochs_(defaults: Defaults, setup: Setup, recipe: Recipe, global_bat
 
 def _replace_setting_(defaults: Defaults, setup: Setup, key: str, value: Any, reason: str) -> Setup:
     defaults.replace_(key, value, reason)
-    return replace(setup, algorithm=replace(setup.algorithm, **{key.removeprefix("algorithm."): value}))
+    changed = {key.removeprefix("algorithm."): OmegaConf.select(defaults.config, key)}
+    return replace(setup, algorithm=replace(setup.algorithm, **changed))

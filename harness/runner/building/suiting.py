@@ -4,8 +4,6 @@ No default gives way in a configuration from `hydra.compose`, which does not say
 """
 
 import inspect
-import math
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -15,7 +13,7 @@ import torch
 
 from algorithms.base import Algorithm
 from algorithms.parts.federation.clients import WithClients
-from algorithms.parts.optimizers.built_in import Optimizer, PlainSGD
+from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.torch_optimizers import TorchOptimizer, optimizer_class
 from hardware.base import Hardware
 from harness.core.contract import interleaving
@@ -33,8 +31,7 @@ BATCH = "algorithm.batch_size"
 CLIENTS = "algorithm.num_clients"
 EPOCHS = "budget.epochs"
 SGD_RATE = "problem.minibatch_learning_rate"
-# These settings of a problem do not change which learning rates suit it.
-_NEUTRAL = ("dtype", "seed", "target_loss", "learning_rate")
+BATCH_RATE = f"${{{SGD_RATE}}}"  # how an algorithm's file asks for the problem's rate
 
 
 def suit_options_(defaults: Defaults) -> None:
@@ -42,28 +39,22 @@ def suit_options_(defaults: Defaults) -> None:
     choices = defaults.choices
     for clash in (each for each in table()["clashes"] if choices.get("algorithm") in each["algorithms"]):
         if not any(choices.get(group) in options for group, options in clash.get("unless", {}).items()):
-            _replace_all_(defaults, clash["values"], clash["reason"])
-    _replace_measured_(defaults, "algorithms", "that suits the algorithm on this problem")
+            _replace_each_(defaults, clash["values"], clash["reason"])
+    values = get_problem_entry(defaults).get("algorithms", {}).get(choices.get("algorithm"), {})
+    if values and not defaults.has_usual_optimizer():  # the rates were measured with the usual one
+        values = {key: value for key, value in values.items() if not key.endswith(".learning_rate")}
+    _replace_each_(defaults, values, "that suits the algorithm on this problem")
 
 
-def suit_training_(defaults: Defaults, algorithm: Algorithm, hardware: Hardware, workers: Callable[[], int]) -> None:
-    """Replace the default batch size, learning rate and budget by those that suit the optimizer and the hardware.
-
-    Args:
-        workers: returns the number of workers. It is called only if needed, since it may look for devices.
-    """
+def suit_training_(defaults: Defaults, algorithm: Algorithm, hardware: Hardware) -> None:
+    """Give a federation its workers, and an optimizer other than plain SGD its default learning rate."""
     if isinstance(algorithm, WithClients) and algorithm.wanted_workers and _is_simulated_cluster(hardware):
         _add_workers_for_clients_(defaults, algorithm.wanted_workers, hardware)
-    name = defaults.choices.get("algorithm")
     optimizer = algorithm.known_settings.optimizer
-    if name in _get_entry(defaults).get("on_gpus", ()) and hardware.has_gpus and not hardware.runs_kernels:
-        _replace_measured_(defaults, "on_gpus", "GPUs run no native kernel for single samples")
-    is_combining = any(name in names for names in table()["workers"].values())
-    if (is_combining or name in _get_entry(defaults).get("epochs", ())) and _get_valid_entry(defaults):
-        _suit_steps_(defaults, algorithm, workers() if is_combining else 1)
-    if optimizer is not None and RATE not in defaults.notes:
+    is_default = defaults.has(RATE) or (defaults.may_change and written(defaults.config, RATE) == BATCH_RATE)
+    if optimizer is not None and is_default and not defaults.is_chosen(SGD_RATE):
         rate = _choose_learning_rate(defaults, algorithm, optimizer)
-        if rate is not None and defaults.has(RATE):
+        if rate is not None:
             defaults.replace_(RATE, rate, "that suits the optimizer")
 
 
@@ -102,34 +93,10 @@ def _add_workers_for_clients_(defaults: Defaults, sampled: int, hardware: Hardwa
     defaults.notes[WORKERS] = f"{WORKERS}={sampled}, so that the sampled clients work side by side; {choice}"
 
 
-def _suit_steps_(defaults: Defaults, algorithm: Algorithm, num_workers: int) -> None:
-    """Choose the batch size, plain SGD's learning rate and the epochs on a problem for which they were measured."""
-    if not defaults.has(RATE):
-        return
-    entry = _get_entry(defaults)
-    config = defaults.config
-    name = defaults.choices["algorithm"]
-    usual = config.problem.minibatch_size
-    has_default_batch = defaults.has(BATCH)
-    if "largest_batch" in entry and not algorithm.known_settings.linear_scaling:
-        if has_default_batch:
-            size = min(entry["largest_batch"], usual * max(1, entry["global_batch"] // (usual * num_workers)))
-            defaults.replace_(BATCH, size, "larger batches hide the fixed cost of a step")
-        if isinstance(algorithm.known_settings.optimizer, PlainSGD):
-            total = min(entry["global_batch"], max(usual, num_workers * config.algorithm.batch_size))
-            shares = num_workers if name in table()["workers"]["adding"] else 1
-            defaults.replace_(RATE, algorithm.learning_rate * total / usual / shares, "that suits the global batch")
-    is_usual = has_default_batch and not any(map(defaults.is_chosen, ("target.loss", "target.value")))
-    if is_usual and defaults.has(EPOCHS) and config.budget.epochs:
-        factor = max(1, num_workers * config.algorithm.batch_size / entry["global_batch"])
-        epochs = float(math.ceil(factor * entry.get("epochs", {}).get(name, config.budget.epochs)))
-        defaults.replace_(EPOCHS, epochs, "that suffices for the target")
-
-
 def _choose_learning_rate(defaults: Defaults, algorithm: Algorithm, optimizer: Optimizer) -> float | None:
     """Return the rate for an optimizer other than plain SGD; None if the default suits it."""
     name = type(optimizer).__name__
-    if rate := _get_valid_entry(defaults).get("learning_rate", {}).get(name):
+    if rate := get_problem_entry(defaults).get("learning_rate", {}).get(name):
         return rate
     highest = (
         _find_default_rate(optimizer) if isinstance(optimizer, TorchOptimizer) else table()["learning_rate"].get(name)
@@ -147,7 +114,7 @@ def _find_default_rate(optimizer: TorchOptimizer) -> float | None:
 
 def _follows_problem(defaults: Defaults) -> bool:
     """Return whether the algorithm takes the problem's rate for SGD, and no user has chosen that rate."""
-    if written(defaults.config, RATE) != f"${{{SGD_RATE}}}" or defaults.is_chosen(SGD_RATE):
+    if written(defaults.config, RATE) != BATCH_RATE:
         return False
     # A user's own problem may inherit the rate from any of our files for the same class.
     rate = written(defaults.config, SGD_RATE)
@@ -158,31 +125,12 @@ def _follows_problem(defaults: Defaults) -> bool:
     )
 
 
-def _get_entry(defaults: Defaults) -> dict[str, Any]:
-    return table()["measured"].get(defaults.choices.get("problem"), {})
+def get_problem_entry(defaults: Defaults) -> dict[str, Any]:
+    """Return what conf/suited.yaml says of the run's problem, whatever settings the problem has."""
+    return table()["problems"].get(defaults.choices.get("problem"), {})
 
 
-def _get_valid_entry(defaults: Defaults) -> dict[str, Any]:
-    """Return the table's entry for the problem; {} if there is none, or if its data or model are not the default."""
-    option = defaults.choices.get("problem")
-    if option not in table()["measured"] or defaults.is_chosen(SGD_RATE):
-        return {}
-    usual = plain(CONF / "problem" / f"{option}.yaml")
-    keys = (key for key in usual if key not in _NEUTRAL)
-    is_usual = all(written(defaults.config, f"problem.{key}") == usual[key] for key in keys)
-    return table()["measured"][option] if is_usual else {}
-
-
-def _replace_measured_(defaults: Defaults, section: str, reason: str) -> None:
-    values = _get_entry(defaults).get(section, {}).get(defaults.choices.get("algorithm"))
-    if values and _get_valid_entry(defaults):
-        if not defaults.has_usual_optimizer():  # the rates were measured with the usual one
-            values = {key: value for key, value in values.items() if not key.endswith(".learning_rate")}
-        _replace_all_(defaults, values, reason)
-
-
-def _replace_all_(defaults: Defaults, values: dict[str, Any], reason: str) -> None:
-    """Replace settings that belong together, unless the user has chosen one of them."""
-    if all(map(defaults.has, values)):
-        for key, value in values.items():
+def _replace_each_(defaults: Defaults, values: dict[str, Any], reason: str) -> None:
+    for key, value in values.items():
+        if defaults.has(key):
             defaults.replace_(key, value, reason)

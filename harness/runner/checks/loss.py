@@ -15,7 +15,7 @@ def check_loss(setup: Setup) -> list[str]:
     algorithm = setup.algorithm
     terms = setup.problem.loss_terms
     known = setup.algorithm.known_settings
-    batch_size = algorithm.batch_size or setup.problem.num_samples
+    batch_size = algorithm.count_batch_samples(setup.problem)
     ranks = _count_averaging_ranks(setup)
     passes = min(batch_size, known.accumulate * known.micro_batches)
     if ranks * passes == 1:

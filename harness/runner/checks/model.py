@@ -31,7 +31,7 @@ def check_model(setup: Setup) -> list[str]:
         return [] if problem.kernel or algorithm.compared_with == "nothing" else check_loss(setup)
     rule = "must be null with problem.dtype=float64, which torch.autocast leaves as it is"
     require(algorithm.autocast is None or problem.dtype != "float64", "algorithm.autocast", rule, algorithm.autocast)
-    batch_size = algorithm.batch_size or problem.num_samples
+    batch_size = algorithm.count_batch_samples(problem)
     notes = notes_of_passes(algorithm.accumulate, batch_size)
     if problem.is_fake or algorithm.releases_gil(problem):
         return notes + check_sparse_tables(setup)

@@ -43,5 +43,5 @@ def summarize_timed_as(setup: Setup, summary: Summary) -> Summary:
     found: Summary = {"timed_as/problem": setup.choices["timed_as"], "timed_as/note": describe_sources(setup)}
     if rate := summary.get("perf/samples_per_s"):
         batches = setup.preflight.batch_of(0, setup.num_workers)[1]
-        found["timed_as/step_s"] = setup.algorithm.batch_size * batches / rate
+        found["timed_as/step_s"] = setup.algorithm.count_batch_samples(setup.problem) * batches / rate
     return found

@@ -79,7 +79,6 @@ def test_fsdp_gathers_small_blocks_together_with_the_same_result():
     apart = execution(*run, "algorithm.min_block_parameters=1")
     torch.testing.assert_close(together.observations[-1].parameters, apart.observations[-1].parameters)
     assert together.observations[-1].time_s < apart.observations[-1].time_s / 2
-    assert setup(*run, "algorithm.reshard_after_forward=false").algorithm.min_block_parameters == 0
 
 
 @dataclass(frozen=True)

@@ -39,28 +39,34 @@ def typed(*overrides, config_dir=None):
 @pytest.mark.parametrize(
     ("overrides", "rate", "epochs"),
     [
-        (["algorithm=ddp", "hardware.num_workers=1"], 512, 10),
-        (["algorithm=gossip", "hardware.num_workers=4"], 1024, 10),
+        (["algorithm=ddp", "hardware.num_workers=1"], 128, 10),
+        (["algorithm=gossip", "hardware.num_workers=4"], 512, 10),
         (["algorithm=ddp", "hardware.num_workers=32"], 1024, 40),
         (["algorithm=parameter_server"], 128, 10),
+        (["algorithm=parameter_server", "algorithm/inner=all_reduce", "algorithm.inner.num_workers=4"], 512, 10),
+        (["algorithm=parameter_server", "algorithm.consistency=backup_workers"], 1024, 10),
+        (["algorithm=elastic_averaging"], 1024, 10),
         (["algorithm=ddp", ADAMW], 0.3, 10),
-        (["algorithm=ddp", ADAMW, FEW], 4e-3, 10),
+        (["algorithm=ddp", ADAMW, FEW], 0.3, 10),
         (["algorithm=ddp", ADAMW, "problem=huggingface", "problem.path=a.txt"], 1e-4, 10),
         (["algorithm=ddp", "algorithm/optimizer=torch", "problem=cnn"], 0.01, 10),
-        (["algorithm=ddp", FEW], 128, 10),
+        (["algorithm=ddp", FEW], 1024, 10),
+        (["algorithm=ddp", "problem.l2=1e-12"], 1024, 10),
+        (["algorithm=ddp", "problem.l2=0.01"], 25, 10),
         (["algorithm=ddp", "algorithm.linear_scaling=true"], 128, 10),
         (["algorithm=ddp", "algorithm.batch_size=128"], 256, 10),
-        (["algorithm=ddp", "hardware.num_workers=32", "algorithm.learning_rate=128"], 128, 10),
+        (["algorithm=ddp", "hardware.num_workers=32", "algorithm.learning_rate=128"], 128, 40),
         (["algorithm=ddp", "hardware.num_workers=32", "budget.epochs=10"], 1024, 10),
         (["algorithm=ddp", "hardware.num_workers=32", "budget.steps=5"], 1024, None),
         (["algorithm=ddp", ADAMW, "problem.minibatch_learning_rate=128"], 128, 10),
-        (["algorithm=hogwild", DIGITS], 0.15, 10),
+        (["algorithm=hogwild", DIGITS], 0.15, 20),
         (["algorithm=hogwild", DIGITS, "algorithm.batch_size=1"], 0.1, 10),
-        (["algorithm=hogwild", DIGITS, "problem.learning_rate=0.01"], 0.01, 10),
+        (["algorithm=hogwild", DIGITS, "algorithm.batch_size=1", "problem.learning_rate=0.01"], 0.01, 10),
+        (["algorithm=hogwild", "hardware=sim_cpu", "algorithm.optimizer.weight_decay=1e-12"], 0.25, 10),
         (["algorithm=ddp", "hardware.num_workers=1", "problem.minibatch_size=512"], 128, 10),
         (["algorithm=pipeline", "problem.target_loss=0.05"], 0.15, 10),
-        (["algorithm=federated", ADAMW], 0.3, 10),
-        (["algorithm=ensemble", ADAMW], 0.3, 10),
+        (["algorithm=federated", ADAMW], 0.3, 12.5),
+        (["algorithm=ensemble", ADAMW], 0.3, 40),
     ],
 )
 def test_only_a_default_learning_rate_and_budget_give_way(overrides, rate, epochs):
@@ -123,7 +129,7 @@ def test_the_default_rate_of_logistic_regression_gives_way_to_the_curvature_of_o
     dense = torch.zeros(len(rows), 200)
     dense[torch.repeat_interleave(rows.indptr.diff()), rows.indices.long()] = rows.values
     curvature = float(torch.linalg.eigvalsh(dense.T @ dense / len(rows) / 4)[-1])
-    assert 1 / curvature < setup.algorithm.learning_rate <= 2 / curvature < 128
+    assert setup.algorithm.learning_rate == pytest.approx(3 / curvature, rel=0.01)  # it is rounded to three digits
     assert typed(*chosen, "algorithm.learning_rate=128")[0].algorithm.learning_rate == 128
 
 
@@ -138,7 +144,7 @@ def test_defaults_that_follow_the_workers_leave_an_algorithm_one_name_and_one_li
     for num_workers in (1, 2, 16):
         setup, config = typed("algorithm=gossip", f"hardware.num_workers={num_workers}")
         manifests.append(manifest(describe_run(setup, OmegaConf.to_container(config, resolve=True), None), []))
-    assert [each["config"]["algorithm"]["learning_rate"] for each in manifests] == [512, 1024, 1024]
+    assert [each["config"]["algorithm"]["learning_rate"] for each in manifests] == [128, 256, 1024]
     assert all(each["name"].startswith("sim-gossip-") for each in manifests)
     assert len({frozenset(settings(each, "algorithm").items()) for each in manifests}) == 1
 
@@ -232,8 +238,7 @@ def test_the_remaining_jobs_of_a_sweep_have_the_defaults_that_it_began_with(is_e
 
 
 def test_the_table_names_only_options_that_exist():
-    named = {*table()["problem"], *(name for names in table()["workers"].values() for name in names)} - {"any"}
+    named = {*table()["problem"]} - {"any"}
     named |= {name for clash in table()["clashes"] for name in clash["algorithms"]}
-    for entry in table()["measured"].values():
-        named |= {*entry.get("algorithms", ()), *entry.get("epochs", ()), *entry.get("on_gpus", ())}
+    named |= {name for entry in table()["problems"].values() for name in entry.get("algorithms", ())}
     assert named <= {path.stem for path in (CONF / "algorithm").glob("*.yaml")}

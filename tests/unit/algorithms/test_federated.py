@@ -93,6 +93,15 @@ def test_two_rounds_match_a_reference_of_fedavg():
     torch.testing.assert_close(final(*chosen, "hardware=sim_ethernet"), common, **EXACT)
 
 
+def test_fedsgd_of_unequal_clients_is_gradient_descent():
+    chosen = [*SQUARES, *ALL, "algorithm.num_clients=7", "algorithm.batch_size=0", "budget.epochs=3"]  # 240 / 7
+    problem = setup(*SHORT, *chosen).problem
+    weights = torch.zeros(4, dtype=torch.float64)
+    for _ in range(3):
+        weights = weights - 0.1 * problem.matrix.T @ (problem.matrix @ weights - problem.labels) / 240
+    torch.testing.assert_close(final(*chosen, "hardware=sim_ethernet"), weights, **EXACT)
+
+
 def test_federated_training_spends_its_budget_with_a_thousand_clients():
     done = run(*MLP, "algorithm.num_clients=1000", "budget.epochs=0.5", "hardware=sim_ethernet")
     assert done.observations[-1].samples == round(0.5 * setup(*MLP).problem.num_samples)

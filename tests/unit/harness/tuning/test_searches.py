@@ -74,6 +74,20 @@ def test_the_batch_size_with_the_least_time_is_found(start):
     assert dict(found.others)[BATCH] == 32  # the minimum of (1 + 20 / B) (1 + B / 50)
 
 
+@pytest.mark.parametrize(("name", "start", "best"), [("momentum", 0.9, 0.975), ("beta2", 0.999, 0.992)])
+def test_the_distance_of_a_momentum_from_1_is_searched(name, start, best):
+    key = f"algorithm.optimizer.{name}"
+
+    def run(trial):
+        (result,) = machine()([trial])
+        ratio = (1 - dict(trial.settings)[key]) / (1 - best)
+        return replace(result, time_s=result.time_s * max(ratio, 1 / ratio))
+
+    found = driven(tuned(question(0.1, (key, start))), lambda trials: [*map(run, trials)])
+    assert dict(found.others)[key] == best
+    assert all(0 < value < 1 for ((_, value),) in found.tried)
+
+
 def test_a_search_for_the_batch_size_takes_few_trials_and_loses_little_to_the_full_grid():
     log, losses = [], []
     for limit in (1 + number / 20 for number in range(20)):

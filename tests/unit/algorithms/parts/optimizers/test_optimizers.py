@@ -23,6 +23,21 @@ TORCH = {
 }
 
 
+class NegativeMomentum:
+    """v <- -0.5 v + g, and w <- w - STEP v, in plain arithmetic, since torch.optim.SGD refuses this."""
+
+    def __init__(self, parameters):
+        self.velocities = {parameter: torch.zeros_like(parameter) for parameter in parameters}
+
+    def step(self):
+        for parameter, velocity in self.velocities.items():
+            parameter.data -= STEP * velocity.mul_(-0.5).add_(parameter.grad)
+
+    def zero_grad(self):
+        for parameter in self.velocities:
+            parameter.grad = None
+
+
 def last(*overrides):
     done = execution(*MLP, f"algorithm.learning_rate={STEP}", *overrides)
     assert done.failure is None
@@ -34,7 +49,7 @@ def by_torch(optimizer):
     run = setup(*MLP, "algorithm=sgd")
     program = make_program(run)
     model = run.problem.build_model(torch.device("cpu"), 0)
-    steps = TORCH[optimizer](model.parameters())
+    steps = optimizer(model.parameters())
     rows = run.data.sequence(run.data.share(run.problem.num_samples, program.budget_samples, 0, (0,)), 2000, 0)
     for start in range(0, program.budget_samples, BATCH):
         run.problem.loss(model, rows[start : min(start + BATCH, program.budget_samples)]).backward()
@@ -49,7 +64,15 @@ def test_flat_optimizer_matches_torch_optim(optimizer):
     mine = last(
         "algorithm=sgd", f"algorithm.batch_size={BATCH}", "hardware=sim_cpu", f"algorithm/optimizer={optimizer}"
     )
-    torch.testing.assert_close(mine, by_torch(optimizer), rtol=1e-12, atol=1e-14)
+    torch.testing.assert_close(mine, by_torch(TORCH[optimizer]), rtol=1e-12, atol=1e-14)
+
+
+@pytest.mark.slow(except_for=["parameter_server"])
+@pytest.mark.parametrize("algorithm", ["parameter_server", "ddp", "zero1", "fsdp", "hogwild"])
+def test_negative_momentum_matches_plain_arithmetic(algorithm):
+    chosen = [f"algorithm={algorithm}", f"algorithm.batch_size={BATCH}", "hardware=sim_cpu", "hardware.num_workers=1"]
+    mine = last(*chosen, "algorithm/optimizer=momentum", "algorithm.optimizer.momentum=-0.5")
+    torch.testing.assert_close(mine, by_torch(NegativeMomentum), rtol=1e-12, atol=1e-14)
 
 
 @pytest.mark.parametrize("optimizer", ["momentum", "adamw"])

@@ -7,7 +7,7 @@ import pytest
 import torch
 from composed import execution, setup
 
-from algorithms.parts.optimizers.schedules import Cosine, StepDecay
+from algorithms.parts.optimizers.schedules import Cosine, InverseTime, StepDecay
 from harness.errors import UserError
 
 CONVEX = ["problem=least_squares", "problem.samples=200", "problem.features=5", "problem.condition=4.0"]
@@ -29,6 +29,11 @@ def last(*overrides):
         (
             StepDecay(4.0, 0.2, decay=1.0, every=1.0),
             lambda o: torch.optim.lr_scheduler.LinearLR(o, start_factor=0.2, total_iters=4),
+        ),
+        (InverseTime(0.0, 0.1, 1.0, power=1.0), lambda o: torch.optim.lr_scheduler.LambdaLR(o, lambda t: 1 / (t + 1))),
+        (
+            InverseTime(0.0, 0.1, offset_epochs=4.0, power=0.5),
+            lambda o: torch.optim.lr_scheduler.LambdaLR(o, lambda t: 2 / (t + 4) ** 0.5),
         ),
     ],
 )

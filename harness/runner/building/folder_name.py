@@ -1,0 +1,37 @@
+"""Gives a folder that is named by settings the values that its run will use."""
+
+from copy import deepcopy
+from typing import Any
+
+from omegaconf import DictConfig, OmegaConf
+
+from harness.runner.building.components import build_unscaled_setup
+from harness.runner.building.recipe import find_layout
+from harness.runner.settings import WORKERS
+from harness.settings.folder_names import fill_in_settings_, list_named_settings
+from harness.settings.invocation import make_current, restored
+
+
+def name_folder_(config: DictConfig, folder: str) -> None:
+    """Write the run's values into the setting `folder`. A copy of the run is built, if the name refers to a setting.
+
+    Args:
+        config: the configuration of one run, with Hydra's own section.
+
+    Raises:
+        UserError: if the run cannot be built.
+    """
+    if not list_named_settings(config, folder):
+        return
+    built = deepcopy(config)
+    fill_in_settings_(built, folder, lambda key: "unknown")
+    with restored():
+        make_current(built)
+        setup = build_unscaled_setup(built)
+
+        def find_value(key: str) -> Any:
+            if key == WORKERS:
+                return find_layout(setup)[0]
+            return OmegaConf.select(built, key, default=f"${{{key}}}")  # Hydra reports a setting that does not exist
+
+        fill_in_settings_(config, folder, find_value)

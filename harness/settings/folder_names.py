@@ -1,0 +1,42 @@
+"""Finds the settings by which a user names a folder, as in `hydra.run.dir='lr${algorithm.learning_rate}'`.
+
+Hydra names the folder before the run begins, and so before any default has given way.
+"""
+
+import re
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from omegaconf import DictConfig, OmegaConf, read_write
+
+from harness.errors import UserError
+from harness.settings.defaults import written
+from harness.settings.invocation import Invocation
+
+_REFERENCE = re.compile(r"\$\{((?:algorithm|budget|hardware|problem)\.[\w.]+)\}")
+
+
+def list_named_settings(config: DictConfig, folder: str) -> list[str]:
+    """Return the settings that may give way, and that the setting `folder` refers to."""
+    return _REFERENCE.findall(str(written(config, folder)))
+
+
+def fill_in_settings_(config: DictConfig, folder: str, find_value: Callable[[str], Any]) -> None:
+    """Replace those settings in the setting `folder` by values. Its other interpolations stay."""
+    name = _REFERENCE.sub(lambda found: str(find_value(found[1])), written(config, folder))
+    with read_write(config.hydra):
+        OmegaConf.update(config, folder, name)
+
+
+def check_job_folder(invocation: Invocation, notes: Mapping[str, str]) -> None:
+    """Refuse a job whose folder was named by a default that has since given way.
+
+    Args:
+        notes: the settings that were replaced; see `Defaults`.
+    """
+    if invocation.config is None or not invocation.is_job:
+        return
+    for folder in ("hydra.sweep.dir", "hydra.sweep.subdir"):
+        for key in filter(notes.get, list_named_settings(invocation.config, folder)):
+            fix = f"give {key} a value, or leave it out of the name"
+            raise UserError(f"{folder} has ${{{key}}}, whose default is known only after the folder is made: {fix}")
