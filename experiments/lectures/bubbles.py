@@ -5,51 +5,9 @@ al., NeurIPS 2019). Very small micro-batches take longer in proportion to their 
 operator has a fixed cost.
 """
 
-from collections.abc import Sequence
-
-import plotly.graph_objects as go
-
-from experiments.lectures.lecture import Lecture, Row, by, clock
-from harness.compare.plots.lines import Line, lines
-from harness.compare.plots.panels import side_by_side
-from harness.compare.plots.style import BLUE, GREY, Axis
+from experiments.lectures.lecture import Lecture
 
 COUNT = "algorithm.micro_batches"
-
-
-def draw(rows: Sequence[Row]) -> go.Figure:
-    """Return the fraction of time in which workers do not compute, and the throughput, over the micro-batches."""
-    computing, bubble = by(rows, COUNT, "perf/compute_frac"), by(rows, COUNT, "pipeline/bubble_frac")
-    pace = by(rows, COUNT, "perf/samples_per_s")
-    x = Axis("micro-batches of a batch", log=True, ticks=[*computing])
-    waits = [
-        Line([*bubble], [*bubble.values()], "bubble in closed form", GREY, "dot"),
-        Line([*computing], [1 - each for each in computing.values()], "not computing", BLUE, marks="filled"),
-    ]
-    return side_by_side(
-        lines(waits, x, Axis("share of time", limits=(0, 1)), f"{rows[0]['run/num_workers']} stages wait"),
-        lines(
-            [Line([*pace], [*pace.values()], colour=BLUE, marks="filled")],
-            x,
-            Axis(f"samples a {clock(rows)}second"),
-            "Throughput",
-        ),
-    )
-
-
-def lesson(rows: Sequence[Row]) -> str:
-    """Return a sentence with the best number of micro-batches and its speedup."""
-    pace, computing = by(rows, COUNT, "perf/samples_per_s"), by(rows, COUNT, "perf/compute_frac")
-    best, fewest = max(pace, key=pace.__getitem__), min(pace)
-    count = f"{fewest} micro-batch{'es' * (fewest > 1)}"
-    few = f"With {count} workers do not compute in {1 - computing[fewest]:.0%} of the time"
-    if best == fewest:
-        return f"{few}{', and no other number is faster' * (len(pace) > 1)}."
-    return (
-        f"{few}; with {best}, the fastest, in {1 - computing[best]:.0%}, and are {pace[best] / pace[fewest]:.2g} "
-        "times as fast."
-    )
-
 
 LECTURE = Lecture(
     machine=(
@@ -70,6 +28,4 @@ LECTURE = Lecture(
         "budget.observations=1",
         "target.loss=null",
     ),
-    draw=draw,
-    lesson=lesson,
 )

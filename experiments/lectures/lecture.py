@@ -12,6 +12,9 @@ from typing import Any
 import plotly.graph_objects as go
 from hydra.core.override_parser.overrides_parser import OverridesParser
 
+from harness.compare.answer import headlines
+from harness.compare.plots.catalogue import draw_plots, list_plots, overview
+from harness.compare.ranking import TARGET, Table, tables
 from harness.compare.runs import Run, read_runs
 from harness.environment.system import allowed_cpus
 from harness.errors import UserError
@@ -21,21 +24,38 @@ COMMON = ("tracking=files", "baseline=none")
 Row = Mapping[str, Any]
 
 
+def draw_panels(rows: Sequence[Row]) -> go.Figure:
+    """Return the first panels of the sweep's report as one figure."""
+    table = _rank_rows(rows)
+    needless = () if table.key == TARGET else ("speedup", "statistical_efficiency")  # nothing is to be learned
+    plots = [plot for plot in list_plots(table) if plot.is_panel and plot.setting and plot.quantity not in needless]
+    return overview({plot.name: figure for plot, figure in draw_plots(table, plots)})
+
+
+def conclude_sweep(rows: Sequence[Row]) -> str:
+    """Return the sentences with which the sweep's report begins."""
+    return next(headlines(_rank_rows(rows)))[1]
+
+
+def _rank_rows(rows: Sequence[Row]) -> Table:
+    return tables(read_runs(row["run/directory"] for row in rows)[0])[0]
+
+
 @dataclass(frozen=True)
 class Lecture:
-    """A sweep with a picture.
+    """A sweep with a picture and a sentence. By default they are those that any sweep gets.
 
     Args:
         machine: the hardware and its settings, in the form of run.py. A `hardware=...` of the user replaces them.
         sweep: all other settings; commas separate the values that are compared.
-        draw: draws the rows of all runs.
+        draw: draws the rows of all runs, if the lecture needs another picture, such as one with a paper's formula.
         lesson: returns a sentence about what the picture shows.
     """
 
     machine: Sequence[str]
     sweep: Sequence[str]
-    draw: Callable[[Sequence[Row]], go.Figure]
-    lesson: Callable[[Sequence[Row]], str]
+    draw: Callable[[Sequence[Row]], go.Figure] = draw_panels
+    lesson: Callable[[Sequence[Row]], str] = conclude_sweep
 
     def arguments(self, settings: Sequence[str]) -> list[str]:
         """Return the command line of the sweep, with the user's settings last, since the last value counts."""
@@ -52,7 +72,7 @@ class Lecture:
         """Return what the picture shows, how many runs it lacks, and over which settings it takes means."""
         own = OverridesParser.create().parse_overrides([*self.machine, *self.sweep])
         compared = {"seed", *(each.key_or_group for each in own if each.is_sweep_override())}
-        joined = [name for name in rows[0]["varied"] if name not in compared]
+        joined = [name for name in rows[0]["varied"] if name not in compared and self.lesson is not conclude_sweep]
         missed = sum(row.get("target/reached") is False for row in rows)
         return " ".join(
             [
@@ -84,7 +104,13 @@ def _row(run: Run) -> Row:
     algorithm, hardware, problem = run.manifest["tags"][:3]
     choices = {"algorithm": algorithm, "hardware": hardware, "problem": problem}
     varied = {"varied": run.manifest.get("varied", {})}
-    return {**dict(_settings(run.manifest["config"])), **choices, **varied, **run.summary}
+    return {
+        **dict(_settings(run.manifest["config"])),
+        **choices,
+        **varied,
+        **run.summary,
+        "run/directory": run.directory,
+    }
 
 
 def _settings(config: Mapping[str, Any], path: str = "") -> Iterable[tuple[str, Any]]:

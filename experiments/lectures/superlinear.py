@@ -8,10 +8,16 @@ from collections.abc import Sequence
 
 import plotly.graph_objects as go
 
-from experiments.lectures.amdahl import speedups
-from experiments.lectures.lecture import Lecture, Row, clock
+from experiments.lectures.lecture import Lecture, Row, by, clock
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.style import BLUE, GREY, Axis
+
+
+def speedups(rows: Sequence[Row]) -> dict[int, float]:
+    """Return the throughput by number of workers, relative to one worker or to the fewest."""
+    pace = dict(sorted(by(rows, "run/num_workers", "perf/samples_per_s").items()))
+    fewest = min(pace)
+    return {workers: rate / pace[fewest] * fewest for workers, rate in pace.items()}
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:

@@ -1,23 +1,32 @@
-"""The first lines of a comparison: which run was fastest, by how much, and whether the simulator was right."""
+"""The first lines of a comparison: its conclusion or its fastest run, and whether the simulator was right."""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from statistics import median
 
 from harness.compare.baselines import Baseline
+from harness.compare.conclusion import conclude
 from harness.compare.decisions import Winner, choices, find_faster_baseline, winner
 from harness.compare.errors import TOLERANCE
+from harness.compare.labels import find_shared_settings
 from harness.compare.machines import ANOTHER, name_true_twin
 from harness.compare.partners import described
-from harness.compare.quantities import quantity, tokens_per_s
-from harness.compare.ranking import RANKED_BY, SCRIPT_STEP, TARGET, Line, Row, Table
+from harness.compare.ranking import RANKED_BY, SCRIPT_STEP, STEP, TARGET, Line, Row, Table
 from harness.compare.references import ID
-from harness.compare.sentences import counted, deciding_sentence, factor, lead_phrase, rough_sentence
+from harness.compare.sentences import (
+    blank_details,
+    counted,
+    deciding_sentence,
+    describe_rate,
+    describe_time,
+    factor,
+    lead_phrase,
+    rough_sentence,
+)
 from harness.compare.targets import TEST_SUBSET
 from harness.compare.undecided import Undecided, undecided
 from harness.records.accuracy import signed
 from harness.target import LOSS
-from harness.terminal.summary import seconds, written
 
 KINDS = ("real", "simulated")
 COMMANDS = 3  # the most commands per clock among the caveats; the notes below the tables list the others
@@ -25,21 +34,24 @@ COMMANDS = 3  # the most commands per clock among the caveats; the notes below t
 
 def answer(table: Table) -> Iterator[tuple[str, str]]:
     """Yield the main conclusions of a comparison and then their caveats, as pairs of a label and a sentence."""
-    yield from headlines(table)
+    found = [*headlines(table)]
+    yield from found
+    yield from (each for kind in KINDS for each in _name_fastest(table, kind) if each not in found)
     yield from caveats(table)
 
 
 def headlines(table: Table) -> Iterator[tuple[str, str]]:
-    """Yield at most five lines: the fastest row and the baseline of each clock, and the verdict on the simulator."""
-    step = " step" if table.key == SCRIPT_STEP and not table.unit else ""  # more workers may do more in a step
+    """Yield the result and the baseline of each clock, and the verdict on the simulator.
+
+    The result is the conclusion of a sweep over a number, and otherwise the fastest row.
+    """
+    # The line about the fastest row says whether the errors of predicted steps could undo its lead.
+    is_predicted = table.key == STEP or any(line.cell.values("predicted/error_basis") for line in table.lines)
     for kind in KINDS:
-        if table.key and (lines := table.on(kind)):
-            races = undecided(lines)
-            won = find_faster_baseline(table, kind)
-            if won and all(race.stopped_s >= won.first.reach.time_s for race in races):
-                yield f"fastest {kind}", _describe_winning_baseline(won)
-            else:
-                yield f"fastest {kind}{step}", _open_race(races) if races else _fastest(table, kind)
+        if conclusion := conclude(table, kind):
+            yield "conclusion", conclusion
+        if is_predicted or not conclusion:
+            yield from _name_fastest(table, kind)
     yield from ((f"{each.cell.kind} baseline", _baseline(table, each)) for each in table.baselines)
     if verdict := "; ".join(filter(None, (_accuracy(table), _choice(table)))):
         yield "simulator", verdict
@@ -52,6 +64,7 @@ def caveats(table: Table) -> Iterator[tuple[str, str]]:
     notes = (run.summary.get("measured/note") for line in table.lines for run in line.cell.runs)
     yield from (("scaled by", note) for note in dict.fromkeys(notes) if note)
     found = {
+        "in all rows": ", ".join(find_shared_settings([row.name for row in table.rows])),
         "timed as": table.lines[0].cell.runs[0].summary.get("timed_as/note", ""),
         "not held": _describe_lost_targets(table),
         "test samples": _describe_test_subset(table),
@@ -65,6 +78,30 @@ def caveats(table: Table) -> Iterator[tuple[str, str]]:
     yield from ((label, sentence) for label, sentence in found.items() if sentence)
 
 
+def list_warnings(table: Table) -> Iterator[tuple[str, str]]:
+    """Yield the warnings that runs have recorded. Those that differ only in numbers and commands count as one."""
+    found: dict[str, list[tuple[Line, str]]] = {}
+    for line in table.lines:
+        for text in line.cell.values("run/warning")[:1]:
+            found.setdefault(blank_details(str(text)), []).append((line, str(text)))
+    for (line, text), *others in found.values():
+        more = f" and {counted(len(others), 'other row')}" if others else ""
+        yield "warning", f"{described(line.cell)}{more}: {text}"
+
+
+def _name_fastest(table: Table, kind: str) -> Iterator[tuple[str, str]]:
+    """Yield the line about the fastest row of a clock, if the table has rows on it."""
+    if not table.key or not (lines := table.on(kind)):
+        return
+    races = undecided(lines)
+    won = find_faster_baseline(table, kind)
+    if won and all(race.stopped_s >= won.first.reach.time_s for race in races):
+        yield f"fastest {kind}", _describe_winning_baseline(won)
+    else:
+        step = " step" if table.key == SCRIPT_STEP and not table.unit else ""  # more workers may do more in a step
+        yield f"fastest {kind}{step}", _open_race(races) if races else _fastest(table, kind)
+
+
 def _fastest(table: Table, kind: str) -> str:
     lines = table.on(kind)
     first = lines[0]
@@ -73,7 +110,8 @@ def _fastest(table: Table, kind: str) -> str:
         name = "a loss of" if table.target.metric == LOSS else table.target.metric
         closest = "" if last is None else f"; {described(first.cell)} came closest, with {name} {last:.3g}"
         return f"no run {'held' if any(line.lost for line in lines) else 'reached'} the target{closest}"
-    sentence = f"{described(first.cell)}, {_rate(first, table.unit) if table.unit else f'in {_time(first)}'}"
+    result = f"at {describe_rate(first, table.unit)}" if table.unit else f"in {describe_time(first)}"
+    sentence = f"{described(first.cell)}, {result}"
     if first.cell.is_disturbed:
         sentence += " (disturbed)"
     if first.lost:
@@ -88,10 +126,10 @@ def _fastest(table: Table, kind: str) -> str:
 
 
 def _describe_winning_baseline(won: Winner) -> str:
-    lead = f"{lead_phrase(won)}, which reached the target in {_time(won.second)}"
+    lead = f"{lead_phrase(won)}, which reached the target in {describe_time(won.second)}"
     if won.second.lost:
         lead = f"the next, {described(won.second.cell)}, did not hold the target"
-    return f"the sequential baseline, in {_time(won.first)}: {lead}"
+    return f"the sequential baseline, in {describe_time(won.first)}: {lead}"
 
 
 def _describe_lost_targets(table: Table) -> str:
@@ -110,22 +148,9 @@ def _describe_test_subset(table: Table) -> str:
 
 def _open_race(races: Sequence[Undecided]) -> str:
     leader = races[0].leader
-    reached = f"{described(leader.cell)} reached the target in {_time(leader)}"
+    reached = f"{described(leader.cell)} reached the target in {describe_time(leader)}"
     reached += f" ({leader.reached})" if leader.reached else ""
     return f"undecided: {reached}, but {counted(len(races), 'row')} stopped earlier"
-
-
-def _time(line: Line) -> str:
-    assert line.time is not None
-    return ("about " if line.is_rough else "") + seconds(line.time.value, dict(line.cell.runs[0].summary))
-
-
-def _rate(line: Line, unit: str) -> str:
-    tokens = quantity(line.cell, tokens_per_s)
-    rate = f"{written(tokens.value)} tokens" if tokens else f"{written(line.rate or 0.0)} {unit}"
-    second = "virtual second" if line.cell.runs[0].clock == "virtual" else "second"
-    condition = " if each rank adds a batch to a step (--scaling weak)" if unit == "batches" else ""
-    return f"at {rate} a {second}{condition}"
 
 
 def _speedup(line: Line) -> str:
@@ -141,7 +166,7 @@ def _baseline(table: Table, baseline: Baseline) -> str:
     cell = baseline.cell
     sentence = f"{cell.algorithm} on {cell.hardware}"
     if table.key == TARGET:
-        sentence += f", in {_time(line)}" if line.time else ", which missed the target"
+        sentence += f", in {describe_time(line)}" if line.time else ", which missed the target"
         sentence += f" ({line.reached})" if line.reached else ""
         sentence += " (not held)" if line.lost else ""
     best = f"only the best of the {baseline.tried} sequential settings tried"

@@ -111,4 +111,5 @@ def _lead(first: Line, second: Line) -> Interval | None:
 
 def _for_equal_work(line: Line) -> dict[int, list[float]]:
     times = by_seed(line.cell, partial(value, key=line.key))
-    return {seed: [time_s / line.work for time_s in each] for seed, each in times.items()}
+    # Repetitions of a simulation are equal, and say nothing about the spread.
+    return {seed: [time_s / line.work for time_s in dict.fromkeys(each)] for seed, each in times.items()}

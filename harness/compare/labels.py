@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from harness.records.canonical import update_class_name
 from harness.target import LOSS, Target
 
 COLUMNS = {  # maps a table column to the config groups whose settings it shows
@@ -15,6 +16,7 @@ SCHEDULE = ("checkpoint.every_epochs", "checkpoint.every_s", "faults.times_s", "
 MEASURED = ("step_s", "settings", "run", "collectives")
 SCALED = ("hardware.compute_factor", "hardware.protocol.timings")  # a baseline records these results of `measured`
 SHORT = 24  # the most characters of a label that a figure shows in full
+LONG = 48  # the same for a table
 HOST = ("cpu", "cores_usable")  # keys of the manifest that distinguish real machines
 UNSET = ""  # the value of a setting that labels do not show
 
@@ -54,6 +56,11 @@ def settings(manifest: Mapping[str, Any], column: str) -> dict[str, Any]:
         devices = {device["name"] for device in manifest.get("facts", {}).get("devices", [])}
         found["host.gpu"] = " and ".join(sorted(devices))
     return found
+
+
+def list_settings(manifest: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings of all columns, by dotted name."""
+    return {name: value for column in COLUMNS for name, value in settings(manifest, column).items()}
 
 
 def goal(config: Mapping[str, Any]) -> dict[str, Any]:
@@ -150,10 +157,39 @@ def shortened(label: str, labels: Iterable[str]) -> str:
     >>> [shortened(label, labels) for label in labels]
     ['ddp(batch_size=8)', 'ddp(batch_size=4)', 'fsdp(checkpointing=True)']
     """
+    return shorten_labels([label, *labels])[label]
+
+
+def shorten_labels(labels: Iterable[str]) -> dict[str, str]:
+    """Return the result of `shortened` for each of some labels."""
+    options: dict[str, dict[str, list[str]]] = {}
+    for label in labels:
+        option, own = _parsed(label)
+        options.setdefault(option, {})[label] = own
+    found = {}
+    for option, kin in options.items():
+        shared = set.intersection(*map(set, kin.values())) if any(len(label) > SHORT for label in kin) else set()
+        found |= {label: labelled(option, *(each for each in own if each not in shared)) for label, own in kin.items()}
+    return found
+
+
+def find_shared_settings(labels: Sequence[str]) -> list[str]:
+    """Return the settings that several labels all have, if one of the labels is too long for a table.
+
+    >>> labels = [f"pipeline(learning_rate=0.01,pipeline_schedule=gpipe,micro_batches={count})" for count in (1, 2)]
+    >>> find_shared_settings(labels)
+    ['learning_rate=0.01', 'pipeline_schedule=gpipe']
+    """
+    if len(set(labels)) < 2 or max(map(len, labels)) <= LONG:
+        return []
+    first, *others = (_parsed(label)[1] for label in labels)
+    return [setting for setting in first if all(setting in each for each in others)]
+
+
+def drop_settings(label: str, dropped: Sequence[str]) -> str:
+    """Return a label without some of its settings."""
     option, own = _parsed(label)
-    kin = [each for each in labels if _parsed(each)[0] == option]
-    needed = [setting for setting in own if not all(setting in _parsed(each)[1] for each in kin)]
-    return labelled(option, *needed) if any(len(each) > SHORT for each in (label, *kin)) else label
+    return labelled(option, *(setting for setting in own if setting not in dropped)) if dropped else label
 
 
 def _parsed(label: str) -> tuple[str, list[str]]:
@@ -163,14 +199,18 @@ def _parsed(label: str) -> tuple[str, list[str]]:
 
 def _dotted(path: str, value: Any) -> Iterator[tuple[str, Any]]:
     """Yield every setting by dotted name. A mapping with numeric keys, such as the stragglers, is one setting."""
-    if isinstance(value, Mapping) and value and not all(str(key).isdigit() for key in value):
+    if isinstance(value, dict) and value and not all(str(key).isdigit() for key in value):
         for key, item in value.items():
             yield from _dotted(f"{path}.{key}", item)
-    elif not path.endswith("._target_") and path != "hardware.num_workers":
+    elif path.endswith("._target_"):
+        owner = path.removesuffix("._target_")
+        if owner not in COLUMNS:  # two options, such as two graphs for gossip, may differ in nothing but their class
+            yield owner, update_class_name(str(value)).rpartition(".")[2]
+    elif path != "hardware.num_workers":
         yield path, _hashable(value)
 
 
 def _hashable(value: Any) -> Any:
-    if isinstance(value, Mapping):
-        return str(dict(value))
+    if isinstance(value, dict):
+        return str(value)
     return tuple(map(_hashable, value)) if isinstance(value, list) else value

@@ -4,6 +4,7 @@ Keys that do not apply are absent. The suffixes `_low` and `_high` mark the ends
 
     problem, algorithm, num_workers, target   which row it is
     global_batch                              the samples of one update
+    algorithm.*, hardware.*, budget.*         the swept numbers, and the defaults that differ between rows
     ranked_by                                 a key of `summary.json`, `samples_per_s` or `batches_per_s`
     simulated_algorithm                       the simulated twin's name, if it has the same settings under another
     *_error, *_spread, *_verdict              the simulator's error in each quantity of `quantities.py`
@@ -30,10 +31,12 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any
 
+from harness.compare.labels import UNSET, list_settings
 from harness.compare.quantities import global_batch, quantity, tokens_per_s
 from harness.compare.ranking import TARGET, Line, Row, Table, tables
 from harness.compare.runs import Run
 from harness.compare.statistics import Interval
+from harness.compare.swept import WORKERS, find_sweeps, find_unnamed_settings
 from harness.compare.undecided import Undecided, undecided
 from harness.errors import UserError
 from harness.records.canonical import to_json
@@ -50,7 +53,8 @@ def records(runs: Sequence[Run], metrics: Sequence[str] = ()) -> list[Record]:
     found = []
     for table in tables(runs, metrics):
         races = [race for kind in ("real", "simulated") for race in undecided(table.on(kind))]
-        found += [_record(table, row, races) for row in table.rows]
+        settings = _list_differences(table)
+        found += [_record(table, row, races) | settings[id(row.lines[0].cell)] for row in table.rows]
     return found
 
 
@@ -99,6 +103,16 @@ def read_records(path: Path) -> list[Record]:
     found = json.loads(path.read_text(encoding="utf-8"))
     if not isinstance(found, list) or not all(isinstance(each, dict) and "algorithm" in each for each in found):
         raise ValueError("it holds no list of rows")
+    return found
+
+
+def _list_differences(table: Table) -> dict[int, Record]:
+    """Return the swept numbers of each cell, and the other settings that its name does not show, by the cell's id."""
+    found = find_unnamed_settings(table)
+    swept = [each.setting for each in find_sweeps(table) if each.is_varied and each.setting != WORKERS]
+    for cell in (line.cell for line in table.lines):
+        own = list_settings(cell.runs[0].manifest) if swept else {}
+        found[id(cell)] |= {name: own[name] for name in swept if own.get(name) not in (None, UNSET)}
     return found
 
 

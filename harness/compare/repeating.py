@@ -1,11 +1,13 @@
-"""The command that repeats recorded runs with other settings, from the command line that Hydra has kept."""
+"""The commands of recorded runs: that of their sweep, and one that repeats them with other settings."""
 
 import shlex
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from harness.compare.cells import Cell
 from harness.compare.runs import Run
+from harness.errors import UserError
 from harness.terminal.commands import typed
 
 DROPPED = ("seed", "sweep", "replay", "resume", "tracking.id")  # settings that belong to the earlier run or its sweep
@@ -27,6 +29,19 @@ def command(cell: Cell, settings: Sequence[str]) -> str:
     if folder.is_dir() and not folder.samefile("."):
         return f"(cd {shlex.quote(str(folder))} && twinclock run {words})"
     return f"{typed('run')} {words}"
+
+
+def list_sweep_commands(runs: Sequence[Run]) -> list[str]:
+    """Return the command of each sweep to which some runs belong, quoted for a shell."""
+    from harness.settings.saved_command import SavedCommand  # noqa: PLC0415 - imports Hydra
+    from harness.settings.suited import SWEEP_FILE  # noqa: PLC0415
+
+    found = []
+    for folder in dict.fromkeys(each for run in runs for each in run.directory.absolute().parents):
+        with suppress(UserError, OSError):  # a report is still useful without its command
+            if (folder / SWEEP_FILE).is_file() and (saved := SavedCommand.read(folder, SWEEP_FILE)):
+                found.append(f"twinclock run {shlex.join(saved.arguments)}")
+    return found
 
 
 def _key(argument: str) -> str:

@@ -1,13 +1,15 @@
 """The conclusions of a comparison, in sentences."""
 
+import re
 from collections.abc import Iterator, Sequence
 
 from harness.compare.decisions import Choice, Winner
 from harness.compare.partners import described, workers
-from harness.compare.ranking import Row, Table
+from harness.compare.quantities import quantity, tokens_per_s
+from harness.compare.ranking import Line, Row, Table
 from harness.compare.undecided import Undecided
 from harness.records.accuracy import signed
-from harness.terminal.summary import written
+from harness.terminal.summary import seconds, written
 
 _TIMED_STEP = "timed_as/predicted_step_s"
 _WORST = "predicted/step_error_frac_max"
@@ -21,6 +23,30 @@ def factor(value: float) -> str:
 def counted(number: int, noun: str) -> str:
     """Return a number with its noun, such as "2 runs"."""
     return f"{number} {noun}{'s' if number != 1 else ''}"
+
+
+def blank_details(warning: str) -> str:
+    """Return a warning without its numbers and its command, so that the same warning of other runs equals it.
+
+    >>> blank_details("the loss rose to 22.5; try twinclock run seed=1")
+    'the loss rose to #; try #'
+    """
+    return re.sub(r"(?<![\w.])\d[\d,]*(\.\d+)?(e[+-]?\d+)?|\b(twinclock|python) .*", "#", warning)
+
+
+def describe_time(line: Line) -> str:
+    """Return the time by which a cell is ranked, with its clock."""
+    assert line.time is not None
+    return ("about " if line.is_rough else "") + seconds(line.time.value, dict(line.cell.runs[0].summary))
+
+
+def describe_rate(line: Line, unit: str) -> str:
+    """Return a cell's tokens or `unit` per second, with its clock."""
+    tokens = quantity(line.cell, tokens_per_s)
+    rate = f"{written(tokens.value)} tokens" if tokens else f"{written(line.rate or 0.0)} {unit}"
+    second = "virtual second" if line.cell.runs[0].clock == "virtual" else "second"
+    condition = " if each rank adds a batch to a step (--scaling weak)" if unit == "batches" else ""
+    return f"{rate} a {second}{condition}"
 
 
 def winner_sentence(won: Winner) -> str:

@@ -1,5 +1,6 @@
 """Prints a comparison: the fastest runs, the simulator's errors, and the runs that could not be compared."""
 
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from statistics import fmean
 
@@ -12,6 +13,7 @@ from harness.compare.answer import COMMANDS, KINDS, caveats, headlines
 from harness.compare.baselines import LIMIT
 from harness.compare.decisions import choices
 from harness.compare.errors import Error
+from harness.compare.labels import drop_settings, find_shared_settings
 from harness.compare.machines import ANOTHER
 from harness.compare.partners import alone, versions
 from harness.compare.quantities import QUANTITIES, global_batch, period, quantity, tokens_per_s
@@ -19,6 +21,7 @@ from harness.compare.ranking import RANKED_BY, SCRIPT_STEP, SPEEDUPS, TARGET, Li
 from harness.compare.runs import Run, Skipped
 from harness.compare.sentences import choice_sentence, coverage_sentence, deciding_sentence
 from harness.compare.statistics import Interval
+from harness.compare.swept import find_unnamed_settings
 from harness.compare.undecided import undecided
 from harness.records.accuracy import signed
 from harness.terminal.commands import typed
@@ -170,18 +173,35 @@ def _ranking(table: Table) -> Grid:
     # A real cell with several twins is listed once.
     lines = {(id(row.twins.real), id(line.cell), line.key): (row, line) for row in table.rows for line in row.lines}
     stopped = {id(race.line.cell) for kind in KINDS for race in undecided(table.on(kind))}
+    unnamed = _format_settings(table)
     found = [
-        _line(row, line, table, unit, id(line.cell) in stopped) | _metrics(line, table.metrics)
+        _line(row, line, table, unit, id(line.cell) in stopped, unnamed[id(line.cell)]) | _metrics(line, table.metrics)
         for row, line in lines.values()
     ]
     if not any(row.error and not row.is_another_machine for row in table.rows):  # the column has only marks
         found = [{"   " if header == "error" else header: text for header, text in each.items()} for each in found]
+    shared = find_shared_settings([row.name for row in table.rows])
+    found = [each | {"algorithm": drop_settings(each["algorithm"], shared).replace(",", ", ")} for each in found]
     if len({each[BATCH] for each in found} - {""}) < 2:
         found = [each | {BATCH: ""} for each in found]
     return _grid(found)
 
 
-def _line(row: Row, line: Line, table: Table, unit: str, is_undecided: bool) -> dict[str, str]:
+def _format_settings(table: Table) -> dict[int, dict[str, str]]:
+    """Return the columns of the settings that differ between rows and are not in their names, by the cell's id."""
+    found = find_unnamed_settings(table)
+    names = sorted({name for own in found.values() for name in own})
+
+    def format_value(value: object) -> str:
+        return f"{value:.4g}" if isinstance(value, float) else str(value)
+
+    headers = {name: re.sub("[._]", "\n", name.removeprefix("algorithm."), count=1) for name in names}
+    return {cell: {headers[name]: format_value(own.get(name, "")) for name in names} for cell, own in found.items()}
+
+
+def _line(
+    row: Row, line: Line, table: Table, unit: str, is_undecided: bool, settings: dict[str, str]
+) -> dict[str, str]:
     rank = str(line.rank or "")
     is_first_clock = line.cell.kind == table.rows[0].lines[0].cell.kind
     metric = table.target.metric
@@ -189,9 +209,10 @@ def _line(row: Row, line: Line, table: Table, unit: str, is_undecided: bool) -> 
     is_another_machine = line is row.simulated and row.is_another_machine
     return {
         "#": rank if is_first_clock else "",
-        "algorithm": row.name.replace(",", ", ") if line is row.lines[0] else row.alias,
+        "algorithm": row.name if line is row.lines[0] else row.alias,
         "workers": str(line.cell.num_workers),
         BATCH: f"{batch:,}" if batch else "",
+        **settings,
         "hardware": line.cell.hardware,
         **_rates(line, table.unit),
         RANKED_BY[table.key].replace(" to ", " to\n"): _time(line, unit),

@@ -72,7 +72,8 @@ def with_uncertainty(run: Run) -> Run:
     key = "target/uncertainty_frac"
     if key not in run.summary and run.summary.get("target/time_s"):
         with suppress(UserError):  # the table can be shown without the history
-            if key in (found := run.target.summary(run.rows)):
+            found = run.target.summary([row for row in run.rows if "progress/sample" in row])
+            if key in found:
                 return run.changed(summary={**run.summary, key: found[key]})
     return run
 

@@ -45,7 +45,7 @@ def page(answers: Sequence[Answered]) -> str:
         table = rank_winners(contests)
         body.append(f"<h2>{escape(words.title_of_problem(contests))}</h2>")
         body += report.show_sentences(_headlines(own, table))
-        body += report.show_panels(draw_panels(table), drawn)
+        body += report.show_figures(draw_panels(table), drawn)
         for contest, scalings in own:
             body += _details(contest, scalings, f", {contest.setup.hardware.kind}" if len(own) > 1 else "")
         body += report.fold_figures(_own_figures(own), drawn)

@@ -1,4 +1,4 @@
-"""The four panels with which a tuning's report begins: those of a comparison, of the runs with fresh seeds."""
+"""The panels with which a tuning's report begins: those of a comparison, of the runs with fresh seeds."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -6,10 +6,11 @@ from pathlib import Path
 from harness.commands.tune.answer import Contest, Measured
 from harness.compare.baselines import Baseline, against
 from harness.compare.cells import Cell
-from harness.compare.plots.catalogue import PANELS, draw_plots
+from harness.compare.plots.catalogue import draw_plots, list_plots
 from harness.compare.ranking import SPEEDUPS, Table, rank_against
 from harness.compare.reports.export import Captioned, name_figures
 from harness.compare.runs import Run, read_run, with_readable_rows
+from harness.compare.swept import WORKERS
 
 
 def rank_winners(contests: Sequence[Contest]) -> Table | None:
@@ -22,7 +23,7 @@ def rank_winners(contests: Sequence[Contest]) -> Table | None:
 
 def draw_panels(table: Table | None) -> dict[str, Captioned]:
     """Return the panels that have data, by name."""
-    return name_figures(draw_plots(table, PANELS)) if table else {}
+    return name_figures(draw_plots(table, [each for each in list_plots(table) if each.is_panel])) if table else {}
 
 
 def _read_runs(row: Measured) -> list[Run]:
@@ -30,7 +31,11 @@ def _read_runs(row: Measured) -> list[Run]:
     found = (read_run(Path(each.record)) for each in row.winner.runs.values() if each.record)
     runs, _ = with_readable_rows([run for run in found if isinstance(run, Run)])
     varied = ",".join(each.partition("=")[0].rpartition(".")[2] + "=" + each.partition("=")[2] for each in _varied(row))
-    return [run.changed(manifest={**run.manifest, "name": run.id}, varied={"algorithm": varied}) for run in runs]
+    typed = dict(each.lstrip("+").partition("=")[::2] for each in _varied(row)) | {WORKERS: row.num_workers}
+    as_sweep = {"group": "tuning", "varied": typed}  # the tuned settings then count as following the typed ones
+    return [
+        run.changed(manifest={**run.manifest, **as_sweep, "name": run.id}, varied={"algorithm": varied}) for run in runs
+    ]
 
 
 def _varied(row: Measured) -> list[str]:

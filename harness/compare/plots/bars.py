@@ -4,15 +4,29 @@ import math
 import statistics
 import textwrap
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from dataclasses import replace
+from typing import Any, NamedTuple
 
 import plotly.graph_objects as go
 
-from harness.compare.plots.style import CHARACTER, COLOURS, INK, RED, TEMPLATE, Axis, legend_height, text, titled
+from harness.compare.plots.style import (
+    CHARACTER,
+    COLOURS,
+    GREY,
+    HEIGHT,
+    INK,
+    RED,
+    TEMPLATE,
+    Axis,
+    legend_height,
+    text,
+    titled,
+)
 
 THICKNESS = 0.7  # a bar's thickness, as a fraction of its row; 1 would leave no gap
 BAR_PIXELS = 26  # the least height of a bar with its gap that keeps names apart
 MIN_HEIGHT = 240  # the least height in pixels, however few the bars
+ROOM = 1.25  # the axis of paired bars is this many times as long as the longest, for the labels
 ONE_LINE = 20  # the number of characters of a name that fit into one line
 
 
@@ -46,6 +60,54 @@ def bars(
         traces.append(_marks([(value, rows[name]) for name, value in marks.items()], across))
     ends = {name: max(*own, means[name], (marks or {}).get(name, 0)) for name, own in values.items()}
     return _figure(traces, ends, labels, x, title)
+
+
+class Bar(NamedTuple):
+    """A bar of `paired`: its name, its clock, its length with the ends of its error bar, and the text behind it."""
+
+    name: str
+    kind: str
+    value: float
+    low: float
+    high: float
+    colour: str
+    label: str
+
+
+def paired(drawn: Sequence[Bar], x: Axis, title: str = "", baseline: float | None = None) -> go.Figure:
+    """Return a bar chart in which the real and the simulated bar of a name stand together. The latter is hatched.
+
+    Args:
+        baseline: the value at which a line crosses all bars.
+    """
+    rows = {name: row for row, name in enumerate(dict.fromkeys(bar.name for bar in drawn))}
+    kinds = sorted({bar.kind for bar in drawn})
+    width = THICKNESS / len(kinds)
+    traces = []
+    notes = []
+    for number, kind in enumerate(kinds):
+        own = [bar for bar in drawn if bar.kind == kind]
+        places = [rows[bar.name] + width * (number - (len(kinds) - 1) / 2) for bar in own]
+        pattern = {"shape": "" if kind == "real" else "/", "bgcolor": "white", "size": 6, "solidity": 0.7}
+        style: dict[str, Any] = {"width": width, "legendgroup": kind, "name": kind}
+        if any(bar.low < bar.high for bar in own):
+            reach = {"array": [bar.high - bar.value for bar in own], "arrayminus": [bar.value - bar.low for bar in own]}
+            style["error_x"] = reach | {"color": INK, "thickness": 1, "width": 2}
+        marker = {"color": [bar.colour for bar in own], "pattern": pattern}
+        hover = [f"{bar.name}, {kind}: {bar.label}" for bar in own]
+        traces.append(_bar([bar.value for bar in own], places, hover, marker=marker, **style))
+        key = {"marker": {"color": GREY, "pattern": pattern}, "name": kind, "legendgroup": kind, "showlegend": True}
+        traces.append(_bar([0], [0], [""], **key))
+        notes += [{"x": bar.high, "y": place, "text": text(bar.label)} for bar, place in zip(own, places, strict=True)]
+    if baseline is not None:
+        across = {"type": "scatter", "mode": "lines", "x": [baseline] * 2, "y": [-0.5, len(rows) - 0.5]}
+        style = {"name": "baseline", "legendgroup": "baseline", "showlegend": True, "line": {"color": INK, "width": 1}}
+        traces.append(across | style)
+    longest = max(baseline or 0, *(bar.high for bar in drawn))
+    figure = _figure(traces, dict.fromkeys(rows, 0.0), {}, replace(x, limits=(0, ROOM * longest)), title, "overlay")
+    behind = {"showarrow": False, "xanchor": "left", "xshift": 4}
+    height = max(figure.layout.height, HEIGHT, 100 + BAR_PIXELS * len(drawn))
+    return figure.update_layout(annotations=[behind | each for each in notes], height=height)
 
 
 def stacked(

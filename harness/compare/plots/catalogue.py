@@ -7,12 +7,12 @@ from typing import NamedTuple
 
 import plotly.graph_objects as go
 
-from harness.compare.plots import accuracy, causes, curves, efficiency, scaling, timelines, tradeoffs, varied
-from harness.compare.plots.lines import Line, lines, note
+from harness.compare.plots import accuracy, causes, curves, measures, scaling, timelines, tradeoffs, varied
 from harness.compare.plots.panels import in_two_columns
-from harness.compare.plots.style import Axis, mark_timed
+from harness.compare.plots.style import mark_timed
 from harness.compare.ranking import TARGET, Table
 from harness.compare.sentences import rough_sentence
+from harness.compare.swept import WORKERS, Sweep, find_sweeps
 from harness.compare.undecided import undecided
 
 
@@ -23,50 +23,65 @@ class Plot(NamedTuple):
         draw: returns the figure of a table, or None if there is no data for it.
         reading: a sentence that explains how to read the figure.
         key: the metric that the figure shows, if the user has asked for one.
-        setting: the setting against which the result is plotted, if any.
-        absent: for a panel of the overview, its title and the sentence that stands in its place if there is no data.
+        setting: the setting against which the figure plots, if any.
+        quantity: what it plots against that setting.
+        is_panel: whether the report begins with the figure. It folds the others away.
     """
 
     draw: Callable[[Table], go.Figure | None]
     reading: str
     key: str = ""
     setting: str = ""
-    absent: tuple[str, str] = ("", "")
+    quantity: str = "result"
+    is_panel: bool = False
 
     @property
     def name(self) -> str:
         """The stem of the figure's file names, such as "loss_over_time"."""
         if self.setting:
-            return "result_over_" + re.sub(r"\W+", "_", self.setting)
+            return f"{self.quantity}_over_" + re.sub(r"\W+", "_", self.setting)
         return re.sub(r"\W+", "_", self.key) + "_over_epochs" if self.key else self.draw.__name__
 
 
-PANELS = (  # every report begins with these
-    Plot(
-        efficiency.speedup_over_workers,
-        "The baseline's time to the target / the run's; bars reach from the lowest to the highest seed. "
-        "Without that time (*), it is taken at the best value that both reached.",
-        absent=("Speedup over workers", "No run has a baseline."),
+SPREAD = " Error bars reach from the lowest to the highest seed."
+QUANTITIES: dict[str, tuple[varied.Choose, str]] = {  # the first panels, each over the swept setting
+    "speedup": (
+        measures.measure_speedup,
+        "The baseline's time to the target / the run's, or without a baseline that time itself." + SPREAD,
     ),
-    Plot(
-        efficiency.statistical_efficiency_over_workers,
-        "The baseline's samples to the target / the run's: below 1, the run learns less from a sample.",
-        absent=("Statistical efficiency over workers", "No run has a baseline's curve to compare with."),
+    "throughput": (measures.measure_throughput, "How fast samples are processed, whatever is learned from them."),
+    "statistical_efficiency": (
+        measures.measure_efficiency,
+        "How much is learned from a sample: the baseline's samples to the target / the run's, or the epochs to it.",
     ),
+    "memory": (measures.measure_memory, "The memory of the worker that needs the most."),
+    "idle_time": (
+        partial(measures.measure_share, activity="idle", title="Idle time"),
+        "Workers are idle while they wait for a slower one, or for another stage of a pipeline.",
+    ),
+    "communication": (
+        partial(measures.measure_share, activity="comm", title="Communication"),
+        "Only communication that does not overlap with computing counts.",
+    ),
+    "staleness": (measures.measure_staleness, "The updates between reading the weights and applying their gradient."),
+}
+OVER_OTHERS = ("speedup", "statistical_efficiency")  # these are also drawn over the further settings of a sweep
+MARKS = {
+    "*": " With *, a seed missed the target, or the value is taken at the best loss that run and baseline reached.",
+    "!": " With !, other programs disturbed the run or its baseline.",
+}
+PLOTS = (
     Plot(
         curves.loss_over_time,
         "Means over seeds, each on its own clock; bands reach from the lowest to the highest seed. "
         "Later parts may be cut off.",
-        absent=("Loss over run time", "No run has a curve."),
+        is_panel=True,
     ),
     Plot(
         accuracy.predicted_and_measured,
         "Above the line the real run takes less time than the simulated one. Numbers are workers; ! is disturbed.",
-        absent=("Simulated against real time", "No run has a twin; hardware=cpu,sim_here runs both."),
+        is_panel=True,
     ),
-)
-PLOTS = (
-    *PANELS,
     Plot(
         curves.loss_over_epochs,
         "A curve that improves sooner learns more from the same samples, whatever time they take.",
@@ -94,37 +109,39 @@ PLOTS = (
 
 MEANS = "Means over seeds after the same number of samples; bands reach from the lowest to the highest seed."
 OVER_SETTING = (
-    "A line joins runs that differ in this setting alone; if its best point is at an end, try further values. "
-    "A cross shows how long a run lasted that missed the target."
+    "A line joins runs that differ in this setting alone; if its best point is at an end, try further values."
 )
-AT_TARGET = (
-    efficiency.speedup_over_workers,
-    curves.loss_over_time,
-    scaling.time_speedup,
-    tradeoffs.efficiency_plane,
-    tradeoffs.time_and_bytes,
-)
+AT_TARGET = (curves.loss_over_time, scaling.time_speedup, tradeoffs.efficiency_plane, tradeoffs.time_and_bytes)
+OVERVIEW = 4  # the most panels of the figure for a paper
 
 
 def drawn(table: Table) -> Iterator[tuple[Plot, go.Figure]]:
-    """Draw every plot for which a table has data, the `PANELS` first. Communication primitives have no plots."""
-    if not table.key:
-        return
-    chosen = [Plot(partial(curves.metric_over_epochs, key=key), MEANS, key) for key in table.metrics]
-    swept = [Plot(partial(varied.result_over, name=name), OVER_SETTING, setting=name) for name in varied.numbers(table)]
-    yield from draw_plots(table, (*PANELS, *swept, *PLOTS[len(PANELS) :], *chosen))
+    """Draw every plot for which a table has data, the panels first. Communication primitives have no plots."""
+    if table.key:
+        yield from draw_plots(table, list_plots(table))
+
+
+def list_plots(table: Table) -> list[Plot]:
+    """Return the plots that a table may have data for, the panels first."""
+    first, *others = sweeps = find_sweeps(table)
+    found = [_plan_plot(first, name)._replace(is_panel=True) for name in QUANTITIES]
+    found += [_plan_plot(sweep, name) for sweep in others for name in OVER_OTHERS]
+    for sweep in (each for each in sweeps if each.is_varied):
+        draw = partial(varied.draw_sweep, sweep=sweep, choose=measures.measure_result)
+        found.append(Plot(draw, OVER_SETTING, setting=sweep.setting))
+    found += [*PLOTS, *(Plot(partial(curves.metric_over_epochs, key=key), MEANS, key) for key in table.metrics)]
+    return sorted(found, key=lambda plot: not plot.is_panel)
+
+
+def _plan_plot(sweep: Sweep, quantity: str) -> Plot:
+    choose, reading = QUANTITIES[quantity]
+    setting = "workers" if sweep.setting == WORKERS else sweep.setting
+    return Plot(partial(varied.draw_sweep, sweep=sweep, choose=choose), reading, setting=setting, quantity=quantity)
 
 
 def overview(figures: Mapping[str, go.Figure]) -> go.Figure:
-    """Return the `PANELS` that have data as one figure, given a table's figures by name. If none has, each says why."""
-    panels = [figures[plot.name] for plot in PANELS if plot.name in figures]
-    return in_two_columns(*(panels or [_empty_panel(*plot.absent) for plot in PANELS]))
-
-
-def _empty_panel(title: str, reason: str) -> go.Figure:
-    figure = lines([Line((), ())], Axis(limits=(0, 1)), Axis(limits=(0, 1)), title)
-    note(figure, 0, 0.9, reason)
-    return figure.update_xaxes(visible=False).update_yaxes(visible=False)
+    """Return the first panels as one figure, given a table's figures by name in the order of `drawn`."""
+    return in_two_columns(*[*figures.values()][:OVERVIEW])
 
 
 def draw_plots(table: Table, plots: Sequence[Plot]) -> Iterator[tuple[Plot, go.Figure]]:
@@ -134,8 +151,18 @@ def draw_plots(table: Table, plots: Sequence[Plot]) -> Iterator[tuple[Plot, go.F
         if figure := plot.draw(table):
             if large := table.lines[0].cell.runs[0].timed_as:
                 mark_timed(figure, large)
-            is_affected = plot.setting or plot.draw in AT_TARGET
-            yield (plot._replace(reading=plot.reading + doubts) if is_affected else plot), figure
+            is_affected = (plot.setting and plot.quantity in ("result", "speedup")) or plot.draw in AT_TARGET
+            yield (
+                plot._replace(reading=plot.reading + _explain_marks(figure) + doubts * bool(is_affected)),
+                figure,
+            )
+
+
+def _explain_marks(figure: go.Figure) -> str:
+    """Return what the marks at a figure's points or bars mean."""
+    labels = [label for trace in figure.data for label in trace.text or ()]
+    labels += [note.text for note in figure.layout.annotations]
+    return "".join(meaning for mark, meaning in MARKS.items() if any(mark in label[-2:] for label in labels))
 
 
 def _doubts(table: Table) -> str:

@@ -19,7 +19,7 @@ from harness.compare.ranking import Table
 MOST = 16  # the most bars of a figure; more are unreadable
 POINTS = 250  # the most points of a distribution's curve
 STALENESS = "async/staleness_hist"
-SHOWN = 8  # the number of distributions that are visible at first
+SHOWN = 8  # the most distributions of a figure
 DOING = dict(
     zip(SHARES, ("computing", "communicating", "waiting for others", "other", "waiting for data"), strict=True)
 )
@@ -70,15 +70,14 @@ def update_times(table: Table) -> go.Figure | None:
     """Plot the cumulative distribution of the time per update, from means between two evaluation points."""
     chosen = Selection(table)
     times = {id(look): sorted(_update_s(look.cell)) for look in chosen.kept}
-    found = chosen.keep(lambda look: len(times[id(look)]) > 1, "fewer than two times were recorded").kept
-    first = {id(look) for look in chosen.limit(SHOWN, "lines").kept}
+    chosen.keep(lambda look: len(times[id(look)]) > 1, "fewer than two times were recorded")
     name, size = unit([each[len(each) // 2] for each in times.values() if each])
     drawn = []
-    for look in sorted(found, key=lambda look: id(look) not in first):
+    for look in chosen.limit(SHOWN, "lines").kept:
         own = times[id(look)]
         fractions = np.linspace(0, 1, min(POINTS, len(own)))
-        drawn.append(_distribution(look, np.quantile(own, fractions) / size, fractions, "after", id(look) in first))
-    x = Axis(f"time of an update ({clock(found, name)})", log=True)
+        drawn.append(_distribution(look, np.quantile(own, fractions) / size, fractions, "after"))
+    x = Axis(f"time of an update ({clock(chosen.kept, name)})", log=True)
     y = Axis("fraction of all updates", limits=(0, 1))
     return chosen.noted(lines(drawn, x, y, "How much updates vary")) if drawn else None
 
@@ -109,5 +108,5 @@ def _staleness(chosen: Selection) -> Iterator[tuple[Look, tuple[np.ndarray, np.n
         yield look, (np.arange(end), fractions[:end])
 
 
-def _distribution(look: Look, x: Numbers, y: Numbers, steps: Literal["after", "middle"], shown: bool = True) -> Line:
-    return Line(x, y, look.name, look.shade, steps=steps, shown=shown, sparse=True, **look.style)
+def _distribution(look: Look, x: Numbers, y: Numbers, steps: Literal["after", "middle"]) -> Line:
+    return Line(x, y, look.name, look.shade, steps=steps, sparse=True, **look.style)

@@ -19,6 +19,7 @@ from harness.compare.runs import Run, with_readable_rows
 from harness.target import LOSS, Target
 
 POINTS = 250  # the most points of a curve, which is enough for a column of a paper
+MOST = 12  # the most curves of a figure; the legend of more would fill it
 SHOWN = 6  # the most curves that get a band; more bands would hide each other
 WIDE = 8  # the time axis is logarithmic if it is this many times as long as the time of the fastest curve
 BEYOND = 1.5  # an axis ends this factor after the last curve has reached the target, and above the initial loss
@@ -109,8 +110,9 @@ def _figure(table: Table, over: str, x: Axis, words: str, size: float = 1, key: 
     target = table.target
     title = f"{key or ('Loss' if target.metric == LOSS else target.metric)} over {words}"
     key = key or target.metric
-    curves = {id(look): curve(look.cell, over, key) for look in chosen.kept}
+    curves = {id(look): curve(look.cell, over, key) for look in chosen.limit(MOST, "curves").kept}
     found = chosen.keep(lambda look: curves[id(look)], f"a run has fewer than two finite values of {key}").kept
+    found.sort(key=lambda look: (look.cell.kind, look.line.rank))
     if not found:
         return None
     drawn = []

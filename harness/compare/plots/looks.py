@@ -14,7 +14,7 @@ from typing import Any, Literal
 
 from harness.compare import ranking
 from harness.compare.cells import Cell
-from harness.compare.labels import shortened
+from harness.compare.labels import shorten_labels
 from harness.compare.machines import ANOTHER
 from harness.compare.plots.lines import Line
 from harness.compare.plots.style import BLUE, GREEN, GREY, ORANGE, PURPLE, RED, Axis, pale
@@ -104,11 +104,11 @@ def _looks(table: ranking.Table) -> list[Look]:
     own = [of_row[id(row)] for row in table.rows]
     tints = paler(own, _pairs(table.rows))
     shades = paler(own, range(len(own)))
-    order = list(dict.fromkeys(_pairs(table.rows)))
-    symbols = [SHAPES[order.index(pair) % len(SHAPES)] for pair in _pairs(table.rows)]
-    others = {row.lines[-1].cell.hardware for row in table.rows if row.is_another_machine}
+    order = {pair: place for place, pair in enumerate(dict.fromkeys(_pairs(table.rows)))}
+    symbols = [SHAPES[order[pair] % len(SHAPES)] for pair in _pairs(table.rows)]
+    names = _name_cells(cells, {row.lines[-1].cell.hardware for row in table.rows if row.is_another_machine})
     return [
-        Look(row, line, *_names(line.cell, cells, others), colour, shade, tint, symbol)
+        Look(row, line, *names[id(line.cell)], colour, shade, tint, symbol)
         for row, colour, shade, tint, symbol in zip(table.rows, own, shades, tints, symbols, strict=True)
         for line in row.lines
     ]
@@ -126,22 +126,24 @@ def paler(colours: Sequence[str], keys: Iterable[Hashable]) -> list[str]:
     return [pale(colour, white) if white else colour for colour, white in zip(colours, whites, strict=True)]
 
 
-def _names(cell: Cell, cells: Sequence[Cell], others: set[str]) -> tuple[str, str, str]:
-    """Return a look's `pair`, `series` and `name`, with only the parts that distinguish the cell from the others.
+def _name_cells(cells: Sequence[Cell], others: set[str]) -> dict[int, tuple[str, str, str]]:
+    """Return each look's `pair`, `series` and `name` by its cell's id, with only the parts that tell cells apart.
 
     Args:
         others: the simulated machines that are not those of their real partners.
     """
-    name = shortened(cell.algorithm, {each.algorithm for each in cells})
-    kinds = {each.kind for each in cells}
-    workers = f", {counted(cell.num_workers)}" if any(each.num_workers != cell.num_workers for each in cells) else ""
-    if len({(each.kind, each.hardware) for each in cells}) > len(kinds):
-        name = f"{name} on {cell.hardware}"
-        kind = ""
-    else:
-        kind = f", {cell.kind}" if len(kinds) > 1 else ""
-    kind += f" ({ANOTHER})" if cell.hardware in others else ""
-    return name, f"{name}{kind}", f"{name}{workers}{kind}" + (" (disturbed)" if cell.is_disturbed else "")
+    labels = shorten_labels(cell.algorithm for cell in cells)
+    num_kinds = len({cell.kind for cell in cells})
+    has_workers = len({cell.num_workers for cell in cells}) > 1
+    has_machines = len({(cell.kind, cell.hardware) for cell in cells}) > num_kinds
+    found = {}
+    for cell in cells:
+        name = labels[cell.algorithm] + (f" on {cell.hardware}" if has_machines else "")
+        workers = f", {counted(cell.num_workers)}" if has_workers else ""
+        kind = f", {cell.kind}" if num_kinds > 1 and not has_machines else ""
+        kind += f" ({ANOTHER})" if cell.hardware in others else ""
+        found[id(cell)] = name, f"{name}{kind}", f"{name}{workers}{kind}" + " (disturbed)" * cell.is_disturbed
+    return found
 
 
 def legend_keys(found: Sequence[Look], by_workers: bool = False) -> list[Line]:

@@ -41,7 +41,7 @@ def side_by_side(*figures: go.Figure) -> go.Figure:
 
 
 def in_two_columns(*figures: go.Figure) -> go.Figure:
-    """Return one figure with these figures of `lines` as panels, two in a row, above one legend for all.
+    """Return one figure with these figures of `lines` or `paired` as panels, two in a row, above one legend for all.
 
     Up to three figures make one row, which leaves no gap. Legend entries with the same name become one, and a click on
     it toggles the lines of all panels.
@@ -64,13 +64,15 @@ def in_two_columns(*figures: go.Figure) -> go.Figure:
         row, column = divmod(number, per_row)
         suffix = _suffix(number)
         own = part["layout"]
-        across = [(column + (MARGIN["l"] + 10) / WIDTH) / per_row, (column + 1 - MARGIN["r"] / WIDTH) / per_row]
+        left = (MARGIN | own.get("margin", {}))["l"] + 10  # the names of bars need more room than numbers
+        across = [(column + left / WIDTH) / per_row, (column + 1 - MARGIN["r"] / WIDTH) / per_row]
         top = 1 - (sum(heights[:row]) + ABOVE) / height
         fixed = {"automargin": False}
         layout[f"xaxis{suffix}"] = own["xaxis"] | fixed | {"domain": across, "anchor": f"y{suffix}"}
         layout[f"yaxis{suffix}"] = own["yaxis"] | fixed | {"domain": [top - PLOT / height, top], "anchor": f"x{suffix}"}
         refs = {"xref": f"x{suffix}", "yref": f"y{suffix}"}
         layout["annotations"] += [note | refs for note in own.get("annotations", ())]
+        layout["barmode"] = own.get("barmode", layout.get("barmode"))
         title = {"text": own["title"]["text"], "font": TEMPLATE["layout"]["title"]["font"], "showarrow": False}
         layout["annotations"].append(TITLE | title | {"x": across[0], "y": top, "yshift": 4})
     return go.Figure(traces, layout)

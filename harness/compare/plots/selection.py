@@ -45,8 +45,13 @@ class Selection:
 
     def noted(self, figure: go.Figure) -> go.Figure:
         """Return the figure with a record of the cells that it leaves out."""
-        figure.layout.meta = {"left_out": self._left_out}
-        return figure
+        return note_left_out(figure, self._left_out)
+
+
+def note_left_out(figure: go.Figure, names: Mapping[str, Sequence[str]]) -> go.Figure:
+    """Return a figure with a record of the cells that it leaves out, by reason."""
+    figure.layout.meta = {"left_out": names}
+    return figure
 
 
 def left_out(figure: go.Figure) -> Mapping[str, Sequence[str]]:

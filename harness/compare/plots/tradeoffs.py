@@ -13,12 +13,13 @@ from harness.compare.plots.selection import MISSED, Selection
 from harness.compare.plots.style import BYTES, GREY, Axis, unit
 from harness.compare.ranking import TARGET, Table
 
+MOST = 24  # the most points of a figure
 ROOM = 1.3  # the margin around the outermost points, as a factor
 
 
 def efficiency_plane(table: Table) -> go.Figure | None:
     """Plot each cell by its two efficiencies. Points on one grey line reach the target equally fast."""
-    chosen = Selection(table).with_speedup("time_to_target")
+    chosen = Selection(table).with_speedup("time_to_target").limit(MOST, "points")
     known = chosen.kept
     if len(known) < 2:
         return None
@@ -33,7 +34,7 @@ def efficiency_plane(table: Table) -> go.Figure | None:
 def time_and_bytes(table: Table) -> go.Figure | None:
     """Plot each cell by its time and its bytes sent to reach the target. Grey steps mark the Pareto frontier."""
     chosen = Selection(table).keep(lambda look: look.line.reach.reached, MISSED)
-    known = chosen.keep(lambda look: sent_bytes(look.cell), "nothing was sent").kept
+    known = chosen.keep(lambda look: sent_bytes(look.cell), "nothing was sent").limit(MOST, "points").kept
     if table.key != TARGET or len(known) < 2:
         return None
     name, size = unit([look.line.reach.time_s for look in known])

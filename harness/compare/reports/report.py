@@ -1,4 +1,4 @@
-"""A comparison as one HTML file that works offline: the answer, four panels, the ranking, and the rest folded away.
+"""A comparison as one HTML file that works offline: its command, its conclusion, its panels, and the ranking.
 
 The file contains Plotly's own JavaScript and the figures, compressed; the browser unpacks both. Text that users typed
 is escaped: by `escape` in HTML, by the figures in their labels. The scripts contain only base64.
@@ -6,6 +6,7 @@ is escaped: by `escape` in HTML, by the figures in their labels. The scripts con
 
 import base64
 import gzip
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from html import escape
 from importlib.resources import files
@@ -15,17 +16,19 @@ import plotly.graph_objects as go
 from rich.table import Table as Grid
 from rich.text import Text
 
-from harness.compare.answer import caveats, headlines
+from harness.compare.answer import caveats, headlines, list_warnings
 from harness.compare.partners import versions
-from harness.compare.plots.catalogue import PANELS, drawn
+from harness.compare.plots.catalogue import Plot, drawn
 from harness.compare.plots.selection import left_out, omission
 from harness.compare.ranking import Table, tables
+from harness.compare.repeating import list_sweep_commands
 from harness.compare.reports.export import Captioned, name_figures
 from harness.compare.runs import Run, Skipped
 from harness.compare.sentences import counted
 from harness.compare.table import conclusions, parts, title
 
 OPEN_LINES = 16  # a ranking with more lines is collapsed
+ILLUSTRATED = 4  # the most tables of one problem that get figures; the first one shows the sweep over all of them
 OPEN_NAMES = 3  # a longer list of the cells that a figure leaves out is collapsed
 STYLE = """
 body { font: 15px/1.5 Arial, Helvetica, "Liberation Sans", sans-serif; color: #222; margin: 0 auto; padding: 0 16px;
@@ -39,11 +42,12 @@ th.left, td.left { text-align: left }
 tbody tr:hover { background: #f3f3f3 }
 .red, dt, body > details > summary { font-weight: bold }
 dl { display: grid; grid-template-columns: max-content 1fr; gap: 4px 16px; background: #f5f5f5; padding: 12px 16px }
-dl.caveats { background: none; padding: 0; font-size: 13px; color: #555 } .absent { color: #555 }
+dl.caveats { background: none; padding: 0; font-size: 13px; color: #555 }
+pre { white-space: pre-wrap; overflow-wrap: anywhere; font-size: 13px }
 dd { margin: 0 } dd, li, h2, figcaption { overflow-wrap: anywhere }
 summary { cursor: pointer } body > details { margin: 12px 0 }
 @media (max-width: 600px) { dl { display: block } }
-.figures { display: grid; grid-template-columns: repeat(auto-fit, minmax(min(100%, 520px), 1fr)); gap: 8px 32px }
+.figures { display: grid; grid-template-columns: repeat(auto-fill, minmax(min(100%, 390px), 1fr)); gap: 8px 32px }
 figure { margin: 0; min-width: 0; break-inside: avoid }
 figcaption { color: #555; font-size: 13px }
 @media print {
@@ -108,7 +112,12 @@ def html(runs: Sequence[Run], skipped: Sequence[Skipped], metrics: Sequence[str]
         metrics: keys of `summary.json` to show too.
     """
     figures: list[str] = []
-    body = [line for table in tables(runs, metrics) for line in _section(table, figures)]
+    body = _show_commands(runs)
+    seen: Counter[str] = Counter()
+    for table in tables(runs, metrics):
+        problem = table.problem.partition("(")[0]
+        seen[problem] += 1
+        body += _section(table, [*drawn(table)] if seen[problem] <= ILLUSTRATED else [], figures)
     if differing := versions(runs):
         body.append(f"<p>These runs differ in their versions: {escape(differing)}</p>")
     if skipped:
@@ -141,37 +150,35 @@ def show_sentences(sentences: Iterable[tuple[str, str]], style: str = "answer") 
     return [f'<dl class="{style}">', *found, "</dl>"] if found else []
 
 
-def show_panels(named: Mapping[str, Captioned], figures: list[str]) -> list[str]:
-    """Return the HTML of the four `PANELS`, and append those that are in `named`, as JSON, to `figures`."""
-    found = ['<div class="figures">']
-    for plot in PANELS:
-        if plot.name in named:
-            found.append(_figure(*named[plot.name], figures))
-        else:
-            found.append('<div class="absent"><h3>{}</h3>{}</div>'.format(*map(escape, plot.absent)))
-    return [*found, "</div>"]
+def show_figures(named: Mapping[str, Captioned], figures: list[str]) -> list[str]:
+    """Return the HTML of some figures side by side, and append them, as JSON, to `figures`."""
+    return ['<div class="figures">', *(_figure(*each, figures) for each in named.values()), "</div>"]
 
 
 def fold_figures(named: Mapping[str, Captioned], figures: list[str]) -> list[str]:
-    """Return the HTML of all figures but the `PANELS`, folded away, and append them, as JSON, to `figures`."""
-    panels = {plot.name for plot in PANELS}
-    found = [_figure(*each, figures) for name, each in named.items() if name not in panels]
-    return [fold(counted(len(found), "more figure"), ['<div class="figures">', *found, "</div>"])] if found else []
+    """Return the HTML of some figures, folded away, and append them, as JSON, to `figures`."""
+    return [fold(counted(len(named), "more figure"), show_figures(named, figures))] if named else []
 
 
-def _section(table: Table, figures: list[str]) -> Iterator[str]:
-    """Yield the HTML for one problem, and append its figures, as JSON, to `figures`."""
-    named = name_figures(drawn(table))
+def _show_commands(runs: Sequence[Run]) -> list[str]:
+    """Return the HTML of the commands of the sweeps to which runs belong."""
+    found = [f"<pre>{escape(command)}</pre>" for command in list_sweep_commands(runs)]
+    return found if len(found) <= OPEN_NAMES else [fold(counted(len(found), "sweep"), found)]
+
+
+def _section(table: Table, found: Sequence[tuple[Plot, go.Figure]], figures: list[str]) -> Iterator[str]:
+    """Yield the HTML for one table with its plots, and append these, as JSON, to `figures`."""
     (heading, ranking), *others = parts(table)
     yield f"<h2>{escape(title(table))}</h2>"
     yield from show_sentences(headlines(table))
-    yield from show_panels(named, figures) if table.key else ()
+    yield from show_sentences(list_warnings(table), "caveats")
+    yield from show_figures(name_figures(each for each in found if each[0].is_panel), figures)
     marked = [*_grid(ranking), *show_sentences(caveats(table), "caveats")]
-    yield fold(heading, marked, is_open=ranking.row_count <= OPEN_LINES or not named)
+    yield fold(heading, marked, is_open=ranking.row_count <= OPEN_LINES or not found)
     yield from (fold(heading, _grid(grid)) for heading, grid in others)
     if notes := list(conclusions(table)):
         yield fold("the simulator's choices, and runs that could not be compared", _list(notes))
-    yield from fold_figures(named, figures)
+    yield from fold_figures(name_figures(each for each in found if not each[0].is_panel), figures)
 
 
 def _figure(reading: str, figure: go.Figure, figures: list[str]) -> str:
@@ -181,8 +188,6 @@ def _figure(reading: str, figure: go.Figure, figures: list[str]) -> str:
     canvas = f'<div id="figure{len(figures)}" style="height: {figure.layout.height:.0f}px"></div>'
     figures.append(figure.to_json())
     caption = [escape(reading)]
-    if any(trace.visible == "legendonly" for trace in figure.data):
-        caption.append("Click a faint name in the legend to show its line.")
     for reason, names in left_out(figure).items():
         if len(names) <= OPEN_NAMES:
             caption.append(f"<div>{escape(omission(reason, names))}</div>")

@@ -18,7 +18,6 @@ import twinclock
 from experiments.manual.__main__ import figure_of
 from harness.commands.tune.arguments import parsed
 from harness.commands.tune.cases import baselines_of, rows_of
-from harness.compare.plots.catalogue import PANELS
 from harness.errors import UserError
 
 TUNE = "harness.commands.tune"
@@ -72,13 +71,17 @@ def test_only_runs_with_fresh_seeds_are_reported(tuning):
 
 
 @pytest.mark.slow
-def test_the_report_begins_with_the_four_panels_and_has_the_speedup_of_the_table(tuning):
+def test_the_report_begins_with_the_panels_of_a_comparison_and_has_the_speedup_of_the_table(tuning):
     folder, _, (entry,) = tuning
     (report,) = folder.glob("runs/tunings/*/report.html")
     unfolded = report.read_text().partition("<details")[0]
-    assert re.findall("<h3>(.*?)</h3>", unfolded) == [plot.absent[0] for plot in PANELS]
-    speedups = {line.name: line.y for line in figure_of(report, "Speedup over workers").data}
-    assert speedups == {"baseline": (1, 1), "all_reduce": (pytest.approx(entry["speedup"], rel=1e-4),)}
+    assert re.findall("<h3>(.*?)</h3>", unfolded) == [
+        "Speedup",
+        "Throughput",
+        "Statistical efficiency",
+        "Loss over run time",
+    ]
+    assert figure_of(report, "Speedup").data[0].x == (pytest.approx(entry["speedup"], rel=1e-4),)
     assert "baseline" in {line.name for line in figure_of(report, "Loss over run time").data}
 
 

@@ -1,18 +1,18 @@
-"""Every report begins with five lines and four panels, which show all runs."""
+"""A report begins with its command, its result and its panels, which show all runs."""
 
+import json
 import math
 import re
+from html import unescape
 
 import pytest
 from trained_runs import curve, write_baseline, write_trained
 
 import twinclock
-from harness.compare.plots.catalogue import overview
 from harness.compare.reports.export import write_figures
 from harness.compare.runs import read_runs
 
-PANELS = ["Speedup over workers", "Statistical efficiency over workers", "Loss over run time"]
-PANELS.append("Simulated against real time")
+PANELS = ["Speedup", "Throughput", "Statistical efficiency", "Loss over run time", "Simulated against real time"]
 NEEDS = {"a": 2, "b": 3, "c": 4, "d": 5, "e": 8, "missed": 20}  # epochs to the target; the budget has 10
 
 
@@ -36,39 +36,46 @@ def with_points(figure):
     return {line.name: line for line in figure.data if line.x != (None,)}
 
 
-def test_the_report_has_five_lines_then_four_panels_and_folds_the_rest_away(comparison):
+def test_the_report_has_five_lines_then_its_panels_and_folds_the_rest_away(comparison):
     unfolded, _, rest = comparison.to_html().partition("<details")
     assert len(re.findall("<dt>", unfolded)) == 5
     assert re.findall("<h3>(.*?)</h3>", unfolded) == PANELS
     assert rest.count("<figure>") >= 3 and "<details open" not in rest
 
 
-def test_a_panel_without_data_keeps_its_place_and_says_why(tmp_path):
+def test_without_a_baseline_the_panels_show_times_and_none_is_empty(tmp_path):
     comparison = twinclock.compare(write_trained(tmp_path / "run", "ddp", curve(2)))
     unfolded = comparison.to_html().partition("<details")[0]
-    assert re.findall("<h3>(.*?)</h3>", unfolded) == PANELS and "No run has a baseline." in unfolded
-    assert [note.text for note in overview(comparison.figures).layout.annotations] == ["Loss over run time"]  # on paper
+    titles = ["Time to target", "Throughput", "Epochs to the target", "Loss over run time"]
+    assert re.findall("<h3>(.*?)</h3>", unfolded) == titles
+    assert comparison.figures["speedup_over_workers"].layout.xaxis.title.text == "time to target (virtual s)"
+
+
+def test_the_report_begins_with_the_command_of_its_sweep_as_text(tmp_path):
+    write_trained(tmp_path / "sweep" / "0", "ddp", curve(2))
+    (tmp_path / "sweep/sweep.json").write_text(json.dumps({"arguments": ["-m", "seed=0,1", "problem.path=<b>"]}))
+    page = twinclock.compare(tmp_path).to_html().partition("<h2>")[0]
+    assert unescape(re.search("<pre>(.*)</pre>", page)[1]) == "twinclock run -m seed=0,1 'problem.path=<b>'"
+    assert "<b>" not in page
 
 
 @pytest.mark.parametrize(("name", "factor"), [("speedup", 2), ("statistical_efficiency", 1)])
-def test_runs_with_one_number_of_workers_stand_side_by_side_and_a_miss_is_marked(comparison, name, factor):
-    lines = with_points(comparison.figures[f"{name}_over_workers"])
-    assert lines.pop("baseline").y == (1, 1)
-    expected = {f"{each}, {kind}": factor * 2 / NEEDS[each] for each in NEEDS for kind in ("real", "simulated")}
-    assert {name: line.y[0] for name, line in lines.items()} == pytest.approx(
-        expected, rel=0.03
-    )  # rows are interpolated
-    assert len({line.x for line in lines.values()}) == len(lines)
-    assert {name for name, line in lines.items() if line.text == ("*",)} == {"missed, real", "missed, simulated"}
+def test_algorithms_alone_give_bars_with_real_beside_simulated_and_a_miss_is_marked(comparison, name, factor):
+    figure = comparison.figures[f"{name}_over_workers"]
+    real, simulated = (bars for bars in figure.data if bars.type == "bar" and not bars.showlegend)
+    assert figure.layout.yaxis.ticktext == (*NEEDS,)
+    for bars in (real, simulated):  # rows are interpolated
+        assert bars.x == pytest.approx([factor * 2 / each for each in NEEDS.values()], rel=0.03)
+    assert all(0 < below - above < 0.5 for above, below in zip(real.y, simulated.y, strict=True))
+    assert [round(note.y) for note in figure.layout.annotations if "*" in note.text] == [5, 5]
 
 
-def test_algorithms_stand_side_by_side_also_if_a_server_takes_a_workers_core(tmp_path):
+def test_algorithms_give_bars_also_if_a_server_takes_a_workers_core(tmp_path):
     baseline = write_baseline(tmp_path, "sgd", curve(2))
     for name, workers in {"a": 2, "b": 2, "served": 1}.items():
         write_trained(tmp_path / name, name, curve(2), baseline, workers=workers)
     figure = twinclock.compare(tmp_path).figures["statistical_efficiency_over_workers"]
-    assert sorted(figure.layout.xaxis.ticktext) == ["a, 2", "b, 2", "served, 1"]
-    assert len({line.x for name, line in with_points(figure).items() if name != "baseline"}) == 3
+    assert sorted(figure.layout.yaxis.ticktext) == ["a, 2 workers", "b, 2 workers", "served, 1 worker"]
 
 
 def test_the_table_marks_the_speedup_at_the_common_value_and_shows_that_value(comparison):
@@ -101,12 +108,12 @@ def test_legends_leave_out_the_settings_that_all_runs_of_an_algorithm_share(tmp_
     assert names == {"ddp(batch_size=4)", "ddp(batch_size=8)", "diloco", "target"}
 
 
-def test_the_four_panels_are_exported_as_one_figure_with_one_legend(sweep, monkeypatch, tmp_path):
+def test_the_first_panels_are_exported_as_one_figure_with_one_legend(sweep, monkeypatch, tmp_path):
     asked = {}
     monkeypatch.setattr("harness.compare.reports.export.save", asked.update)
     write_figures(read_runs([sweep])[0], tmp_path)
     figure = asked[tmp_path / "logistic_regression-overview.svg"]
-    assert [note.text for note in figure.layout.annotations] == PANELS
+    assert [note.text for note in figure.layout.annotations if note.xref == "paper"] == PANELS[:4]
     assert {line.xaxis for line in figure.data} == {"x", "x2", "x3", "x4"}
     legend = [line.name for line in figure.data if line.showlegend]
     assert len(legend) == len({*legend}) and {*NEEDS, "real", "simulated", "baseline"} <= {*legend}

@@ -33,7 +33,7 @@ def test_each_swept_setting_of_a_grid_gets_a_figure_with_a_line_per_value_of_the
     assert [line[1:] for line in found["algorithm_learning_rate"]] == [((0.1, 3), (1, 1)), ((0.1, 6), (1, 2))]
 
 
-@pytest.mark.parametrize(("needs", "expected"), [(2, [((1, 2),), ((2, 10),)]), (30, [((1, 0.75), (2, 0.8))])])
+@pytest.mark.parametrize(("needs", "expected"), [(2, [((1, 2),), ((2, 3),)]), (30, [((1, 0.75), (2, 0.8))])])
 def test_missed_targets_are_drawn_apart_and_the_metric_replaces_time_if_all_miss(tmp_path, needs, expected):
     for period, epochs in ((1, needs), (2, 40)):
         write_trained(tmp_path / f"{period}", "a", curve(epochs), config={"algorithm": {"period": period}})
@@ -51,8 +51,12 @@ def test_a_sweepers_trials_are_plotted_as_points_and_unrelated_runs_are_not(tmp_
         config = {"algorithm": {"learning_rate": number / 10, "period": number}}
         write_trained(tmp_path / f"{number}", "a", curve(number), config=config)
     assert not results(tmp_path)
-    Record(tmp_path / "1").amend({"varied": {"algorithm.period": 1}})
-    assert results(tmp_path) == {"algorithm_period": [("a", (1, 1)), ("a", (2, 2))]}
+    for number in (1, 2):
+        Record(tmp_path / f"{number}").amend(
+            {"varied": {"algorithm.period": number, "algorithm.learning_rate": number / 10}}
+        )
+    expected = [("a(learning_rate=0.1)", (1, 1)), ("a(learning_rate=0.2)", (2, 2))]
+    assert results(tmp_path)["algorithm_period"] == expected
 
 
 def test_an_algorithm_keeps_its_colour_and_does_not_hide_the_others(tmp_path):

@@ -1,0 +1,241 @@
+"""The conclusion of a sweep in two sentences: where its optimum is, where algorithms cross, and what limits them.
+
+Only cells in which every run held the target take part. One cell counts as better than another if the 95% interval of
+their ratio over paired seeds lies above 1. A single seed has no interval, so its ratio must exceed `NOISE`.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from functools import cached_property, partial
+from itertools import pairwise
+from typing import NamedTuple
+
+from harness.compare.limits import explain_loss, explain_scaling
+from harness.compare.quantities import by_seed, quantity, value
+from harness.compare.ranking import EPOCH, SPEEDUPS, STEP, TARGET, Line, Table
+from harness.compare.sentences import counted, describe_rate, describe_time, factor
+from harness.compare.statistics import Interval, geometric_mean, ratio
+from harness.compare.swept import WORKERS, Series, Sweep, find_sweeps
+from harness.compare.undecided import undecided
+from harness.terminal.summary import written
+
+NOISE = 1.1  # single runs that differ by less than this factor count as equal
+EXACT = 1.01  # the same for simulated throughputs, which depend neither on the seed nor on the host
+NAMED = 2  # the most cells that a clause lists by name
+_SPEEDUP = SPEEDUPS["time_to_target"]
+_THROUGHPUT = "perf/samples_per_s"
+
+
+class _Entry(NamedTuple):
+    """A cell at one value of the swept setting."""
+
+    series: Series
+    value: float
+    line: Line
+
+
+def conclude(table: Table, kind: str) -> str:
+    """Return the conclusion for one clock, "real" or "simulated"; "" if no number was swept or all runs blew up."""
+    if table.key not in (TARGET, EPOCH, STEP) or not table.on(kind):
+        return ""
+    sweep = find_sweeps(table)[0]
+    sweep = Sweep(sweep.setting, [each for each in sweep.series if each.kind == kind])
+    if not sweep.is_varied:
+        return ""
+    contest = _Contest(sweep, table, [race.line for race in undecided(table.on(kind))])
+    if not contest.ranked:
+        return ""
+    reasons = "; ".join(filter(None, (contest.describe_leaders(), contest.describe_limits())))
+    return f"{contest.describe_optimum()}." + (f" {reasons[0].upper()}{reasons[1:]}." if reasons else "")
+
+
+@dataclass(frozen=True)
+class _Contest:
+    """The cells of one clock along the swept setting.
+
+    Args:
+        stopped: the cells that ended too early to be ranked.
+    """
+
+    sweep: Sweep
+    table: Table
+    stopped: Sequence[Line]
+
+    @cached_property
+    def entries(self) -> list[_Entry]:
+        """All cells. One without the setting appears at each of its values."""
+        found = ((each, number, each.get_point(number)) for each in self.sweep.series for number in self.sweep.values)
+        return [_Entry(series, number, point.line) for series, number, point in found if point]
+
+    @cached_property
+    def key(self) -> str:
+        """The key of `summary.json` that decides: the speedup, else the table's time, else the throughput."""
+        reached = [each.line for each in self.entries if each.line.reach.reached]
+        if self.table.key == TARGET and not reached:
+            return _THROUGHPUT
+        return _SPEEDUP if all("time_to_target" in line.speedups for line in reached) else self.table.key
+
+    @cached_property
+    def ranked(self) -> list[_Entry]:
+        """The cells that have a result, the best first."""
+        known = [each for each in self.entries if self._score(each.line)]
+        return sorted(known, key=lambda each: -self._average(each.line).value)
+
+    def describe_optimum(self) -> str:
+        """Return the first sentence: the best cell, and those that may be as good."""
+        best = self.ranked[0]
+        others = list({id(each.line): each for each in self.ranked if each.line is not best.line}.values())
+        tied = [each for each in others if not self._beats(best.line, each.line)]
+        machines = {each.first.options[1] for each in self.sweep.series}
+        opening = f"On {machines.pop()}, " if len(machines) == 1 else "Of these runs, "
+        if self.key == _THROUGHPUT:
+            opening += "no setting held the target, so only throughput is compared: "
+        elif self.key == _SPEEDUP and all(map(self._is_slowdown, (best, *others))):
+            opening += "no setting beats sequential training: "
+        result = self._describe_result(best.line)
+        if others and len(tied) == len(others):
+            sentence = f"{self._list_entries([best, *tied])} do not differ beyond the noise; the best has {result}"
+        else:
+            sentence = f"{best.series.pair} does best{self._describe_place(best)}, with {result}"
+            if tied:
+                sentence += f"; {self._list_entries(tied)} {'is' if len(tied) == 1 else 'are'} within the noise of that"
+        if stopped := [each for each in self.entries if self._has_stopped(each.line)]:
+            sentence += f"; {self._list_entries(stopped)} stopped too early to be ranked"
+        return opening + sentence
+
+    def describe_leaders(self) -> str:
+        """Return where the lead passes from one series to another, or that one leads throughout; else ""."""
+        leaders = [*self._find_leaders()]
+        changes = [(before, after) for before, after in pairwise(leaders) if before.series is not after.series]
+        if changes:
+            before, after = changes[0]
+            at = [self.sweep.describe_value(each.value) for each in (before, after)]
+            clause = f"the lead passes from {before.series.pair} at {at[0]} to {after.series.pair} at {at[1]}"
+        elif len(leaders) == len(self.sweep.values):
+            clause = f"the lead is with {leaders[0].series.pair} throughout"
+        else:
+            return ""
+        if len(changes) > 1:
+            return f"{clause}, and changes again later"
+        last = leaders[-1]
+        rivals = [each for each in self.ranked if each.value == last.value and each is not last]
+        if not rivals:
+            return clause
+        lead = self._average(last.line).value / self._average(rivals[0].line).value
+        return f"{clause}, and amounts to {factor(lead)} at {self.sweep.describe_value(last.value)}"
+
+    def describe_limits(self) -> str:
+        """Return what holds the best series back at the ends of the sweep, or at its optimum; "" if that is unknown."""
+        best = self.ranked[0]
+        own = [each for each in self.entries if each.series is best.series]
+        reasons: list[tuple[_Entry, str]] = []
+        if self.sweep.setting == WORKERS and len(own) > 1:
+            held = [each.line for each in own if self._score(each.line)]
+            last = next(each for each in own if each.line is held[-1])
+            reasons.append((last, explain_scaling(held)))
+            reasons += [(each, self._describe_failure(each.line)) for each in own[own.index(last) + 1 :][:1]]
+        else:
+            for end in (each for each in (own[0], own[-1]) if each.line is not best.line):
+                if not self._score(end.line):
+                    reasons.append((end, self._describe_failure(end.line)))
+                elif self._beats(best.line, end.line):
+                    reasons.append((end, explain_loss(end.line, best.line, self.sweep.describe_value(best.value))))
+            reasons.append((best, explain_scaling([best.line])))
+        subject = best.series.pair if len(self.sweep.series) > 1 else "it"
+        clauses = [
+            f"{'' if entry.series.is_constant else f'at {self.sweep.describe_value(entry.value)} '}{subject} {reason}"
+            for entry, reason in reasons
+            if reason
+        ]
+        return "; ".join(clauses[:NAMED])
+
+    def _score(self, line: Line) -> dict[int, list[float]]:
+        """Return a cell's results by seed, of which higher is better; nothing if the cell does not take part."""
+        if line.cell.has_blown_up or not (self.key == _THROUGHPUT or line.reach.reached):
+            return {}
+        # Repetitions of a simulation are equal, and say nothing about the spread.
+        found = {seed: [*{*each}] for seed, each in by_seed(line.cell, partial(value, key=self.key)).items()}
+        if self.key == self.table.key:
+            return {seed: [line.work / time_s for time_s in times] for seed, times in found.items()}
+        return found
+
+    def _average(self, line: Line) -> Interval:
+        return geometric_mean([*self._score(line).values()])
+
+    def _is_slowdown(self, entry: _Entry) -> bool:
+        mean = self._average(entry.line)
+        return mean.high < 1 if mean.is_known else mean.value * NOISE < 1
+
+    def _has_stopped(self, line: Line) -> bool:
+        return any(line.cell is each.cell for each in self.stopped)
+
+    def _beats(self, line: Line, other: Line) -> bool:
+        """Return whether the runs show that one cell is better than another."""
+        own = self._score(line)
+        theirs = self._score(other)
+        if not theirs:
+            return not self._has_stopped(other)
+        seeds = sorted(own.keys() & theirs.keys())
+        lead = self._average(line).value / self._average(other).value
+        if lead <= 1 + max(each.uncertainty if each.is_rough else 0.0 for each in (line, other)):
+            return False
+        if seeds and (paired := ratio([own[seed] for seed in seeds], [theirs[seed] for seed in seeds])).is_known:
+            return paired.low > 1 and lead > EXACT
+        is_exact = line.cell.kind != "real" and self.key not in (TARGET, _SPEEDUP)
+        return lead > (EXACT if is_exact else NOISE)
+
+    def _find_leaders(self) -> Iterator[_Entry]:
+        """Yield, for each value of the setting at which one series beats all others, that series' cell."""
+        rivals: dict[float, list[_Entry]] = {number: [] for number in self.sweep.values}
+        for entry in self.entries:
+            rivals[entry.value].append(entry)
+        bests = {entry.value: entry for entry in reversed(self.ranked)}
+        for number, own in rivals.items():
+            best = bests.get(number)
+            if best and len(own) > 1 and all(each is best or self._beats(best.line, each.line) for each in own):
+                yield best
+
+    def _describe_place(self, entry: _Entry) -> str:
+        """Return the value of the setting at the optimum, and whether it lies at an end of the sweep."""
+        if entry.series.is_constant:
+            return ""
+        values = [*entry.series.points]
+        ends = {values[0]: " (the least tried)", values[-1]: " (the most tried)"} if len(values) > 1 else {}
+        return f" at {self.sweep.describe_value(entry.value)}{ends.get(entry.value, '')}"
+
+    def _describe_result(self, line: Line) -> str:
+        """Return a cell's result, and how certain it is."""
+        mean = self._average(line)
+        basis = "one run" if mean.size == 1 else f"{counted(len(line.cell.runs), 'run')}"
+        if self.key == _SPEEDUP:
+            result = f"a speedup of {'about ' * line.has_rough_speedup}{factor(mean.value)}"
+            basis = f"95% interval {factor(mean.low)} to {factor(mean.high)}" if mean.is_known else basis
+        elif self.key == TARGET:
+            result = f"{describe_time(line)} to the target"
+        elif self.table.unit:
+            result = f"a predicted {describe_rate(line, self.table.unit)}"
+        elif self.key == STEP or not (rate := quantity(line.cell, partial(value, key=_THROUGHPUT))):
+            result = f"{describe_time(line)} {'a step' if self.key == STEP else 'an epoch'}"
+        else:
+            result = f"{written(rate.value)} samples a {'virtual ' * (line.cell.kind != 'real')}second"
+        is_disturbed = any(run.is_disturbed or run.has_disturbed_baseline for run in line.cell.runs)
+        return f"{result} ({basis}{', disturbed' * is_disturbed})"
+
+    def _describe_failure(self, line: Line) -> str:
+        if line.cell.has_blown_up:
+            return "blows up"
+        if self._has_stopped(line):
+            return ""
+        failure = "does not hold the target" if line.lost else "misses the target"
+        return failure if line.failed_share == 1 else f"{failure} in some runs"
+
+    def _list_entries(self, entries: Sequence[_Entry]) -> str:
+        """Return the names of some cells, or their number if they are many."""
+        names = list(dict.fromkeys(map(self._name_entry, entries)))
+        return " and ".join(names) if len(names) <= NAMED else f"{len(names)} settings"
+
+    def _name_entry(self, entry: _Entry) -> str:
+        place = self.sweep.describe_value(entry.value)
+        if len(self.sweep.series) == 1:
+            return place if self.sweep.setting != WORKERS else f"the run with {place}"
+        return entry.series.pair if entry.series.is_constant else f"{entry.series.pair} at {place}"

@@ -1,0 +1,208 @@
+"""A sweep's figures are over what was swept, and its conclusion claims only what its runs support."""
+
+import re
+
+import pytest
+from trained_runs import curve, write_baseline, write_trained
+
+import twinclock
+from harness.records.record import Record
+
+EXACT = {"target__uncertainty_frac": 0.0}  # the planted crossings lie on rows
+
+
+class Study:
+    """Writes the jobs of a sweep. The baseline reaches the target in 2 epochs of 1 s."""
+
+    def __init__(self, folder):
+        self.folder = folder
+        self.baselines = {}
+
+    def add(self, name, epoch_s, needs=2, seed=0, workers=4, typed=None, follows=None, rows=None, comm=0.0, **more):
+        """Write a job with `typed` swept settings of its algorithm, and others that follow them."""
+        if seed not in self.baselines:
+            self.baselines[seed] = write_baseline(self.folder, "sgd", curve(2, rows=20), seed=seed, **EXACT)
+        typed = typed or {}
+        label = f"{name}({','.join(f'{key}={value}' for key, value in typed.items())})" if typed else name
+        folder = self.folder / f"{label}-{workers}-{seed}"
+        config = {"algorithm": typed | (follows or {})}
+        shares = {"perf__compute_frac": 1 - comm, "perf__comm_frac": comm} | EXACT
+        rows = rows or curve(needs, epoch_s, rows=20)
+        write_trained(
+            folder, label, rows, self.baselines[seed], None, config, seed=seed, workers=workers, **shares, **more
+        )
+        varied = {f"algorithm.{key}": value for key, value in typed.items()} | {"hardware.num_workers": workers}
+        Record(folder).amend({"group": "sweep", "varied": varied})
+        return folder
+
+    def compare(self):
+        return twinclock.compare(self.folder)
+
+    def conclude(self):
+        (answers,) = self.compare().answers.values()
+        assert answers[0][0] == "conclusion"
+        return answers[0][1]
+
+    def draw_first(self):
+        """Return the title of the first figure, and the points of its lines by name."""
+        figure = next(iter(self.compare().figures.values()))
+        lines = {}
+        for line in figure.data:
+            lines.setdefault(line.name, dict(zip(line.x, line.y, strict=True)))
+        return figure.layout.title.text, lines
+
+
+@pytest.fixture
+def study(tmp_path):
+    return Study(tmp_path)
+
+
+def add_periods(study, luck=(1.0,)):
+    """Short periods communicate, and long ones need more epochs."""
+    for seed, factor in enumerate(luck):
+        study.add("local", 1.0 * factor, seed=seed, typed={"period": 1}, comm=0.75)
+        study.add("local", 0.25 * factor, seed=seed, typed={"period": 8})
+        study.add("local", 0.25 * factor, needs=6, seed=seed, typed={"period": 64})
+
+
+def test_the_first_panels_are_over_the_swept_number(study):
+    add_periods(study, luck=(0.9, 1 / 0.9))
+    unfolded = study.compare().to_html().partition("<details")[0]
+    titles = [f"{each} over period" for each in ("Speedup", "Throughput", "Statistical efficiency", "Communication")]
+    assert re.findall("<h3>(.*?)</h3>", unfolded) == [*titles, "Loss over run time"]
+    line = study.compare().figures["speedup_over_algorithm_period"].data[0]
+    assert (line.x, line.y) == ((1, 8, 64), pytest.approx((1, 4, 4 / 3), rel=1e-3))
+    assert line.error_y.array[1] == pytest.approx(4 / 0.9 - 4, rel=1e-3)
+
+
+def test_the_conclusion_names_the_optimum_and_what_limits_each_side(study):
+    add_periods(study, luck=(0.99, 1.0, 1 / 0.99))
+    assert study.conclude() == (
+        "On sim_numa2, local does best at period=8, with a speedup of 4.00x (95% interval 3.90x to 4.10x). "
+        "At period=1 it spends 75% of its workers' time communicating; "
+        "at period=64 it needs 3.00x as many samples as at period=8."
+    )
+    assert f"conclusion: {study.conclude()}" in repr(study.compare())
+
+
+def test_a_lead_that_the_interval_does_not_support_is_not_claimed(study):
+    for seed, epoch_s in enumerate((0.3, 0.6, 0.35)):
+        study.add("local", epoch_s, seed=seed, typed={"period": 2})
+        study.add("local", 0.5, seed=seed, typed={"period": 4})
+    assert "period=2 and period=4 do not differ beyond the noise" in study.conclude()
+
+
+def test_single_runs_that_are_close_count_as_equal_and_an_optimum_at_the_end_says_so(study):
+    for period, epoch_s in ((1, 1.0), (2, 0.52), (4, 0.5)):
+        study.add("local", epoch_s, typed={"period": period})
+    assert (
+        "period=4 (the most tried), with a speedup of 2.00x (one run); period=2 is within the noise" in study.conclude()
+    )
+
+
+def test_a_sweep_that_never_pays_says_so_first(study):
+    for workers in (2, 4):
+        study.add("ddp", workers, workers=workers)
+    assert study.conclude().startswith("On sim_numa2, no setting beats sequential training: ddp does best at 2 workers")
+
+
+def test_two_algorithms_cross_and_one_without_the_setting_is_a_level_line(study):
+    study.add("ddp", 0.5)
+    for period, epoch_s in ((1, 1.0), (4, 0.4), (16, 0.25)):
+        study.add("local", epoch_s, typed={"period": period})
+    assert (
+        "The lead passes from ddp at period=1 to local at period=4, and amounts to 2.00x at period=16"
+        in study.conclude()
+    )
+    assert study.draw_first()[1]["ddp"] == {1: 2, 16: 2}
+
+
+def test_over_workers_the_ideal_line_and_amdahls_law_are_drawn_and_the_law_is_quoted(study):
+    for workers in (2, 4, 8, 16):
+        epoch_s = 0.1 + 0.9 / workers
+        # The batch follows the workers, as with `${per_worker:64}`.
+        study.add(
+            "ddp", epoch_s, workers=workers, follows={"batch_size": 64 // workers}, comm=1 - 1 / workers / epoch_s
+        )
+    title, lines = study.draw_first()
+    assert title == "Speedup over workers" and [*lines] == ["ddp", "baseline", "ideal", "Amdahl's law"]
+    assert lines["ideal"] == {2: 2, 16: 16} and lines["Amdahl's law"][16] == pytest.approx(6.4, rel=1e-3)
+    assert (
+        "spends 60% of its workers' time communicating (by Amdahl's law, its throughput ends at 10x" in study.conclude()
+    )
+
+
+def test_the_other_swept_settings_are_the_lines(study):
+    for workers in (2, 4):
+        for period in (1, 4, 16):
+            study.add("local", 1 / workers, workers=workers, typed={"period": period})
+    title, lines = study.draw_first()
+    assert title == "Speedup over period" and [*lines] == ["local, 4 workers", "local, 2 workers", "baseline"]
+
+
+def test_a_run_that_blew_up_is_a_cross_without_a_speedup_and_cannot_win(study):
+    study.add("hogwild", 0.5, workers=2)
+    rows = [row | {"train/loss": 1 + 3 * row["progress/epoch"]} for row in curve(2, epoch_s=0.01, rows=20)]
+    study.add("hogwild", 0.01, workers=8, rows=rows)
+    assert re.search("does best at 2 workers.*at 8 workers it blows up", study.conclude())
+    line, cross, *_ = study.compare().figures["speedup_over_workers"].data
+    assert (line.x, cross.x, cross.text) == ((2,), (8,), ("blew up",)) and cross.y[0] < 1
+
+
+def test_without_a_run_at_the_target_the_conclusion_is_only_about_throughput(study):
+    for period, epoch_s in ((1, 1.0), (4, 0.5)):
+        study.add("local", epoch_s, needs=40, typed={"period": period})
+    assert "no setting held the target, so only throughput is compared" in study.conclude()
+    assert "2,000 samples a virtual second" in study.conclude()
+
+
+def test_a_run_that_stopped_early_is_not_called_a_loser(study):
+    study.add("local", 1.0, typed={"period": 1})
+    study.add("local", 0.1, needs=40, typed={"period": 4})
+    assert "period=4 stopped too early to be ranked" in study.conclude() and "misses" not in study.conclude()
+
+
+def test_a_default_that_differs_between_rows_is_shown_and_does_not_split_the_line(study):
+    for workers, rate in ((2, 0.25), (4, 0.5)):
+        folder = study.add("ddp", 1 / workers, workers=workers, follows={"learning_rate": rate})
+        Record(folder).amend({"suited": ["algorithm.learning_rate"]})
+    assert re.search(r"(?s)learning.*rate.*ddp +4 +0\.5 .*ddp +2 +0\.25 ", repr(study.compare()))
+    assert [*study.compare().to_dataframe()["algorithm.learning_rate"]] == [0.5, 0.25]
+    assert study.draw_first()[1]["ddp"] == {2: 2, 4: 4}
+
+
+def test_options_that_differ_only_in_their_class_are_two_rows(tmp_path):
+    for graph, needs in (("Ring", 4), ("Complete", 2)):
+        config = {"algorithm": {"mixing": {"_target_": f"graphs.{graph}", "weighting": "metropolis"}}}
+        write_trained(tmp_path / graph, "gossip", curve(needs), config=config)
+    assert [*twinclock.compare(tmp_path).to_dataframe()["algorithm"]] == [
+        "gossip(mixing=Complete)",
+        "gossip(mixing=Ring)",
+    ]
+
+
+def test_an_efficiency_at_a_fixed_rate_says_so_and_the_report_has_each_warning_once(study):
+    for workers in (2, 4):
+        study.add("ddp", 1 / workers, needs=2 * workers, workers=workers, run__warning=f"raise the rate {workers}x")
+    assert "needs 4.00x as many samples as the baseline at the same learning rate" in study.conclude()
+    assert len(re.findall("and 1 other row: raise the rate", study.compare().to_html())) == 1
+
+
+def test_long_names_leave_what_they_share_to_one_line_below_the_table(tmp_path):
+    for count in (1, 2):
+        name = f"pipeline(learning_rate=0.01,pipeline_schedule=gpipe,micro_batches={count})"
+        write_trained(tmp_path / f"{count}", name, curve(count), config={"algorithm": {"micro_batches": count}})
+    printed = repr(twinclock.compare(tmp_path))
+    assert (
+        "1 pipeline(micro_batches=1) " in printed
+        and "in all rows: learning_rate=0.01, pipeline_schedule=gpipe" in printed
+    )
+
+
+@pytest.mark.slow
+def test_a_large_grid_has_legends_that_fit(study):
+    for period in range(1, 13):
+        for rate in range(1, 11):
+            study.add("local", 1 / period, typed={"period": period, "rate": rate})
+    for name, figure in study.compare().figures.items():
+        assert sum(bool(trace.showlegend) for trace in figure.data) <= 26 and figure.layout.height < 1000, name
