@@ -91,10 +91,11 @@ def _redirect_if_active(wandb: ModuleType) -> None:
 
 
 def _redirect(stack: ExitStack, folder: Path | None, samples: int, wandb: ModuleType) -> None:
-    from harness.records.wandb_media import FolderRun  # noqa: PLC0415 - imports wandb, which most runs never need
+    from harness.records import wandb_media  # noqa: PLC0415 - imports wandb, which most runs never need
 
-    run = FolderRun(folder, samples)
+    run = wandb_media.FolderRun(folder, samples)
     stack.callback(lambda: _save(Logged(run.values, run.files), folder, samples))
+    stack.enter_context(wandb_media.use_own_temporary_folder())
     stack.enter_context(patch(wandb, "run", run))
     stack.enter_context(patch(wandb, "log", run.log))
 

@@ -68,11 +68,13 @@ def write_comparison(settings: "WandB", comparison: ComparisonRun) -> tuple[str,
 
 def _write_run(settings: "WandB", comparison: ComparisonRun, folder: Path) -> str:
     """Write the files of the run into a new folder, and return the run's id."""
-    from harness.records.wandb_media import FolderRun, make_table  # noqa: PLC0415 - imports wandb
+    from harness.records import wandb_media  # noqa: PLC0415 - imports wandb
 
     (folder / "files").mkdir(parents=True)
-    media = FolderRun(folder / "files")
-    media.log({**comparison.figures, **{key: make_table(rows) for key, rows in comparison.tables.items()}})
+    media = wandb_media.FolderRun(folder / "files")
+    tables = {key: wandb_media.make_table(rows) for key, rows in comparison.tables.items()}
+    with wandb_media.use_own_temporary_folder():
+        media.log({**comparison.figures, **tables})
     summary = plain(comparison.summary) | media.values
     fields = {
         "entity": settings.entity,

@@ -3,15 +3,25 @@
 W&B's own classes do the work. They need a run to put their files into, but not W&B's service.
 """
 
+import copy
 import json
+import os
+import shutil
+import tempfile
 from collections.abc import Mapping, Sequence
+from functools import cache
+from multiprocessing.util import Finalize
 from pathlib import Path
 from typing import Any
 
 import wandb
 from typing_extensions import override
 from wandb.plot.custom_chart import CustomChart
+from wandb.sdk.data_types._private import MEDIA_TMP
+from wandb.sdk.data_types.base_types.media import Media
 from wandb.sdk.data_types.utils import history_dict_to_json
+
+from harness.environment.patching import Patch, patch
 
 
 class FolderRun(wandb.Run):
@@ -45,23 +55,44 @@ class FolderRun(wandb.Run):
     @override
     def log(self, data: dict[str, Any], step: int | None = None, commit: bool | None = None) -> None:
         if self._folder is not None:
-            row = history_dict_to_json(self, self._bind_tables(data), self._row_step)
+            row = history_dict_to_json(self, self._prepare("", data), self._row_step)
             self.values |= json.loads(wandb.util.json_dumps_safer_history(row))
 
     @override
     def _publish_file(self, fname: str) -> None:
         self.files.append(fname)
 
-    def _bind_tables(self, data: Mapping[str, Any]) -> dict[str, Any]:
-        """Return a copy of a row whose tables are files, since W&B would make artifacts, which need its service."""
-        row = {}
-        for key, value in data.items():
-            own = value.table if isinstance(value, CustomChart) else value
-            if isinstance(own, wandb.Table) or wandb.util.is_pandas_data_frame(own):
-                own = own if isinstance(own, wandb.Table) else wandb.Table(dataframe=own)
-                own.bind_to_run(self, key, self._row_step)
-            row[key] = self._bind_tables(own) if isinstance(own, dict) else own
-        return row
+    def _prepare(self, key: str, value: Any) -> Any:
+        """Return a copy of a logged value, since W&B ties media to one run, and the user may log them again.
+
+        Tables become files at once. Otherwise W&B would make artifacts of them, which need its service.
+        """
+        if isinstance(value, dict):
+            return {name: self._prepare(name, inner) for name, inner in value.items()}
+        if isinstance(value, list | tuple):
+            return [self._prepare(key, each) for each in value]
+        if isinstance(value, CustomChart):
+            value = value.table
+        elif wandb.util.is_pandas_data_frame(value):
+            value = wandb.Table(dataframe=value)
+        if isinstance(value, Media):
+            value = copy.copy(value)
+            value._is_tmp = False  # its file is copied, not moved
+        if isinstance(value, wandb.Table):
+            value.bind_to_run(self, key, self._row_step)
+        return value
+
+
+def use_own_temporary_folder() -> Patch:
+    """Let W&B make media in a folder of this process. Forks share its usual one, and the first to end deletes it."""
+    return patch(MEDIA_TMP, "name", _make_temporary_folder(os.getpid()))
+
+
+@cache
+def _make_temporary_folder(pid: int) -> str:
+    folder = tempfile.mkdtemp(prefix=f"twinclock-media-{pid}-")
+    Finalize(None, shutil.rmtree, (folder, True), exitpriority=0)  # it runs only in this process, also in a worker
+    return folder
 
 
 def make_table(rows: Sequence[Mapping[str, Any]]) -> wandb.Table:

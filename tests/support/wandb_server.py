@@ -14,6 +14,7 @@ class Handler(BaseHTTPRequestHandler):
     def answer(self):
         body = self.rfile.read(int(self.headers.get("Content-Length") or 0)).decode("utf-8", "replace")
         reply = {}
+        self.server.is_answering.wait()
         if self.server.trouble:
             return self.fail()
         if self.path == "/graphql":
@@ -98,16 +99,19 @@ def of_resumed(calls, run_id):
 def serving():
     """A server that keeps what it is asked in `calls`: names of operations or paths, and what came with them.
 
-    Set its `trouble` to a status such as "429", to "slow" or "down" to make it fail.
+    Set its `trouble` to a status such as "429", to "slow" or "down" to make it fail. Clear `is_answering` to delay it.
     """
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         server.calls, server.trials, server.trouble, server.is_closing = [], [], None, threading.Event()
+        server.is_answering = threading.Event()
+        server.is_answering.set()
         thread = threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True)
         thread.start()
         try:
             yield server
         finally:
             server.is_closing.set()
+            server.is_answering.set()
             server.shutdown()
             thread.join()
 

@@ -20,6 +20,7 @@ from wandb_server import environment, serving, streamed, summary_on
 
 from harness.errors import UserError
 from harness.records import wandb_log, wandb_runs, wandb_tracker
+from harness.records.logged import catch_logs
 from harness.records.manifest import RunInfo, manifest
 from harness.records.record import Record
 from harness.records.tracker import report_record, reporting_errors
@@ -294,6 +295,49 @@ def test_a_failing_wandb_server_loses_no_row_and_causes_one_warning(
     program, *arguments = shlex.split(tracker.hint.partition("to upload: ")[2])
     subprocess.run([Path(sys.executable).with_name(program), *arguments], capture_output=True, check=True)
     assert rows_on(server) == [row["train/loss"] for row in ROWS]
+
+
+def test_a_slow_first_answer_is_waited_for_and_the_user_is_told(tmp_path, monkeypatch, caplog, server):
+    assert wandb_runs.wandb.Settings().init_timeout == wandb_runs.INIT_TIMEOUT_S
+    monkeypatch.setattr(wandb_runs, "SILENT_WAIT_S", 0.1)
+    monkeypatch.setattr(wandb_tracker, "START_WAIT_S", 0.0)
+    has_logged = threading.Event()
+
+    def answer_once_told(record):
+        has_logged.wait()
+        server.is_answering.set()
+        return True
+
+    monkeypatch.setattr(wandb_runs.logger, "filters", [answer_once_told])
+    server.trouble = None
+    server.is_answering.clear()
+    with wandb(tmp_path, "online").open(INFO) as tracker:
+        tracker.log(ROWS)
+        has_logged.set()
+        tracker.finish(SUMMARY, exit_code=0)
+    assert len([each for each in caplog.messages if "WANDB_INIT_TIMEOUT" in each]) == 1
+    assert rows_on(server) == [row["train/loss"] for row in ROWS] and not unsent(wandb(tmp_path), "ab12")
+
+
+@pytest.mark.slow(except_for=["online"])
+@pytest.mark.parametrize("mode", ["online", "offline"])
+def test_the_server_gets_a_metrics_pictures_and_the_commit(tmp_path, server, mode):
+    server.trouble = None
+    git = {"commit": "c" * 40, "remote": "https://example.invalid/study.git"}
+    with wandb(tmp_path, mode).open(replace(INFO, folder=tmp_path, working_git=git)) as tracker:
+        with catch_logs(tmp_path, ROWS[-1]["progress/sample"]):
+            wandb_runs.wandb.log({"own/figure": Figure(Scatter(y=[7, 8]))})
+        tracker.log(ROWS)
+        tracker.finish(ROWS[-1], exit_code=0)
+    if mode == "offline":
+        synced(tmp_path)
+    *earlier, last = streamed(server.calls, "ab12", "wandb-history.jsonl")
+    assert last["own/figure"] == summary_on(server, "ab12")["own/figure"] and "own/figure" not in earlier[-1]
+    uploaded = dict(server.calls)
+    assert json.loads(uploaded[f"PUT /upload/{last['own/figure']['path']}"])["data"][0]["y"] == [7, 8]
+    assert json.loads(uploaded["PUT /upload/wandb-metadata.json"])["git"] == git
+    begun = next(asked for name, asked in server.calls if name == "UpsertBucket")
+    assert (begun["commit"], begun["repo"]) == (git["commit"], git["remote"])
 
 
 def test_a_run_with_the_id_of_an_earlier_one_continues_it(tmp_path):

@@ -133,7 +133,7 @@ def test_a_dashboard_uploads_offline_runs_from_another_folder_and_without_their_
 
 @pytest.mark.slow
 def test_an_agent_runs_a_trial_with_its_default_command(tmp_path):
-    chosen = {"algorithm": "all_reduce", "hardware": "sim_ethernet", "problem": "digits_mlp", "budget.epochs": 0.5}
+    chosen = {"algorithm": "all_reduce", "hardware": "sim_ethernet", "problem": "digits_mlp", "budget": {"epochs": 0.5}}
     chosen |= {"algorithm.learning_rate": 1e-05, "algorithm.max_grad_norm": None, "baseline": "none"}
     arguments = {key: {"value": value} for key, value in chosen.items()}
     trial = {"type": "run", "run_id": "trial1", "program": str(ROOT / "run.py"), "args": arguments}
@@ -144,5 +144,6 @@ def test_an_agent_runs_a_trial_with_its_default_command(tmp_path):
     assert (
         config["algorithm"]["value"] == "all_reduce" and config["algorithm_settings"]["value"]["learning_rate"] == 1e-05
     )
+    assert config["budget_settings"]["value"].items() > {"epochs": 0.5}.items()
     (history,) = tmp_path.glob("runs/*/*/history.jsonl")
     assert len(streamed(calls, "trial1", "wandb-history.jsonl")) == len(history.read_text().splitlines()) > 1
