@@ -202,7 +202,7 @@ def _choose_rate_(defaults: Defaults, setup: Setup, recipe: Recipe, global_batch
     batch = algorithm.batch_size if algorithm.known_settings.linear_scaling else global_batch
     reason = f"the problem's recipe gives it for a global batch of {batch}"
     rate *= recipe.compare_steps(batch, setup.problem.minibatch_size) ** exponent
-    stable = find_stable_rate(defaults, setup.problem) if kind is PlainSGD else math.inf
+    stable = math.inf if get_recipe(setup) else find_stable_rate(defaults, setup.problem)  # a tuned rate is trusted
     if stable < rate:
         rate = stable
         reason = _UNSTABLE

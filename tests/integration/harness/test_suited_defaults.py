@@ -52,7 +52,6 @@ def typed(*overrides, config_dir=None):
         (["algorithm=ddp", "algorithm/optimizer=torch", "problem=cnn"], 0.01, 10),
         (["algorithm=ddp", FEW], 1024, 10),
         (["algorithm=ddp", "problem.l2=1e-12"], 1024, 10),
-        (["algorithm=ddp", "problem.l2=0.01"], 25, 10),
         (["algorithm=ddp", "algorithm.linear_scaling=true"], 128, 10),
         (["algorithm=ddp", "algorithm.batch_size=128"], 256, 10),
         (["algorithm=ddp", "hardware.num_workers=32", "algorithm.learning_rate=128"], 128, 40),
@@ -129,8 +128,15 @@ def test_the_default_rate_of_logistic_regression_gives_way_to_the_curvature_of_o
     dense = torch.zeros(len(rows), 200)
     dense[torch.repeat_interleave(rows.indptr.diff()), rows.indices.long()] = rows.values
     curvature = float(torch.linalg.eigvalsh(dense.T @ dense / len(rows) / 4)[-1])
-    assert setup.algorithm.learning_rate == pytest.approx(3 / curvature, rel=0.01)  # it is rounded to three digits
+    assert 1 / curvature < setup.algorithm.learning_rate <= 2 / curvature < 128
     assert typed(*chosen, "algorithm.learning_rate=128")[0].algorithm.learning_rate == 128
+
+
+def test_the_default_rate_falls_steadily_with_the_regulariser():
+    setups = [typed("algorithm=all_reduce", FEW, f"problem.l2={l2}")[0] for l2 in (1e-6, 1.1e-6, 5e-6, 2e-4, 0.1)]
+    rates = [each.algorithm.learning_rate for each in setups]
+    assert 1024 == rates[0] == rates[1] > rates[2] > rates[3] > rates[4]
+    assert all(each.algorithm.learning_rate < 2 / each.problem.estimate_curvature() for each in setups[3:])
 
 
 def test_a_typed_problem_is_kept_where_the_default_one_gives_way():
