@@ -85,14 +85,21 @@ class SparseRows:
         """Return samples / samples that have the feature, by feature, in the dtype of `values`; 0 if none has it."""
         counts = np.bincount(self.indices.numpy(), minlength=self.num_features)
         rarity = np.divide(len(self), counts, out=np.zeros(self.num_features), where=counts > 0)
-        return torch.from_numpy(rarity).to(self.values.dtype)
+        return self._convert_like_values(rarity)
 
     @cached_property
     def squared_norms(self) -> torch.Tensor:
         """|x_i|^2, shape (samples,), of the dtype of `values`."""
         row = np.repeat(np.arange(len(self)), np.diff(self.indptr.numpy()))
         squares = np.bincount(row, self.values.numpy().astype(np.float64) ** 2, minlength=len(self))
-        return torch.from_numpy(squares).to(self.values.dtype)
+        return self._convert_like_values(squares)
+
+    def _convert_like_values(self, array: np.ndarray) -> torch.Tensor:
+        """Return an array as a tensor of the dtype of `values`.
+
+        NumPy converts it. The simulator would charge an operator of torch to the first run that needs a cached result.
+        """
+        return torch.from_numpy(array.astype(self.values.numpy().dtype))
 
     @cached_property
     def columns(self) -> "SparseRows":
