@@ -122,7 +122,8 @@ def longer(program: Program, metrics: dict[str, Any], num_ranks: int) -> Program
     """Return the program with more steps if those of its run gave no prediction, and more can be afforded."""
     if "predicted/unknown" not in metrics or program.budget_samples >= program.most_samples:
         return None
-    step_samples = program.algorithm.batch_size * program.preflight.batch_of(0, program.workers(num_ranks))[1]
+    batches = program.preflight.batch_of(0, program.workers(num_ranks))[1]
+    step_samples = program.algorithm.count_batch_samples(program.problem) * batches
     steps = program.budget_samples // step_samples
     more = max(GROWTH * steps, 18)  # 18 steps show a period of 8 twice
     run = max(1, steps * metrics["predicted/simulated_ranks"] - metrics["sim/replayed_steps"])

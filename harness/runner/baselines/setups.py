@@ -40,7 +40,7 @@ def make_baseline(setup: Setup) -> Setup:
         schedule = own.known_settings.schedule or CONSTANT
         best = SGD(
             own.learning_rate,
-            own.batch_size,
+            own.count_batch_samples(problem) if own.takes == "own" else own.batch_size,  # a client's 0 is its own data
             accumulate=_count_micro_batches(setup),
             optimizer=optimizer,
             schedule=schedule,

@@ -25,7 +25,7 @@ def test_a_problem_for_which_an_algorithm_has_no_kernel_is_noted(algorithm, prob
     small = {
         "matrix_completion": ["problem.synthetic_ratings=1000"],
         "logistic_regression": ["problem.synthetic_samples=100"],
-        "digits_mlp": ["problem.hidden_sizes=[8]"],  # on the default model, hogwild takes minibatches
+        "digits_mlp": ["algorithm.batch_size=1"],  # by default, hogwild takes minibatches here
     }
     _, notices = checked(f"algorithm={algorithm}", f"problem={problem}", *small.get(problem, []), "hardware=sim_numa2")
     named = (f"algorithm={algorithm}", "native kernel", f"problem={problem}")

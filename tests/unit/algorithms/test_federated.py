@@ -8,6 +8,7 @@ import torch
 from composed import execution, setup
 
 from algorithms.parts.federation.clients import ClientTrainer
+from harness.runner.baselines.setups import make_baseline
 
 MLP = ["problem=digits_mlp", "problem.dtype=float64"]
 SQUARES = ["problem=least_squares", "problem.dtype=float64", "problem.samples=240", "problem.features=4"]
@@ -100,6 +101,11 @@ def test_fedsgd_of_unequal_clients_is_gradient_descent():
     for _ in range(3):
         weights = weights - 0.1 * problem.matrix.T @ (problem.matrix @ weights - problem.labels) / 240
     torch.testing.assert_close(final(*chosen, "hardware=sim_ethernet"), weights, **EXACT)
+
+
+def test_the_baseline_of_fedsgd_has_the_batch_of_one_client():
+    run = setup(*SHORT, *MLP, "algorithm.batch_size=0", "hardware=sim_ethernet")
+    assert make_baseline(run).algorithm.batch_size == 15  # 1,437 samples on 100 clients
 
 
 def test_federated_training_spends_its_budget_with_a_thousand_clients():
