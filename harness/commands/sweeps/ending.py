@@ -1,4 +1,4 @@
-"""Ends a sweep: prints its comparison, gives its jobs one baseline, and saves its report and its W&B workspace."""
+"""Ends a sweep: prints its warnings and comparison, gives its jobs one baseline, and saves its report and workspace."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -6,6 +6,7 @@ from pathlib import Path
 from harness.commands.compare import write_html
 from harness.commands.dashboard import end_with_workspace
 from harness.commands.sweeps import journal
+from harness.commands.sweeps.lines import list_warnings
 from harness.commands.sweeps.rebasing import rebase
 from harness.compare.runs import Run, Skipped, read_runs, with_readable_rows
 from harness.compare.table import show
@@ -25,11 +26,13 @@ def conclude(directory: Path) -> int:
         runs, skipped = read_runs([directory])
         # the reasons of failed jobs have been printed already, in each job's line
         reported = {(directory / each.folder).resolve() for each in failed}
+        if warnings := [*list_warnings(directory, [*ended], runs)]:
+            console.say("\n".join(["", *warnings]))
         if runs:
             show(runs, [each for each in skipped if each.directory.resolve() not in reported], console)
             for sentence in rebase(runs):
                 console.say(sentence)
-            console.say(_write_report(runs, skipped, directory / REPORT))
+            console.say(f"\n{_write_report(runs, skipped, directory / REPORT)}")
         for line in end_with_workspace(directory):
             console.say(line)
     except KeyboardInterrupt as interrupt:

@@ -12,6 +12,7 @@ from rich.console import Console
 
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.journal import Ended, Status
+from harness.commands.sweeps.lines import print_job
 from harness.commands.sweeps.log import LOG, redirect_output, terminal
 from harness.commands.sweeps.objective import DEFAULT, get_worst_objective, read_objective
 from harness.compare.quantities import step_samples
@@ -23,8 +24,7 @@ from harness.settings.from_environment import unless_read
 from harness.settings.invocation import Invocation
 from harness.settings.mistakes import MISTAKES, say, sentence
 from harness.settings.varied import label, parsed
-from harness.target import Target, is_rough
-from harness.terminal.console import Terminal
+from harness.target import BLEW_UP, Target, is_rough
 from harness.terminal.summary import seconds, written
 
 
@@ -85,7 +85,7 @@ def _end(status: Status, start_s: float, directory: Path, result: str) -> None:
     ended = Ended(number, varies, folder, status, time.monotonic() - start_s, result)
     journal.add(Path(report.directory), ended)
     if is_local(hydra) and status != "interrupted":  # the command line reports interrupts
-        Terminal().say(ended.line(report.width))
+        print_job(Path(report.directory), ended, report.width)
 
 
 def is_local(hydra: Any) -> bool:
@@ -102,9 +102,13 @@ def _result(summary: Summary, key: str) -> str:
     'train/loss 0.98, target 0.4 missed'
     >>> _result({"target/value": 0.9, "target/metric": "eval/accuracy", "eval/accuracy": 0.8}, "target/time_s")
     'eval/accuracy 0.8, target 0.9 missed'
+    >>> _result({BLEW_UP: True, "target/value": 0.4, "train/loss": 22.5}, "target/time_s")
+    'blew up, to train/loss 22.5'
     """
     if key != DEFAULT and key in summary:
         return f"{key} {summary[key]:.4g}"
+    if summary.get(BLEW_UP):
+        return f"blew up, to train/loss {summary['train/loss']:.4g}"
     if summary.get("target/reached") and not summary.get("target/lost"):
         return f"target after {'about ' if is_rough(summary) else ''}{seconds(summary['target/time_s'], summary)}"
     if (metric := Target.of(summary).metric) in summary:

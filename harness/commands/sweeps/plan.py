@@ -23,6 +23,7 @@ from harness.errors import UserError
 from harness.runner.build import build_setup
 from harness.settings.invocation import make_current, restored
 from harness.settings.mistakes import MISTAKES
+from harness.settings.suited import problem_for
 from harness.settings.varied import folder_name, label, num_values, parsed, settings_of
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
@@ -54,7 +55,7 @@ class Job:
 
 
 def plan(sweep: DictConfig, loader: ConfigLoader, overrides: Sequence[str]) -> list[Job]:
-    """Return the jobs of a sweep, and print which settings only some of them have.
+    """Return the jobs of a sweep, and print a note if they differ in more than their swept values.
 
     Args:
         sweep: the configuration of the sweep itself.
@@ -74,7 +75,7 @@ def plan(sweep: DictConfig, loader: ConfigLoader, overrides: Sequence[str]) -> l
         alike = len({job.refusal for job in jobs}) == 1
         which = "" if job.refusal.startswith(job.label) else f"with {job.label}, "
         raise UserError(job.refusal if alike else f"no job of this sweep can run: {which}{job.refusal}")
-    for note in explain_omissions(fitted):
+    for note in (*explain_omissions(fitted), *_explain_problems(sweep, fitted)):
         Terminal().say(f"note: {note}")
     return jobs
 
@@ -124,8 +125,8 @@ def _values(override: Override) -> list[str]:
 
 def _check_job(
     sweep: DictConfig, loader: ConfigLoader, folders: dict[tuple, str], overrides: Sequence[str], number: int
-) -> None:
-    """Build a job's configuration and components as its run would, and enter the name of its folder in `folders`."""
+) -> Mapping[str, str]:
+    """Build a job as its run would, enter the name of its folder in `folders`, and return its choice of options."""
     try:
         config = loader.load_sweep_config(sweep, list(overrides))
         with open_dict(config):
@@ -137,7 +138,20 @@ def _check_job(
     except MISTAKES:
         raise
     except Exception:
-        return  # a bug in the user's own component: let the job run and show the traceback
+        return {}  # a bug in the user's own component: let the job run and show the traceback
+    return {group: config.hydra.runtime.choices.get(group) for group in ("algorithm", "problem")}
+
+
+def _explain_problems(sweep: DictConfig, fitted: Sequence[Fitted[Mapping[str, str]]]) -> list[str]:
+    """Return a note if the swept algorithms have different default problems. Each job keeps the one it has alone."""
+    algorithms: dict[str, dict[str, None]] = {}
+    for chosen in (each.built for each in fitted if each.built):
+        algorithms.setdefault(chosen["problem"], {})[chosen["algorithm"]] = None
+    if len(algorithms) < 2 or {"problem", "experiment"} & {*sweep.hydra.callbacks.report.varies}:
+        return []
+    problems = ", and ".join(f"{problem} for {', '.join(names)}" for problem, names in algorithms.items())
+    common = next(problem for problem in algorithms if problem != problem_for("any"))
+    return [f"the default problem is {problems}, so they are ranked apart: add problem={common} to compare them all"]
 
 
 def _make_job(sweep: DictConfig, number: int, fitted: Fitted, folder: str | None) -> Job:

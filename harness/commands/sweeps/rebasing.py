@@ -14,7 +14,6 @@ from harness.compare.baselines import TUNED, is_speedup
 from harness.compare.ranking import tables
 from harness.compare.references import ID
 from harness.compare.runs import Run
-from harness.compare.sentences import counted
 from harness.errors import UserError
 from harness.records.record import Record
 
@@ -40,7 +39,6 @@ def rebase(runs: Sequence[Run]) -> Iterator[str]:
             except UserError as error:
                 yield f"note: a job keeps the speedups against its own baseline: {error}"
     if changed:
-        yield f"summary.json of {counted(len(changed), 'job')} now has the speedups against the best baseline"
         yield from update_runs(changed)
 
 

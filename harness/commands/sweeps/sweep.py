@@ -13,13 +13,13 @@ from harness.calibration.in_use import share_calibration
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.job import is_local
 from harness.commands.sweeps.journal import Ended
+from harness.commands.sweeps.lines import print_job
 from harness.commands.sweeps.plan import Job, choices, plan
 from harness.commands.sweeps.resume import begin, how_to_continue
 from harness.errors import require
 from harness.records.record import Record
 from harness.runner.resume.lock import lock_folder
 from harness.settings.varied import parsed, settings_of
-from harness.terminal.console import Terminal
 
 
 def sweep(
@@ -68,7 +68,7 @@ def _launched(config: DictConfig, launcher: Launcher, jobs: Sequence[Job], at_on
     OmegaConf.save(config, directory / "multirun.yaml")  # Hydra's own sweeper writes this file too
     for job in jobs:
         if job.number in finished:
-            Terminal().say(finished[job.number].again().line(config.hydra.callbacks.report.width))
+            print_job(directory, finished[job.number].again(), config.hydra.callbacks.report.width)
         elif job.refusal:
             _refuse(config, job)
     left = [job for job in jobs if job.number not in finished and not job.refusal]
@@ -91,7 +91,7 @@ def _refuse(config: DictConfig, job: Job) -> None:
         Record(folder).refuse(settings_of(parsed(job.overrides)), job.refusal)
     ended = Ended(job.number, job.label, job.folder, "refused", 0.0, job.refusal)
     journal.add(directory, ended)
-    Terminal().say(ended.line(config.hydra.callbacks.report.width))
+    print_job(directory, ended, config.hydra.callbacks.report.width)
 
 
 @contextmanager
@@ -100,9 +100,9 @@ def _reported(config: DictConfig) -> Iterator[None]:
     if is_local(config.hydra):
         yield
         return
-    console = Terminal()
+    directory = Path(config.hydra.sweep.dir)
     width = config.hydra.callbacks.report.width
-    with journal.followed(Path(config.hydra.sweep.dir), lambda ended: console.say(ended.line(width))):
+    with journal.followed(directory, lambda ended: print_job(directory, ended, width)):
         yield
 
 
