@@ -21,6 +21,7 @@ from harness.commands.sweeps.resume import has_every_combination
 from harness.environment.sizes import JOBS
 from harness.errors import UserError
 from harness.runner.build import build_setup
+from harness.runner.building.folder_name import name_folder_
 from harness.settings.invocation import make_current, restored
 from harness.settings.mistakes import MISTAKES
 from harness.settings.suited import problem_for
@@ -131,6 +132,7 @@ def _check_job(
         config = loader.load_sweep_config(sweep, list(overrides))
         with open_dict(config):
             config.hydra.job.num = number
+        name_folder_(config, "hydra.sweep.subdir")
         with restored():
             make_current(config)
             folders[tuple(overrides)] = str(config.hydra.sweep.subdir)
