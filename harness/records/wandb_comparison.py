@@ -73,7 +73,7 @@ def _write_run(settings: "WandB", comparison: ComparisonRun, folder: Path) -> st
     (folder / "files").mkdir(parents=True)
     media = wandb_media.FolderRun(folder / "files")
     tables = {key: wandb_media.make_table(rows) for key, rows in comparison.tables.items()}
-    with wandb_media.use_own_temporary_folder():
+    with wandb_media.use_own_temporary_folder(str(folder)):
         media.log({**comparison.figures, **tables})
     summary = plain(comparison.summary) | media.values
     fields = {

@@ -3,6 +3,7 @@
 W&B's own classes do the work. They need a run to put their files into, but not W&B's service.
 """
 
+import base64
 import copy
 import json
 import os
@@ -14,6 +15,7 @@ from multiprocessing.util import Finalize
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import wandb
 from typing_extensions import override
 from wandb.plot.custom_chart import CustomChart
@@ -75,6 +77,8 @@ class FolderRun(wandb.Run):
             value = value.table
         elif wandb.util.is_pandas_data_frame(value):
             value = wandb.Table(dataframe=value)
+        elif wandb.util.is_plotly_figure_typename(wandb.util.get_full_typename(value)):
+            return type(value)(_decode_arrays(value.to_plotly_json()), _validate=False)
         if isinstance(value, Media):
             value = copy.copy(value)
             value._is_tmp = False  # its file is copied, not moved
@@ -83,9 +87,19 @@ class FolderRun(wandb.Run):
         return value
 
 
-def use_own_temporary_folder() -> Patch:
-    """Let W&B make media in a folder of this process. Forks share its usual one, and the first to end deletes it."""
-    return patch(MEDIA_TMP, "name", _make_temporary_folder(os.getpid()))
+def _decode_arrays(value: Any) -> Any:
+    """Return a figure's JSON with lists in place of Plotly's arrays in base64, which W&B has drawn as empty figures."""
+    if isinstance(value, dict) and "bdata" in value:
+        shape = [int(size) for size in value.get("shape", "-1").split(",")]
+        return np.frombuffer(base64.b64decode(value["bdata"]), value["dtype"]).reshape(shape).tolist()
+    if isinstance(value, dict):
+        return {key: _decode_arrays(inner) for key, inner in value.items()}
+    return [*map(_decode_arrays, value)] if isinstance(value, list | tuple) else value
+
+
+def use_own_temporary_folder(folder: str | None = None) -> Patch:
+    """Let W&B make media in a folder, by default one of this process. Any fork that ends would delete its usual one."""
+    return patch(MEDIA_TMP, "name", folder or _make_temporary_folder(os.getpid()))
 
 
 @cache

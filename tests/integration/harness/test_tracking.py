@@ -11,6 +11,7 @@ from dataclasses import replace
 from itertools import product
 from pathlib import Path
 
+import numpy as np
 import psutil
 import pytest
 from composed import config
@@ -326,7 +327,7 @@ def test_the_server_gets_a_metrics_pictures_and_the_commit(tmp_path, server, mod
     git = {"commit": "c" * 40, "remote": "https://example.invalid/study.git"}
     with wandb(tmp_path, mode).open(replace(INFO, folder=tmp_path, working_git=git)) as tracker:
         with catch_logs(tmp_path, ROWS[-1]["progress/sample"]):
-            wandb_runs.wandb.log({"own/figure": Figure(Scatter(y=[7, 8]))})
+            wandb_runs.wandb.log({"own/figure": Figure(Scatter(y=np.array([7, 8])))})
         tracker.log(ROWS)
         tracker.finish(ROWS[-1], exit_code=0)
     if mode == "offline":

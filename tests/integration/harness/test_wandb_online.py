@@ -144,6 +144,6 @@ def test_an_agent_runs_a_trial_with_its_default_command(tmp_path):
     assert (
         config["algorithm"]["value"] == "all_reduce" and config["algorithm_settings"]["value"]["learning_rate"] == 1e-05
     )
-    assert config["budget_settings"]["value"].items() > {"epochs": 0.5}.items()
+    assert config["budget"]["value"].items() > {"epochs": 0.5}.items()
     (history,) = tmp_path.glob("runs/*/*/history.jsonl")
     assert len(streamed(calls, "trial1", "wandb-history.jsonl")) == len(history.read_text().splitlines()) > 1

@@ -94,7 +94,7 @@ def test_wandb_gets_the_new_summary_and_keeps_the_rows(tmp_path, mode):
         assert done.returncode == 0, done.stderr
         assert ("to upload" in done.stdout) == (mode == "offline") == (not server.calls)
         if mode == "offline":
-            assert len([*tmp_path.glob("runs/wandb/offline-run-*")]) == 2
+            assert len([*tmp_path.glob("runs/wandb/offline-run-*")]) == 3  # two jobs and their comparison
             words = shlex.split(done.stdout.partition(" dashboard ")[2].splitlines()[0])
             done = subprocess.run([sys.executable, "-m", "harness.commands.dashboard", *words], **settings)
             assert done.returncode == 0, done.stderr
