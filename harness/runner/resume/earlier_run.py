@@ -105,7 +105,8 @@ class Earlier(Record):
         manifest, others = self._compare_environment()
         derived = list_derived_settings(self.setup, manifest)
         if sorted(manifest.get("arguments", ())) == sorted(_drop_resume(self.setup.invocation.arguments)):
-            derived += self.setup.suited  # the same command may have had other defaults in an earlier version
+            # The same command may have had other defaults in an earlier version.
+            derived += [*self.setup.suited, *manifest.get("suited", ())]
             derived += list_settings_kept_off(manifest["config"], self.config)
         if self.setup.settings.checkpoint.resume_from is None:
             derived.append("checkpoint.resume_from")

@@ -229,6 +229,15 @@ def test_a_run_from_before_defaults_gave_way_is_recognised_and_resumes_at_its_ra
     assert resumed["config"]["algorithm"]["learning_rate"] == 4e-3
 
 
+def test_a_run_is_recognised_whose_default_no_longer_gives_way(tmp_path, monkeypatch):
+    chosen = ["algorithm=all_reduce", DIGITS, "hardware.num_workers=2", "budget.steps=1"]
+    with monkeypatch.context() as earlier:
+        earlier.setitem(table()["problems"]["digits_mlp"], "algorithms", {"all_reduce": {"algorithm.batch_size": 32}})
+        first = run_in(tmp_path / "run", *chosen)
+    assert first["config"]["algorithm"]["batch_size"] == 32
+    assert run_in(tmp_path / "run", *chosen) == first
+
+
 @pytest.mark.parametrize(("is_earlier", "rate"), [(False, 4e-3), (True, 0.15)])
 def test_the_remaining_jobs_of_a_sweep_have_the_defaults_that_it_began_with(is_earlier, rate, tmp_path):
     chosen = ["algorithm=all_reduce", ADAMW, DIGITS, SIMULATED, "budget.steps=1", "baseline=none", "tracking=files"]
