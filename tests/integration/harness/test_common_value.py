@@ -79,3 +79,16 @@ def test_a_native_kernel_runs_whole_on_one_worker():
     chosen = ["hardware=sim_numa2", "problem=least_squares", "budget.epochs=100"]
     assert keep_first_steps(keep_one_worker(setup("algorithm=hogwild", *chosen))) is None
     assert keep_first_steps(keep_one_worker(setup("algorithm=all_reduce", *chosen))).epochs == pytest.approx(10)
+
+
+def test_a_run_that_blows_up_records_no_speedup(tmp_path):
+    summary = trained(tmp_path, "algorithm.learning_rate=30", "budget.steps=3")
+    assert summary["run/blew_up"] and "blew up" in summary["run/warning"]
+    assert not [key for key in summary if key.startswith(("speedup/", "stat/"))]
+
+
+@pytest.mark.slow
+def test_a_dead_run_until_the_target_ends_and_says_why(tmp_path):
+    until = "budget.epochs=100", "budget.until_target=true", "baseline=none"
+    summary = trained(tmp_path, "algorithm.learning_rate=30", *until)
+    assert summary["run/given_up"] and "given up" in summary["run/warning"] and summary["progress/epoch"] < 50
