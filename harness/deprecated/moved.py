@@ -295,6 +295,7 @@ MOVED = {
     "hardware.base:PIN_POLICIES": "harness.deprecated.choices:PIN_POLICIES",
     "hardware.base:check_pin_policy": "harness.deprecated.choices:check_pin_policy",
     "hardware.launcher.common.attempt:Attempt()": "harness.deprecated.signatures.launcher:init_attempt",
+    "hardware.launcher.common.importing": "harness.environment.after_import",
     "hardware.launcher.common.spawning:SLEPT_FIRST": "hardware.launcher.common.spawning:RAN_IN_EVERY_RANK",
     "hardware.launcher.common.spawning:Sleeps": "harness.deprecated.spawning:Sleeps",
     "hardware.launcher.common.spawning:may_spawn": "harness.deprecated.spawning:may_spawn",

@@ -3,8 +3,8 @@
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from harness.core.evaluation.logged import read_logged
 from harness.records.canonical import digest, plain
-from harness.records.logged import read_logged
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary
 

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any
 
 from typing_extensions import override
 
+from harness.core.evaluation.logged import copy_logged_files
 from harness.errors import UserError
 from harness.records import wandb_runs
-from harness.records.logged import copy_logged_files
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary
 from harness.records.tracker import Tracker

@@ -6,7 +6,6 @@ from functools import partial
 
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.kernels.compiling import announced
-from harness.records.logged import catch_logs
 from harness.records.manifest import RunInfo
 from harness.records.outcome import Outcome
 from harness.runner.evaluate import Executed, evaluate_run, make_failed_outcome
@@ -33,8 +32,8 @@ def execute_run(
     program = make_program(setup, probes=setup.algorithm.compared_with != "nothing")
     if home is not None and program.evaluates_on_workers:
         program = replace(program, weights_folder=str(home.absolute()))
-    if program.evaluates_on_workers:
-        program = replace(program, catch_logs=partial(catch_logs, curves.folder and curves.folder.absolute()))
+    if curves.folder is not None and program.evaluates_on_workers:
+        program = replace(program, logs_folder=curves.folder.absolute())
     saves = setup.settings.checkpoint.is_on
     attempts = Attempts(setup, CheckpointFolder(curves.folder.absolute()) if saves and curves.folder else None)
     rate = "samples/s (host)" if setup.hardware.clock_kind == "virtual" else "samples/s"

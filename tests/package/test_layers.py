@@ -30,7 +30,7 @@ INTO_DEPRECATED = {  # the three places at which live code enters harness/deprec
     "harness/records/canonical.py": "harness.deprecated.manifests",  # a stored run is compared
 }
 ONLY_IN = {
-    "wandb": ("harness/records/wandb_runs.py", "harness/records/wandb_media.py"),
+    "wandb": ("harness/records/wandb_runs.py", "harness/core/evaluation/wandb_media.py"),
     "wandb_workspaces": "harness/records/wandb_workspace.py",
     "simpy": "hardware/simulated/",
     "hydra": ("harness/", "run.py"),

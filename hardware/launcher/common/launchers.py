@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from functools import wraps
 from typing import Any, NamedTuple, NoReturn
 
-from hardware.launcher.common.importing import after_import
+from harness.environment.after_import import after_import
 from harness.environment.patching import patch
 from harness.errors import UserError
 

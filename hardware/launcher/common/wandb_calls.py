@@ -8,7 +8,7 @@ from typing import Any
 
 import torch
 
-from hardware.launcher.common.importing import after_import
+from harness.environment.after_import import after_import
 from harness.environment.patching import patch
 from harness.environment.torch_private import _disable_current_modes
 

@@ -7,7 +7,7 @@ of Llama 3 8B that takes seconds, and every rank does it on the same few cores.
 from types import ModuleType
 from typing import Any
 
-from hardware.launcher.common.importing import after_import
+from harness.environment.after_import import after_import
 from harness.environment.patching import patch
 
 _FLAG = "_propagate_use_strided_shard_flag"

@@ -47,7 +47,7 @@ def upload(runs: Sequence[Run]) -> str:
 
 def describe_comparison(runs: Sequence[Run]) -> tuple[ComparisonRun, list[Part]]:
     """Return the W&B run that shows what the report of these runs shows, and the report's parts."""
-    figures = {}
+    figures: dict[str, Any] = {}
     parts: list[Part] = []
     for table in tables(runs):
         namesakes = sum(as_key(part.problem) == as_key(table.problem) for part in parts)

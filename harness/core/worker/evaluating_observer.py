@@ -19,6 +19,7 @@ from typing_extensions import override
 
 from harness.core.contract.place import Observation, Place
 from harness.core.evaluation.gathering import Abandoned, Shards
+from harness.core.evaluation.logged import catch_logs
 from harness.core.evaluation.on_workers import Metrics, WorkerEvaluator
 from harness.core.worker.observer import Observer
 from harness.core.worker.program import Program
@@ -105,12 +106,12 @@ class EvaluatingObserver(Observer):
                 self._evaluator.save(shards, buffers, Path(self._program.weights_folder))
             if not needs_metrics:
                 return stamp
-            with self._program.catch_logs(None if stamp.is_probe else stamp.samples):
+            with catch_logs(self._program.logs_folder, None if stamp.is_probe else stamp.samples):
                 stamp = replace(stamp, metrics=self._evaluator.metrics(shards, buffers, is_last) | spread)
         del shards
         self._make_room()
         if self._needs_initial:
-            with self._program.catch_logs(0):
+            with catch_logs(self._program.logs_folder, 0):
                 stamp = replace(stamp, initial_metrics=self._evaluator.initial_metrics(is_last))
             self._needs_initial = False
         return stamp

@@ -2,9 +2,9 @@
 
 import math
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from functools import cached_property
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -72,8 +72,7 @@ class Program:
             charge this program's own.
         evaluates_on_workers: whether the workers evaluate the model together, instead of sending snapshots.
         weights_folder: the folder into which evaluating workers write the final model; None if the model is not saved.
-        catch_logs: returns the context in which workers evaluate a model. It takes the sample count of the row that
-            gets what metrics pass to `wandb.log`, or None to discard that.
+        logs_folder: the run's folder, where evaluating workers keep what metrics pass to `wandb.log`, or None.
         knows_initial_metrics: whether an earlier execution has evaluated the initial model.
         loader: how workers read their batches.
         chunk_growth: the largest chunk, as a fraction of the samples so far; None for no such limit.
@@ -104,7 +103,7 @@ class Program:
     chunk_growth: float | None = field(default=None, kw_only=True)
     sparse_tables: Sequence[str] = field(default=(), kw_only=True)
     division: Division | None = field(default=None, kw_only=True)
-    catch_logs: Callable[[int | None], AbstractContextManager[object]] = field(default=nullcontext, kw_only=True)
+    logs_folder: Path | None = field(default=None, kw_only=True)
 
     def servers(self) -> int:
         """Return the number of ranks beyond the workers: the algorithm's servers, then the data servers."""

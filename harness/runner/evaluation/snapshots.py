@@ -12,10 +12,10 @@ from torch import nn
 
 from harness.core.contract.place import Observation
 from harness.core.contract.spool import release_pages
+from harness.core.evaluation.logged import catch_logs
 from harness.environment.system import return_freed_memory
 from harness.inspection.eager import eager
 from harness.problems.base import Problem
-from harness.records.logged import catch_logs
 from harness.state.buffers import Buffers, joined_buffers, load_buffers_, mean_buffers
 from harness.state.parameters import flat_parameters, load_parameters_, trainable
 from harness.state.random_streams import forked_generators

@@ -19,9 +19,9 @@ from omegaconf import OmegaConf
 from plotly.graph_objects import Figure, Scatter
 from wandb_server import environment, serving, streamed, summary_on
 
+from harness.core.evaluation.logged import catch_logs
 from harness.errors import UserError
 from harness.records import wandb_log, wandb_runs, wandb_tracker
-from harness.records.logged import catch_logs
 from harness.records.manifest import RunInfo, manifest
 from harness.records.record import Record
 from harness.records.tracker import report_record, reporting_errors

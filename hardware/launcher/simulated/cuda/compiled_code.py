@@ -6,9 +6,9 @@ from typing import Any
 
 import torch
 
-from hardware.launcher.common.importing import after_import
 from hardware.launcher.simulated.cuda.advice import OWN_KERNELS
 from hardware.launcher.simulated.cuda.refusals import refused
+from harness.environment.after_import import after_import
 from harness.environment.patching import patch
 
 _OPTIMIZERS = re.compile(r"(fused|cpu)_(adam|adagrad|lamb|lion)")

@@ -13,9 +13,9 @@ from typing import Any
 
 import torch
 
-from hardware.launcher.common.importing import after_import
 from hardware.launcher.common.steps import Stopped
 from hardware.launcher.simulated.fake import values
+from harness.environment.after_import import after_import
 from harness.environment.patching import patch
 from harness.environment.torch_private import _disable_current_modes
 from harness.errors import UserError

@@ -11,9 +11,9 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from hardware.launcher.common.importing import after_import
 from hardware.launcher.simulated.cuda.stand_ins import flash_2, flash_3, layers, padding
 from hardware.launcher.simulated.timing.notes import note
+from harness.environment.after_import import after_import
 from harness.environment.patching import patch
 from harness.errors import UserError
 

@@ -7,10 +7,10 @@ from typing import Any
 
 import torch
 
-from hardware.launcher.common.importing import after_import
 from hardware.launcher.simulated.cuda.metering import Costs
 from hardware.launcher.simulated.cuda.refusals import refused
 from hardware.launcher.simulated.timing.notes import note
+from harness.environment.after_import import after_import
 from harness.environment.patching import patch
 
 _VERSIONS = ("3.7", "3.8")  # whose interpreters were tried

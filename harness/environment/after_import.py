@@ -1,4 +1,4 @@
-"""Change a package as soon as a script has imported it, so that scripts that do not use it never wait for it."""
+"""Changes a package as soon as it is imported, so that programs that do not use it never wait for it."""
 
 import sys
 from collections.abc import Callable

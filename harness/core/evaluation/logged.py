@@ -15,7 +15,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from hardware.launcher.common.importing import after_import
+from harness.environment.after_import import after_import
 from harness.environment.patching import patch
 
 FOLDER = "logged"
@@ -91,7 +91,7 @@ def _redirect_if_active(wandb: ModuleType) -> None:
 
 
 def _redirect(stack: ExitStack, folder: Path | None, samples: int, wandb: ModuleType) -> None:
-    from harness.records import wandb_media  # noqa: PLC0415 - imports wandb, which most runs never need
+    from harness.core.evaluation import wandb_media  # noqa: PLC0415 - imports wandb, which most runs never need
 
     run = wandb_media.FolderRun(folder, samples)
     stack.callback(lambda: _save(Logged(run.values, run.files), folder, samples))
