@@ -8,8 +8,9 @@ appendix A.2. Small batches follow the linear scaling rule. Beyond the critical 
 """
 
 from dataclasses import dataclass
+from typing import ClassVar
 
-from harness.rules import Component, NonNegative, Positive, optional
+from harness.rules import Component, NonNegative, Positive
 
 
 @dataclass(frozen=True)
@@ -22,16 +23,15 @@ class Recipe(Component):
         exponent: 1 if the rate is proportional to small batches, as for SGD; 0.5 for Adam.
         critical_batch: the global batch that needs twice the samples of very small batches.
         epochs: a budget in which most algorithms reach the target.
-        is_sharp: whether max(1, x) takes the place of 1 + x, so that scaling is perfect up to the critical batch and
-            ends there (Shallue et al., arXiv:1811.03600).
     """
+
+    is_sharp: ClassVar[bool] = False
 
     optimizer: str
     learning_rate: Positive
     exponent: NonNegative
     critical_batch: Positive
     epochs: Positive
-    is_sharp: bool = optional(False)
 
     def compare_steps(self, batch: float, other: float) -> float:
         """Return how many steps of the batch `other` do the work of one step of `batch`.
@@ -43,3 +43,14 @@ class Recipe(Component):
         if self.is_sharp:
             return min(batch, self.critical_batch) / min(other, self.critical_batch)
         return (1 + self.critical_batch / other) / (1 + self.critical_batch / batch)
+
+
+@dataclass(frozen=True)
+class SharpRecipe(Recipe):
+    """A recipe whose scaling is perfect up to the critical batch, and ends there (Shallue et al., arXiv:1811.03600).
+
+    >>> [SharpRecipe("sgd", 0.1, 1.0, 300, 1.0).compare_steps(batch, 100) for batch in (200, 10**9)]
+    [2.0, 3.0]
+    """
+
+    is_sharp: ClassVar[bool] = True

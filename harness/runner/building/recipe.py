@@ -20,7 +20,7 @@ from algorithms.parts.optimizers.built_in import Optimizer, PlainSGD
 from algorithms.parts.replica.outer import OuterAlgorithm
 from algorithms.parts.step.gradient import GradientAlgorithm
 from harness.errors import UserError
-from harness.problems.recipe import Recipe
+from harness.problems.recipe import Recipe, SharpRecipe
 from harness.runner.building.stable_rate import find_stable_rate
 from harness.runner.building.suiting import BATCH, BATCH_RATE, EPOCHS, RATE, get_problem_entry
 from harness.runner.checks import apply_checks
@@ -28,7 +28,7 @@ from harness.runner.checks.sizes import check_ranks
 from harness.runner.checks.workers import fit_workers_to_layers
 from harness.runner.setup import Setup
 from harness.settings.build import build
-from harness.settings.defaults import Defaults, written
+from harness.settings.defaults import ABSENT, Defaults, written
 from harness.settings.options import option_files, with_parts
 
 OPTIMIZER = "algorithm.optimizer"
@@ -50,7 +50,7 @@ def follow_recipe_(defaults: Defaults, setup: Setup) -> Setup:
     recipe = tuned or _read_untuned_recipe(defaults, setup)
     if recipe is None:
         return _limit_rate_(defaults, setup)
-    if _keeps_single_samples(setup):
+    if _keeps_single_samples(defaults, setup):
         return _choose_epochs_(defaults, setup, recipe, setup.problem.minibatch_size)
     setup = _choose_minibatch_(defaults, setup, recipe)
     if tuned:
@@ -77,17 +77,17 @@ def build_recipe_optimizer(setup: Setup) -> Optimizer:
 def _read_untuned_recipe(defaults: Defaults, setup: Setup) -> Recipe | None:
     """Return the recipe that conf/suited.yaml has for the problem, or None."""
     scaling = get_problem_entry(defaults).get("recipe")
-    return Recipe("sgd", setup.problem.minibatch_learning_rate, **scaling, is_sharp=True) if scaling else None
+    return SharpRecipe("sgd", setup.problem.minibatch_learning_rate, **scaling) if scaling else None
 
 
-def _keeps_single_samples(setup: Setup) -> bool:
+def _keeps_single_samples(defaults: Defaults, setup: Setup) -> bool:
     """Return whether the algorithm has a native kernel here. Settings such as weight decay may yet rule it out."""
     algorithm = setup.algorithm
     if algorithm.batch_size != 1 or (setup.hardware.has_gpus and not setup.hardware.runs_kernels):
         return False
     if isinstance(algorithm, GradientAlgorithm):
         algorithm = replace(algorithm, max_grad_norm=None, autocast=None)
-    if type(getattr(algorithm, "optimizer", None)) is PlainSGD:
+    if type(algorithm.known_settings.optimizer) is PlainSGD and written(defaults.config, OPTIMIZER) is not ABSENT:
         plain: dict[str, Any] = {"optimizer": PlainSGD(0.0)}
         algorithm = replace(algorithm, **plain)
     return algorithm.releases_gil(setup.problem)
@@ -148,7 +148,8 @@ def _choose_layout_(defaults: Defaults, setup: Setup, recipe: Recipe) -> Setup:
     num_batches = preflight.batch_of(0, num_workers)[1]
     sharing = num_workers // num_batches
     has_stages = any(axis.name == "pipeline" and axis.size > 1 for axis in preflight.axes)
-    parts = _MICRO_BATCHES_PER_WORKER * sharing if has_stages and hasattr(setup.algorithm, "micro_batches") else 1
+    has_micro_batches = has_stages and written(defaults.config, MICRO_BATCHES) is not ABSENT
+    parts = _MICRO_BATCHES_PER_WORKER * sharing if has_micro_batches else 1
     if sharing > 1 and (defaults.has(BATCH) or written(defaults.config, BATCH) == _PROBLEMS_BATCH):
         # Each micro-batch is a usual batch, while the global batch is at most twice the critical one.
         count = max(sharing, min(parts, int(2 * recipe.critical_batch / usual / num_batches)))
