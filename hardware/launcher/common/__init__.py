@@ -7,7 +7,6 @@ spawning.py      takes over the calls by which it starts processes
 launchers.py     recognises the launchers of other packages
 steps.py         counts its steps; updates.py finds those of a script without an optimizer
 wandb_calls.py   reads what it logs to W&B, and marks its W&B runs
-importing.py     changes a package once the script has imported it
 attempt.py       what the ranks have recorded between two restarts
 output.py        shows what ranks print
 guard.py         leaves no process behind
