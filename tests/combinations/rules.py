@@ -15,12 +15,14 @@ from harness.commands.tune.cases import rows_of
 from harness.problems.base import Problem
 from harness.settings.build import build
 from harness.settings.invocation import restored
-from tests.combinations.drawing import Settings, find_class
+from tests.combinations.drawing import KERNELS, Settings, find_class
 from tests.combinations.running import Case, Run
 
 # The relative error of a mean of about 50 losses that is summed in another order: some roundings of the dtype.
 TOLERANCES = {"float64": 1e-12, "float32": 1e-5, "bfloat16": 2e-2}
 SYMMETRIC = ("all_reduce", "ddp", "diloco", "fsdp", "fsdp_plain", "local_sgd", "zero1")  # all ranks do the same work
+OF_THE_HOST = ("run/id", "run/name", "time/wall_s", "sim/events_per_s", "sim/slowdown")  # these differ in any two runs
+DEAR = 0.12  # the fraction of the draws that get a further run for one rule
 CPU = torch.device("cpu")
 
 
@@ -114,6 +116,41 @@ def check_speedup_is_throughput_times_efficiency(case: Case) -> None:
         assert summary["speedup/time_to_target"] == pytest.approx(product, rel=1e-9)  # an identity of floats
 
 
+def check_job_of_sweep_equals_run_alone(case: Case) -> None:
+    """Other jobs change neither the settings of a job, nor its losses and virtual times."""
+    if not (case.is_simulated and case.first.has_finished and case.draw.dice.happens("company", DEAR)):
+        return
+    job = case.run_as_job()
+    assert job.config == case.first.config
+    for own, alone in zip([job.summary, *job.rows], [case.first.summary, *case.first.rows], strict=True):
+        assert own | dict.fromkeys(OF_THE_HOST) == alone | dict.fromkeys(OF_THE_HOST)
+
+
+def check_run_that_blew_up_has_no_speedup(case: Case) -> None:
+    """Few draws blow up by themselves, so some get a far too high learning rate."""
+    if case.trains and case.is_simulated and case.draw.dice.happens("blows up", DEAR):
+        rate = 300 * case.first.config["algorithm"]["learning_rate"]
+        case.run_draw({"algorithm.learning_rate": f"{rate:.3e}", "baseline": "auto"})
+    for run in (each for each in case.runs if each.has_diverged or _has_tenfold_loss(each)):
+        assert not [key for key in run.summary if key.startswith("speedup/") or "efficiency" in key], run.arguments
+
+
+def check_steps_of_baseline_have_efficiency_one(case: Case) -> None:
+    """All-reduce on one worker takes its baseline's steps, unless the data come in another order."""
+    if not (case.trains and case.is_simulated and case.draw.dice.happens("baseline's steps", DEAR)):
+        return
+    changes: Settings = {"algorithm": "all_reduce", "hardware.num_workers": 1, "hardware.stragglers": None}
+    if case.draw.settings["problem"] in KERNELS:  # the baseline is a kernel, which is evaluated only between chunks
+        changes |= {"algorithm.batch_size": 1, "algorithm.learning_rate": 0.02}
+    run = case.run_draw(changes | case.choose_target() | {"baseline": "auto"})
+    efficiency = run.summary.get("stat/efficiency_ratio", run.summary.get("stat/efficiency_at_common_value"))
+    if efficiency is None:
+        return
+    tolerance = TOLERANCES[run.config["problem"]["dtype"]]
+    if case.read_baseline(run)["train/loss"] == pytest.approx(run.summary["train/loss"], rel=tolerance):
+        assert efficiency == pytest.approx(1, rel=0.02), run.arguments  # a crossing is located to target.resolution
+
+
 def check_printed_commands_run(case: Case) -> None:
     """Run each printed `twinclock run`. A tuning takes minutes, so it only gets the checks before its first trial."""
     for run in _list_finished(case):
@@ -132,6 +169,13 @@ def _has_virtual_time_to_target(case: Case) -> bool:
     return (
         case.trains and case.is_simulated and case.timed.has_finished and bool(case.timed.summary.get("target/time_s"))
     )
+
+
+def _has_tenfold_loss(run: Run) -> bool:
+    """Return whether a run has ended with at least ten times its initial loss, and without holding a target."""
+    if "train/loss" not in run.summary or run.summary.get("target/time_s"):
+        return False
+    return run.summary["train/loss"] > 10 * run.rows[0]["train/loss"] > 0
 
 
 def _build_problem(run: Run) -> Problem:

@@ -6,7 +6,7 @@ import shlex
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -24,6 +24,7 @@ TROUBLES = (
     "stop",  # the run is told to save and stop, and the command that it prints continues it
     "back",  # the run finishes, and is resumed from its first checkpoint
 )
+USUAL = {"tracking": "files", "baseline": "none", "budget.observations": 2}
 SLOWER = 100.0  # the factor by which the bandwidths of the slower network are lower
 
 
@@ -69,6 +70,12 @@ class Run:
         assert self.folder is not None
         return json.loads((self.folder / "manifest.json").read_text())["config"]
 
+    @cached_property
+    def rows(self) -> list[dict[str, Any]]:
+        """The evaluations of the run."""
+        assert self.folder is not None
+        return [*map(json.loads, (self.folder / "history.jsonl").read_text().splitlines())]
+
     def find_commands(self, word: str) -> list[list[str]]:
         """Return the arguments of each `twinclock <word>` that the run has printed."""
         return [shlex.split(each) for each in re.findall(rf"twinclock {word} (.+)", self.output)]
@@ -104,8 +111,22 @@ class Case:
 
     def run_draw(self, changes: Settings) -> Run:
         """Run the draw with other settings, by default without baselines."""
-        usual = {"tracking": "files", "baseline": "none", "budget.observations": 2}
-        return self.run_command(format_overrides(self.draw.change(usual | changes).settings))
+        return self.run_command(format_overrides(self.draw.change(USUAL | changes).settings))
+
+    def run_as_job(self) -> Run:
+        """Run the draw as the last job of a sweep, after another algorithm that may lack some of its settings."""
+        settings = self.draw.change(USUAL).settings
+        company = "gossip" if settings["algorithm"] == "all_reduce" else "all_reduce"
+        swept = {"algorithm": f"{company},{settings['algorithm']}", "hydra.sweep.dir": "sweep"}
+        done = self.run_command(["-m", *format_overrides(settings | swept)])
+        folders = [*self._directory.glob("sweep/1-*")]
+        assert folders, done.output
+        return replace(done, folder=folders[0], summary=json.loads((folders[0] / "summary.json").read_text()))
+
+    def read_baseline(self, run: Run) -> dict[str, Any]:
+        """Return the summary of a run's sequential baseline."""
+        folder = self._directory / "runs/baselines" / run.summary["speedup/baseline_id"]
+        return json.loads((folder / "summary.json").read_text())
 
     @cached_property
     def first(self) -> Run:
@@ -124,7 +145,7 @@ class Case:
         It has other evaluations, and the `trouble` of this draw. Its target is one that the first run has reached, so
         that it usually has a speedup if it has baselines.
         """
-        changes = {"budget.observations": 5} | self._choose_target()
+        changes = {"budget.observations": 5} | self.choose_target()
         if self.draw.dice.happens("baseline", 0.4):
             changes["baseline"] = "auto"
         if self.is_retimed:
@@ -142,7 +163,7 @@ class Case:
 
     def run_timed(self, changes: Settings) -> Run:
         """Run `timed` with other settings."""
-        return self.run_draw(self._choose_target() | self.choose_other_times() | changes)
+        return self.run_draw(self.choose_target() | self.choose_other_times() | changes)
 
     @cached_property
     def trouble(self) -> str:
@@ -181,11 +202,10 @@ class Case:
             return self.run_command([f"resume={run.folder.relative_to(self._directory)}", "checkpoint.resume_from=1"])
         return run
 
-    def _choose_target(self) -> Settings:
+    def choose_target(self) -> Settings:
         if self.draw.settings.get("budget.until_target"):  # another target would give the run another length
             return {}
-        assert self.first.folder is not None
-        initial = json.loads((self.first.folder / "history.jsonl").read_text().partition("\n")[0])["train/loss"]
+        initial = self.first.rows[0]["train/loss"]
         final = self.first.summary["train/loss"]
         return {"target.loss": f"{(initial + final) / 2:.6g}"} if final < initial else {}
 
