@@ -2,14 +2,6 @@
 
 When you move or rename something public, add a row, in alphabetical order:
 
-    "experiments.lectures.amdahl:draw": "harness.deprecated.lectures:draw_amdahl",
-    "experiments.lectures.amdahl:fitted": "harness.deprecated.lectures:fitted",
-    "experiments.lectures.amdahl:lesson": "harness.deprecated.lectures:conclude_amdahl",
-    "experiments.lectures.amdahl:speedups": "experiments.lectures.superlinear:speedups",
-    "experiments.lectures.bubbles:draw": "harness.deprecated.lectures:draw_bubbles",
-    "experiments.lectures.bubbles:lesson": "harness.deprecated.lectures:conclude_bubbles",
-    "experiments.lectures.gossip:draw": "harness.deprecated.lectures:draw_gossip",
-    "experiments.lectures.gossip:lesson": "harness.deprecated.lectures:conclude_gossip",
     "old.module": "new.module"                  a module, or a package with all its modules that have no row
     "package:*": "new.module"                   a module whose name is that of a package now
     "module:old": "other.module:new"            a class, a function or a constant
@@ -278,6 +270,14 @@ MOVED = {
     "experiments.drawing": "harness.deprecated.drawing",
     "experiments.gossip_crossover.__main__:draw()": "harness.deprecated.signatures.pictures:draw_gossip_crossover",
     "experiments.large_batches.__main__:draw()": "harness.deprecated.signatures.pictures:draw_large_batches",
+    "experiments.lectures.amdahl:draw": "harness.deprecated.lectures:draw_amdahl",
+    "experiments.lectures.amdahl:fitted": "harness.deprecated.lectures:fitted",
+    "experiments.lectures.amdahl:lesson": "harness.deprecated.lectures:conclude_amdahl",
+    "experiments.lectures.amdahl:speedups": "experiments.lectures.superlinear:speedups",
+    "experiments.lectures.bubbles:draw": "harness.deprecated.lectures:draw_bubbles",
+    "experiments.lectures.bubbles:lesson": "harness.deprecated.lectures:conclude_bubbles",
+    "experiments.lectures.gossip:draw": "harness.deprecated.lectures:draw_gossip",
+    "experiments.lectures.gossip:lesson": "harness.deprecated.lectures:conclude_gossip",
     "experiments.local_period.__main__:draw()": "harness.deprecated.signatures.pictures:draw_local_period",
     "experiments.overlap_limit.__main__:draw()": "harness.deprecated.signatures.pictures:draw_overlap_limit",
     "experiments.pipeline_depth.__main__:draw()": "harness.deprecated.signatures.pictures:draw_pipeline_depth",
