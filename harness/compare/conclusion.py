@@ -45,7 +45,8 @@ def conclude(table: Table, kind: str) -> str:
     contest = _Contest(sweep, table, [race.line for race in undecided(table.on(kind))])
     if not contest.ranked:
         return ""
-    reasons = "; ".join(filter(None, (contest.describe_leaders(), contest.describe_limits())))
+    leaders = contest.describe_leaders()
+    reasons = "; ".join(filter(None, (leaders, contest.describe_limits(is_brief=bool(leaders)))))
     return f"{contest.describe_optimum()}." + (f" {reasons[0].upper()}{reasons[1:]}." if reasons else "")
 
 
@@ -124,8 +125,12 @@ class _Contest:
         lead = self._average(last.line).value / self._average(rivals[0].line).value
         return f"{clause}, and amounts to {factor(lead)} at {self.sweep.describe_value(last.value)}"
 
-    def describe_limits(self) -> str:
-        """Return what holds the best series back at the ends of the sweep, or at its optimum; "" if that is unknown."""
+    def describe_limits(self, is_brief: bool) -> str:
+        """Return what holds the best series back at the ends of the sweep, or at its optimum; "" if that is unknown.
+
+        Args:
+            is_brief: whether to leave out why the ends of the sweep are slower, unless their runs failed.
+        """
         best = self.ranked[0]
         own = [each for each in self.entries if each.series is best.series]
         reasons: list[tuple[_Entry, str]] = []
@@ -138,7 +143,7 @@ class _Contest:
             for end in (each for each in (own[0], own[-1]) if each.line is not best.line):
                 if not self._score(end.line):
                     reasons.append((end, self._describe_failure(end.line)))
-                elif self._beats(best.line, end.line):
+                elif not is_brief and self._beats(best.line, end.line):
                     reasons.append((end, explain_loss(end.line, best.line, self.sweep.describe_value(best.value))))
             reasons.append((best, explain_scaling([best.line])))
         subject = best.series.pair if len(self.sweep.series) > 1 else "it"
