@@ -26,7 +26,7 @@ STATED = ("problem.learning_rate", "problem.minibatch_", "problem.recipe.")
 # These decide the global batch, or the stale updates that it is divided into.
 OF_GLOBAL_BATCH = ("batch_size", "num_workers", "num_clients", "participation", "buffer_size", "members")
 OF_GLOBAL_BATCH += ("linear_scaling", "queue_clients", "data", "tensor", "pipeline", "context")
-OF_STABILITY = ("l2", "synthetic_features", "synthetic_nonzeros_per_sample")
+OF_ROWS = ("synthetic_features", "synthetic_nonzeros_per_sample")  # the stable rate follows other rows
 OF_BUDGET = ("until_target",)  # this limit takes the place of the epochs
 
 
@@ -50,7 +50,8 @@ def flatten(node: dict[Any, Any], prefix: str = "") -> Iterator[tuple[str, Any]]
 
 def shrink_data(problem: str) -> Settings:
     """Return the settings that choose a problem and make its data tiny, but leave its rate and batch alone."""
-    small = {key: value for key, value in shrink_problem(problem).items() if not key.startswith(STATED)}
+    kept = (*STATED, "problem.l2", *(f"problem.{name}" for name in OF_ROWS))
+    small = {key: value for key, value in shrink_problem(problem).items() if not key.startswith(kept)}
     return {"problem": problem} | small
 
 
@@ -81,7 +82,7 @@ def test_a_setting_changes_no_other(number: int) -> None:
     left_out = dice.pick("left out", [{RATE, BATCH, EPOCHS}, {RATE, EPOCHS}, {BATCH, EPOCHS}, {RATE, BATCH}])
     assert build(settings | {key: value for key, value in numbers.items() if key not in left_out}) == usual
 
-    exempt = (*OF_GLOBAL_BATCH, *OF_STABILITY, *OF_BUDGET)
+    exempt = (*OF_GLOBAL_BATCH, *OF_ROWS, *OF_BUDGET)
     free = [key for key in numbers if key.rpartition(".")[2] not in exempt]
     for key in dice.shuffle("varied", free):
         try:

@@ -15,7 +15,7 @@ RING, APART = ["algorithm.merge=ring"], "algorithm.sharing=replica_per_worker"
     [
         ("svrg", "matrix_completion", True),
         ("sgld", "matrix_completion", True),
-        ("hogwild", "digits_mlp", True),
+        ("hogwild", "cnn", True),
         ("hogwild", "matrix_completion", False),
         ("svrg", "logistic_regression", False),
         ("all_reduce", "digits_mlp", False),  # which has a kernel for no problem
@@ -25,7 +25,6 @@ def test_a_problem_for_which_an_algorithm_has_no_kernel_is_noted(algorithm, prob
     small = {
         "matrix_completion": ["problem.synthetic_ratings=1000"],
         "logistic_regression": ["problem.synthetic_samples=100"],
-        "digits_mlp": ["algorithm.batch_size=1"],  # by default, hogwild takes minibatches here
     }
     _, notices = checked(f"algorithm={algorithm}", f"problem={problem}", *small.get(problem, []), "hardware=sim_numa2")
     named = (f"algorithm={algorithm}", "native kernel", f"problem={problem}")
