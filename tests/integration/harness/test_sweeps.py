@@ -20,6 +20,7 @@ from harness.commands.sweeps.journal import Ended
 from harness.commands.sweeps.log import redirect_output
 from harness.commands.sweeps.objective import read_objective
 from harness.commands.sweeps.plan import combinations
+from harness.commands.tune.cases import rows_of
 from harness.errors import UserError
 from harness.runner.build import build_setup
 from harness.settings.arguments import without_settings_of_swept
@@ -137,6 +138,14 @@ def test_options_run_once_without_the_settings_that_they_lack(settings, left):
 def test_nothing_runs_if_no_job_can_use_a_setting(settings, said):
     refusals = fit(*settings)
     assert refusals and all(said in each for each in refusals), refusals
+
+
+def test_a_tuning_applies_a_setting_to_the_algorithms_that_have_it():
+    swept = ["algorithm=all_reduce,local_sgd", "algorithm.period=2,4", "problem=digits_mlp", "hardware=sim_ethernet"]
+    with restored():
+        rows, (note,) = rows_of(swept, [], None)
+    assert [row.varied for row in rows] == [(), ("algorithm.period=2",), ("algorithm.period=4",)]
+    assert "only to algorithm=local_sgd" in note
 
 
 @pytest.mark.slow
