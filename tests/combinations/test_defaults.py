@@ -71,6 +71,7 @@ def vary(value: bool | int | float) -> bool | int | float:
     return value + 1 if isinstance(value, int) else 0.9 * value or 1e-12
 
 
+@pytest.mark.slow(except_for=[str(number) for number in range(COUNT if "COMBINATIONS" in os.environ else 10)])
 @pytest.mark.parametrize("number", range(COUNT))
 def test_a_setting_changes_no_other(number: int) -> None:
     settings, dice = draw_with_defaults(number)
@@ -114,6 +115,7 @@ def list_same_steps(num_workers: int, batch: int) -> list[Settings]:
     ]
 
 
+@pytest.mark.slow(except_for=["logistic_regression"])
 @pytest.mark.parametrize("problem", WITH_RECIPE)
 def test_algorithms_with_the_same_steps_have_the_same_defaults(problem: str) -> None:
     dice = Dice(f"{SEED} {problem}")
