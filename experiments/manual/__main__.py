@@ -30,6 +30,7 @@ GUIDES = sorted(ROOT.glob("docs/guides/*.md"))
 PAGES = (ROOT / "docs/tutorial.md", ROOT / "docs/concepts/two_clocks.md", ROOT / "README.md", *GUIDES)
 KINDS = ("real", "virtual", "plan")
 HEADINGS = {  # by the name of a picture: how the heading of its figure begins in a report
+    "speedup_over_period": "Speedup over period",
     "epochs_over_learning_rate": "Epochs over the learning rate",
     "efficiency_plane": "Where a speedup comes from",
     "real_and_simulated": "Loss over run time",
@@ -68,7 +69,7 @@ def figure_of(report: Path, heading: str) -> go.Figure:
 
 
 def draw_picture(name: str, report: Path) -> go.Figure:
-    """Return the figure of a report for a picture of the manual. `both_clocks` has the report's four first panels."""
+    """Return the figure of a report for a picture of the manual. `both_clocks` has the report's first panels."""
     if name == "both_clocks":
         return overview(twinclock.compare(report.parent).figures)
     return figure_of(report, HEADINGS[name])
