@@ -82,8 +82,8 @@ def list_warnings(table: Table) -> Iterator[tuple[str, str]]:
     """Yield the warnings that runs have recorded. Those that differ only in numbers and commands count as one."""
     found: dict[str, list[tuple[Line, str]]] = {}
     for line in table.lines:
-        for text in line.cell.values("run/warning")[:1]:
-            found.setdefault(blank_details(str(text)), []).append((line, str(text)))
+        for text in map(str, line.cell.values("run/warning")[:1]):
+            found.setdefault(blank_details(text), []).append((line, text))
     for (line, text), *others in found.values():
         more = f" and {counted(len(others), 'other row')}" if others else ""
         yield "warning", f"{described(line.cell)}{more}: {text}"

@@ -10,6 +10,7 @@ from functools import cached_property, partial
 from itertools import pairwise
 from typing import NamedTuple
 
+from harness.compare.labels import COLUMNS
 from harness.compare.limits import explain_loss, explain_scaling
 from harness.compare.quantities import by_seed, quantity, value
 from harness.compare.ranking import EPOCH, SPEEDUPS, STEP, TARGET, Line, Table
@@ -89,6 +90,8 @@ class _Contest:
         tied = [each for each in others if not self._beats(best.line, each.line)]
         machines = {each.first.options[1] for each in self.sweep.series}
         opening = f"On {machines.pop()}, " if len(machines) == 1 else "Of these runs, "
+        if self.sweep.setting.startswith(COLUMNS["problem"]):  # each value has a table of its own
+            opening = f"Across the tables of all values, {opening[0].lower()}{opening[1:]}"
         if self.key == _THROUGHPUT:
             opening += "no setting held the target, so only throughput is compared: "
         elif self.key == _SPEEDUP and all(map(self._is_slowdown, (best, *others))):

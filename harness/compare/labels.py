@@ -166,7 +166,7 @@ def shorten_labels(labels: Iterable[str]) -> dict[str, str]:
     for label in labels:
         option, own = _parsed(label)
         options.setdefault(option, {})[label] = own
-    found = {}
+    found: dict[str, str] = {}
     for option, kin in options.items():
         shared = set.intersection(*map(set, kin.values())) if any(len(label) > SHORT for label in kin) else set()
         found |= {label: labelled(option, *(each for each in own if each not in shared)) for label, own in kin.items()}

@@ -33,7 +33,7 @@ SPEEDUPS = {  # the first speedup is the product of the other two
     "throughput": "speedup/throughput",
     "statistical_efficiency": "stat/efficiency_ratio",
 }
-COMMON = {  # the same for runs without a speedup to the target, at the best value that run and baseline both reached
+COMMON = {  # the same for runs without a speedup to the target, at the best value that run and baseline both hold
     "time_to_target": "speedup/time_to_common_value",
     "statistical_efficiency": "stat/efficiency_at_common_value",
 }

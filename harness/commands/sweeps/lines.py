@@ -9,13 +9,13 @@ from pathlib import Path
 
 from harness.commands.sweeps.journal import Ended
 from harness.compare.runs import Run
+from harness.compare.sentences import blank_details
 from harness.terminal.console import Terminal
 
 WARNINGS = ("run/warning", "data/advice")  # the keys of a summary that cast doubt on the run's results
 ADVICE = ("target/advice",)  # the keys of a summary that say how to get a result that the run lacks
 # These notes cast no doubt on a result, and the table shows the defaults in which jobs differ.
 _ROUTINE = re.compile(r"replaces the default|is that of the problem's recipe|^resuming from")
-_DETAILS = re.compile(r"(?<![\w.])\d[\d,]*(\.\d+)?(e[+-]?\d+)?|\b(twinclock|python) .*")  # numbers and commands
 
 
 def print_job(directory: Path, ended: Ended, width: int) -> None:
@@ -44,7 +44,7 @@ def list_warnings(directory: Path, jobs: Sequence[Ended], runs: Sequence[Run]) -
     for job in finished:
         run = by_folder.get((directory / job.folder).resolve())
         for kind, text in _read_warnings(run) if run else ():
-            found.setdefault((kind, _DETAILS.sub("#", text)), {}).setdefault(job, text)
+            found.setdefault((kind, blank_details(text)), {}).setdefault(job, text)
     for wanted in ("note", "advice", "warning"):  # the gravest come last, next to the table
         yield from (_describe_warning(kind, texts, finished) for (kind, _), texts in found.items() if kind == wanted)
 

@@ -156,7 +156,7 @@ def lanes(
     return _figure(traces, dict.fromkeys(names, 0.0), {}, x, title, barmode="overlay")
 
 
-def _bar(lengths: Iterable[float], rows: Iterable[int], hover: Sequence[str], **settings: Any) -> dict[str, Any]:
+def _bar(lengths: Iterable[float], rows: Iterable[float], hover: Sequence[str], **settings: Any) -> dict[str, Any]:
     common = {"type": "bar", "orientation": "h", "width": THICKNESS, "showlegend": False, "hoverinfo": "text"}
     return common | {"x": list(lengths), "y": list(rows), "hovertext": [text(each) for each in hover]} | settings
 
