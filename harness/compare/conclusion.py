@@ -4,7 +4,7 @@ Only cells in which every run held the target take part. One cell counts as bett
 their ratio over paired seeds lies above 1. A single seed has no interval, so its ratio must exceed `NOISE`.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import pairwise
@@ -46,8 +46,7 @@ def conclude(table: Table, kind: str) -> str:
     contest = _Contest(sweep, table, [race.line for race in undecided(table.on(kind))])
     if not contest.ranked:
         return ""
-    leaders = contest.describe_leaders()
-    reasons = "; ".join(filter(None, (leaders, contest.describe_limits(is_brief=bool(leaders)))))
+    reasons = "; ".join(filter(None, (contest.describe_leaders(), contest.describe_limits())))
     return f"{contest.describe_optimum()}." + (f" {reasons[0].upper()}{reasons[1:]}." if reasons else "")
 
 
@@ -83,6 +82,25 @@ class _Contest:
         known = [each for each in self.entries if self._score(each.line)]
         return sorted(known, key=lambda each: -self._average(each.line).value)
 
+    @cached_property
+    def leaders(self) -> list[_Entry]:
+        """For each value of the setting at which one series beats all others, that series' cell."""
+        rivals: dict[float, list[_Entry]] = {number: [] for number in self.sweep.values}
+        for entry in self.entries:
+            rivals[entry.value].append(entry)
+        bests = {entry.value: entry for entry in reversed(self.ranked)}
+        contested = (bests[number] for number, own in rivals.items() if len(own) > 1 and number in bests)
+        return [
+            best
+            for best in contested
+            if all(each is best or self._beats(best.line, each.line) for each in rivals[best.value])
+        ]
+
+    @cached_property
+    def changes(self) -> list[tuple[_Entry, _Entry]]:
+        """The pairs of successive leaders that belong to different series."""
+        return [(before, after) for before, after in pairwise(self.leaders) if before.series is not after.series]
+
     def describe_optimum(self) -> str:
         """Return the first sentence: the best cell, and those that may be as good."""
         best = self.ranked[0]
@@ -102,38 +120,33 @@ class _Contest:
         else:
             sentence = f"{best.series.pair} does best{self._describe_place(best)}, with {result}"
             if tied:
-                sentence += f"; {self._list_entries(tied)} {'is' if len(tied) == 1 else 'are'} within the noise of that"
+                verb = "is" if len(tied) == 1 else "are"
+                sentence += f"; {self._list_entries(tied, best.series)} {verb} within the noise of that"
         if stopped := [each for each in self.entries if self._has_stopped(each.line)]:
             sentence += f"; {self._list_entries(stopped)} stopped too early to be ranked"
         return opening + sentence
 
     def describe_leaders(self) -> str:
-        """Return where the lead passes from one series to another, or that one leads throughout; else ""."""
-        leaders = [*self._find_leaders()]
-        changes = [(before, after) for before, after in pairwise(leaders) if before.series is not after.series]
-        if changes:
-            before, after = changes[0]
-            at = [self.sweep.describe_value(each.value) for each in (before, after)]
-            clause = f"the lead passes from {before.series.pair} at {at[0]} to {after.series.pair} at {at[1]}"
-        elif len(leaders) == len(self.sweep.values):
-            clause = f"the lead is with {leaders[0].series.pair} throughout"
+        """Return where the lead passes from one series to another, or that the best one leads throughout; else ""."""
+        if self.changes:
+            at = [f"{each.series.pair} at {self.sweep.describe_value(each.value)}" for each in self.changes[0]]
+            clause = f"the lead passes from {at[0]} to {at[1]}"
+        elif len(self.leaders) == len(self.sweep.values):
+            clause = "it leads throughout"
         else:
             return ""
-        if len(changes) > 1:
+        if len(self.changes) > 1:
             return f"{clause}, and changes again later"
-        last = leaders[-1]
+        last = self.leaders[-1]
         rivals = [each for each in self.ranked if each.value == last.value and each is not last]
         if not rivals:
             return clause
-        lead = self._average(last.line).value / self._average(rivals[0].line).value
-        return f"{clause}, and amounts to {factor(lead)} at {self.sweep.describe_value(last.value)}"
+        lead = factor(self._average(last.line).value / self._average(rivals[0].line).value)
+        subject = "which" if self.changes else "and"
+        return f"{clause}, {subject} is {lead} ahead at {self.sweep.describe_value(last.value)}"
 
-    def describe_limits(self, is_brief: bool) -> str:
-        """Return what holds the best series back at the ends of the sweep, or at its optimum; "" if that is unknown.
-
-        Args:
-            is_brief: whether to leave out why the ends of the sweep are slower, unless their runs failed.
-        """
+    def describe_limits(self) -> str:
+        """Return what holds the best series back at the ends of the sweep, or at its optimum; "" if that is unknown."""
         best = self.ranked[0]
         own = [each for each in self.entries if each.series is best.series]
         reasons: list[tuple[_Entry, str]] = []
@@ -146,10 +159,10 @@ class _Contest:
             for end in (each for each in (own[0], own[-1]) if each.line is not best.line):
                 if not self._score(end.line):
                     reasons.append((end, self._describe_failure(end.line)))
-                elif not is_brief and self._beats(best.line, end.line):
+                elif not self.leaders and self._beats(best.line, end.line):
                     reasons.append((end, explain_loss(end.line, best.line, self.sweep.describe_value(best.value))))
             reasons.append((best, explain_scaling([best.line])))
-        subject = best.series.pair if len(self.sweep.series) > 1 else "it"
+        subject = best.series.pair if self.changes else "it"
         clauses = [
             f"{'' if entry.series.is_constant else f'at {self.sweep.describe_value(entry.value)} '}{subject} {reason}"
             for entry, reason in reasons
@@ -192,17 +205,6 @@ class _Contest:
         is_exact = line.cell.kind != "real" and self.key not in (TARGET, _SPEEDUP)
         return lead > (EXACT if is_exact else NOISE)
 
-    def _find_leaders(self) -> Iterator[_Entry]:
-        """Yield, for each value of the setting at which one series beats all others, that series' cell."""
-        rivals: dict[float, list[_Entry]] = {number: [] for number in self.sweep.values}
-        for entry in self.entries:
-            rivals[entry.value].append(entry)
-        bests = {entry.value: entry for entry in reversed(self.ranked)}
-        for number, own in rivals.items():
-            best = bests.get(number)
-            if best and len(own) > 1 and all(each is best or self._beats(best.line, each.line) for each in own):
-                yield best
-
     def _describe_place(self, entry: _Entry) -> str:
         """Return the value of the setting at the optimum, and whether it lies at an end of the sweep."""
         if entry.series.is_constant:
@@ -237,13 +239,13 @@ class _Contest:
         failure = "does not hold the target" if line.lost else "misses the target"
         return failure if line.failed_share == 1 else f"{failure} in some runs"
 
-    def _list_entries(self, entries: Sequence[_Entry]) -> str:
-        """Return the names of some cells, or their number if they are many."""
-        names = list(dict.fromkeys(map(self._name_entry, entries)))
+    def _list_entries(self, entries: Sequence[_Entry], named: Series | None = None) -> str:
+        """Return the names of some cells, or their number if they are many. The sentence has `named` already."""
+        names = list(dict.fromkeys(self._name_entry(entry, named) for entry in entries))
         return " and ".join(names) if len(names) <= NAMED else f"{len(names)} settings"
 
-    def _name_entry(self, entry: _Entry) -> str:
+    def _name_entry(self, entry: _Entry, named: Series | None) -> str:
         place = self.sweep.describe_value(entry.value)
-        if len(self.sweep.series) == 1:
+        if len(self.sweep.series) == 1 or entry.series is named:
             return place if self.sweep.setting != WORKERS else f"the run with {place}"
         return entry.series.pair if entry.series.is_constant else f"{entry.series.pair} at {place}"

@@ -24,6 +24,7 @@ from harness.problems.recipe import Recipe, SharpRecipe
 from harness.runner.building.stable_rate import find_stable_rate
 from harness.runner.building.suiting import BATCH, BATCH_RATE, EPOCHS, RATE, get_problem_entry
 from harness.runner.checks import apply_checks
+from harness.runner.checks.hardware import check_devices_exist
 from harness.runner.checks.sizes import check_ranks
 from harness.runner.checks.workers import fit_workers_to_layers
 from harness.runner.setup import Setup
@@ -164,7 +165,7 @@ def find_layout(setup: Setup) -> tuple[int, Preflight]:
     """Return the number of workers that the checks will leave, and their axes. The checks report a failure."""
     preflight = Preflight()
     with suppress(UserError):
-        setup, _ = apply_checks(setup, [check_ranks, fit_workers_to_layers])
+        setup, _ = apply_checks(setup, [check_ranks, check_devices_exist, fit_workers_to_layers])
         preflight = setup.preflight
     return setup.num_workers, preflight
 

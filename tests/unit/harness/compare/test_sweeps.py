@@ -111,7 +111,7 @@ def test_two_algorithms_cross_and_one_without_the_setting_is_a_level_line(study)
     for period, epoch_s in ((1, 1.0), (4, 0.4), (16, 0.25)):
         study.add("local", epoch_s, typed={"period": period})
     assert (
-        "The lead passes from ddp at period=1 to local at period=4, and amounts to 2.00x at period=16"
+        "The lead passes from ddp at period=1 to local at period=4, which is 2.00x ahead at period=16"
         in study.conclude()
     )
     assert study.draw_first()[1]["ddp"] == {1: 2, 16: 2}
