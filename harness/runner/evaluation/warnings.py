@@ -40,20 +40,20 @@ def _describe_drift(summary: Summary) -> str:
 def _describe_result(
     setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples: int | None, stall: str
 ) -> str:
-    if unsteady := stall or _describe_rise(summary, rows) or _warn_about_lost_target(summary, rows):
+    if unsteady := stall or _describe_rise(rows, BLEW_UP in summary) or _warn_about_lost_target(summary, rows):
         return f"{unsteady}: try {', or '.join(setup.algorithm.suggest_steadier_settings())}"
     if budget_samples is None:
         return ""
     return _warn_about_no_exchange(setup, summary) or _warn_about_miscount(setup, summary, budget_samples)
 
 
-def _describe_rise(summary: Summary, rows: Sequence[Row]) -> str:
+def _describe_rise(rows: Sequence[Row], has_blown_up: bool = False) -> str:
     """Return a phrase that says how far the loss rose; "" if it did not."""
     first = rows[0].get("train/loss")
     last = rows[-1].get("train/loss")
     if first is None or not last or last <= first:
         return ""
-    verdict = ", so the run blew up and has no speedup" if BLEW_UP in summary else ""
+    verdict = ", so the run blew up and has no speedup" if has_blown_up else ""
     return f"train/loss rose from {first:.4g} to {last:.4g}{verdict}"
 
 
