@@ -4,7 +4,7 @@ Only cells in which every run held the target take part. One cell counts as bett
 their ratio over paired seeds lies above 1. A single seed has no interval, so its ratio must exceed `NOISE`.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import pairwise
@@ -168,7 +168,18 @@ class _Contest:
             for entry, reason in reasons
             if reason
         ]
-        return "; ".join(clauses[:NAMED])
+        return "; ".join([*clauses, *self._describe_slowdowns(own, subject)][:NAMED])
+
+    def _describe_slowdowns(self, own: Sequence[_Entry], subject: str) -> Iterator[str]:
+        """Yield the numbers of workers with which the best series loses to its baseline, unless that is with all."""
+        if self.key != _SPEEDUP or self.sweep.setting != WORKERS or self._is_slowdown(self.ranked[0]):
+            return
+        counts = [
+            str(each.value) for each in own if each.value > 1 and self._score(each.line) and self._is_slowdown(each)
+        ]
+        if 0 < len(counts) <= 2 * NAMED:
+            listed = " and ".join(filter(None, (", ".join(counts[:-1]), counts[-1])))
+            yield f"with {listed} workers {subject} is slower than sequential training"
 
     def _score(self, line: Line) -> dict[int, list[float]]:
         """Return a cell's results by seed, of which higher is better; nothing if the cell does not take part."""

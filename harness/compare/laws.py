@@ -33,6 +33,11 @@ class Law:
         others = num_workers - 1
         return self.rate * num_workers / (1 + self.contention * others + self.crosstalk * num_workers * others)
 
+    def is_close(self, num_workers: Sequence[float], speedups: Sequence[float], within: float) -> bool:
+        """Return whether the law predicts all of some speedups within a factor."""
+        ratios = (self.speedup(count) / speedup for count, speedup in zip(num_workers, speedups, strict=True))
+        return all(1 / within <= each <= within for each in ratios)
+
 
 def amdahl(num_workers: Sequence[float], speedups: Sequence[float]) -> Law | None:
     """Fit Amdahl's law; None for fewer than 3 different numbers of workers.

@@ -3,7 +3,6 @@
 These three factors multiply to the whole loss. Each function returns the predicate of a sentence about an algorithm.
 """
 
-import math
 from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
@@ -114,10 +113,6 @@ def _describe_law(lines: Sequence[Line]) -> str:
     from harness.compare.laws import amdahl  # noqa: PLC0415 - imports NumPy, which most comparisons do not need
 
     law = amdahl([*paces], rates)
-    if law is None or not 1e-3 < law.contention < 1:
-        return ""
-    if any(
-        abs(math.log(law.speedup(count) / rate)) > math.log(CLOSE) for count, rate in zip(paces, rates, strict=True)
-    ):
+    if law is None or not 1e-3 < law.contention < 1 or not law.is_close([*paces], rates, CLOSE):
         return ""
     return f" (by Amdahl's law, its throughput ends at {factor(1 / law.contention)} that of one worker)"

@@ -22,6 +22,7 @@ SPAN = 4  # an axis is logarithmic if its largest value is at least this many ti
 TICKS = 8  # an axis has a tick at each value, up to this many
 SHOWN = 8  # the most lines of one clock in a figure
 BARS = 16  # the most names in a figure of bars
+FITS = 1.5  # Amdahl's law is drawn if it is within this factor of all values; it cannot describe values that fall
 BELOW = 1.5  # a cell without a value is marked this factor beyond the worst value
 
 Choose = Callable[[Sequence[ranking.Line]], Measure | None]  # a function of `measures`
@@ -141,7 +142,7 @@ def _draw_laws(known: dict[Any, Reading], measure: Measure, ends: Sequence[float
         of_one = measure.baseline or held[min(held)] / min(held)
         yield Line(ends, [of_one * end for end in ends], "ideal", GREY, "dot", width=1, is_guide=True)
     law = amdahl([*held], [*held.values()])
-    if law and law.contention < 1:  # the law cannot describe values that fall
+    if law and law.contention < 1 and law.is_close([*held], [*held.values()], FITS):
         counts = np.geomspace(min(held), ends[1], 30)
         hover = [f"{law.contention:.1%} of the work is serial"] * len(counts)
         yield Line(

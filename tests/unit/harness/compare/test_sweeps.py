@@ -132,6 +132,13 @@ def test_over_workers_the_ideal_line_and_amdahls_law_are_drawn_and_the_law_is_qu
     )
 
 
+def test_a_dip_below_the_baseline_is_named_and_gets_no_law(study):
+    for workers, epoch_s in ((1, 1.0), (2, 4.0), (4, 2.0), (8, 1.0), (16, 0.5)):
+        study.add("hogwild", epoch_s, workers=workers)
+    assert study.conclude().endswith("with 2 and 4 workers it is slower than sequential training.")
+    assert "Amdahl's law" not in study.draw_first()[1]
+
+
 def test_the_other_swept_settings_are_the_lines(study):
     for workers in (2, 4):
         for period in (1, 4, 16):
