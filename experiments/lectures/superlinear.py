@@ -35,7 +35,8 @@ def draw(rows: Sequence[Row]) -> go.Figure:
 def lesson(rows: Sequence[Row]) -> str:
     """Return the number of workers with the greatest gain for each; simulated ones can gain only by caches."""
     found = speedups(rows)
-    fewest, best = min(found), max(found, key=lambda workers: found[workers] / workers)
+    fewest = min(found)
+    best = max(found, key=lambda workers: found[workers] / workers)
     if found[best] <= best:
         return "No number of workers is superlinear here: take data that are larger than one cache."
     why = ", since caches hold more of the rows of each" if clock(rows) else ""

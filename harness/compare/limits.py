@@ -21,7 +21,7 @@ _WAITS = {"comm": "communicating", "idle": "idle", "data": "waiting for data", "
 
 
 class _Pace(NamedTuple):
-    """What a cell achieves, in units that cancel between two cells.
+    """The throughput and the efficiency of a cell, in units that cancel between two cells.
 
     Args:
         throughput: the samples of one worker in a second.

@@ -23,7 +23,7 @@ MAX_KEY = 100  # the most characters of a part of a key, which W&B also uses as 
 
 
 class Part(NamedTuple):
-    """What the report shows of one problem.
+    """One problem's part of the report.
 
     Args:
         headlines: the labels and sentences with which the report opens, the conclusion first.

@@ -26,7 +26,7 @@ _redirections: list[Callable[[ModuleType], None]] = []
 
 @dataclass(frozen=True)
 class Logged:
-    """What the metrics have logged during one evaluation.
+    """The values that metrics have logged during one evaluation.
 
     Args:
         values: the keys and values, as W&B stores them in a row.
