@@ -46,9 +46,10 @@ def test_every_figure_is_drawn_and_responds_to_the_mouse(browser, tmp_path):
     study = write_study(tmp_path / "runs", workers=(1, 2, 4, 8), seeds=(0, 1), rows=5)
     path = report(study, tmp_path / "report.html")
     figures = number_of_figures(path)
-    assert figures == 18
+    panels = path.read_text().partition("<summary>ranking")[0].count("<figure>")
+    assert figures == 22 and 5 <= panels < figures
     with opened(browser, path) as page:
-        wait_for(lambda: page.run(DRAWN) == 4)
+        wait_for(lambda: page.run(DRAWN) == panels)
         page.run(UNFOLD)
         wait_for(lambda: page.run(DRAWN) == figures)
         traces = "[...plot.querySelectorAll('.overplot .trace path')]"  # lines, marks and bars; axes lie elsewhere
