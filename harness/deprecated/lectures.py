@@ -23,7 +23,8 @@ def fitted(rows: Sequence[Row]) -> Law | None:
 
 def draw_amdahl(rows: Sequence[Row]) -> go.Figure:
     """Return the speedups over the number of workers, with the law and its limit."""
-    found, law = speedups(rows), fitted(rows)
+    found = speedups(rows)
+    law = fitted(rows)
     workers = [*found]
     drawn = [
         Line(workers, workers, "ideal", GREY, "dot"),
@@ -31,17 +32,17 @@ def draw_amdahl(rows: Sequence[Row]) -> go.Figure:
     ]
     if law is not None:
         drawn.append(Line(workers, [law.speedup(count) for count in workers], "Amdahl's law", BLUE))
-    x, y = (
-        Axis("workers that share a batch", log=True, ticks=workers),
-        Axis("speedup in throughput", log=True, suffix="x"),
-    )
+    x = Axis("workers that share a batch", log=True, ticks=workers)
+    y = Axis("speedup in throughput", log=True, suffix="x")
     return lines(drawn, x, y, "Speedup of a batch that workers share")
 
 
 def conclude_amdahl(rows: Sequence[Row]) -> str:
     """Return a sentence with the limit that the fitted law sets."""
-    found, law = speedups(rows), fitted(rows)
-    fewest, most = min(found), max(found)
+    found = speedups(rows)
+    law = fitted(rows)
+    fewest = min(found)
+    most = max(found)
     if fewest == most:
         return "Compare several values of hardware.num_workers."
     comparison = f"{most} workers are {found[most] / fewest:.2g} times as fast as {fewest}"
@@ -55,7 +56,8 @@ def conclude_amdahl(rows: Sequence[Row]) -> str:
 
 def draw_bubbles(rows: Sequence[Row]) -> go.Figure:
     """Return the fraction of time in which workers do not compute, and the throughput, over the micro-batches."""
-    computing, bubble = by(rows, COUNT, "perf/compute_frac"), by(rows, COUNT, "pipeline/bubble_frac")
+    computing = by(rows, COUNT, "perf/compute_frac")
+    bubble = by(rows, COUNT, "pipeline/bubble_frac")
     pace = by(rows, COUNT, "perf/samples_per_s")
     x = Axis("micro-batches of a batch", log=True, ticks=[*computing])
     waits = [
@@ -75,8 +77,10 @@ def draw_bubbles(rows: Sequence[Row]) -> go.Figure:
 
 def conclude_bubbles(rows: Sequence[Row]) -> str:
     """Return a sentence with the best number of micro-batches and its speedup."""
-    pace, computing = by(rows, COUNT, "perf/samples_per_s"), by(rows, COUNT, "perf/compute_frac")
-    best, fewest = max(pace, key=pace.__getitem__), min(pace)
+    pace = by(rows, COUNT, "perf/samples_per_s")
+    computing = by(rows, COUNT, "perf/compute_frac")
+    best = max(pace, key=pace.__getitem__)
+    fewest = min(pace)
     count = f"{fewest} micro-batch{'es' * (fewest > 1)}"
     few = f"With {count} workers do not compute in {1 - computing[fewest]:.0%} of the time"
     if best == fewest:
@@ -93,7 +97,8 @@ def draw_gossip(rows: Sequence[Row]) -> go.Figure:
         algorithm: dict(sorted(by(where(rows, "algorithm", algorithm), LATENCY, "perf/samples_per_s").items()))
         for algorithm in by(rows, "algorithm", "run/num_workers")
     }
-    latencies, pace = sorted(by(rows, LATENCY, "run/num_workers")), f"samples a {clock(rows)}second"
+    latencies = sorted(by(rows, LATENCY, "run/num_workers"))
+    pace = f"samples a {clock(rows)}second"
     title = f"{rows[0]['run/num_workers']} workers"
     if len(latencies) == 1:
         return bars({algorithm: [*each.values()] for algorithm, each in found.items()}, Axis(pace), title)
@@ -111,7 +116,8 @@ def conclude_gossip(rows: Sequence[Row]) -> str:
     sentences = []
     for latency_s in dict.fromkeys((latencies[0], latencies[-1])):
         pace = by(where(rows, LATENCY, latency_s), "algorithm", "perf/samples_per_s")
-        first, last = max(pace, key=pace.__getitem__), min(pace, key=pace.__getitem__)
+        first = max(pace, key=pace.__getitem__)
+        last = min(pace, key=pace.__getitem__)
         if first == last:
             return "Compare several values of algorithm."
         place = f"With a latency of {seconds(latency_s)}" if latency_s is not None else "Here"

@@ -42,7 +42,8 @@ def launch_all(asked: Sequence[Options]) -> None:
         TwinclockError: if a run fails. A sweep does its other runs first.
         KeyboardInterrupt: once the record of the interrupted run is written.
     """
-    now, console = datetime.now(), Terminal(file=sys.stderr)  # the script has the standard output
+    now = datetime.now()
+    console = Terminal(file=sys.stderr)  # the script has the standard output
     sweep = f"{now:%Y-%m-%d_%H-%M-%S-%f}" if asked[1:] else None
     setups = [set_up(options, sweep) for options in asked]
     if sweep is None:

@@ -65,7 +65,8 @@ class Report(Callback):
         varies = varying(parsed([*(f"{key}={value}" for key, value in params.items()), *typed]))
         report = config.hydra.callbacks.report
         with open_dict(report):  # a copy of an earlier version's config.yaml lacks these keys
-            report.directory, report.varies = str(Path(config.hydra.sweep.dir).resolve()), list(varies)
+            report.directory = str(Path(config.hydra.sweep.dir).resolve())
+            report.varies = list(varies)
             report.width = max(0, sum(len(key) + length + 2 for key, length in varies.items()) - 1)
         directory = QuotedString(report.directory, Quote.single).with_quotes()
         passed = {"directory": directory, "varies": f"[{','.join(varies)}]", "width": report.width}
