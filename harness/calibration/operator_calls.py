@@ -54,8 +54,8 @@ class Call:
         return time.perf_counter() - begin_s
 
     def seconds(self, compute: Roofline) -> float:
-        """Return the seconds that `compute` predicts for this call, without the launch overhead."""
-        return compute.operator_s(self.operator, self.inputs, self.options, self.output)
+        """Return the seconds of this call's flops and bytes, which a calibration fits, without its launch."""
+        return compute.time_flops_and_bytes(self.operator, self.inputs, self.options, self.output)
 
 
 Pass = dict[str, Call]  # the calls of a pass in order, each under a unique name

@@ -2,7 +2,7 @@
 
 metering.py         sees each operator of a rank, and charges it
 repeats/            prices equal calls once, which compiled code recognises
-counts/             counts its flops, bytes and rows
+counts/             counts its flops, bytes, rows and cycles
 compute.py          turns these counts into seconds, for a device of conf/hardware/compute/
 gpu/                what a GPU charges beyond that: rates that depend on shapes, and fused kernels
 phases.py           the Python overhead of FSDP, DDP, pipelines and optimizers

@@ -12,8 +12,8 @@ import torch
 from typing_extensions import override
 
 from hardware.simulated.costs import phases
-from hardware.simulated.costs.counts import rows
-from hardware.simulated.costs.counts.flops import LINEAR_ALGEBRA, allows_tf32, counted, product_flops
+from hardware.simulated.costs.counts import cycles, rows
+from hardware.simulated.costs.counts.flops import allows_tf32, count_other_flops, counted, product_flops
 from hardware.simulated.costs.counts.matmuls import Attention, attention_of, first_matrix, is_attention, matmul_of
 from hardware.simulated.costs.counts.operands import distinct_bytes, nbytes, tensors, tensors_read, tensors_written
 from hardware.simulated.costs.gpu.image_kernels import IMAGE_KERNELS, price_image_kernel
@@ -264,6 +264,11 @@ class Roofline(Compute):
         Raises:
             UserError: if `flops_per_s` has no peak for the dtype.
         """
+        least_s = 0.0 if self.streams else cycles.time_cycles(self.flops_per_s, operator, inputs, options, output)
+        return max(least_s, self.time_flops_and_bytes(operator, inputs, options, output))
+
+    def time_flops_and_bytes(self, operator: Any, inputs: tuple, options: Mapping[str, Any], output: Any) -> float:
+        """Return the seconds of an operator without the lower limit that `counts/cycles.py` sets on a CPU."""
         name = operator.overloadpacket.__name__
         if name in ALLOCATE:
             return 0.0
@@ -292,10 +297,7 @@ class Roofline(Compute):
             return extra_s + price_image_kernel(self, operator, inputs, output)
         if product is not None:
             return extra_s + max(move_s, self._product_s(operator, inputs, options, output, dtype))
-        if name in LINEAR_ALGEBRA:
-            flops = LINEAR_ALGEBRA[name](*[each.shape for each in inputs if isinstance(each, torch.Tensor)])
-        else:
-            flops = max([tensor.numel() for tensor in (loaded | stored).values()])
+        flops = count_other_flops(name, inputs, (loaded | stored).values())
         return extra_s + max(move_s, flops / (self.reached(dtype, None) * self.operator_efficiency.get(name, 1.0)))
 
     def _product_s(self, operator: Any, inputs: tuple, options: Mapping, output: Any, dtype: torch.dtype) -> float:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import torch
 
+from hardware.simulated.costs.counts.cycles import find_count
 from hardware.simulated.costs.counts.flops import allows_tf32, counted
 from hardware.simulated.costs.phases import BEGIN_PHASE
 from hardware.simulated.costs.priced import has_price
@@ -138,6 +139,8 @@ class Meter(DispatchMode):
         if is_free or is_on_meta(inputs, output):
             return Price(operator, 0.0)  # the process group charges it, or nothing is written
         if unpriced and operator.overloadpacket.__name__ in self._roofline.operator_efficiency:
+            unpriced = ""
+        if unpriced and not self._roofline.streams and find_count(operator):
             unpriced = ""
         return Price(operator, self._roofline.operator_s(operator, inputs, options, output), unpriced)
 

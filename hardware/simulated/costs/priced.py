@@ -6,11 +6,11 @@ from typing import Any
 
 import torch
 
-from hardware.simulated.costs.counts.flops import LINEAR_ALGEBRA, counted
+from hardware.simulated.costs.counts.flops import LAYERS, LINEAR_ALGEBRA, counted
 from hardware.simulated.torch_backend.operators import ALLOCATE, LIKE, MOVE, NEW, OVERWRITE, PICK
 from harness.kernels.minibatch import is_pass
 
-_LISTED = {*LINEAR_ALGEBRA, *ALLOCATE, *LIKE, *MOVE, *NEW, *OVERWRITE, *PICK}
+_LISTED = {*LAYERS, *LINEAR_ALGEBRA, *ALLOCATE, *LIKE, *MOVE, *NEW, *OVERWRITE, *PICK}
 _ONE_PASS = re.compile(  # kernels that do go over their tensors about once, so that this is their price
     r"_?(foreach|fused|amp|thnn_fused|assert|local_scalar|efficientzero|chunk_cat|resize|set_|is_|pin_memory|has_).*"
     r"|.*(softmax|_norm|_loss|dropout|_pad\dd|pool\dd|upsample|_copy|_scatter|relu|glu|prelu|sigmoid|tanh|hard).*"

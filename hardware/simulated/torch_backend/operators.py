@@ -23,7 +23,8 @@ PICK = {"embedding", "gather", "index", "index_select", "take"}
 OVERWRITE = {"bernoulli_", "copy_", "exponential_", "fill_", "normal_", "random_", "uniform_", "zero_"}
 OVERWRITE |= {"_foreach_copy_", "_foreach_zero_"}
 
-ALIAS = {torch.ops.aten._unsafe_view.default}  # views that torch does not declare as such
+# views that torch does not declare as such
+ALIAS = {torch.ops.aten._unsafe_view.default, torch.ops.aten.unsafe_split.Tensor}
 
 
 @cache

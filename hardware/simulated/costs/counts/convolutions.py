@@ -38,6 +38,11 @@ class Convolution(NamedTuple):
         return prod(self.window)
 
     @property
+    def flops(self) -> int:
+        """The floating-point operations of all groups."""
+        return 2 * self.groups * self.in_channels * self.out_channels * self.taps * self.out_pixels
+
+    @property
     def moved_bytes(self) -> int:
         """The bytes of input, weights and output, without the inputs that a stride skips."""
         pixels = self.in_pixels if self.result == "input gradient" else min(self.in_pixels, self.out_pixels * self.taps)

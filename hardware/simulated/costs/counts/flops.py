@@ -4,7 +4,7 @@
 formulas are leading terms for m x n matrices, `batch` matrices at once.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
 from math import prod
 from typing import Any
@@ -12,7 +12,14 @@ from typing import Any
 import torch
 from torch.utils.flop_counter import flop_registry
 
-from hardware.simulated.costs.counts.matmuls import attention_of, first_matrix, is_attention, matmul_of
+from hardware.simulated.costs.counts.convolutions import list_passes
+from hardware.simulated.costs.counts.matmuls import (
+    attention_of,
+    first_matrix,
+    is_attention,
+    list_trilinear_sizes,
+    matmul_of,
+)
 from hardware.simulated.costs.counts.operands import shapes
 
 
@@ -33,7 +40,18 @@ def product_flops(product: Any, operator: Any, inputs: tuple, options: Mapping[s
         return matmul_of(product.__name__, inputs).flops
     if is_attention(product.__name__):
         return attention_of(operator, inputs, options).flops
+    if product.__name__ in ("convolution", "convolution_backward"):  # torch's formula for the latter ignores groups
+        return sum(each.flops for each in list_passes(product.__name__, inputs, output))
     return _by_shapes(product, shapes(inputs), tuple(options), *shapes((*options.values(), output)))
+
+
+def count_other_flops(name: str, inputs: tuple, operands: Iterable[torch.Tensor]) -> float:
+    """Return the flops of an operator that is not `counted`: by its formula, or one for each element."""
+    if name in LAYERS:
+        return LAYERS[name](inputs)
+    if name in LINEAR_ALGEBRA:
+        return LINEAR_ALGEBRA[name](*[each.shape for each in inputs if isinstance(each, torch.Tensor)])
+    return max([tensor.numel() for tensor in operands])
 
 
 @lru_cache(4096)
@@ -79,6 +97,18 @@ def _svd(m: int, n: int) -> float:
     return 14 * rows * columns**2 + 8 * columns**3
 
 
+def _count_lstm(inputs: tuple) -> float:
+    """Return the flops of one layer and direction of an LSTM, which multiplies each position by both its matrices."""
+    sequences, input_weights, hidden_weights = inputs[:3]
+    return 2 * prod(sequences.shape[:-1]) * (input_weights.numel() + hidden_weights.numel())
+
+
+LAYERS: dict[str, Callable[[tuple], float]] = {  # operators that have matmuls inside, as functions of their arguments
+    "_euclidean_dist": lambda inputs: 2 * inputs[0].numel() * inputs[1].size(-2),
+    "_trilinear": lambda inputs: 2 * prod(list_trilinear_sizes(inputs)),
+    "mkldnn_rnn_layer": _count_lstm,
+    "mkldnn_rnn_layer_backward": lambda inputs: 2 * _count_lstm(inputs),
+}
 LINEAR_ALGEBRA: dict[str, Callable[..., float]] = {
     "_linalg_eigh": _batched(lambda m, n: 9 * n**3),
     "_linalg_solve_ex": _solve,

@@ -76,6 +76,16 @@ def matmul_of(name: str, inputs: tuple) -> Matmul:
     return Matmul(groups, m, k / groups, n)
 
 
+def list_trilinear_sizes(inputs: tuple) -> list[int]:
+    """Return the size of each dimension over which `_trilinear`, the operator of `nn.Bilinear`, multiplies."""
+    sizes = [1] * (inputs[0].dim() + len(inputs[3]))
+    for operand, missing in zip(inputs[:3], inputs[3:6], strict=True):
+        present = [dimension for dimension in range(len(sizes)) if dimension not in missing]
+        for dimension, size in zip(present, operand.shape, strict=True):
+            sizes[dimension] = size
+    return sizes
+
+
 def attention_of(operator: Any, inputs: tuple, options: Mapping[str, Any]) -> Attention:
     """Return the sizes of fused attention. Packed sequences are taken to be equally long."""
     name = operator.overloadpacket.__name__
