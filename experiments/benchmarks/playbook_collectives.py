@@ -8,7 +8,7 @@ assets/data/benchmarks/pp_comm_bandwidth.html). We read it as the bus bandwidth.
 
 from collections.abc import Mapping
 
-from hardware.simulated.network.measured import count_bus_bytes
+from hardware.simulated.network.measured import MESSAGE, TESTS, count_bus_bytes
 
 SIZE_BYTES = 256 * 2**20
 HOSTS = (1, 2, 4, 8, 16, 32, 64)
@@ -22,18 +22,18 @@ GIGABYTES_PER_S = {
 def format_test(kind: str, num_hosts: int, per_host: int, times_s: Mapping[int, float]) -> str:
     """Return the output of a test with these times, by size in bytes."""
     count = num_hosts * per_host
-    lines = [f"# Collective test starting: {kind.replace('all_to_all', 'alltoall')}_perf"]
+    lines = [f"# Collective test starting: {TESTS[kind]}"]
     lines += [
         f"#  Rank {n:2} Group  0 Pid {1000 + n} on host{n // per_host} device {n % per_host}" for n in range(count)
     ]
     lines.append("#  size  count  type  redop  root" + 2 * "  time  algbw  busbw  #wrong")
     for size, time_s in times_s.items():
-        elements = size // 4 // (1 if kind == "all_reduce" else count)
+        elements = size // 4 // (1 if kind in ("all_reduce", MESSAGE) else count)
         result = (
             f"{1e6 * time_s:.2f}  {size / time_s / 1e9:.2f}  {count_bus_bytes(kind, count, size) / time_s / 1e9:.2f}"
         )
-        operation = "sum" if "reduce" in kind else "none"
-        wrong = "N/A" if kind == "all_to_all" else "0"
+        operation = "sum" if "reduce" in kind or kind == MESSAGE else "none"
+        wrong = "N/A" if kind in ("all_to_all", MESSAGE) else "0"
         lines.append(f"  {size}  {elements}  float  {operation}  -1  {result}  0  {result}  {wrong}")
     return "\n".join(lines) + "\n"
 

@@ -4,7 +4,7 @@ import re
 
 import numpy as np
 import pytest
-from composed import unchecked
+from composed import execution, unchecked
 
 from experiments.benchmarks.playbook_collectives import format_test
 from hardware.simulated.communication.plan_cache import PlanCache
@@ -13,6 +13,7 @@ from hardware.simulated.network.links import Links
 from hardware.simulated.network.measured import KINDS
 from hardware.simulated.network.nccl_tests import read_timings
 from harness.errors import UserError
+from harness.terminal.guesses import describe_missing_tests
 
 MIB = 2**20
 TIMES_S = {1024: 1e-4, MIB: 3e-4, 256 * MIB: 1e-2}
@@ -157,3 +158,24 @@ def test_two_gpus_do_not_get_the_rate_that_the_switch_gives_eight(save):
 def test_hardware_that_cannot_have_been_measured_is_refused(save, setting, words):
     with pytest.raises(UserError, match=words):
         unchecked("hardware=sim_dgx", setting, "problem=transformer_8b", f"measured.collectives={save(TABLE)}")
+
+
+def test_a_message_takes_the_time_of_sendrecv_perf(save):
+    for text in (format_test("message", 2, 8, TIMES_S), drop_names(format_test("message", 2, 8, TIMES_S))):
+        for size_bytes, time_s in TIMES_S.items():
+            assert time_groups(save(text), "message", size_bytes, (0, 8)) == pytest.approx(time_s)
+
+
+def test_a_run_asks_for_the_tests_that_are_missing_or_cut_off(save):
+    def ask(*tables):
+        file = save("".join(tables))
+        model = "problem=transformer_8b", "problem.layers=1", "hardware=sim_dgx", "hardware.num_workers=16"
+        done = execution("algorithm=fsdp", *model, f"measured.collectives={file}")
+        return describe_missing_tests(done.metrics)
+
+    gathers = format_test("all_gather", 2, 8, TIMES_S)
+    sentence = ask(TABLE, format_test("all_gather", 2, 8, {1024: 1e-4, 65536: 1.1e-4}))
+    assert re.search(r"all_gather_perf on 2 hosts up to [\d,]+ MiB \(its table ends at 64 KiB\)", sentence)
+    assert re.search(r"reduce_scatter_perf on 2 hosts up to [\d,]+ MiB$", sentence)
+    assert "all_reduce_perf" not in sentence
+    assert not ask(gathers, format_test("reduce_scatter", 2, 8, TIMES_S))

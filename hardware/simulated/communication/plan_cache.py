@@ -20,7 +20,7 @@ class PlanCache:
         self._hosts = network.hosts(num_ranks)
         self._sites = network.sites(num_ranks)
         self._window_bytes = network.site_window_bytes
-        self._measured = MeasuredPlans(network, num_ranks)
+        self.measured = MeasuredPlans(network, num_ranks)
         self._plans: dict[Hashable, Plan] = {}
         self._plans_bytes = 0
 
@@ -51,8 +51,8 @@ class PlanCache:
                 plan = protocol.plan(kind, hosts, payload_bytes, root, parts)
             timings = getattr(protocol, "timings", ())
             if timings and not np.ptp(sites):
-                like = kind if parts is None else "message"  # nccl-tests sends equal parts
-                plan = self._measured.retime_plan(timings, plan, like, payload_bytes, devices)
+                like = kind if parts is None else "unequal"  # nccl-tests sends equal parts
+                plan = self.measured.retime_plan(timings, plan, like, payload_bytes, devices)
             self._plans[key] = plan
             self._plans_bytes += plan.nbytes
         return plan

@@ -3,6 +3,7 @@
 from typing import Any
 
 from hardware.simulated.execution.simulation import Simulation
+from hardware.simulated.network.measured import MISSING_TESTS
 
 
 def collect_metrics(simulation: Simulation, run_s: float, host_s: float) -> dict[str, Any]:
@@ -16,6 +17,10 @@ def collect_metrics(simulation: Simulation, run_s: float, host_s: float) -> dict
     if any(fabric.host_bytes):
         ranks = range(machine.num_ranks) if fabric.symmetry is None else fabric.symmetry.classes.tolist()
         metrics["comm/host_bytes_total"] = sum(fabric.host_bytes[rank] for rank in ranks)
+    if missing := fabric._plans.measured.list_missing_tests(getattr(fabric.protocol, "timings", ())):
+        metrics[MISSING_TESTS] = missing
+    if unpriced := machine.repeats.count_unpriced():
+        metrics["sim/unpriced_operators"] = dict(unpriced.most_common())
     if run_s > 0:
         metrics["sim/slowdown"] = host_s / run_s
         for name, carried in [*simulation.traffic().items()][:1]:

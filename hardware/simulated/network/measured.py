@@ -11,6 +11,9 @@ concurrent exchanges share them. Across hosts, all of the time is put down to th
 - All-reduce, all-gather and reduce-scatter stand in for each other, at equal bus bandwidth. Other exchanges keep their
   modelled plans, with at most the best efficiency of these three.
 - Measurements inside one host say nothing about groups across hosts, and the reverse.
+
+A stand-in can be off by a factor of two, and the rate at the end of a short table by more. So a run lists the tests
+that it lacks.
 """
 
 from collections.abc import Sequence
@@ -25,6 +28,10 @@ from hardware.simulated.network.plans import Plan, Step
 
 RINGS = ("all_gather", "reduce_scatter", "all_reduce")  # in the order in which they stand in for each other
 KINDS = (*RINGS, "all_to_all")
+MESSAGE = "message"
+TESTS = {kind: f"{kind}_perf" for kind in RINGS} | {"all_to_all": "alltoall_perf", MESSAGE: "sendrecv_perf"}
+MISSING_TESTS = "measured/missing_tests"  # the key of a run's summary
+_SATURATED_BYTES = 2**28  # the rate of a table that reaches this size is trusted for all larger ones
 _SMALL_BYTES = 2**16  # the time of a collective up to this size is nearly all latency
 _LATENCY_FRAC = 0.9  # the part of the shortest time that counts as latency; the rest keeps efficiencies finite
 
@@ -48,6 +55,10 @@ class Timings:
         """The number of GPUs of each host that took part."""
         return self.num_ranks // self.num_hosts
 
+    def reaches(self, payload_bytes: float) -> bool:
+        """Return whether the table is long enough to give the rate of a payload."""
+        return self.sizes_bytes[-1] >= min(payload_bytes / 2, _SATURATED_BYTES)
+
     def split_time(self, payload_bytes: float, assumed_s: float) -> tuple[float, float]:
         """Return the latency of a payload, and the bus bandwidth in the rest of its time.
 
@@ -64,6 +75,8 @@ class Timings:
 
 def count_bus_bytes(kind: str, num_ranks: int, payload_bytes: float) -> float:
     """Return the bytes that each rank sends, by which nccl-tests defines the bus bandwidth."""
+    if kind == MESSAGE:
+        return payload_bytes
     passes = 2 if kind == "all_reduce" else 1
     return passes * payload_bytes * (num_ranks - 1) / num_ranks
 
@@ -98,6 +111,19 @@ class MeasuredPlans:
     def __init__(self, network: Network, num_ranks: int) -> None:
         self._network = network
         self._hosts = network.hosts(num_ranks)
+        # the most hosts and bytes of the exchanges that no table covers, by kind and by whether they leave a host
+        self._uncovered: dict[tuple[str, bool], tuple[int, float]] = {}
+
+    def list_missing_tests(self, measured: Sequence[Timings]) -> list[str]:
+        """Return the runs of nccl-tests that would cover the exchanges so far, each as a phrase."""
+        phrases = []
+        for (kind, is_across), (num_hosts, payload_bytes) in sorted(self._uncovered.items()):
+            where = f"{num_hosts} hosts" if is_across else "one host"
+            phrase = f"{TESTS[kind]} on {where} up to {_format_size(payload_bytes)}"
+            tables = [each for each in measured if (each.kind, each.num_hosts > 1) == (kind, is_across)]
+            ends = [_format_size(each.sizes_bytes[-1]) for each in tables if not each.reaches(payload_bytes)]
+            phrases.append(f"{phrase} (its table ends at {ends[0]})" if ends else phrase)
+        return phrases
 
     def retime_plan(
         self, measured: Sequence[Timings], modelled: Plan, kind: str, payload_bytes: float, devices: np.ndarray
@@ -106,9 +132,18 @@ class MeasuredPlans:
         hosts = self._hosts[devices]
         num_hosts = len(np.unique(hosts))
         selected = select_timings(measured, kind, num_hosts, len(devices))
-        if not selected or len(np.unique(devices)) == 1 or not payload_bytes:
+        if len(np.unique(devices)) == 1 or not payload_bytes:
             return modelled
         num_ranks = len(devices)
+        if kind in TESTS and not _is_covered(selected, kind, num_ranks, payload_bytes):
+            most_hosts, most_bytes = self._uncovered.get((kind, num_hosts > 1), (0, 0.0))
+            self._uncovered[kind, num_hosts > 1] = max(most_hosts, num_hosts), max(most_bytes, payload_bytes)
+        if not selected:
+            return modelled
+        if kind == selected[0].kind == MESSAGE:
+            latency_s, rate = selected[0].split_time(payload_bytes, modelled.setup_s + modelled.overhead_s)
+            efficiency = rate * self._time_byte(kind, devices)
+            return replace(plans.message(payload_bytes), setup_s=latency_s, efficiency=efficiency)
         tested = devices if num_hosts == 1 else self._take_first_devices(hosts, selected[0].ranks_per_host)
         if kind not in (*RINGS, selected[0].kind):
             _, rate = interpolate_timings(selected, num_ranks, np.inf)
@@ -147,6 +182,19 @@ class MeasuredPlans:
         return self._network.wires(len(self._hosts))
 
 
+def _is_covered(selected: Sequence[Timings], kind: str, num_ranks: int, payload_bytes: float) -> bool:
+    """Return whether the tables that time an exchange are of its own kind, and reach about its size."""
+    if payload_bytes <= _SMALL_BYTES:  # its latency is about that of the other kinds
+        return True
+    below = [each for each in selected if each.num_ranks <= num_ranks][-1:]
+    above = [each for each in selected if each.num_ranks >= num_ranks][:1]
+    return bool(selected) and all(each.kind == kind and each.reaches(payload_bytes) for each in below + above)
+
+
+def _format_size(size_bytes: float) -> str:
+    return f"{size_bytes / 2**20:,.0f} MiB" if size_bytes >= 2**20 else f"{size_bytes / 2**10:.4g} KiB"
+
+
 def _may_overstate_links(selected: Sequence[Timings], kind: str, num_hosts: int, num_ranks: int) -> bool:
     """Return whether an all-reduce on two hosts stands in for another group. Its tree sends half of a ring's bytes."""
     first, *larger = selected
@@ -162,6 +210,8 @@ def _send_at_once(kind: str, hosts: np.ndarray, sent_bytes: float, inside_frac: 
         inside_frac: in a group across hosts, the factor of the bytes that stay inside a host.
     """
     count = len(hosts)
+    if kind == MESSAGE:
+        return plans.message(sent_bytes)
     if kind == "all_to_all":
         plan = plans.direct_all_to_all(count, sent_bytes * count / (count - 1))
     else:

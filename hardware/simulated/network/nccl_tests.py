@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from statistics import median
 
-from hardware.simulated.network.measured import KINDS, Timings
+from hardware.simulated.network.measured import MESSAGE, TESTS, Timings
 from harness.errors import UserError
 
 _NUMBER = r"\d+(?:\.\d*)?(?:e[+-]?\d+)?"
@@ -33,7 +33,7 @@ _ROW_START = re.compile(
 _RESULT = re.compile(rf"(?:(?:^|\s+){_NUMBER}){{3}}\s+(?:N/A|\d+(?:e[+-]\d+)?)")  # time, algbw, busbw and errors
 _LOG = re.compile(r"\bNCCL (?:INFO|WARN|TRACE)\b.*")
 _ELEMENT_BYTES = {"half": 2, "bfloat16": 2, "float": 4, "int32": 4, "uint32": 4, "double": 8, "int64": 8, "uint64": 8}
-_WANTED = "all_reduce_perf, all_gather_perf, reduce_scatter_perf or alltoall_perf"
+_KINDS = {test: kind for kind, test in TESTS.items()}
 
 
 @dataclass
@@ -59,10 +59,11 @@ def read_timings(path: Path) -> list[Timings]:
             _check_test(test, file)
             kind = _find_kind(test, file) if len(test.ranks) > 1 else ""
             num_hosts = len({each["host"] for each in test.ranks.values()})
-            for row in test.rows if kind in KINDS else ():
+            for row in test.rows if kind else ():
                 found[kind, num_hosts, len(test.ranks)][float(row["size"])].append(1e-6 * float(row["time"]))
     if not found:
-        raise UserError(f"measured.collectives={path} has no table of {_WANTED} on several GPUs: name their output")
+        fix = f"name the output of any of {', '.join(_KINDS)}"
+        raise UserError(f"measured.collectives={path} has no table of nccl-tests on several GPUs: {fix}")
     return [
         Timings(*group, sorted(times_s), [median(times_s[size]) for size in sorted(times_s)])
         for group, times_s in sorted(found.items())
@@ -138,9 +139,9 @@ def _check_test(test: _Test, file: Path) -> None:
 
 
 def _find_kind(test: _Test, file: Path) -> str:
-    """Return the collective of a table. Those of other tests, such as broadcast_perf, are not in `KINDS`."""
+    """Return the collective of a table; "" for a test that is not in `TESTS`, such as broadcast_perf."""
     if test.name:
-        return test.name.replace("alltoall", "all_to_all")
+        return _KINDS.get(f"{test.name}_perf", "")
     row = max(test.rows, key=lambda row: float(row["algbw"]))
     if row["root"] not in (None, "-1"):
         return ""
@@ -149,7 +150,9 @@ def _find_kind(test: _Test, file: Path) -> str:
     lacks_in_place = is_checked and "N/A" in row["rest"]  # only alltoall_perf and sendrecv_perf have no such check
     if int(row["size"]) == int(row["count"]) * _ELEMENT_BYTES.get(row["type"], 1):
         is_sendrecv = lacks_in_place or (len(test.ranks) > 2 and row["busbw"] == row["algbw"])
-        return "all_reduce" if is_reduced and not is_sendrecv else ""
+        if is_sendrecv:
+            return MESSAGE
+        return "all_reduce" if is_reduced else ""
     if is_reduced:
         return "reduce_scatter"
     if is_checked:

@@ -9,6 +9,7 @@ import numpy as np
 from hardware.base import Execution
 from hardware.simulated.costs.compute import Compute
 from hardware.simulated.network.base import Network
+from hardware.simulated.network.measured import MISSING_TESTS
 from hardware.simulated.timed_as.playing import Player
 from hardware.simulated.timed_as.profile import Profile
 from hardware.simulated.timed_as.recording import Recorder
@@ -52,10 +53,12 @@ def execute(hardware: "Simulated", program: Program, progress: Callable[[int], N
     peaks = [rank.peak_bytes for rank in profile.ranks]
     execution.workers = [replace(each, device_peak_bytes=peaks[each.rank]) for each in execution.workers]
     execution.metrics = {key: value for key, value in execution.metrics.items() if not key.startswith("mem/")}
-    kept = [*_ERRORS]
+    kept = [*_ERRORS, "sim/unpriced_operators"]
     if "sim/busiest_link" not in execution.metrics:
         kept += ["sim/busiest_link", "sim/busiest_link_frac"]
     execution.metrics |= {key: profile.metrics[key] for key in kept if key in profile.metrics}
+    if missing := {*execution.metrics.get(MISSING_TESTS, ()), *profile.metrics.get(MISSING_TESTS, ())}:
+        execution.metrics[MISSING_TESTS] = sorted(missing)
     execution.metrics["timed_as/predicted_step_s"] = profile.metrics["predicted/step_s"]
     return execution
 

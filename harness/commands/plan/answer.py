@@ -14,6 +14,7 @@ from harness.commands.plan.weights import experts_of
 from harness.compare.sentences import counted
 from harness.core.contract.memory_use import GIB
 from harness.problems.outline import shapes_of
+from harness.terminal.guesses import describe_missing_tests
 from harness.terminal.predicted import error_range
 
 _DAY_S = 86_400
@@ -114,8 +115,10 @@ class Answer:
         even = [f"Experts are assumed to be {load}."] if experts_of(self.question.setup.problem).layers else []
         note = self.question.setup.scaling.note
         scaled = [f"Scaled by {note}."] if note else []
+        missing = [describe_missing_tests(each.metrics) for each in self.found.fitting[:1]]
         return [
             *scaled,
+            *(f"In layout 1, {note}." for note in missing if note),
             *(self._ranking() if self.found.fitting else self._shortage()),
             *even,
             *self._eager,

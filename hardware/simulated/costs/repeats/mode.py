@@ -6,6 +6,7 @@ under another dispatch mode, on sparse tensors or subclasses, of operators that 
 host of a GPU may wait.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from functools import cache
@@ -35,9 +36,16 @@ class Repeats:
     def __init__(self, devices: Iterable[Compute] = ()) -> None:
         self._native = native() if any(map(_prices_by_signature, devices)) else None
         self._prices: dict[tuple[int, bool], Prices] = {}
+        self._unpriced: list[Counter[str]] = []  # of each meter
+
+    def count_unpriced(self) -> Counter[str]:
+        """Return the calls of all ranks to operators without a price of their own."""
+        return sum(self._unpriced, Counter[str]())
 
     def of(self, compute: Compute, meter: AbstractContextManager[object]) -> AbstractContextManager[object]:
         """Return a context that charges the same as `meter`, which is the result of `compute.watch`."""
+        if isinstance(meter, Meter):
+            self._unpriced.append(meter.unpriced)
         if self._native is None or not _prices_by_signature(compute):
             return meter
         assert isinstance(meter, Meter)
