@@ -102,6 +102,23 @@ class HostClock(Clock):
             self.paused_cpu_s += read_cpu_time() - begin_cpu_s
             self._paused_s += end_s - begin_s
 
+    @override
+    def read_elapsed_s(self) -> float:
+        return time.perf_counter() - self.start_s
+
+    @override
+    def pause_afterwards(self, begin_s: float, end_s: float) -> None:
+        begin_s += self.start_s
+        end_s = min(self.start_s + end_s, time.perf_counter())  # the clock of another host may be slightly ahead
+        gaps = []
+        with self._writing:
+            for first_s, last_s in [*sorted(self.pauses), (end_s, end_s)]:
+                if begin_s < min(first_s, end_s):
+                    gaps.append((begin_s, min(first_s, end_s)))
+                begin_s = max(begin_s, last_s)
+            self.pauses = sorted([*self.pauses, *gaps])
+        self._paused_s += sum(last_s - first_s for first_s, last_s in gaps)
+
     def _join_pauses(self) -> None:
         """Replace each series of pauses that `thinning.py` would drop by one pause of their total length."""
         pauses_s = np.array(self.pauses)

@@ -28,3 +28,10 @@ class Clock(ABC):
     @abstractmethod
     def paused(self) -> AbstractContextManager[None]:
         """Stop the clock for a block of work that is not part of the run, such as snapshots and logging."""
+
+    def read_elapsed_s(self) -> float:
+        """Return the seconds since all ranks began, with the set-up and all pauses, so that ranks agree on them."""
+        return self.setup_s + self.now()
+
+    def pause_afterwards(self, begin_s: float, end_s: float) -> None:  # noqa: B027 - only wall clocks need it
+        """Take the time between two past results of `read_elapsed_s` off the clock, unless it is off already."""
