@@ -13,6 +13,7 @@ from harness.kernels.minibatch import is_pass
 _LISTED = {*LAYERS, *LINEAR_ALGEBRA, *ALLOCATE, *LIKE, *MOVE, *NEW, *OVERWRITE, *PICK}
 _ONE_PASS = re.compile(  # kernels that do go over their tensors about once, so that this is their price
     r"_?(foreach|fused|amp|thnn_fused|assert|local_scalar|efficientzero|chunk_cat|resize|set_|is_|pin_memory|has_).*"
+    r"|promote_types|result_type|can_cast"
     r"|.*(softmax|_norm|_loss|dropout|_pad\dd|pool\dd|upsample|_copy|_scatter|relu|glu|prelu|sigmoid|tanh|hard).*"
     r"|(arange|linspace|eye|full|ones|zeros|scalar_tensor|rand|randn|randint|normal|bernoulli|fill|equal|nonzero)_?"
     r"|(cumsum|cumprod|tril|triu|_?index_(add|fill|put).*|masked_.*|scatter.*|repeat_interleave|complex|polar|dot)_?"
