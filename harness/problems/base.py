@@ -46,6 +46,7 @@ from harness.inspection.losses.terms import LossTerms
 from harness.inspection.traits import DRY_RUN_SAMPLES, Traits, find_traits
 from harness.kernels.base import Kernel
 from harness.problems.batch import Batch, Layout, Samples, read_rows
+from harness.problems.differentiating import keep_needed_autograd
 from harness.problems.dry_runs import choose_dry_run_mode, dry_run_model, on_dry_run_device
 from harness.problems.on_meta import ModelFacts, examine
 from harness.problems.recipe import Recipe
@@ -103,7 +104,7 @@ class Problem(Component, ABC):
         if owner is cls or not issubclass(owner, Problem):  # a method inherited from a problem is wrapped already
             cls.build_model = seeded_and_watched(cls.build_model)  # type: ignore[method-assign]
         if inspect.isfunction(vars(cls).get("loss")) and not is_ours(cls.__module__):
-            cls.loss = building_unwatched(cls.loss)  # type: ignore[method-assign]
+            cls.loss = building_unwatched(keep_needed_autograd(cls.loss))  # type: ignore[method-assign]
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -302,8 +303,8 @@ class Problem(Component, ABC):
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return `train/loss`, the objective over all training data, and `eval/*` if there is test data.
 
-        The model is in eval mode, and autograd is off. The model is on the CPU, unless `evaluates_on_device` is true or
-        the model runs only on a GPU.
+        The model is in eval mode, and autograd is off, except inside a `loss` that computes derivatives. The model is
+        on the CPU, unless `evaluates_on_device` is true or the model runs only on a GPU.
         """
 
     @property

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 import torch
 
 from harness.environment.torch_private import tree_map
+from harness.problems.batch_objects import ObjectRow
 
 if TYPE_CHECKING:
     from harness.problems.base import Problem
@@ -90,9 +91,9 @@ def read_rows(problem: "Problem", samples: torch.Tensor) -> tuple[torch.Tensor, 
 
 
 def move_to_device(value: Any, device: torch.device, pinned: bool = True) -> Any:
-    """Move a tensor to a device, and return other values unchanged. Copies from pinned memory do not block."""
+    """Move a row to a device, and return other values unchanged. Copies from pinned memory do not block."""
     if not isinstance(value, torch.Tensor):
-        return value
+        return value.to(device) if isinstance(value, ObjectRow) else value
     if pinned and device.type == "cuda" and value.device.type == "cpu" and value.layout == torch.strided:
         return value.pin_memory().to(device, non_blocking=True)
     return value.to(device)

@@ -14,6 +14,7 @@ from typing_extensions import override
 from harness.inspection.losses.reductions import outside_of_loss
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
+from harness.problems.differentiating import keep_needed_autograd
 from harness.problems.outline import Outline, shapes_of
 from harness.problems.structure.tensor_styles import transformers_heads, transformers_plan
 from twinclock_imports.users_modules import is_ours
@@ -93,6 +94,7 @@ class Layered(Problem):
         return self
 
     @override
+    @keep_needed_autograd
     def loss(self, model: nn.Module, samples: Samples) -> torch.Tensor:
         inputs, targets = self.rows_of(samples)
         with self.expecting(model, targets):

@@ -115,7 +115,7 @@ def _of_two_and_three(problem: "Layered", autocast: str | None) -> list[tuple[Ou
     with dry_run_model(problem) as model, sdpa_kernel(SDPBackend.MATH):
         inputs = problem.gather(first_samples(problem, 3))[0]
         precision = torch.autocast(inputs.device.type, getattr(torch, autocast)) if autocast else nullcontext()
-        with precision, torch.no_grad():
+        with precision, torch.set_grad_enabled(problem.traits.differentiates):
             two, three = (_traced(model, each, problem.is_large) for each in (inputs[:2].clone(), inputs))
             return list(zip(two, three, strict=True))
 

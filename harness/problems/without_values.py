@@ -13,6 +13,7 @@ from harness.environment.torch_private import _disable_current_modes
 from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.problems.batch import Layout
+from harness.problems.batch_objects import refuse_objects
 from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
 from harness.problems.experts.grouped import GROUPED_FLOPS
 from harness.problems.experts.modules import notes_of_even_load
@@ -42,6 +43,7 @@ def _class_without_values(kind: Any) -> Any:
             return empty_rows(self.layout(samples), samples.device)
 
         def layout(self, samples: torch.Tensor) -> Layout:
+            refuse_objects(self._real_row)
             return [((len(samples), *row.shape[1:]), row.dtype) for row in self._real_row]
 
         def notices(self) -> list[str]:

@@ -38,7 +38,7 @@ def why_no_chain(problem: Problem) -> str:
         if len(problem.layout(first_samples(problem))) != 2:
             return "a sample is not one input and one target"
     except Unfit:
-        return "its samples differ in shape"
+        return "its batches are not tensors of one shape"
     is_plain = type(model) is nn.Sequential and not (model._forward_hooks or model._forward_pre_hooks)
     has_own_code = problem.has_own_loss or not is_plain
     may_do_more = problem.has_own_loss or _has_own_forward(model)

@@ -31,7 +31,7 @@ class InspectedSamples:
         self._read: list[tuple[int, Rows]] = []
         for indices in order.split(_AT_ONCE) if problem.has_rows else ():
             self._read.append((len(indices), rows := [each.cpu() for each in problem.gather(indices.to(device))]))
-            if (size := size + sum(row.numel() * row.element_size() for row in rows)) > INSPECTED_BYTES:
+            if (size := size + sum(map(_count_bytes, rows))) > INSPECTED_BYTES:
                 break
         self.indices: list[int] = order[: sum(count for count, _ in self._read) or None].tolist()
         is_fixed = bool(self._read) and problem.training_stream is None and not before.have_advanced()
@@ -80,6 +80,11 @@ class InspectedSamples:
     def _summed(self, count: Callable[[Tensor], Tensor]) -> Tensor:
         sums = [[torch.zeros(read[0]), *(count(each).sum(1) for each in _targets(*read))] for read in self._read]
         return torch.cat([torch.stack([each.double() for each in parts]).sum(0) for parts in sums])
+
+
+def _count_bytes(row: Tensor) -> int:
+    """Return the size of a row. A sparse tensor counts as a dense one, and an object as the tensors in it."""
+    return row.numel() * row.element_size() if isinstance(row, Tensor) else row.nbytes
 
 
 def _targets(samples: int, rows: Rows) -> list[Tensor]:

@@ -4,9 +4,11 @@
     (a, b, y)                                            loss(model(a, b), y)
     {"image": x, "label": y, "file": "a.png"}            loss(model(x), y), since text is left out
     {"input_ids": a, "attention_mask": b, "labels": y}   loss(model(input_ids=a, attention_mask=b), y)
+    an object with the attribute y, such as a graph      loss(model(graph), graph.y)
 
-The parts may be tensors, NumPy arrays, numbers or lists of numbers. Floating-point data get `problem.dtype`, and
-integers of 16 or 32 bits become int64.
+The parts may be tensors, NumPy arrays, numbers or lists of numbers. A `collate_fn` may also return objects that hold
+tensors (harness/problems/batch_objects.py). Floating-point data get `problem.dtype`, and integers of 16 or 32 bits
+become int64, except inside of objects.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -22,6 +24,7 @@ from torch.utils.data import IterableDataset, TensorDataset, default_collate
 from harness.environment.torch_private import _disable_current_modes, tree_leaves, tree_map
 from harness.errors import TwinclockError, UserError, require
 from harness.inspection.own_generators import generators_in_use, reseed_
+from harness.problems.batch_objects import is_batch_object, wrap_object
 from harness.problems.named.targets import reported
 from harness.problems.streams.samples import copied
 from harness.problems.streams.stream import SHARE_INDICES, Stream
@@ -40,9 +43,9 @@ class Batches:
         dataset: a map-style dataset, or the `Stream` of an iterable one.
         field: the setting that names the dataset.
         collate_fn: makes a batch of a list of samples; None to stack them.
-        inputs: the keys or positions of the model's arguments in a batch; empty to pass everything except the target
-            and strings.
-        target: the key or position of the target; None for the last position or a usual key.
+        inputs: the keys, positions or attributes of the model's arguments in a batch; empty to pass everything except
+            the target and strings, or an object as a whole.
+        target: the key, position or attribute of the target; None for the last position or a usual key.
         dtype: the dtype to which floating-point data are converted.
         has_own_loss: whether the model takes the target too, and returns the loss. Samples then need no target.
     """
@@ -63,7 +66,7 @@ class Batches:
         require(kind is Stream or len(self.dataset) > 0, self.field, "must have at least one sample", 0)
 
     def read(self, indices: list[int]) -> tuple[tuple, dict[str, Any], Any]:
-        """Return the model's positional arguments, its keyword arguments, and the target; all leaves are tensors."""
+        """Return the model's positional arguments, its keyword arguments, and the target; all leaves are rows."""
         reseed_(self._generators)
         if not self.columns:
             return self._read(indices)
@@ -156,7 +159,7 @@ class Batches:
                 inputs, target = self._split(self.collate_fn(_copies(samples) if is_kept else samples))
             else:
                 inputs, target = default_collate([_with_arrays(self._split(sample)) for sample in samples])
-        inputs, target = tree_map(self._tensor, (inputs, target))
+        inputs, target = tree_map(self._tensor, (inputs, target), is_leaf=is_batch_object)
         by_name = len(inputs) > 1 and all(isinstance(key, str) for key in inputs)
         return ((), inputs, target) if by_name else (tuple(inputs.values()), {}, target)
 
@@ -165,6 +168,8 @@ class Batches:
         if isinstance(sample, Mapping):
             parts = dict(sample)
             usual = [key for key in _TARGETS if key in sample]
+        elif is_batch_object(sample):
+            return self._split_object(sample)
         else:
             parts = dict(enumerate(sample if isinstance(sample, tuple | list) else [sample]))
             usual = [*parts][-1:]
@@ -178,10 +183,27 @@ class Batches:
             require(False, field, f"must name a part of a sample ({', '.join(map(str, parts))})", value)
         return {key: parts[key] for key in inputs}, parts[target]
 
-    def _tensor(self, value: Any) -> torch.Tensor:
+    def _split_object(self, batch: Any) -> tuple[dict, Any]:
+        """Return the inputs and the target of an object, whose parts are its attributes."""
+        names = [*self.inputs, *(_TARGETS if self.target is None else [self.target])]
+        parts: dict = {name: getattr(batch, str(name)) for name in names if getattr(batch, str(name), None) is not None}
+        usual = [name for name in _TARGETS if name in parts]
+        target = usual[0] if self.target is None and len(usual) == 1 else self.target
+        rule = f"must name an attribute of the {type(batch).__name__} that is a batch"
+        require(parts.keys() >= {*self.inputs}, "problem.inputs", rule, self.inputs)
+        require(target in parts or (self.has_own_loss and self.target is None), "problem.target", rule, target)
+        if not self.inputs:
+            return {0: batch}, parts.get(target, ())
+        taken = [*self.inputs, target] if self.has_own_loss and target in parts else self.inputs
+        return {name: parts[name] for name in taken}, parts.get(target, ())
+
+    def _tensor(self, value: Any) -> Any:
+        """Return a leaf of a batch as a row: a tensor, or an `ObjectRow`."""
         if isinstance(value, np.ndarray):
             value = torch.from_numpy(value.copy())
         if not isinstance(value, torch.Tensor):
+            if is_batch_object(value):
+                return wrap_object(value, self.dtype)
             fix = "convert it to a tensor, or choose other parts with problem.inputs and problem.target"
             raise UserError(f"a batch has the {type(value).__name__} {value!r:.40}: {fix}")
         if value.is_floating_point():

@@ -60,7 +60,7 @@ def _listed_targets(dataset: Any) -> torch.Tensor:
 def tokens_in(batch: tuple) -> int:
     """Return the number of tokens in a batch's first input of integer sequences; 0 if there is no such input."""
     inputs = tree_leaves(batch[:2])
-    return next((each.numel() for each in inputs if each.dim() == 2 and each.dtype == torch.int64), 0)
+    return next((each.numel() for each in inputs if each.dtype == torch.int64 and each.dim() == 2), 0)
 
 
 def samples_with(tokens: float, batches: Batches, has_one_shape: Callable[[], bool]) -> int | None:

@@ -49,7 +49,7 @@ def build_on_cpu(
                 _decide_on_run_device(problem, node, caster, loss)
     model = caster.cast_(model).cpu()
     if _is_lazy(model):
-        with torch.no_grad():
+        with torch.enable_grad():  # the forward pass may compute derivatives
             forward(model.eval())
     return model
 

@@ -26,6 +26,8 @@ from harness.errors import Unfit, UserError, require
 from harness.inspection.allocations import Allocations
 from harness.inspection.losses.reductions import outside_of_loss
 from harness.problems.batch import Layout, Samples
+from harness.problems.batch_objects import find_tensors, refuse_objects, unwrap_row
+from harness.problems.differentiating import keep_needed_autograd
 from harness.problems.dry_runs import cached_on_problem, dry_run_model, get_dry_run_results, on_dry_run_device
 from harness.problems.evaluation.classes import MeanOutput, MeanProbability, subset
 from harness.problems.evaluation.share import current_share
@@ -126,7 +128,7 @@ class Supervised(Layered):
     def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
         """Return the tensors of a batch, on the device of the indices: the inputs, then the targets."""
         rows = self._batches().read_leaves(samples.tolist())
-        return tuple([each if each.is_cpu and samples.is_cpu else each.to(samples.device) for each in rows])
+        return tuple([each if samples.is_cpu and each.is_cpu else each.to(samples.device) for each in rows])
 
     @property
     @override
@@ -145,13 +147,13 @@ class Supervised(Layered):
         rows = outside_of_loss(self.rows_of, samples)
         if self._batches().columns:  # nothing is nested, and pytrees would add a tenth to a small step
             return self._of_batch(model, tuple(rows[:-1]), {}, rows[-1])[0]
-        return self._of_batch(model, *tree_unflatten(rows, self._structure))[0]
+        return self._of_batch(model, *self._nest_rows(rows))[0]
 
     @override
     def objective(self, outputs: Any, targets: Any) -> torch.Tensor:
         if self.loss_ == OWN:
             raise TypeError("the model computes its loss itself")
-        first = targets if isinstance(targets, torch.Tensor) else tree_leaves(targets)[0]
+        first = targets if isinstance(targets, torch.Tensor) else find_tensors(targets)[0]
         return self._loss_on(first.device)(_unwrapped(outputs), targets)
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
@@ -205,6 +207,7 @@ class Supervised(Layered):
 
     @override
     def layout(self, samples: torch.Tensor) -> Layout:
+        refuse_objects(self._first_row)
         if not self._has_one_shape:
             raise Unfit(
                 "batches of problem.dataset differ in shape: pad all samples to one size, batch dimension first"
@@ -234,9 +237,14 @@ class Supervised(Layered):
             return np.array([str(each.tolist() if torch.is_tensor(each) else each) for each in users])
 
     def _shape_lazy_layers_(self, model: nn.Module) -> None:
-        args, kwargs, _ = tree_unflatten(self._first_row, self._structure)
+        args, kwargs, _ = self._nest_rows([each.clone() for each in self._first_row])
         own_loss(model, args, kwargs) if self.loss_ == OWN else model(*args, **kwargs)
 
+    def _nest_rows(self, rows: Sequence[Any]) -> Any:
+        """Return the model's positional arguments, its keyword arguments and the targets, given a batch's rows."""
+        return tree_unflatten([*map(unwrap_row, rows)], self._structure)
+
+    @keep_needed_autograd
     def _of_batch(self, model: nn.Module, args: tuple, kwargs: dict, targets: Any) -> tuple[torch.Tensor, Any, Any]:
         """Return the loss, the outputs and the targets of a batch."""
         if self.loss_ == OWN:
@@ -254,7 +262,7 @@ class Supervised(Layered):
 
         def compute(part: torch.Tensor) -> tuple[torch.Tensor, Any, Any]:
             batch = outside_of_loss(batches.read, part.tolist())
-            return self._of_batch(model, *tree_map(lambda each: each.to(device), batch))
+            return self._of_batch(model, *tree_map(lambda each: unwrap_row(each.to(device)), batch))
 
         size = self._choose_evaluation_batch_size()
         return measure(compute, samples.split(size), self.loss_terms, metrics, batches.field)
@@ -289,7 +297,8 @@ class Supervised(Layered):
             warnings.catch_warnings(record=True, action="always") as warned,
             ExitStack() as stack,
         ):
-            args, kwargs, targets = tree_map(on_dry_run_device, batches.read([0, len(batches.dataset) - 1]))
+            batch = batches.read([0, len(batches.dataset) - 1])
+            args, kwargs, targets = tree_map(lambda each: unwrap_row(on_dry_run_device(each)), batch)
             if self._batches_may_grow:
                 stack.enter_context(allocations).add_tensors([args, kwargs, targets])
             fix = "correct the model, or choose its arguments with problem.inputs"
@@ -370,5 +379,7 @@ def _unwrapped(outputs: Any) -> Any:
 
 
 def _shapes(values: Any) -> str:
-    found = (f"{each.dtype}{[*each.shape]}" if torch.is_tensor(each) else repr(each) for each in tree_leaves(values))
+    found = (
+        f"{each.dtype}{[*each.shape]}" if torch.is_tensor(each) else f"{each!r:.80}" for each in tree_leaves(values)
+    )
     return ", ".join(found).replace("torch.", "")

@@ -1,0 +1,121 @@
+"""Parts of a batch that are objects, such as a `PackedSequence`, a dataclass or the `Batch` of PyTorch Geometric.
+
+Such an object reaches the model as the user's `collate_fn` has made it. Nothing is known about where its samples lie,
+so it is never cut: each worker and each micro-batch collates its own samples.
+"""
+
+import copy
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, is_dataclass
+from numbers import Number
+from types import FunctionType, MethodType, ModuleType
+from typing import Any
+
+import numpy as np
+import torch
+from torch import nn
+from torch.nn.utils.rnn import PackedSequence
+from torch.utils.data import Dataset
+
+from harness.environment.torch_private import tree_leaves
+from harness.errors import Unfit
+
+_PLAIN = (str, bytes, Number, np.ndarray, type(None))
+_SHARED = (type, FunctionType, MethodType, ModuleType, nn.Module, Dataset)  # a batch only refers to these
+
+
+@dataclass(frozen=True)
+class ObjectRow:
+    """An object among the rows of a batch. It moves and copies like a tensor, and has no dimension of samples."""
+
+    value: Any
+    shape = torch.Size()
+    layout = None
+    dtype = None
+
+    @property
+    def nbytes(self) -> int:
+        """The size of the object's tensors."""
+        return sum(each.numel() * each.element_size() for each in find_tensors(self.value))
+
+    @property
+    def is_cpu(self) -> bool:
+        """Whether all of the object's tensors are on the CPU."""
+        return all(each.is_cpu for each in find_tensors(self.value))
+
+    def to(self, device: torch.device) -> "ObjectRow":
+        """Move the object to a device by its own method `to`, or else tensor by tensor."""
+        if not callable(getattr(self.value, "to", None)):
+            return ObjectRow(map_tensors(lambda each: each.to(device), self.value))
+        moved = self.value.to(device)
+        return self if moved is None else ObjectRow(moved)
+
+    def cpu(self) -> "ObjectRow":
+        """Move the object to the CPU."""
+        return self.to(torch.device("cpu"))
+
+    def clone(self) -> "ObjectRow":
+        """Return a copy that a forward pass may change."""
+        return ObjectRow(map_tensors(torch.clone, self.value))
+
+
+def is_batch_object(value: Any) -> bool:
+    """Return whether a value is an object that holds data, rather than a tensor or a plain container of tensors."""
+    if isinstance(value, (torch.Tensor, *_PLAIN)) or type(value) in (tuple, list, dict):
+        return False
+    has_to = callable(getattr(value, "to", None))
+    leaves = tree_leaves(value)
+    if len(leaves) == 1 and leaves[0] is value:
+        return has_to or is_dataclass(value) or bool(find_tensors(value))
+    has_other_parts = not all(isinstance(each, torch.Tensor | np.ndarray) for each in leaves)
+    return isinstance(value, PackedSequence) or (has_to and has_other_parts)
+
+
+def wrap_object(value: Any, dtype: torch.dtype) -> ObjectRow:
+    """Return an object as a row, with its floating-point tensors in `dtype`."""
+    if any(each.is_floating_point() and each.dtype != dtype for each in find_tensors(value)):
+        value = map_tensors(lambda each: each.to(dtype) if each.is_floating_point() else each, value)
+    return ObjectRow(value)
+
+
+def unwrap_row(row: Any) -> Any:
+    """Return the object of an `ObjectRow`, and any other row as it is."""
+    return row.value if type(row) is ObjectRow else row
+
+
+def refuse_objects(rows: Iterable[Any]) -> None:
+    """Refuse rows with an object, for code that must know their shapes in advance or cut them into samples."""
+    for row in rows:
+        if isinstance(row, ObjectRow):
+            what = f"a batch has an object of the class {type(row.value).__name__}"
+            fix = "let problem.collate_fn return padded tensors"
+            raise Unfit(f"{what}, whose shapes are not known in advance and which cannot be cut into samples: {fix}")
+
+
+def find_tensors(value: Any) -> list[torch.Tensor]:
+    """Return the tensors in the items and attributes of a value, however deeply they are nested."""
+    return [each for each in _walk(value, set()) if isinstance(each, torch.Tensor)]
+
+
+def map_tensors(function: Callable[[torch.Tensor], torch.Tensor], value: Any) -> Any:
+    """Return a deep copy of a value, with the function's result in place of each tensor."""
+    found = {id(each): function(each) if isinstance(each, torch.Tensor) else each for each in _walk(value, set())}
+    return copy.deepcopy(value, found)
+
+
+def _walk(value: Any, seen: set[int]) -> Iterator[Any]:
+    """Yield the tensors in a value, and the objects that a copy of it must share."""
+    if isinstance(value, _PLAIN) or id(value) in seen:
+        return
+    seen.add(id(value))
+    if isinstance(value, (torch.Tensor, *_SHARED)):
+        yield value
+        return
+    for part in _list_parts(value):
+        yield from _walk(part, seen)
+
+
+def _list_parts(value: Any) -> list[Any]:
+    items = value.values() if isinstance(value, Mapping) else value if isinstance(value, list | tuple) else ()
+    slots = [name for kind in type(value).__mro__ for name in vars(kind).get("__slots__", ())]
+    return [*items, *getattr(value, "__dict__", {}).values(), *(getattr(value, name, None) for name in slots)]
