@@ -105,13 +105,18 @@ def make_problem(kind=Mixed, rows=USED_ROWS, dtype="float64"):
     return problem_of(Tables(kind.__name__, rows), dtype, Lookups)
 
 
-def train_plainly(problem, name, max_norm=None, **options):
-    """Return the weights after a plain loop with this class of `torch.optim`, on autograd's sparse gradients."""
+def train_plainly(problem, name, max_norm=None, dense=None, **options):
+    """Return the weights after a plain loop with this class of `torch.optim`, on autograd's sparse gradients.
+
+    Args:
+        dense: further options of the dense layers' optimizer.
+    """
     model, batches = job(problem)
     layers = [each for layer in model.modules() if isinstance(layer, nn.Linear) for each in layer.parameters()]
     tables = [each for each in model.parameters() if each not in set(layers)]
     groups = [(name, tables), (name.removeprefix("Sparse"), layers)]
     optimizers = [getattr(torch.optim, kind)(group, LEARNING_RATE, **options) for kind, group in groups if group]
+    optimizers[-1].param_groups[0].update(dense or {})
     for indices, labels in batches:
         model.zero_grad()
         cross_entropy(model(indices), labels).backward()

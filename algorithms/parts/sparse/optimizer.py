@@ -60,6 +60,13 @@ def is_sparse_adam(optimizer: Optimizer | None) -> bool:
     return isinstance(optimizer, TorchOptimizer) and issubclass(optimizer_class(optimizer.name), torch.optim.SparseAdam)
 
 
+def make_dense_adam(sparse_adam: Optimizer) -> Optimizer:
+    """Return the `Adam` that trains the dense parameters beside a `SparseAdam`."""
+    assert isinstance(sparse_adam, TorchOptimizer)
+    common = {key: value for key, value in sparse_adam.options.items() if key in ("betas", "eps", "maximize")}
+    return replace(sparse_adam, name="torch.optim.Adam", options=common)
+
+
 def updates_only_given_rows(
     optimizer: Optimizer, shapes: Mapping[str, torch.Size], tables: Collection[str], learning_rate: float
 ) -> bool:
@@ -100,15 +107,13 @@ def _bind_with_tables(
     learning_rate: float,
     shapes: Mapping[str, torch.Size],
 ) -> BoundOptimizer:
-    """Bind an optimizer. `SparseAdam` gets only the tables, and `Adam` with the same options gets the rest."""
+    """Bind an optimizer. `SparseAdam` gets only the tables, and `Adam` with the same options and groups the rest."""
     checks = torch.sparse.check_sparse_tensor_invariants
     if not checks.is_enabled():
         checks.disable()  # torch's Adagrad prints a warning unless this default was chosen explicitly
     if not is_sparse_adam(optimizer):
         return optimizer.bind(parameters, learning_rate, shapes)
-    assert isinstance(optimizer, TorchOptimizer)
-    common = {key: value for key, value in optimizer.options.items() if key in ("betas", "eps", "maximize")}
-    adam = replace(optimizer, name="torch.optim.Adam", options=common)
+    adam = make_dense_adam(optimizer)
     of_tables = optimizer.bind({name: parameters[name] for name in tables}, learning_rate, shapes)
     of_rest = adam.bind({name: each for name, each in parameters.items() if name not in tables}, learning_rate, shapes)
     return BoundOptimizer([*of_tables.optimizers, *of_rest.optimizers], float(learning_rate) or 1.0, parameters)

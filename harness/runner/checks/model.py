@@ -1,12 +1,13 @@
 """Refuses, before the run, a model that the algorithm's settings cannot train. Errors name the parameter."""
 
 import inspect
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 import torch
 
 from algorithms.parts.optimizers.built_in import Optimizer, stand_ins
 from algorithms.parts.optimizers.parameter_groups import OWN_KEYS, selects
+from algorithms.parts.sparse.optimizer import is_sparse_adam, make_dense_adam
 from algorithms.parts.step.gradient import GradientAlgorithm, notes_of_passes
 from harness.errors import UserError, require
 from harness.inspection.own_generators import generators_in_use
@@ -14,7 +15,7 @@ from harness.inspection.traits import Traits
 from harness.problems.base import Problem
 from harness.problems.dry_runs import dry_run_model, first_samples
 from harness.runner.checks.loss import check_loss
-from harness.runner.checks.sparse_tables import check_sparse_tables
+from harness.runner.checks.sparse_tables import check_sparse_adam, check_sparse_tables
 from harness.runner.setup import Setup
 from twinclock_imports.users_modules import is_ours
 
@@ -45,7 +46,7 @@ def check_model(setup: Setup) -> list[str]:
         require(batch_size >= least, "algorithm.batch_size", rule, batch_size)
     for name, optimizer in vars(algorithm).items():
         if isinstance(optimizer, Optimizer) and not optimizer.is_plain:
-            notes += _check_optimizer(f"algorithm.{name}", optimizer, traits.shapes)
+            notes += _check_optimizer(f"algorithm.{name}", optimizer, traits.shapes, traits.sparse)
             _check_modes(setup, name, optimizer)
     return notes + check_sparse_tables(setup)
 
@@ -97,9 +98,15 @@ def _check_parameters(traits: Traits) -> list[str]:
     return [f"the parameter {name} loses its memory format and trains contiguous: {fix}" for name in traits.strided[:1]]
 
 
-def _check_optimizer(field: str, optimizer: Optimizer, shapes: Mapping[str, torch.Size]) -> list[str]:
+def _check_optimizer(
+    field: str, optimizer: Optimizer, shapes: Mapping[str, torch.Size], tables: Collection[str] = ()
+) -> list[str]:
     """Refuse an optimizer that cannot take these parameters, and return a warning for each group that is empty."""
+    if is_sparse_adam(optimizer):
+        check_sparse_adam(field, optimizer, shapes, tables)
     made = _try_optimizer(field, optimizer, shapes)
+    if is_sparse_adam(optimizer):
+        made += _try_optimizer(field, make_dense_adam(optimizer), shapes)
     for each in made:
         closure = inspect.signature(each.step).parameters.get("closure")
         if closure is not None and closure.default is closure.empty:

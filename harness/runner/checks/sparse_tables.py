@@ -1,9 +1,18 @@
-"""Warns about sparse tables that a run treats as dense, and refuses `SparseAdam` without sparse gradients."""
+"""Warns about sparse tables that a run treats as dense, and refuses what `SparseAdam` cannot do."""
 
+from collections.abc import Collection, Mapping
+
+import torch
+
+from algorithms.parts.optimizers.built_in import Optimizer
+from algorithms.parts.optimizers.parameter_groups import selects
 from algorithms.parts.sparse.optimizer import is_sparse_adam
-from harness.errors import UserError
+from harness.errors import UserError, require
 from harness.runner.program.sparse_tables import explain_dense_gradients, find_sparse_tables, may_have_tables
 from harness.runner.setup import Setup
+
+# These options of Adam are missing in SparseAdam, which would ignore them in a group.
+_ONLY_DENSE = ("weight_decay", "amsgrad")
 
 
 def check_sparse_tables(setup: Setup) -> list[str]:
@@ -19,6 +28,23 @@ def check_sparse_tables(setup: Setup) -> list[str]:
             needs = f"algorithm.{name} is SparseAdam, which needs sparse gradients"
             raise UserError(f"{needs}, and {why}; or use torch.optim.Adam")
     return notes
+
+
+def check_sparse_adam(
+    field: str, optimizer: Optimizer, shapes: Mapping[str, torch.Size], tables: Collection[str]
+) -> None:
+    """Refuse options for the tables of a `SparseAdam` that only the `Adam` of the dense parameters has."""
+    dense = next((name for name in shapes if name not in tables), "head.*")
+    group = f'{{names: ["{dense}"], weight_decay: {optimizer.weight_decay:g}}}'
+    rule = f"must be 0, since SparseAdam cannot decay its tables: give dense parameters {field}.groups such as {group}"
+    require(not optimizer.weight_decay, f"{field}.weight_decay", rule, optimizer.weight_decay)
+    for table in tables:
+        own = next((each for each in optimizer.groups if selects(each, table, shapes[table])), {})
+        for key in filter(own.get, _ONLY_DENSE):
+            fix = "let that group select only dense parameters"
+            raise UserError(
+                f"{field}.groups gives {key}={own[key]} to the table {table}, but SparseAdam lacks it: {fix}"
+            )
 
 
 def _warn_about_tables(setup: Setup) -> list[str]:

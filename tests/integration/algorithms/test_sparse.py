@@ -175,6 +175,30 @@ def test_sparse_adam_is_refused_without_sparse_gradients():
         checked(make_problem(), "algorithm=zero1", *choose_optimizer("SparseAdam"))
 
 
+@pytest.mark.slow(except_for=["algorithm=ddp-True", f"{SERVERS}-False"])
+@pytest.mark.parametrize("is_decoupled", [False, True])
+@pytest.mark.parametrize("settings", [DDP, SERVERS, f"{DDP} hardware=cpu"])
+def test_dense_layers_beside_sparse_adam_take_weight_decay(settings, is_decoupled):
+    problem = make_problem()
+    decay = f"weight_decay:0.1,decoupled_weight_decay:{is_decoupled}"
+    groups = f"algorithm.optimizer.groups=[{{names:[gate.*,rare_layer.*,head.*],{decay}}}]"
+    found = by_twinclock(problem, *settings.split(), *choose_optimizer("SparseAdam"), groups)
+    dense = {"weight_decay": 0.1, "decoupled_weight_decay": is_decoupled}
+    assert_equal(found, train_plainly(problem, "SparseAdam", dense=dense))
+
+
+@pytest.mark.parametrize(
+    ("setting", "message"),
+    [
+        ("weight_decay=0.1", r"weight_decay must be 0.*groups such as .*gate.weight.*weight_decay: 0.1"),
+        ("groups=[{max_ndim:2,weight_decay:0.1}]", "weight_decay=0.1 to the table words.weight.*only dense"),
+    ],
+)
+def test_sparse_adam_refuses_weight_decay_on_a_table(setting, message):
+    with pytest.raises(UserError, match=message):
+        checked(make_problem(), DDP, *choose_optimizer("SparseAdam"), f"algorithm.optimizer.{setting}")
+
+
 def test_a_subclass_gets_dense_gradients():
     @dataclass(frozen=True)
     class Derived(AllReduce):
