@@ -19,6 +19,8 @@ budget:
   tokens: null  # tokens of all workers together
   seconds: null  # time on the run's own clock, wall or virtual
   until_target: false  # end once the target is reached; without another limit, after 1000 epochs at most
+  patience: null  # end after this many evaluations in a row without progress in target.metric
+  min_delta: 0.0  # for patience, an improvement is progress only if it exceeds this
   observations: 40  # evaluations of the model, evenly spaced and not timed
 target:
   loss: ${problem.target_loss}  # loss to reach; null for none

@@ -4,7 +4,7 @@ import math
 from dataclasses import dataclass
 
 from harness.errors import require
-from harness.rules import Component, Count, Positive
+from harness.rules import Component, Count, NonNegative, Positive, optional
 
 # the defaults of conf/config.yaml
 USUAL_EPOCHS = 10
@@ -25,6 +25,8 @@ class Budget(Component):
         tokens: the number of tokens of all workers together.
         seconds: time on the run's own clock.
         until_target: whether the run ends once it has reached its target.
+        patience: the number of evaluations in a row without progress in `target.metric` that end the run.
+        min_delta: an improvement of that metric is progress only if it exceeds this.
     """
 
     epochs: Positive | None
@@ -33,11 +35,17 @@ class Budget(Component):
     tokens: Positive | None = None
     seconds: Positive | None = None
     until_target: bool = False
+    patience: Count | None = optional(None)
+    min_delta: NonNegative = optional(0.0)
 
     def __post_init__(self) -> None:
         super().__post_init__()
         rule = "must be a number, unless budget.steps, budget.tokens, budget.seconds or budget.until_target is set"
         require(self.limits_samples or self.may_end_early, "budget.epochs", rule, self.epochs)
+        rule = "must be a number, since the evaluations that budget.patience counts are spread evenly over the budget"
+        require(self.limits_samples or self.patience is None, "budget.epochs", rule, self.epochs)
+        rule = "must be 0 unless budget.patience is set"
+        require(self.patience is not None or not self.min_delta, "budget.min_delta", rule, self.min_delta)
 
     @property
     def limits_samples(self) -> bool:
@@ -46,8 +54,13 @@ class Budget(Component):
 
     @property
     def may_end_early(self) -> bool:
-        """Whether the run may end at a time limit or at its target."""
-        return self.seconds is not None or self.until_target
+        """Whether the run may end at a time limit, at its target or for lack of progress."""
+        return self.seconds is not None or self.until_target or self.patience is not None
+
+    @property
+    def has_even_rows(self) -> bool:
+        """Whether the evaluation points are evenly spaced in samples."""
+        return self.patience is not None or not self.may_end_early
 
     def most_epochs(self, num_samples: int, step_samples: int, tokens_per_sample: int | None) -> float:
         """Return the most epochs that the run can take.
@@ -75,12 +88,13 @@ class Budget(Component):
     def milestones(self, samples: int, step_samples: int) -> list[int]:
         """Return the sample counts of the evaluation points of a run that has at most `samples` samples.
 
-        The end of a run that may end early is not known, so its rows are evenly spaced in the logarithm of the samples.
+        The end of a run that may end early is not known, so its rows are evenly spaced in the logarithm of the samples,
+        unless `patience` counts them.
 
         >>> Budget(1.0, 4).milestones(1000, 10), Budget(1.0, 4, until_target=True).milestones(100, 10)
         ([250, 500, 750, 1000], [10, 20, 40, 80, 100])
         """
-        if self.may_end_early:
+        if not self.has_even_rows:
             return [
                 *space_geometrically(step_samples, 2 ** min(PER_DOUBLING / self.observations, 4) - 1, samples - 1),
                 samples,

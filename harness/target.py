@@ -41,6 +41,7 @@ HOLDING_PROBES = 4
 BLOWN_UP = 0.25  # a run has blown up if its last training loss exceeds the initial one by this fraction of it
 BLEW_UP = "run/blew_up"
 GIVEN_UP = "run/given_up"
+STOPPED = "run/stopped"
 CROSSING_KEYS: tuple[str, ...] = ("target/time_s", "target/samples_per_s", "target/exchange_s")
 CROSSING_KEYS += ("target/uncertainty_frac", "stat/epochs_to_target", "stat/steps_to_target")
 KEYS: tuple[str, ...] = ("target/value", "target/metric", "target/mode", "target/reached", "target/lost")
@@ -53,6 +54,11 @@ _AXES = ("time/run_s", "progress/sample", "progress/epoch", "progress/update")
 
 _Row = Mapping[str, Any]
 _AnyRow = TypeVar("_AnyRow", bound=_Row)
+
+
+def is_rising(metric: str) -> bool:
+    """Return whether the name of a metric suggests that larger values are better."""
+    return _RISING.match(metric) is not None
 
 
 @dataclass(frozen=True)
@@ -100,7 +106,7 @@ class Target(Component):
     @property
     def rises(self) -> bool:
         """Whether larger values of the metric are better."""
-        return self.mode == "max" or (self.mode == "auto" and _RISING.match(self.metric) is not None)
+        return self.mode == "max" or (self.mode == "auto" and is_rising(self.metric))
 
     def __str__(self) -> str:
         return "none" if self.level is None else f"{self.metric} {'>=' if self.rises else '<='} {self.level:.4g}"

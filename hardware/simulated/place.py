@@ -1,6 +1,6 @@
 """The `Place` of a simulated rank: the hardware services that its `Worker` uses."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import cached_property, partial
 from typing import Any
@@ -107,6 +107,11 @@ class SimulatedPlace(MemoryPlace):
     @override
     def write_rows(self) -> None:
         self._machine.monitor.write_rows()
+
+    @override
+    def evaluate_snapshots(self) -> Mapping[str, float]:
+        with _disable_current_modes():
+            return self._machine.monitor.evaluate_snapshots()
 
     @override
     def totals(self) -> dict[str, Any]:

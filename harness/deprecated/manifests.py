@@ -12,7 +12,14 @@ from harness.target import LOSS
 
 # Settings that runs of earlier versions lack, with their defaults: by section of conf/config.yaml, and by class.
 ADDED: dict[str, dict[str, Any]] = {
-    "budget": {"seconds": None, "steps": None, "tokens": None, "until_target": False},
+    "budget": {
+        "seconds": None,
+        "steps": None,
+        "tokens": None,
+        "until_target": False,
+        "patience": None,
+        "min_delta": 0.0,
+    },
     "target": {"metric": LOSS, "value": None, "mode": "auto", "resolution": 0.02},
 }
 _INNER = {"inner": {"_target_": "algorithms.parts.replica.inner.SingleWorker"}}
@@ -41,6 +48,7 @@ ADDED_TO_ALGORITHM: dict[str, dict[str, Any]] = {
     "algorithms.tensor_parallel.TensorParallel": _CHECKPOINTING | _FLOAT8,
     "algorithms.parameter_server.ParameterServer": _INNER | _EXCHANGES | {"schedule": _CONSTANT},
     "algorithms.parts.optimizers.torch_optimizers.TorchOptimizer": {"per_tensor": False},
+    "algorithms.parts.optimizers.torch_schedulers.TorchSchedule": {"metric": None},
     "algorithms.parts.split_models.mesh.Mesh": {"context": 1, "expert": 1},
 }
 _ADDED_TO_MEMORY = {"cores_per_complex": None, "same_complex_s": None}

@@ -8,6 +8,7 @@ from harness.budget import Budget
 from harness.core.checkpoints.attempt import Checkpointing
 from harness.core.checkpoints.faults import Faults
 from harness.core.contract.loading import Loader
+from harness.core.worker.feedback import Patience
 from harness.data_files.stamps import stamp
 from harness.rules import Component, Natural
 from harness.runner.scaling import Measurements
@@ -63,3 +64,9 @@ class Settings(Component):
     loader: Loader = field(default_factory=Loader)
     evaluate_replicas: bool = False
     measured: Measurements = field(default_factory=Measurements, kw_only=True)
+
+    @property
+    def patience(self) -> Patience | None:
+        """The rule by which the run ends if it makes no progress; None if it has none."""
+        count = self.budget.patience
+        return Patience(count, self.target.metric, self.target.rises, self.budget.min_delta) if count else None

@@ -5,6 +5,10 @@ optimizer of the whole model, with its groups, over parameters that take no memo
 there are passed on to the real optimizers (`scheduled_rate.py`). The scheduler's step count follows from the samples so
 far, so it needs no checkpoint.
 
+A scheduler with a `metric`, such as `ReduceLROnPlateau`, steps after each evaluation of the model, and these take place
+after each `interval`. All workers wait for them, and checkpoints hold their values (harness/core/worker/feedback.py).
+If `mode` is left out, it follows from the metric's name.
+
 If the outermost scheduler lacks `total_steps`, `T_max`, `num_training_steps` or `steps_per_epoch`, it follows the
 budget. Without `max_lr` it peaks at `algorithm.learning_rate`. With `max_lr`, `OneCycleLR` ignores the learning rate
 and `lr_scale`, as in torch. `algorithm.linear_scaling` multiplies the scheduler's rates.
@@ -23,7 +27,7 @@ written `lr_lambda: my_module.factor`, or `lr_lambda: {_target_: my_module.facto
 
 import inspect
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pkgutil import resolve_name
 from types import MethodType
@@ -37,9 +41,12 @@ from typing_extensions import override
 from algorithms.parts.optimizers.built_in import PlainSGD, stand_ins
 from algorithms.parts.optimizers.scheduled_rate import GroupRate, ScheduledRate
 from algorithms.parts.optimizers.schedules import Schedule
+from harness.core.worker.feedback import Evaluations
 from harness.errors import UserError, require
 from harness.problems.named.targets import imported, make, make_function, reported
 from harness.problems.outline import shapes_of
+from harness.rules import optional
+from harness.target import is_rising
 
 if TYPE_CHECKING:
     from algorithms.base import Algorithm
@@ -61,11 +68,13 @@ class TorchSchedule(Schedule):
         options: the scheduler's other arguments. A string such as "10%" means that fraction of the scheduler's steps in
             the run.
         interval: when `scheduler.step()` is called: after each "step", each "epoch", or this number of samples.
+        metric: the key of the problem's `evaluate` whose value `scheduler.step` takes; None if it takes no argument.
     """
 
     name: str
     options: dict[str, Any]
     interval: str | int
+    metric: str | None = optional(None)
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -104,7 +113,11 @@ class TorchSchedule(Schedule):
         if key not in known:
             with worker.clock.paused():
                 known[key] = Scheduler(self, program.algorithm, program.problem, worker.sampler.step_samples, key[1])
-        return self.ramp(epochs, total_epochs) * known[key].rate(round(epochs * size))
+        if self.metric is None:
+            rate = known[key].rate(round(epochs * size))
+        else:
+            rate = known[key].follow_evaluations(worker._observer.feedback.evaluations.get(self.metric, ()))
+        return self.ramp(epochs, total_epochs) * rate
 
     @override
     def chunk_size(self, most: int, num_samples: int) -> int:
@@ -130,7 +143,7 @@ class Scheduler:
         steps: the number of intervals in the run.
 
     Raises:
-        UserError: if the scheduler cannot be made, needs a metric, or ends before the run.
+        UserError: if the scheduler cannot be made, does not get the arguments of its `step`, or ends before the run.
     """
 
     _count: int
@@ -153,17 +166,35 @@ class Scheduler:
         self._begin()
 
     def rate(self, samples: int) -> ScheduledRate:
-        """Return the factor of the learning rate for the step that follows this many samples."""
-        count = min(samples // self.interval, self.steps - 1)
+        """Return the factor of the learning rate for the step that follows this many samples.
+
+        A scheduler with a metric keeps its first rate here; see `follow_evaluations`.
+        """
+        count = 0 if self._schedule.metric else min(samples // self.interval, self.steps - 1)
         if count < self._count:
             self._begin()
         if count > self._count:
-            with reported(f"{self._what} fails before step {count + 1} of {self.steps}", "correct its arguments"):
-                for _ in range(count - self._count):
-                    for scheduler in self._schedulers:
-                        scheduler.step()
-            self._count, self._rate = count, self._read()
+            self._take_steps(count, [()] * (count - self._count))
         return self._rate
+
+    def follow_evaluations(self, evaluations: Evaluations) -> ScheduledRate:
+        """Return the factor of the learning rate after these evaluations, which continue those of the last call."""
+        for number in range(self._count, len(evaluations)):
+            samples, value = evaluations[number]
+            before = evaluations[number - 1][0] if number else 0
+            # The budget of a run that was made longer may have ended inside an interval.
+            ends_interval = samples // self.interval > before // self.interval
+            self._take_steps(number + 1, [(value,)] if ends_interval else [])
+        return self._rate
+
+    def _take_steps(self, count: int, calls: Sequence[tuple[float, ...]]) -> None:
+        """Advance to a count by calling `scheduler.step` with each tuple of arguments."""
+        with reported(f"{self._what} fails before step {count + 1} of {self.steps}", "correct its arguments"):
+            for arguments in calls:
+                for scheduler in self._schedulers:
+                    scheduler.step(*arguments)
+        self._count = count
+        self._rate = self._read()
 
     def _begin(self) -> None:
         with reported("algorithm.optimizer cannot be made", "correct its settings"):
@@ -183,20 +214,33 @@ class Scheduler:
         optimizer.state.clear()
         optimizer.step = MethodType(lambda _: None, optimizer)
         options = schedule.options | dict.fromkeys(schedule.lengths_left_out(), self.steps)
-        usual = {"max_lr": [group["lr"] for group in optimizer.param_groups], "steps_per_epoch": self._epoch_steps}
+        usual: dict[str, Any] = {"max_lr": [group["lr"] for group in optimizer.param_groups]}
+        usual["steps_per_epoch"] = self._epoch_steps
+        usual |= {"mode": "max"} if schedule.metric and is_rising(schedule.metric) else {}
         options |= {key: usual[key] for key in usual if key in _parameters(schedule.name) and options.get(key) is None}
         with reported(f"{self._what} cannot be made", "correct its arguments"):
             scheduler = self._made({**options, "_target_": schedule.name}, optimizer)
             needs = [name for name, each in inspect.signature(scheduler.step).parameters.items() if _is_needed(each)]
             optimizer.step()  # otherwise torch warns that `scheduler.step()` came before `optimizer.step()`
-        if needs:
-            why = "evaluation is off the clock and must not change the training"
-            fix = "use a scheduler that counts steps or epochs, such as StepLR"
-            raise UserError(f"{self._what} needs `{needs[0]}` for its steps, and gets none, since {why}: {fix}")
+        self._check_step_arguments(needs)
         if isinstance(scheduler, OneCycleLR) and scheduler.total_steps < self.steps and not self._is_fake:
             ends = f"ends after total_steps={scheduler.total_steps}, and the run has {self.steps} steps"
             raise UserError(f"{self._what} {ends}: leave out total_steps and epochs, so that it follows the budget")
         return scheduler
+
+    def _check_step_arguments(self, needs: Sequence[str]) -> None:
+        """Refuse a scheduler whose `step` needs other arguments than the run has for it."""
+        metric = self._schedule.metric
+        if len(needs) > 1 or "epoch" in needs:  # timm's schedulers take the epoch
+            fix = "use a scheduler whose `step` takes nothing, or only a metric"
+            raise UserError(f"{self._what} needs `{'` and `'.join(needs)}` for its steps: {fix}")
+        if needs and metric is None:
+            fix = "name one, such as algorithm.schedule.metric=eval/loss"
+            raise UserError(
+                f"{self._what} needs `{needs[0]}` for its steps, and algorithm.schedule.metric is null: {fix}"
+            )
+        rule = f"must be null, since the steps of {self._schedule.name} take no metric"
+        require(bool(needs) or metric is None, "algorithm.schedule.metric", rule, metric)
 
     def _made(self, value: Any, optimizer: torch.optim.Optimizer, key: str = "") -> Any:
         """Return a scheduler's argument with nested schedulers built, functions imported and percentages resolved."""
@@ -231,6 +275,8 @@ def settings_of(target: str, arguments: Mapping[str, Any]) -> dict[str, Any]:
     if not makes_scheduler(target):
         return {}
     usual: dict[str, Any] = {"warmup_epochs": 0.0, "warmup_start": 0.1, "interval": "step"}
+    if arguments.get("metric") and "metric" not in _parameters(target):
+        usual |= {"interval": "epoch", "metric": None}
     own = {key: arguments[key] for key in usual if key in arguments and key not in _parameters(target)}
     options = {key: value for key, value in arguments.items() if key not in (*own, "_target_", "_partial_")}
     return {"name": target, "options": options} | usual | own

@@ -1,6 +1,6 @@
 """The interface through which hardware passes progress and snapshots to the runner during a run."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from harness.core.contract.place import Observation
@@ -58,6 +58,10 @@ class Monitor:
 
     def write_rows(self) -> None:
         """Evaluate the complete snapshots when a simulated rank asks for it. No other rank runs meanwhile."""
+
+    def evaluate_snapshots(self) -> Mapping[str, float]:
+        """Do what `write_rows` does, and return the latest metrics. A monitor that evaluates nothing returns none."""
+        return {}
 
     def cancel_evaluation(self) -> None:
         """Make `evaluate` return soon; any thread may call this. The remaining snapshots wait for a later call."""

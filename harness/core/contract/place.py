@@ -295,6 +295,10 @@ class Place(ABC):
     def write_rows(self) -> None:  # noqa: B027 - real workers would have to pause for it
         """Evaluate and record the snapshots taken so far, since a resumed run cannot take them again."""
 
+    def evaluate_snapshots(self) -> Mapping[str, float]:
+        """Return `Monitor.evaluate_snapshots`. Real workers get no metrics here, since they evaluate by themselves."""
+        return {}
+
     def totals(self) -> dict[str, Any]:
         """Return what the hardware has counted for this rank so far, for `harness.core.checkpoints.counts`."""
         return {}

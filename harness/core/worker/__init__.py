@@ -33,6 +33,7 @@ from harness.core.worker.start import ClockWithSetup
 from harness.core.worker.state import State
 from harness.core.worker.synchronization import Synchronization
 from harness.core.worker.timing import Timing
+from harness.core.worker.waiting_observer import WaitingObserver
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
 from harness.state.random_streams import GlobalGenerators
@@ -79,6 +80,8 @@ class Worker:
         self._observer = Observer(place, program)
         if program.chunk_growth is not None and not program.observes_own:
             self._observer = ChunkObserver(place, program)
+        if program.steering_metrics:
+            self._observer = WaitingObserver(place, program)
         if program.evaluates_on_workers:
             self._observer = EvaluatingObserver(place, program, self.watch.finish)
         self.state = State(place, program, self._observer)

@@ -8,7 +8,7 @@ Rank 0 reports for all workers. The wait at the barrier counts as run time, sinc
 import math
 import time
 from bisect import bisect_right
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -39,7 +39,8 @@ class EvaluatingObserver(Observer):
     def __init__(self, place: Place, program: Program, check_model: Callable[[], None]) -> None:
         super().__init__(place, program)
         folder = program.attempt.folder
-        should_stop = bool if folder is None else folder.stop_file.exists
+        # A run that is asked to stop must finish an evaluation that steers it, since its checkpoint needs the result.
+        should_stop = bool if folder is None or program.steering_metrics else folder.stop_file.exists
         self._evaluator = WorkerEvaluator(place, program.problem, program.seed, program.pass_size, should_stop)
         self._check_model = check_model
         self._has_ended = False
@@ -86,7 +87,19 @@ class EvaluatingObserver(Observer):
                 self._make_room()
             for number, is_probe in numbers if place.rank == 0 else ():
                 place.report(replace(stamp, milestone=number, is_probe=is_probe))
-            self._reported = self._reported if milestone is None else self._seen[0]
+            if milestone is not None:
+                self._reported = self._seen[0]
+                self._share_metrics(stamp.metrics or {})
+
+    def _share_metrics(self, metrics: Mapping[str, float]) -> None:
+        """Give all workers rank 0's values of the metrics that steer the run."""
+        names = self._program.steering_metrics
+        if not names:
+            return
+        own = [metrics.get(name, math.nan) if self._place.rank == 0 else 0.0 for name in names]
+        values = torch.tensor(own, dtype=torch.float64)
+        self._place.all_reduce_aside(values, ReduceOp.SUM)
+        self.feedback.add_evaluation(self._seen[0], dict(zip(names, values.tolist(), strict=True)))
 
     def _if_needed(self, probe: int) -> int | None:
         """Return the probe, or None if the runner does not need it.

@@ -15,6 +15,7 @@ from torch import nn
 
 from harness.core.contract.interleaving import Decisions
 from harness.core.contract.place import Observation, Place
+from harness.core.worker.feedback import Feedback
 from harness.core.worker.program import Program
 from harness.core.worker.shards import Observed, Part, local_values, values_and_part
 from harness.errors import Diverged
@@ -42,7 +43,7 @@ class Observer:
         self._synchronous = program.algorithm.synchronous
         self._own = program.observes_own
         # Whether every synchronous worker counts its samples, and not only rank 0.
-        self._counts_all = self._own or program.evaluates_on_workers
+        self._counts_all = self._own or program.evaluates_on_workers or bool(program.steering_metrics)
         self._milestones = program.milestones
         self._check_samples = max(1, program.budget_samples // CHECKS)
         table_elements = sum(program.problem.traits.shapes[name].numel() for name in program.sparse_tables)
@@ -65,6 +66,7 @@ class Observer:
         self._chunks = None if self._synchronous else program.in_flight
         self._unchecked = 0  # updates of this worker since its last check
         self.point = EvaluationPoint()
+        self.feedback = Feedback(program.steering_metrics, None if program.ending is None else program.ending.patience)
 
     def observe(self, model: Observed, samples: int, updates: int, part: Part | None) -> None:
         """Count `samples` processed in `updates` updates of `model`; see `Worker.observe`."""
@@ -127,8 +129,9 @@ class Observer:
             return values.detach().to("cpu", copy=copy), None if part is None else part.cpu()
 
     def state_dict(self) -> dict[str, Any]:
-        """Return the counts for a checkpoint."""
-        return {"seen": self._seen}
+        """Return the counts, and the evaluations that steer the run, for a checkpoint."""
+        evaluations = self.feedback.evaluations
+        return {"seen": self._seen} | ({"evaluations": evaluations} if evaluations else {})
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Resume from a checkpoint. Earlier milestones count as reported, since other workers will not report them."""
@@ -136,6 +139,7 @@ class Observer:
         self._seen = counted if self._synchronous else state["seen"]
         self._reached = bisect_right(self._milestones, self._place.add("samples", 0))
         self._probed = bisect_right(self._probes, self._place.add("samples", 0))
+        self.feedback.restore_evaluations(state.get("evaluations", {}))
 
     def _counted(self, samples: int, updates: int) -> tuple[int, int]:
         """Add to the run's counts and return their previous values; a replayed run gets the recorded values."""

@@ -15,6 +15,7 @@ from harness.core.contract.interleaving import Interleaving
 from harness.core.contract.loading import Loader
 from harness.core.contract.memory_use import MemoryUse, Saving
 from harness.core.contract.preflight import Preflight
+from harness.core.worker.feedback import Patience
 from harness.core.worker.in_flight import InFlight
 from harness.core.worker.warm_up import load_data, pass_of_one_layer, whole_pass
 from harness.problems.base import Problem
@@ -40,13 +41,15 @@ class Ending:
 
     Args:
         seconds: the run time after which no further step begins.
-        at_target: whether the run ends once a probe has met the target.
+        at_target: whether the run ends once the runner needs no more probes, as when one has met the target.
         epochs: the epoch count after which no further step begins. Unlike a budget, it does not affect the schedule.
+        patience: the rule that ends a run without progress, or None.
     """
 
     seconds: float = math.inf
     at_target: bool = False
     epochs: float = math.inf
+    patience: Patience | None = None
 
 
 @dataclass(frozen=True)
@@ -78,6 +81,7 @@ class Program:
         chunk_growth: the largest chunk, as a fraction of the samples so far; None for no such limit.
         sparse_tables: the names of the parameters whose gradients stay sparse (algorithms/parts/sparse).
         division: how the workers divide a stream; None if there is no stream, or if each reads all of it.
+        steering_metrics: the metrics that all workers wait for at each evaluation point; see `feedback.py`.
     """
 
     algorithm: "Algorithm"
@@ -104,6 +108,7 @@ class Program:
     sparse_tables: Sequence[str] = field(default=(), kw_only=True)
     division: Division | None = field(default=None, kw_only=True)
     logs_folder: Path | None = field(default=None, kw_only=True)
+    steering_metrics: Sequence[str] = field(default=(), kw_only=True)
 
     def servers(self) -> int:
         """Return the number of ranks beyond the workers: the algorithm's servers, then the data servers."""

@@ -36,7 +36,7 @@ class State:
     Attributes:
         is_resumed: whether this rank starts from a checkpoint.
         start_s: the run time before this rank's clock started, not counting the start-up of real processes.
-        has_ended: whether the run has ended early, at its time limit or its target.
+        has_ended: whether the run has ended early, at its time limit, at its target or for lack of progress.
     """
 
     def __init__(self, place: Place, program: Program, observer: Observer) -> None:
@@ -50,6 +50,7 @@ class State:
         self.is_resumed = start is not None
         self.start_s = self._attempt.spent.total_s
         self._ending = program.ending
+        self._feedback = observer.feedback
         self.has_ended = False
         self._has_intervals = self._folder is not None or self._ending is not None
         self._number = start.number if start else 0
@@ -221,6 +222,8 @@ class State:
     def _is_over(self, epochs: Callable[[], float]) -> bool:
         if self._ending is None:
             return False
+        if self._feedback.is_out_of_patience:
+            return True
         is_there = self._ending.at_target and self._place.probes_from == math.inf
         is_late = self._ending.seconds < math.inf and self.start_s + self._place.clock.now() >= self._ending.seconds
         return is_there or is_late or (self._ending.epochs < math.inf and epochs() >= self._ending.epochs)

@@ -14,6 +14,7 @@ from harness.records.outcome import Outcome
 from harness.runner.building.recipe import build_recipe_optimizer, get_recipe
 from harness.runner.checks.budget import why_length_matters
 from harness.runner.checks.schedule import schedule_by_samples
+from harness.runner.program.evaluation_place import get_metric_schedule
 from harness.runner.setup import Setup
 
 CONSTANT = Constant(warmup_epochs=0.0, warmup_start=0.1)  # the constant schedule, with the values of its YAML file
@@ -31,7 +32,8 @@ def make_baseline(setup: Setup) -> Setup:
     """
     own = keep_one_worker(setup).algorithm
     problem = setup.problem
-    if problem.kernel is not None and setup.hardware.runs_kernels and (own.batch_size != 1 or not own.is_sgd):
+    is_per_sample_sgd = own.batch_size == 1 and own.is_sgd and not get_metric_schedule(setup)
+    if problem.kernel is not None and setup.hardware.runs_kernels and not is_per_sample_sgd:
         best = SGD(problem.learning_rate, batch_size=1, accumulate=1, optimizer=PlainSGD(0.0), schedule=CONSTANT)
         # Workers that run a native kernel cannot evaluate the model.
         setup = replace(setup, settings=replace(setup.settings, evaluate_on="auto"))

@@ -1,7 +1,9 @@
 """Refuses budgets and targets that a run cannot honour."""
 
 from harness.errors import UserError, require
+from harness.runner.evaluation.live import EVERY_S
 from harness.runner.evaluation.snapshots import Evaluator
+from harness.runner.program.evaluation_place import why_workers_cannot_wait
 from harness.runner.setup import Setup
 from harness.settings.build import class_path
 from harness.settings.folders import CONF
@@ -13,7 +15,7 @@ _TARGETS = ("target.loss=", "target.value=", "problem.target_loss=")
 
 
 def check_budget(setup: Setup) -> list[str]:
-    """Refuse a target on a metric that the problem lacks, and a run that cannot end at its time or its target.
+    """Refuse a target on a metric that the problem lacks, and a run that cannot end when its budget says so.
 
     Raises:
         UserError: naming the setting.
@@ -21,15 +23,11 @@ def check_budget(setup: Setup) -> list[str]:
     budget = setup.settings.budget
     target = setup.settings.target
     _ = setup.epochs  # this refuses a budget of tokens if the samples have none
-    if target.metric != LOSS and not setup.problem.is_fake:
-        known = Evaluator(setup.problem, setup.settings.seed).initial_metrics(
-            setup.algorithm.seeds(setup.settings.seed)
-        )
-        rule = f"must be a metric of problem={setup.choices['problem']}: use {', '.join(known)}"
-        require(target.metric in known, "target.metric", rule, target.metric)
+    check_metric(setup, "target.metric", target.metric)
     if not budget.may_end_early:
         return []
-    asked = "budget.until_target=true" if budget.until_target else f"budget.seconds={budget.seconds:g}"
+    asked = f"budget.patience={budget.patience}" if budget.seconds is None else f"budget.seconds={budget.seconds:g}"
+    asked = "budget.until_target=true" if budget.until_target else asked
     if budget.until_target and (target.level is None or target.resolution is None):
         lacking = "target.loss" if target.level is None else "target.resolution"
         raise UserError(f"{asked} needs {lacking}, which is null: set it, or use budget.epochs")
@@ -37,7 +35,24 @@ def check_budget(setup: Setup) -> list[str]:
         raise UserError(f"{asked} cannot be set, since {reason}: use budget.epochs or budget.steps")
     if not budget.limits_samples and (reason := why_length_matters(setup)):
         raise UserError(f"{asked} leaves the number of samples open, and {reason}: set budget.epochs as well")
-    return []
+    return _note_late_stop(setup)
+
+
+def check_metric(setup: Setup, field: str, metric: str) -> None:
+    """Refuse a setting that names a metric which the problem lacks."""
+    if metric == LOSS or setup.problem.is_fake:
+        return
+    seed = setup.settings.seed
+    known = Evaluator(setup.problem, seed).initial_metrics(setup.algorithm.seeds(seed))
+    rule = f"must be a metric of problem={setup.choices['problem']}: use {', '.join(known)}"
+    require(metric in known, field, rule, metric)
+
+
+def _note_late_stop(setup: Setup) -> list[str]:
+    """Return a note if real workers go on for a while after the patience has run out."""
+    patience = setup.settings.budget.patience
+    reason = why_workers_cannot_wait(setup)[0] if patience and setup.hardware.clock_kind == "wall" else ""
+    return [f"budget.patience={patience} may end the run about {EVERY_S:g} s late, since {reason}"] if reason else []
 
 
 def why_no_early_end(setup: Setup) -> str:

@@ -7,8 +7,11 @@ from algorithms.base import Algorithm
 from algorithms.parts.optimizers.built_in import Momentum, PlainSGD
 from algorithms.parts.optimizers.torch_schedulers import Scheduler, TorchSchedule
 from harness.core.worker.index_sampler import CHUNK
-from harness.errors import UserError
+from harness.environment import sizes
+from harness.errors import UserError, require
 from harness.runner.checks import Findings
+from harness.runner.checks.budget import check_metric
+from harness.runner.program.evaluation_place import get_metric_schedule, list_steering_metrics
 from harness.runner.setup import Setup
 
 _FEW = 100  # a chunk of fewer samples takes less time than the Python code between two kernel calls
@@ -32,6 +35,8 @@ def check_scheduler(setup: Setup) -> Findings:
         return []
     budget = max(1, round(setup.epochs * problem.num_samples))
     scheduler = Scheduler(schedule, algorithm, problem, setup.update_samples, budget)
+    if get_metric_schedule(setup):
+        return _check_evaluations(setup, schedule, scheduler)
     steps = 0 if problem.is_fake else TRIED_STEPS  # a prediction never steps the scheduler
     rate = scheduler.rate(steps * scheduler.interval)
     changed = sorted({key for group in rate.groups for key in group.options})
@@ -48,6 +53,17 @@ def check_scheduler(setup: Setup) -> Findings:
     )
     fix = "use a round number of samples, such as algorithm.schedule.interval=1000"
     return [setup, f"{slow}: {fix}"] if chunk < _FEW and setup.algorithm.releases_gil(problem) else [setup]
+
+
+def _check_evaluations(setup: Setup, schedule: TorchSchedule, scheduler: Scheduler) -> Findings:
+    """Refuse a scheduler with a metric that the run cannot give it, and warn if it needs many evaluations."""
+    list_steering_metrics(setup)
+    check_metric(setup, "algorithm.schedule.metric", schedule.metric or "")
+    most = sizes.OBSERVATIONS.most
+    rule = f"must give at most {most:,} evaluations, not {scheduler.steps:,}: raise it, or set a lower budget.epochs"
+    require(scheduler.steps <= most, "algorithm.schedule.interval", rule, schedule.interval)
+    often = f"algorithm.schedule.interval=step evaluates {schedule.metric} after every step"
+    return [f"{often}: algorithm.schedule.interval=epoch is usual"] if schedule.interval == "step" else []
 
 
 def schedule_by_samples(setup: Setup) -> Algorithm:

@@ -60,7 +60,7 @@ def check_steps(setup: Setup) -> list[str]:
     if setup.problem.is_fake:
         known = setup.algorithm.known_settings
         sizes.MICRO_BATCHES.check(known.accumulate * known.micro_batches, "algorithm.accumulate")
-    elif not budget.may_end_early:
+    elif budget.has_even_rows:
         samples = round(setup.epochs * setup.problem.num_samples)
         sizes.OBSERVATIONS.check(min(budget.observations, samples), "budget.observations")
     return []

@@ -8,6 +8,7 @@ before its evaluation, since under torchrun rank 0 trains in a thread of this pr
 """
 
 import math
+import sys
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -22,6 +23,7 @@ from hardware.real.signals import deferred
 from harness.core.checkpoints.attempt import Attempt
 from harness.core.contract.monitor import Monitor
 from harness.core.contract.place import Observation
+from harness.core.worker.feedback import Feedback
 from harness.errors import TwinclockError, Unexpected
 from harness.records.metrics import Row, SteadyRates, first_divergence, next_row
 from harness.runner.evaluation.cancelling import Cancelled, Cancelling
@@ -29,7 +31,7 @@ from harness.runner.evaluation.curves import Curves
 from harness.runner.evaluation.probes import Probes
 from harness.runner.evaluation.replicas import evaluate_replicas
 from harness.runner.evaluation.snapshots import CPU, Evaluator, Point, group_by_point, join_snapshots, stamp_point
-from harness.runner.program.evaluation_place import evaluates_on_workers
+from harness.runner.program.evaluation_place import evaluates_on_workers, list_steering_metrics
 from harness.runner.program.probe_points import is_probed_by_chunks
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
@@ -103,10 +105,18 @@ class Live(Monitor):
             is_smooth=bool(grid) and is_probed_by_chunks(setup),
         )
         self._probing: ThreadPoolExecutor | None = None
+        self._steers = bool(list_steering_metrics(setup))
+        # Workers that wait for each evaluation see by themselves when the patience has run out.
+        self._patience = None if self._steers else setup.settings.patience
+        self._feedback = Feedback([], None)
 
     @property
     @override
     def probes_from(self) -> float:
+        if self._feedback.is_out_of_patience:
+            return math.inf
+        if self._patience is not None and not self._setup.settings.budget.until_target:
+            return min(self.probes.wanted_from, sys.float_info.max)  # infinity would end the run at its target
         return self.probes.wanted_from
 
     @property
@@ -130,7 +140,8 @@ class Live(Monitor):
         """Cancel all evaluation pauses from now on, so that workers can save a checkpoint. Called on a signal."""
         self._is_stopping = True
         self._due_s = math.inf
-        self._cancelling.cancel()
+        if not self._steers:  # otherwise the checkpoint needs the metrics
+            self._cancelling.cancel()
 
     def begin(self, attempt: Attempt) -> None:
         """Prepare for an execution. A resumed run continues after the rows up to its checkpoint."""
@@ -146,6 +157,10 @@ class Live(Monitor):
         self._waiting: list[Point] = [] if self.rows else [self._initial]
         self._metrics: dict[_Key, dict[str, float]] = {}
         self._last_row, self._rates = self.rows[-1] if self.rows else None, self._new_rates()
+        if self._patience is not None:
+            self._feedback = Feedback([self._patience.metric], self._patience)
+            for row in self.rows:
+                self._feedback.add_evaluation(row["progress/sample"], row)
 
     @override
     def began(self, host_s: float) -> None:
@@ -160,6 +175,8 @@ class Live(Monitor):
             self._keep_probe(observation)
         else:
             self._keep_for_row(observation)
+            if self._patience is not None and self._setup.hardware.clock_kind == "virtual":
+                self.write_rows()
         return replace(observation, parameters=_NOTHING, part=None, buffers={})
 
     def _keep_probe(self, observation: Observation) -> None:
@@ -178,6 +195,12 @@ class Live(Monitor):
         has_any = self.knows_initial_metrics or any(each is not self._initial for each in self._waiting)
         if self.trains and has_any and not self._is_stopping:
             self._in_another_thread(self.evaluate)
+
+    @override
+    def evaluate_snapshots(self) -> Mapping[str, float]:
+        if self._waiting:
+            self._in_another_thread(self.evaluate)
+        return self._last_row or {}
 
     def _in_another_thread(self, evaluate: Callable[[], None]) -> None:
         threads = torch.get_num_threads()
@@ -215,6 +238,7 @@ class Live(Monitor):
                 if self._last_row is None or stamp.samples >= self._last_row["progress/sample"]:
                     self._last_row = self._make_row(self._last_row, stamp)
                     self._curves.add(self._last_row)
+                    self._feedback.add_evaluation(stamp.samples, self._last_row)
                     if "train/loss" in self._last_row:
                         self._console.show_loss(self._last_row["train/loss"])
             self.probes.evaluate()

@@ -12,7 +12,7 @@ from statistics import correlation, linear_regression
 
 from algorithms.base import Algorithm
 from harness.records.metrics import Row, Summary
-from harness.target import LOSS, Target
+from harness.target import LOSS, STOPPED, Target
 
 FEWEST = 4  # the fewest rows to which a curve is fitted
 # A safety factor on the predicted epochs. It was enough for 97% of the recorded curves that were truncated to test it.
@@ -25,10 +25,10 @@ HUGE = 99.0  # a cap on log(epochs), far beyond any budget
 def summarize_advice(summary: Summary, rows: Sequence[Row], algorithm: Algorithm) -> Summary:
     """Return the summary entry `target/advice`: why a finished run missed its target, and what would reach it.
 
-    The result is empty if the run reached its target or has none, if its loss rose (`run/warning` reports that), or if
-    the curve is inconclusive.
+    The result is empty if the run reached its target or has none, if its loss rose (`run/warning` reports that), if
+    it was stopped for lack of progress, or if the curve is inconclusive.
     """
-    if summary.get("target/reached", True) or "run/warning" in summary:
+    if summary.get("target/reached", True) or "run/warning" in summary or STOPPED in summary:
         return {}
     target = Target.of(summary)
     if target.metric != LOSS:

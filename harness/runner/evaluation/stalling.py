@@ -1,7 +1,7 @@
-"""Decides when a run that should train until its target has died, so that it can be given up.
+"""Decides when a run is given up: if its `budget.patience` has run out, or if it has stalled short of its target.
 
-A run has stalled if it has had an accident, and has then stayed far from the target for long without improving. A
-plateau without an accident, such as that before a model begins to learn, never counts.
+A run that should train until its target has stalled if it has had an accident, and has then stayed far from the target
+for long without improving. A plateau without an accident, such as that before a model begins to learn, is no stall.
 """
 
 import math
@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from statistics import median
 from typing import Any
 
+from harness.core.worker.feedback import Patience
 from harness.target import BLOWN_UP, LOSS, Target
 
 # A stall lasts for at least this fraction of the run's samples, and at least so many epochs, updates and probes.
@@ -52,6 +53,19 @@ def describe_stall(target: Target, initial: _Row, probes: Sequence[_Row]) -> str
         return ""
     epochs = f"from epoch {stall[0]['progress/epoch']:.3g} to {stall[-1]['progress/epoch']:.3g}"
     return f"the run was given up, since {LOSS} {accident} and did not improve {epochs}, where it is {level:.4g}"
+
+
+def describe_lost_patience(patience: Patience | None, rows: Sequence[_Row]) -> str:
+    """Return how the patience of a run has run out in these rows of its history, as a phrase; "" if it has not."""
+    if patience is None:
+        return ""
+    steps = {row["progress/sample"]: row for row in rows if row["progress/sample"] and patience.metric in row}
+    samples = patience.find_last_progress((samples, row[patience.metric]) for samples, row in steps.items())
+    if samples is None:
+        return ""
+    lost = f"{patience.metric} made no progress in budget.patience={patience.evaluations} evaluations"
+    best = steps.get(samples)
+    return f"{lost} after it was {best[patience.metric]:.4g} at epoch {best['progress/epoch']:.4g}" if best else lost
 
 
 def _take_stall(probes: Sequence[_Row]) -> Sequence[_Row]:

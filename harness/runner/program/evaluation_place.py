@@ -3,6 +3,8 @@
 Asynchronous algorithms, those with servers, `pipedream` and `data=streamed` need snapshots. So do models with
 TorchScript modules or quantized parameters, and a user's algorithm that does not set `observes_together`. The main
 process then needs memory for the whole model.
+
+Evaluations can steer the very next step only where real workers could evaluate, and the simulator keeps to that rule.
 """
 
 from collections.abc import Mapping
@@ -11,6 +13,7 @@ import torch
 from torch import nn
 
 from algorithms.base import Algorithm
+from algorithms.parts.optimizers.torch_schedulers import TorchSchedule
 from hardware.base import Hardware
 from harness.errors import UserError
 from harness.problems.base import Problem
@@ -27,11 +30,55 @@ def evaluates_on_workers(setup: Setup) -> bool:
     Raises:
         UserError: if `evaluate_on=workers`, and the workers cannot evaluate.
     """
+    if list_steering_metrics(setup):
+        return setup.hardware.clock_kind == "wall"
     wanted = setup.settings.evaluate_on
     if setup.settings.evaluate_replicas and setup.algorithm.decentralised:
         _check_own_models(wanted, setup.algorithm)
         return False
     return is_on_workers(wanted, setup.algorithm, setup.problem, setup.data, setup.hardware, setup.choices)
+
+
+def get_metric_schedule(setup: Setup) -> TorchSchedule | None:
+    """Return the run's schedule if it follows a metric. That of a prediction follows none."""
+    schedule = setup.algorithm.known_settings.schedule
+    return schedule if isinstance(schedule, TorchSchedule) and schedule.metric and not setup.problem.is_fake else None
+
+
+def list_steering_metrics(setup: Setup) -> tuple[str, ...]:
+    """Return the metrics that all workers wait for at each evaluation: the schedule's, and that of `budget.patience`.
+
+    If workers cannot wait, the runner ends the run once it sees that the patience has run out.
+
+    Raises:
+        UserError: if the schedule follows a metric, and the workers cannot wait for it.
+    """
+    schedule = get_metric_schedule(setup)
+    metrics = [schedule.metric] if schedule and schedule.metric else []
+    metrics += [setup.settings.target.metric] if setup.settings.budget.patience else []
+    reason, fix = why_workers_cannot_wait(setup) if metrics else ("", "")
+    if reason and schedule:
+        needs = f"algorithm.schedule.metric={schedule.metric} needs all workers to wait for each evaluation"
+        raise UserError(f"{needs}, and {reason}: {fix}, or use a schedule without a metric")
+    return () if reason else (*dict.fromkeys(metrics),)
+
+
+def why_workers_cannot_wait(setup: Setup) -> tuple[str, str]:
+    """Return why the workers cannot all wait for an evaluation after the same step, and the fix; else two ""."""
+    settings = setup.settings
+    if reason := _why_not_on_workers(setup.algorithm, setup.problem, setup.data, setup.choices):
+        return reason, "train a plain model with algorithm=ddp and data=partitioned"
+    if setup.hardware.known_settings.deaths:
+        return "a rank that hardware.deaths kills would never come", "leave out hardware.deaths"
+    if setup.hardware.clock_kind == "virtual":
+        return "", ""
+    if not setup.hardware.evaluates_on_workers:
+        return f"the workers of hardware={setup.choices['hardware']} cannot evaluate", "use hardware=cpu"
+    if settings.evaluate_on == "main":
+        return "real workers do not wait for evaluate_on=main", "set evaluate_on=auto"
+    if settings.evaluate_replicas and setup.algorithm.decentralised:
+        return "real workers do not wait for evaluate_replicas=true", "set evaluate_replicas=false"
+    return "", ""
 
 
 def is_on_workers(

@@ -8,7 +8,7 @@ from pathlib import Path
 from harness.core.contract.interleaving import FILE, Interleaving, read
 from harness.core.worker.program import Ending, Program
 from harness.errors import require
-from harness.runner.program.evaluation_place import evaluates_on_workers
+from harness.runner.program.evaluation_place import evaluates_on_workers, get_metric_schedule, list_steering_metrics
 from harness.runner.program.prediction import estimate_needed_samples, find_sample_limit
 from harness.runner.program.probe_points import add_baseline_probes, add_kernel_probes, add_probes, is_probed_by_chunks
 from harness.runner.program.sparse_tables import find_sparse_tables
@@ -29,7 +29,7 @@ def make_program(setup: Setup, probes: bool = False) -> Program:
     if setup.problem.is_fake:
         most = find_sample_limit(setup, samples)
         samples = min(most, estimate_needed_samples(setup))
-    milestones = budget.milestones(samples, setup.stride)
+    milestones = _choose_milestones(setup, samples)
     replay = _read_replay(setup) if settings.replay else ()
     parts = setup.algorithm, setup.problem, setup.data
     program = Program(*parts, settings.seed, samples, milestones, replay, setup.preflight, loader=settings.loader)
@@ -40,11 +40,14 @@ def make_program(setup: Setup, probes: bool = False) -> Program:
         evaluates_on_workers=evaluates_on_workers(setup),
         sparse_tables=find_sparse_tables(setup),
         division=divide_stream(setup),
+        steering_metrics=list_steering_metrics(setup),
     )
     if setup.timed_as is not None:
         program = replace(program, timed_as=make_program(setup.large()))
     if budget.may_end_early:
-        program = replace(program, ending=Ending(budget.seconds or math.inf, budget.until_target, setup.stop_epochs))
+        by_runner = budget.until_target or (budget.patience is not None and not program.steering_metrics)
+        ending = Ending(budget.seconds or math.inf, by_runner, setup.stop_epochs, setup.settings.patience)
+        program = replace(program, ending=ending)
     if not probes or target.level is None or target.resolution is None:
         return program
     if setup.algorithm.releases_gil(setup.problem):
@@ -52,6 +55,15 @@ def make_program(setup: Setup, probes: bool = False) -> Program:
     if is_probed_by_chunks(setup):
         return add_baseline_probes(program, setup.step_samples, target.resolution)
     return add_probes(program, setup.step_samples, target.resolution)
+
+
+def _choose_milestones(setup: Setup, samples: int) -> list[int]:
+    """Return the evaluation points. Those of a schedule with a metric do not depend on the budget."""
+    schedule = get_metric_schedule(setup)
+    if schedule is None:
+        return setup.settings.budget.milestones(samples, setup.stride)
+    interval = schedule.interval_samples(setup.update_samples, setup.problem.num_samples)
+    return [*range(interval, samples, interval), samples]
 
 
 def _read_replay(setup: Setup) -> list[Interleaving]:
