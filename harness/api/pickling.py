@@ -1,11 +1,15 @@
-"""cloudpickle for `torch.save`, extended to parametrized modules, which torch refuses to pickle."""
+"""Adapts cloudpickle: it writes parametrized modules, which torch refuses, and changes no class of the caller's."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import cloudpickle
+from cloudpickle import cloudpickle as internals
 from torch import nn
 from torch.nn.utils import parametrize
 
+from harness.environment.patching import patch
 from harness.environment.torch_private import _inject_new_class, _inject_property
 
 
@@ -27,3 +31,26 @@ def parametrized(original: type[nn.Module], names: list[str]) -> nn.Module:
     for name in names:
         _inject_property(module, name)
     return module
+
+
+@contextmanager
+def protect_classes() -> Iterator[None]:
+    """Let a block unpickle objects of a notebook's or a script's classes without changing any class that exists.
+
+    cloudpickle finds such a class again by an id, and would replace its methods by copies that have the globals of the
+    time of pickling. Here an object gets the class as it is now. A class that this process lacks is made for this block
+    alone, since another run may have stored other globals under the same id.
+    """
+    by_id = internals._DYNAMIC_CLASS_TRACKER_BY_ID
+    existing = dict(by_id)
+    usual = internals._class_setstate
+
+    def set_state(kind: type, state: Any) -> type:
+        return kind if any(kind is each for each in existing.values()) else usual(kind, state)
+
+    try:
+        with patch(internals, "_class_setstate", set_state):
+            yield
+    finally:
+        for key in {*by_id} - {*existing}:
+            internals._DYNAMIC_CLASS_TRACKER_BY_CLASS.pop(by_id.pop(key), None)

@@ -1,5 +1,7 @@
 """Builds a run's model again, with its trained weights."""
 
+import copy
+import weakref
 from collections.abc import Mapping
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -9,8 +11,10 @@ import torch
 from omegaconf import OmegaConf
 from torch import nn
 
+from harness.api.pickling import protect_classes
 from harness.core.checkpoints.export import checkpoint_at, export, is_of_format_1
 from harness.errors import UserError
+from harness.problems.base import Problem
 from harness.runner.building.checkpoint_weights import load_format_1
 from harness.settings.build import build
 from harness.settings.from_environment import read_again
@@ -21,18 +25,18 @@ from harness.state.weights import FILE, file_in, load_weights_
 def trained_model(folder: Path, config: Mapping[str, Any]) -> nn.Module:
     """Return the model of a run's problem, with its final weights or those of its last finite checkpoint.
 
-    No random generator is changed.
+    No random generator, class or model of the caller's is changed.
     """
     checkpoint = checkpoint_at(folder)
     if checkpoint is None and not file_in(folder).exists():
         leaves = "a run writes that file if it trains one model to the end, with weights.save=true"
         raise UserError(f"{folder} has no {FILE} and no checkpoint: {leaves}")
-    with forked_generators():
+    with forked_generators(), protect_classes():
         problem = build(OmegaConf.create(read_again(config, "problem")), "problem")
         if checkpoint is not None and is_of_format_1(checkpoint):
             model = load_format_1(problem, checkpoint)
         else:
-            model = problem.build_model(torch.device("cpu"), config["seed"])
+            model = _build_own_model(problem, config["seed"])
     if checkpoint is None:
         load_weights_(model, file_in(folder), "the run's file")
     elif not is_of_format_1(checkpoint):
@@ -41,3 +45,16 @@ def trained_model(folder: Path, config: Mapping[str, Any]) -> nn.Module:
             load_weights_(model, Path(aside, FILE), f"the model of {checkpoint}, as a file")
     problem.prepare_for_use_(model)
     return model.eval()
+
+
+def _build_own_model(problem: Problem, seed: int) -> nn.Module:
+    """Return a model that shares no layer with the caller. A user's function may return the same layers every time."""
+    device = torch.device("cpu")
+    model = problem.build_model(device, seed)
+    if not problem.runs_user_code:
+        return model
+    earlier = weakref.WeakValueDictionary({id(each): each for each in (*model.parameters(), *model.buffers())})
+    del model  # a large model may not fit twice
+    model = problem.build_model(device, seed)
+    is_shared = any(id(each) in earlier for each in (*model.parameters(), *model.buffers()))
+    return copy.deepcopy(model) if is_shared else model

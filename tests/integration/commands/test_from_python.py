@@ -1,5 +1,6 @@
 """`import twinclock`: runs, results and comparisons in scripts and notebooks."""
 
+import gc
 import os
 import random
 import re
@@ -8,19 +9,26 @@ import subprocess
 import sys
 import threading
 import time
+import types
 
+import cloudpickle
 import numpy as np
 import pytest
 import torch
 from commands import ROOT, python
+from composed import config
 from extras import needs
+from omegaconf import OmegaConf
 from patience import PATIENCE_S
 from run_folders import write_run
+from safetensors.torch import save_file
 from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
 import twinclock
 from harness.api import forking
+from harness.api.pickling import protect_classes
+from harness.api.trained import trained_model
 from harness.records.record import Record
 
 SMALL = ("algorithm=all_reduce", "hardware=sim_ethernet", "hardware.num_workers=2", "baseline=none", "tracking=none")
@@ -39,16 +47,47 @@ def test_a_local_model_trains_as_in_a_plain_loop_and_the_caller_is_unchanged(cap
 
     model, inputs, labels = Net(3, 2).double(), torch.randn(8, 3).double(), torch.arange(8) % 2
     before = callers_state()
+    forward = Net.forward
     whole_batches = "algorithm.batch_size=4", "algorithm.learning_rate=0.5", "budget.epochs=3"
     result = twinclock.run(*SMALL, *whole_batches, model=model, dataset=TensorDataset(inputs, labels))
     trained = result.model
     assert callers_state() == before and result.summary["run/name"] in capsys.readouterr().out
+    assert Net.forward is forward
     for _ in range(3):
         gradients = torch.autograd.grad(nn.functional.cross_entropy(model(inputs), labels), [*model.parameters()])
         for parameter, gradient in zip(model.parameters(), gradients, strict=True):
             parameter.data -= 0.5 * gradient
     torch.testing.assert_close(trained.state_dict(), model.state_dict(), rtol=1e-12, atol=1e-12)
     assert isinstance(trained, Net) and result.to_dataframe()["progress/epoch"].tolist() == [0, 1, 2, 3]
+
+
+def test_models_of_a_class_that_the_caller_lacks_each_keep_the_globals_of_their_run():
+    cell = {"__name__": "__main__"}
+    exec("class Scaled:\n    def get_scale(self): return SCALE", cell)
+    pickles = []
+    for cell["SCALE"] in (1, 5):
+        pickles.append(cloudpickle.dumps(cell["Scaled"]()))
+    del cell
+    gc.collect()
+    loaded = []
+    for each in pickles:
+        with protect_classes():
+            loaded.append(cloudpickle.loads(each))
+    assert [each.get_scale() for each in loaded] == [1, 5]
+
+
+def test_the_trained_weights_do_not_get_into_a_layer_that_the_users_module_holds(tmp_path, monkeypatch):
+    held = nn.Linear(3, 2)
+    before = held.weight.clone()
+    module = types.ModuleType("holding")
+    module.make_model = lambda: nn.Sequential(held)
+    module.make_data = lambda: TensorDataset(torch.ones(4, 3), torch.arange(4) % 2)
+    monkeypatch.setitem(sys.modules, "holding", module)
+    named = {"model": "holding.make_model", "dataset": "holding.make_data", "loss": "torch.nn.CrossEntropyLoss"}
+    problem = OmegaConf.to_container(config("problem=custom").problem) | named
+    save_file({"0.weight": torch.ones(2, 3), "0.bias": torch.ones(2)}, tmp_path / "model.safetensors")
+    model = trained_model(tmp_path, {"problem": problem, "seed": 0})
+    assert model[0].weight.eq(1).all() and torch.equal(held.weight, before)
 
 
 def test_mistakes_raise_exceptions(tmp_path):
