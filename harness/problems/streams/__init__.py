@@ -6,5 +6,6 @@
     divided   Every worker reads only its `share`, which has one `part` for each loader. `division` finds out how the
               dataset divides itself, and `libraries` knows the streams of `datasets` and WebDataset.
 
-`alone` decides which rank the dataset's code sees. `samples` copies and compares the samples.
+`alone` decides which rank the dataset's code sees. `cuts` keeps held-out rows of `datasets` out of the training set.
+`samples` copies and compares the samples.
 """

@@ -10,6 +10,7 @@ from typing import Any
 from harness.errors import UserError
 from harness.problems.named.targets import reported
 from harness.problems.streams.alone import OneRank, alone, as_reader
+from harness.problems.streams.libraries import correct_datasets
 from harness.problems.streams.samples import Fingerprint
 from harness.state.random_streams import GeneratorStates, forked_generators
 
@@ -142,7 +143,8 @@ class Cursor:
 
     @contextmanager
     def _active(self) -> Iterator[None]:
-        with as_reader(self.group, None) if self._sets_variables else alone(self.group), forked_generators():
+        reader = as_reader(self.group, None) if self._sets_variables else alone(self.group)
+        with reader, forked_generators(), correct_datasets():
             self._generators.restore()
             yield
             self._generators = GeneratorStates.now()

@@ -15,7 +15,9 @@ from harness.errors import UserError
 from harness.problems.streams.libraries import (
     SeededWebDataset,
     count_undivided_files,
+    has_cut,
     has_shuffle_buffer,
+    has_slice,
     is_of_datasets,
 )
 from harness.problems.streams.part import Division, Part, Resuming, Source, Way
@@ -67,6 +69,8 @@ def find_division(source: Source, is_repeatable: bool, workers: int, shares: int
         draws=dry_run.draws,
         loses_buffer=has_shuffle_buffer(dataset),
         undivided_files=count_undivided_files(dataset),
+        has_cut=has_cut(dataset),
+        has_slice=has_slice(dataset),
     )
 
 

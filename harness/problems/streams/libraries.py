@@ -3,9 +3,10 @@
 import copy
 import random
 import sys
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from importlib import import_module
+from itertools import islice
 from typing import Any
 
 from torch.utils.data import get_worker_info
@@ -48,13 +49,33 @@ def count_undivided_files(dataset: Any) -> int:
 
 def has_shuffle_buffer(dataset: Any) -> bool:
     """Return whether a stream of `datasets` shuffles its rows in a buffer."""
+    return any(hasattr(stage, "buffer_size") for stage in _list_stages(dataset))
+
+
+def has_cut(dataset: Any) -> bool:
+    """Return whether a stream of `datasets` selects rows by their position."""
+    return any(map(is_cut, _list_stages(dataset)))
+
+
+def is_cut(stage: Any) -> bool:
+    """Return whether a stage is a filter by index, or a `take` or `skip` that the user has not made for one rank."""
+    is_filter = hasattr(stage, "mask_column_name") and getattr(stage, "with_indices", False)
+    return is_filter or getattr(stage, "split_when_sharding", False)
+
+
+def has_slice(dataset: Any) -> bool:
+    """Return whether a wrapped WebDataset selects samples by their position."""
+    stages = dataset.stages if isinstance(dataset, SeededWebDataset) else []
+    return any(getattr(stage, "f", None) is islice for stage in stages)
+
+
+def _list_stages(dataset: Any) -> Iterator[Any]:
+    """Yield all stages of the streams of `datasets` that a dataset is, or has as attributes."""
     stages: list[Any] = [getattr(rows, "_ex_iterable", None) for rows in _find_rows(dataset)]
     while stages:
         stage = stages.pop()
-        if hasattr(stage, "buffer_size"):
-            return True
+        yield stage
         stages += [stage.ex_iterable] if hasattr(stage, "ex_iterable") else getattr(stage, "ex_iterables", [])
-    return False
 
 
 def _find_rows(dataset: Any) -> list[Any]:
@@ -62,23 +83,31 @@ def _find_rows(dataset: Any) -> list[Any]:
     return [each for each in (dataset, *getattr(dataset, "__dict__", {}).values()) if is_of_datasets(each)]
 
 
-def allow_states_of_loaders() -> AbstractContextManager[Any]:
-    """Return a context in which a shuffled stream of `datasets` can resume in a loader.
+def correct_datasets(fixes_cuts: Callable[[], bool] = lambda: True) -> AbstractContextManager[Any]:
+    """Return a context in which every stream of `datasets` keeps its held-out rows apart, and can resume in a loader.
 
-    `datasets` 5.2 loads a loader's state twice: into the stream of all loaders, which fails since that interleaves more
-    shards, and then into the loader's own. Only the second one is needed.
+    `cuts` explains the first correction. The second is needed because `datasets` 5.2 loads a loader's state twice: into
+    the stream of all loaders, which fails if that has other stages, and then into the loader's own.
+
+    Args:
+        fixes_cuts: returns whether the first correction applies to a pass that begins.
     """
     kind = getattr(sys.modules.get("datasets"), "IterableDataset", None)
     usual = getattr(kind, _PREPARE, None)
-    if usual is None or get_worker_info() is None:
+    if usual is None:
         return nullcontext()
 
-    def prepare_iteration(dataset: Any, **options: Any) -> Any:
-        try:
-            return usual(dataset, **options)
-        except IndexError:
-            with patch(dataset, "_starting_state_dict", None):
-                return usual(dataset, **options)
+    def prepare_iteration(rows: Any, *arguments: Any, **options: Any) -> Any:
+        with ExitStack() as changes:
+            if fixes_cuts() and has_cut(rows):
+                from harness.problems.streams.cuts import fix_cuts  # noqa: PLC0415 - imports `datasets`
+
+                changes.enter_context(patch(rows, "_ex_iterable", fix_cuts(rows._ex_iterable)))
+                if getattr(rows._distributed, "strategy", None) == "shards":
+                    changes.enter_context(patch(rows._distributed, "strategy", "auto"))
+            if get_worker_info() is not None and not (arguments or options):  # `iter(batch_size)` loads only once
+                changes.enter_context(patch(rows, "_starting_state_dict", None))
+            return usual(rows, *arguments, **options)
 
     return patch(kind, _PREPARE, prepare_iteration)
 
@@ -107,9 +136,14 @@ class SeededWebDataset:
         return iter(dataset)
 
     @property
+    def stages(self) -> list[Any]:
+        """The stages of the user's pipeline."""
+        return self._dataset.pipeline
+
+    @property
     def is_resampled(self) -> bool:
         """Whether every reader draws its shards with replacement."""
-        return any(isinstance(stage, sys.modules["webdataset"].ResampledShards) for stage in self._dataset.pipeline)
+        return any(isinstance(stage, sys.modules["webdataset"].ResampledShards) for stage in self.stages)
 
     def set_epoch(self, epoch: int) -> None:
         """Choose the order of the next pass."""

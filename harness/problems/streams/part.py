@@ -21,7 +21,7 @@ from harness.problems.named.targets import reported
 from harness.problems.streams.alone import LoaderInfo, OneRank, as_reader
 from harness.problems.streams.libraries import (
     SeededWebDataset,
-    allow_states_of_loaders,
+    correct_datasets,
     is_of_datasets,
     is_webdataset,
     split_by_rank,
@@ -48,6 +48,8 @@ class Division:
         draws: whether the dataset draws from the global generators after its first sample.
         loses_buffer: whether the dataset's state lacks its shuffle buffer.
         undivided_files: the number of files that all ranks read, since `datasets` cannot divide them; else 0.
+        has_cut: whether a stream of `datasets` selects rows by their position, so that its files are not divided.
+        has_slice: whether a WebDataset selects samples by their position, which each reader counts for itself.
     """
 
     way: Way
@@ -57,6 +59,8 @@ class Division:
     draws: bool = False
     loses_buffer: bool = False
     undivided_files: int = 0
+    has_cut: bool = False
+    has_slice: bool = False
 
 
 class Source(NamedTuple):
@@ -101,6 +105,7 @@ class Part:
         self._count = 0  # the number of samples that this pass has yielded
         self._saved: dict[str, Any] = {"count": 0}  # the last states of the dataset and its iterator
         self._is_loaded = False
+        self._fixes_cuts = True  # False for the rest of a pass that an earlier version has saved
         with forked_generators(source.seed):
             self.dataset = self._make_dataset()
             self.generators = GeneratorStates.now()
@@ -137,7 +142,7 @@ class Part:
         if resuming == "anew":
             self._pass = state["pass"] + (state["count"] > 0)
             return
-        with self._active():
+        with self._active(resumes=True):
             while resuming == "start" and self._pass < state["pass"]:
                 self._take_sample()
             self._pass = state["pass"]
@@ -195,6 +200,7 @@ class Part:
         if hasattr(self.dataset, "set_epoch"):
             self.dataset.set_epoch(self._pass)
         self._is_loaded = "dataset" in saved
+        self._fixes_cuts = saved.get("fixes_cuts", not self._is_loaded)
         if self._is_loaded:
             self.dataset.load_state_dict(saved["dataset"])
         iterator = iter(self.dataset)
@@ -206,21 +212,25 @@ class Part:
     def _save_position(self) -> None:
         if self._division.resuming != "state":
             return
-        self._saved = {"count": self._count}
+        self._saved = {"count": self._count, "fixes_cuts": self._fixes_cuts}
         holders: dict[str, Any] = {"dataset": self.dataset, "iterator": self._iterator}
         for name, holder in holders.items():
             if _is_stateful(holder):
                 self._saved[name] = copy.deepcopy(plain(holder.state_dict(), f"{self._source.field}.state_dict()"))
 
     @contextmanager
-    def _active(self) -> Iterator[None]:
-        with as_reader(self.group, self.info), forked_generators(), allow_states_of_loaders():
+    def _active(self, resumes: bool = False) -> Iterator[None]:
+        with as_reader(self.group, self.info), forked_generators(), correct_datasets(lambda: self._fixes_cuts):
             self.generators.restore()
             try:
                 yield
             except Exception:
                 what = f"sample {self._count} of {self._name} cannot be read"
-                with reported(what, "correct the dataset or its files"):
+                fix = "correct the dataset or its files"
+                if resumes:
+                    what = f"{self._name} cannot go back to its position in the checkpoint"
+                    fix = "resume with the dataset and packages that saved it, or start a new run with weights.load"
+                with reported(what, fix):
                     raise
             self.generators = GeneratorStates.now()
 

@@ -87,7 +87,13 @@ def _describe_shares(setup: Setup, stream: Stream, division: Division) -> list[s
     if not stream.is_repeatable:
         overlap = ", and shares overlap unless it splits before it shuffles" if has_readers else ""
         notes.append(f"{field} has no seed: each run and its baseline train and evaluate on other samples{overlap}")
-    if division.undivided_files:
+    if division.has_slice and has_readers:
+        cause = f"each worker and loader applies the slice of {field} to its own shards"
+        notes.append(f"{cause}, and may train on samples that it is to hold out: hold out whole shards instead")
+    if division.has_cut and has_readers:
+        cause = f"{field} selects rows by their position, as take and skip do, so its files cannot be divided"
+        notes.append(f"{cause} among workers and loaders: hold out whole files to read faster")
+    elif division.undivided_files:
         cause = f"{field} has {division.undivided_files} file(s) for {division.shares} shares"
         notes.append(f"{cause}, so each worker reads all to find its rows: write a multiple of {division.shares} files")
     if division.draws and has_readers:
