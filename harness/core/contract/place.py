@@ -32,6 +32,7 @@ COUNTERS += (
 )  # the counters by which ranks agree on checkpoints and the end, see `harness.core.worker.state`
 COUNTERS += ("paths",)  # whether workers have used the same modules, see `harness.core.worker.model_watch`
 COUNTERS += ("writes",)  # the updates that torch has made to a shared model
+COUNTERS += ("compilations",)  # those of all real workers, see `harness.core.worker.compile_pauses`
 COUNTERS += ("killed_ns",)  # the host time at which a fault has killed a real worker
 COUNTERS += ("ready", "setup_ns")  # the real ranks whose set-up has ended, and the time that it took
 
