@@ -3,7 +3,7 @@
 A technique that communicates or keeps state has replaced a module's `forward`, or added a hook. These run eagerly
 between the compiled graphs, so a compiled run sends the same messages as an eager or a simulated one.
 
-A worker's clock stands still while it compiles, but not while it waits for another stage to compile.
+A worker's clock stands still while it compiles, and while a worker that it waits for does.
 """
 
 from collections.abc import Iterable

@@ -20,6 +20,7 @@ from harness.core.contract.place import Place
 from harness.core.contract.tally import Tally
 from harness.core.worker.asynchronous import Asynchronous
 from harness.core.worker.chunk_observer import ChunkObserver
+from harness.core.worker.compile_pauses import CompilePauses
 from harness.core.worker.evaluating_observer import EvaluatingObserver
 from harness.core.worker.kernels import Kernels
 from harness.core.worker.memory import SharedMemory
@@ -87,6 +88,7 @@ class Worker:
         self.state = State(place, program, self._observer)
         self.sampler = Sampler(place, program, self.state, self.watch)
         self.memory = SharedMemory(place)
+        self._compile_pauses = CompilePauses(place)
         self.progress = Progress(place)
         self.kernels = Kernels(place, program, self.sampler, self._synchronization)
         self.asynchronous = Asynchronous(place, sources, turns, self._synchronization)
@@ -195,6 +197,7 @@ class Worker:
     def _finish(self) -> None:
         """Take the final model as the snapshot for the remaining evaluation points. The harness calls this."""
         self.state._start.skip_setup()
+        self._compile_pauses.catch_up()
         self.state._finish()
         self.sampler._close()
         self._observer.finish_early() if self.state.has_ended else self._observer.finish()

@@ -1,7 +1,7 @@
 """Runs `torch.compile` for a real worker, off its clock. A simulated worker's kernels are priced instead."""
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import Any
 
@@ -36,7 +36,7 @@ class Compiler:
         return torch.compile(function, dynamic=False if self._static_shapes else None, options=_OPTIONS)
 
     def run(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Call a function that calls compiled ones, and stop the clock whenever torch compiles."""
+        """Call a function that calls compiled ones, and stop the clock whenever torch compiles, here or in a peer."""
         handler = torch_private.callback_handler
         with ExitStack() as undo, ExitStack() as pause:
             # Torch logs a warning for a function that it fails to compile, and runs it eagerly.
@@ -46,27 +46,35 @@ class Compiler:
             on_end = handler.register_end_callback(lambda _: pause.close())
             undo.callback(handler.remove_end_callback, on_end)
             try:
-                return function(*arguments)
+                result = function(*arguments)
             except RuntimeError as error:
                 if "double backward" not in str(error) and "donated buffers" not in str(error):
                     raise
                 fix = "set algorithm.fused=false, or algorithm.inner.fused=false"
                 raise UserError(f"the loss differentiates the model, which compiled blocks refuse: {fix}") from error
+        self._worker._compile_pauses.catch_up_if_due()
+        return result
 
     @contextmanager
     def _compiling(self) -> Iterator[None]:
         begin_s = time.perf_counter()
-        with self._worker.clock.paused():
+        with self._worker._compile_pauses.compiling():
             yield
         self._compile_s += time.perf_counter() - begin_s
         if self._worker.rank == 0:
             self._worker.conclude("time/compile_s", self._compile_s)
 
 
-def find_compiler(worker: Worker, static_shapes: bool) -> Compiler | None:
-    """Return a worker's compiler; None in a simulation, or with a warning if this machine cannot compile."""
+def find_compiler(worker: Worker, static_shapes: bool, replica_ranks: Sequence[int] = ()) -> Compiler | None:
+    """Return a worker's compiler; None in a simulation, or with a warning if this machine cannot compile.
+
+    Args:
+        replica_ranks: the workers that split one model. In a synchronous algorithm all workers wait for each other.
+    """
     if worker.clock.kind == "virtual":
         return None
+    ranks = range(worker.num_workers) if worker.program.algorithm.synchronous else replica_ranks
+    worker._compile_pauses.peers = [rank for rank in ranks if rank != worker.rank]
     with worker.clock.paused():
         compiler = Compiler(worker, static_shapes)
         try:
