@@ -1,9 +1,10 @@
 """Measures this machine, so that the simulator can predict it: `twinclock calibrate`.
 
-on_demand.py       checks the stored calibration before a command, and adds the parts that it lacks
+on_demand.py       adds the parts that the stored calibration lacks, and replaces a disturbed one
 parts.py           the parts of a calibration, and which of them a run needs
-drift.py           short probes of the machine's speed, by which stored constants are rescaled
-step_probe.py      the probe of torch's speed, which the loops time too
+other_programs.py  finds out whether other programs use the cores
+step_timer.py      the algorithms that time a run's own step (harness/runner/twin)
+step_probe.py      the probe of torch's speed, which the loops time between their blocks
 everything.py      measures all parts in about three minutes, or some of them in half a minute
 rounds.py          one round of all measurements that are repeated, and the order of the fits
 deadlines.py       gives each measurement a deadline, in the process of measuring_process.py

@@ -8,7 +8,7 @@ from itertools import count
 from statistics import fmean
 
 from hardware.real.transport.choice import find_default_transport
-from harness.calibration import drift, files, memory, parts, twins
+from harness.calibration import files, memory, other_programs, parts, twins
 from harness.calibration.constant import Constant, warning
 from harness.calibration.deadlines import Deadlines
 from harness.calibration.files import Stored
@@ -23,8 +23,7 @@ __all__ = ["SEATS", "Calibration", "calibrate", "calibrate_once", "calibrate_par
 LEAST_ROUNDS = 3
 MEASURING_S = 115.0  # no further round begins after this time
 FITTING_S = 30.0  # the approximate time of the fits
-QUICK_ROUNDS = range(2, 7)  # the numbers of rounds that a quick calibration may have
-QUICK_S = 15.0  # a further round begins only if it will end by this time, which includes the start
+QUICK_ROUNDS = 2
 
 
 class Calibration:
@@ -37,7 +36,6 @@ class Calibration:
 
     Attributes:
         rounds: measures all other constants, one round at a time.
-        probes: the samples of the machine's speed between the measurements.
     """
 
     def __init__(
@@ -62,28 +60,22 @@ class Calibration:
             self._sizes += self._deadlines.call("measuring main memory", measure)
         transport = find_default_transport() if parts.SHARED in chosen | self._earlier.parts else "gloo"
         self.rounds = Rounds(topology, machine.workers_offered, self._deadlines, chosen, is_quick, transport)
-        self.probes = drift.Probes(topology, [drift.STEP, drift.KERNEL] if parts.KERNELS in chosen else [drift.STEP])
+        self._machine = machine
+        self._lost_fracs: list[float] = []
+
+    def watch_other_programs(self) -> None:
+        """Note how much of the cores other programs take now. Call it between measurements."""
+        self._lost_fracs.append(other_programs.measure_lost_frac(self._machine))
 
     def write(self) -> list[Constant]:
         """Fit the machine's constants, write them to the file that `hardware=sim_here` reads, and return them."""
         earlier = self._earlier
-        times = self.probes.times
-        if self.rounds.probes_s:  # samples from a second before or after the loops say little about their speed
-            times[drift.STEP] = fmean(self.rounds.probes_s)
-        factors = drift.find_factors(earlier.probes or {}, times)
-        known = drift.rescale_constants(earlier.constants, factors) if factors else earlier.constants
         with closing(self._deadlines):
-            found = self.rounds.constants([*known, *self._sizes])
-        # The fits need all constants at the present speed. The usual speed is nearer to the mean of then and now.
-        halfway = {name: factor**-0.5 for name, factor in factors.items()}
-        found = drift.rescale_constants(found, halfway)
-        times = {name: seconds * halfway.get(name, 1.0) for name, seconds in times.items()}
-        if parts.CACHES in self._chosen:
-            times[drift.LINE] = next(each.value for each in found if each.name == "same_socket_s")
-        was_disturbed = earlier.was_disturbed or self.probes.are_disturbed
-        store_calibration(
-            Stored(found, earlier.parts | self._chosen, {**(earlier.probes or {}), **times}, was_disturbed)
-        )
+            found = self.rounds.constants([*earlier.constants, *self._sizes])
+        was_disturbed = earlier.was_disturbed or fmean(self._lost_fracs or [0.0]) >= other_programs.DISTURBED
+        store_calibration(Stored(found, earlier.parts | self._chosen, was_disturbed))
+        if was_disturbed:
+            self._deadlines.say("warning: other programs disturbed the calibration: repeat it on idle cores")
         return found
 
 
@@ -99,7 +91,7 @@ def calibrate(progress: Progress, show: Callable[[Constant], None] = lambda cons
         Overdue: if a measurement of the first round, or a fit, does not end.
     """
     memory.check_system()
-    files.check_folder(stored_calibration.path().parent, stored_calibration.VARIABLE)
+    files.check_stored_path(stored_calibration.path())
     begin_s = time.monotonic()
     with (
         closing(Deadlines(progress.say, starts_workers=True)) as deadlines,
@@ -110,7 +102,7 @@ def calibrate(progress: Progress, show: Callable[[Constant], None] = lambda cons
         rounds = calibration.rounds
         while not rounds.is_over and (len(rounds.times) < LEAST_ROUNDS or time.monotonic() < begin_s + MEASURING_S):
             update(min(99, int(100 * (time.monotonic() - begin_s) / (MEASURING_S + FITTING_S))))
-            rounds.measure(calibration.probes.sample)
+            rounds.measure(calibration.watch_other_programs)
         found = calibration.write()
         update(100)
     for constant in found:
@@ -121,12 +113,11 @@ def calibrate(progress: Progress, show: Callable[[Constant], None] = lambda cons
 
 
 def calibrate_parts(lacking: Set[str], earlier: Stored, progress: Progress) -> None:
-    """Measure some parts in a few rounds, and store them together with an earlier calibration.
+    """Measure some parts in two rounds, and store them together with an earlier calibration.
 
     Raises:
         Overdue: if a measurement of the first round, or a fit, does not end.
     """
-    until_s = time.monotonic() + QUICK_S
     with (
         closing(Deadlines(progress.say, starts_workers=True)) as deadlines,
         progress.phase("calibrating this machine", 100, of="%", rate="") as update,
@@ -135,19 +126,14 @@ def calibrate_parts(lacking: Set[str], earlier: Stored, progress: Progress) -> N
         calibration = Calibration(deadlines, parts.add_companions(lacking), earlier)
         percents = count(25, 8)  # the start takes about a quarter of the time, and so do the fits
 
-        def sample_and_show() -> None:
-            calibration.probes.sample()
+        def watch_and_show() -> None:
+            calibration.watch_other_programs()
             update(min(75, next(percents)))
 
-        for done in range(1, QUICK_ROUNDS.stop):
-            begin_s = time.monotonic()
-            calibration.rounds.measure(sample_and_show)
-            if done in QUICK_ROUNDS and 2 * time.monotonic() - begin_s > until_s:
-                break
+        for _ in range(QUICK_ROUNDS):
+            calibration.rounds.measure(watch_and_show)
         calibration.write()
         update(100)
-    if calibration.probes.are_disturbed:
-        progress.say("warning: other programs disturbed the calibration, so it is repeated once the machine is idle")
 
 
 def calibrate_once(progress: Progress) -> None:
@@ -155,7 +141,7 @@ def calibrate_once(progress: Progress) -> None:
     if stored_calibration.path().is_file():
         return
     memory.check_system()
-    files.check_folder(stored_calibration.path().parent, stored_calibration.VARIABLE)
+    files.check_stored_path(stored_calibration.path())
     with lock_calibration(progress):
         if not stored_calibration.path().is_file():
             progress.say("note: the simulator calibrates this machine first, once, in about three minutes")

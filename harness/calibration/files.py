@@ -10,7 +10,7 @@ from omegaconf import OmegaConf
 from harness.calibration import parts
 from harness.calibration.constant import Constant
 from harness.errors import UserError
-from harness.records.stored_calibration import SHARED, VARIABLE
+from harness.records.stored_calibration import SHARED, VARIABLE, is_named
 
 MEMORY = {  # fields of SharedMemory and their comments, in the order of the file; empty if `Constant.how` is enough
     "sockets": "",
@@ -79,13 +79,11 @@ class Stored:
 
     Args:
         parts: the parts that were measured. The constants of the others are placeholders.
-        probes: the seconds of the probes of drift.py at which the constants hold; None if they are not known.
         was_disturbed: whether other programs used the cores during a measurement.
     """
 
     constants: Sequence[Constant]
     parts: frozenset[str]
-    probes: Mapping[str, float] | None = None
     was_disturbed: bool = False
 
 
@@ -160,19 +158,17 @@ def _find_unit(key: str) -> str:
 
 
 def write_stored(path: Path, machine: str, stored: Stored) -> None:
-    """Write a calibration as `write_all` does, with its parts and the times of its probes."""
-    probes = ", ".join(f"{name}: {_text(seconds)}" for name, seconds in (stored.probes or {}).items())
+    """Write a calibration as `write_all` does, with its parts and whether it was disturbed."""
     more = [
         "measured:",
         f"  parts: [{parts.list_parts(stored.parts)}]",
-        f"  probes: {{{probes}}}  # the constants hold while a check finds these times",
         f"  was_disturbed: {_text(stored.was_disturbed)}  # whether other programs used the cores",
     ]
     write_all(path, machine, stored.constants, more)
 
 
 def read_stored(path: Path) -> Stored:
-    """Read a calibration with its comments. A file of an earlier version has all parts of gloo, and no probes."""
+    """Read a calibration with its comments. A file of an earlier version has all parts of gloo."""
     groups = cast(dict[str, Any], OmegaConf.to_container(OmegaConf.load(path)))
     measured = groups.pop("measured", {})
     comments = dict(_read_comments(path))
@@ -182,7 +178,7 @@ def read_stored(path: Path) -> Stored:
         how = comments.get(key, "").removeprefix(f"{_find_unit(key)}; ")
         constants.append(Constant(key if group in ("network", "protocol", SHARED) else name, value, how))
     done = frozenset(measured.get("parts", parts.WITH_GLOO))
-    return Stored(constants, done, measured.get("probes"), measured.get("was_disturbed", False))
+    return Stored(constants, done, measured.get("was_disturbed", False))
 
 
 def _flatten(node: Mapping[Any, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
@@ -223,6 +219,22 @@ def check_folder(folder: Path, field: str = "--output") -> None:
         UserError: if the folder is not writable. The message names the option and the folder.
     """
     _put(folder / ".probe", [], field).unlink()
+
+
+def check_stored_path(path: Path) -> None:
+    """Refuse a place at which the calibration of `hardware=sim_here` cannot be written.
+
+    Raises:
+        UserError: with a fix for the place that the user has named, or for the cache.
+    """
+    if path.is_dir():
+        raise UserError(f"{VARIABLE}={path} is a folder: name a file, such as {path / 'calibration.yaml'}")
+    try:
+        check_folder(path.parent)
+    except UserError:
+        if is_named():
+            raise UserError(f"{VARIABLE}={path} cannot be written: name a file in a writable folder") from None
+        raise UserError(f"the cache {path.parent} cannot be written: set XDG_CACHE_HOME to a writable folder") from None
 
 
 def _line(constant: Constant, unit: str, name: str = "") -> str:

@@ -1,7 +1,7 @@
-"""Decides which calibration of this machine a run or a sweep uses, and has it checked and completed first.
+"""Decides which calibration of this machine a run or a sweep uses, and has it completed first.
 
-A named calibration is used as it is. The stored one is checked once for a command, and gets the parts that the command
-needs. A sweep then works with a copy, and a resumed run takes the constants from its own record.
+A named calibration is used as it is. The stored one gets the parts that a command needs. A sweep then works with a
+copy, and a resumed run takes the constants from its own record.
 """
 
 import os
@@ -18,14 +18,16 @@ from harness.calibration import parts
 from harness.errors import UserError
 from harness.records import stored_calibration
 from harness.records.canonical import digest
+from harness.records.own_steps import share_steps
 from harness.records.record import Record
 from harness.records.stored_calibration import REFERENCE
+from harness.settings.folders import CONF
 from harness.settings.invocation import Invocation
 from harness.terminal.commands import typed
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
 
-CHECKED = "TWINCLOCK_CALIBRATION_CHECKED"  # the parts that this command has checked; its child processes inherit them
+UPDATED = "TWINCLOCK_CALIBRATION_UPDATED"  # whether this command has tried to update it; child processes inherit that
 TRANSPORT = "protocol.transport"  # the setting of hardware that names the transport in effect
 COPY = "calibration.yaml"  # the calibration's name in the folder of a sweep
 
@@ -35,6 +37,28 @@ _gathered = ContextVar[set[str] | None]("gathered", default=None)  # the parts t
 def is_calibrated(hardware: DictConfig) -> bool:
     """Return whether the settings of hardware refer to this machine's calibration."""
     return REFERENCE in str(OmegaConf.to_container(hardware, resolve=False))
+
+
+def is_twin(calibration: Mapping[str, Any]) -> bool:
+    """Return whether hardware has this machine's cores at their own speed, given its `describe_calibration`."""
+    settings = {*calibration.get("settings", ())}
+    if not settings & {"hardware.cores", "hardware.memory.line_bytes"}:
+        return False
+    here = OmegaConf.load(CONF / "hardware/compute/here.yaml")
+    assert isinstance(here, DictConfig)
+    return settings >= {f"hardware.compute.{key}" for key in _find_references(here)}
+
+
+def warn_about_calibration(calibration: Mapping[str, Any]) -> str:
+    """Return a warning if a calibration was disturbed, given its `describe_calibration`; else ""."""
+    if not calibration.get("was_disturbed"):
+        return ""
+    fix = f"run `{typed('calibrate')}` on idle cores"
+    return f"other programs disturbed the calibration, so its times may be far too long: {fix}"
+
+
+def _was_disturbed() -> bool:
+    return stored_calibration.value("measured.was_disturbed", False)
 
 
 def open_calibration(progress: Progress) -> None:
@@ -52,7 +76,7 @@ def open_calibration(progress: Progress) -> None:
 
 
 def prepare_calibration(needed: Set[str], progress: Progress) -> bool:
-    """Check and complete the stored calibration for a run, and return whether its constants may have changed.
+    """Complete the stored calibration for a run, and return whether its constants may have changed.
 
     Raises:
         UserError: if a calibration that must not change lacks a part.
@@ -69,19 +93,19 @@ def prepare_calibration(needed: Set[str], progress: Progress) -> bool:
     if gathered is not None:
         gathered.update(needed)
         return False
-    checked = {*filter(None, os.environ.get(CHECKED, "").split(","))}
-    if not lacking and needed <= checked:
+    is_first = not os.environ.get(UPDATED)
+    if not lacking and not (is_first and _was_disturbed()):
         return False
     from harness.calibration.on_demand import update_calibration  # noqa: PLC0415 - few commands need the probes
 
-    update_calibration(needed, needed - checked, progress)
-    os.environ[CHECKED] = ",".join(sorted(checked | needed))
+    update_calibration(needed, progress, may_replace=is_first)
+    os.environ[UPDATED] = "1"
     return True
 
 
 @contextmanager
 def share_calibration(directory: Path) -> Iterator[Callable[[], None]]:
-    """Give all jobs of the sweep in a folder one calibration, also if they run elsewhere or after a resume.
+    """Give all jobs of the sweep in a folder one calibration and one time for each step, also after a resume.
 
     Yields:
         a function to call once the jobs are composed and the folder exists. It measures what they need together.
@@ -97,6 +121,7 @@ def share_calibration(directory: Path) -> Iterator[Callable[[], None]]:
                 shutil.copyfile(stored_calibration.path(), copy)
                 stack.enter_context(stored_calibration.use_copy(copy))
 
+        stack.enter_context(share_steps(directory))
         if copy.is_file():
             stack.enter_context(stored_calibration.use_copy(copy))
         stack.callback(_gathered.reset, _gathered.set(needed))
@@ -138,7 +163,8 @@ def describe_calibration(hardware: DictConfig) -> dict[str, Any]:
     """Return the manifest's entry that identifies the calibration in use, and names the settings that it gives."""
     content = stored_calibration.path_in_use().read_text(encoding="utf-8")
     values = [line.partition("#")[0].rstrip() for line in content.partition("\nmeasured:")[0].splitlines()]
-    return {"id": digest(values)[:6], "settings": [f"hardware.{key}" for key in _find_references(hardware)]}
+    entry = {"id": digest(values)[:6], "settings": [f"hardware.{key}" for key in _find_references(hardware)]}
+    return entry | ({"was_disturbed": True} if _was_disturbed() else {})
 
 
 def _find_references(hardware: DictConfig) -> list[str]:

@@ -3,7 +3,7 @@
 The loops take turns in short blocks, so that a temporary disturbance affects all loops equally. A time is the mean of
 all iterations and workers, interruptions included. Only loops that communicate wait for the slowest worker.
 
-A core of a shared machine changes its speed by a third within a second. So real workers time the probe of `drift.py`
+A core of a shared machine changes its speed by a third within a second. So real workers time `step_probe.py`
 before and after each block, and all blocks are rescaled to the probe's mean time.
 """
 
@@ -29,7 +29,7 @@ from harness.problems.batch import Samples
 BATCH = 16  # samples per step
 ENDLESS = 1 << 40  # a sample budget that no measurement exhausts
 PASSES = 2  # the fit is linearised this often, since the constants can change which worker waits for which
-PROBE = "probe"  # the key of the probe's time, at which the times of the loops hold
+PROBE = "probe"  # the name under which workers report the probe's time
 PROBE_TURNS = 3  # the untimed turns of a probe, and also its timed ones
 
 Step = Callable[[Samples], object]  # takes a step on a batch
@@ -102,7 +102,7 @@ class Loops(Algorithm):
             self._time_probe(worker, number)
 
     def _time_probe(self, worker: Worker, number: int) -> None:
-        """Let one of the first two workers time the probe, in turn. The other cores are idle, as in a later check."""
+        """Let one of the first two workers time the probe, in turn."""
         if not self.is_probed:
             return
         worker.barrier()
@@ -112,17 +112,15 @@ class Loops(Algorithm):
 
 
 def seconds(machine: Hardware, loops: Mapping[str, Loop], length: Length | None = None) -> dict[str, float]:
-    """Return the mean seconds of an iteration of each loop on a machine's workers, and of `PROBE` if they are real."""
+    """Return the mean seconds of an iteration of each loop on a machine's workers."""
     is_real = machine.kind == "real"
     algorithm = Loops(1.0, BATCH, loops, length or (REAL if is_real else SIMULATED), is_real)
     found = twins.measured(machine, algorithm, twins.small_network(0, 1), ENDLESS)
     blocks_s = [found[f"{case}, block {block}_mean"] for block, case in product(range(algorithm.length.blocks), loops)]
-    times = {}
     if is_real:
         probes_s = [found[f"{PROBE} {number}_mean"] for number in range(len(blocks_s) + 1)]
-        times[PROBE] = fmean(probes_s)
         blocks_s = rescale_blocks(blocks_s, probes_s)
-    return times | {case: fmean(blocks_s[index :: len(loops)]) for index, case in enumerate(loops)}
+    return {case: fmean(blocks_s[index :: len(loops)]) for index, case in enumerate(loops)}
 
 
 def rescale_blocks(blocks_s: Sequence[float], probes_s: Sequence[float]) -> list[float]:

@@ -1,19 +1,15 @@
-"""Keeps the stored calibration fit for a command: checks what it has, and measures what it lacks."""
+"""Keeps the stored calibration fit for a command: measures what it lacks, and replaces it if it was disturbed."""
 
-import time
 from collections.abc import Set
-from dataclasses import replace
 
-from harness.calibration import drift, files, memory, parts, twins
+from harness.calibration import files, memory, other_programs, parts, twins
 from harness.calibration.constant import Constant
 from harness.calibration.files import Stored
 from harness.calibration.storing import lock_calibration, seats, store_calibration
 from harness.records import stored_calibration
 from harness.records.stored_calibration import ASSUMED
-from harness.terminal.commands import typed
 from harness.terminal.progress import Progress
 
-FRESH_S = 30.0  # a calibration that was measured or checked less than this long ago is not checked
 # With the memory of sim_cpu, these let the hardware be built before they are measured. No time depends much on them.
 PLACEHOLDERS = {
     "flops_per_s.float32": 1e11,
@@ -40,7 +36,7 @@ def create_calibration(progress: Progress) -> None:
         UserError: if the file cannot be written, or this system cannot be measured.
     """
     memory.check_system()
-    files.check_folder(stored_calibration.path().parent, stored_calibration.VARIABLE)
+    files.check_stored_path(stored_calibration.path())
     with lock_calibration(progress):
         if stored_calibration.is_usable():
             return
@@ -50,24 +46,19 @@ def create_calibration(progress: Progress) -> None:
         store_calibration(_make_blank())
 
 
-def update_calibration(needed: Set[str], unchecked: Set[str], progress: Progress) -> None:
-    """Check the stored calibration and add parts to it.
+def update_calibration(needed: Set[str], progress: Progress, may_replace: bool) -> None:
+    """Add to the stored calibration the needed parts that it lacks.
 
     Args:
-        needed: the parts that it must have.
-        unchecked: the parts whose probes are compared with their stored times.
+        may_replace: whether a disturbed calibration is measured again, if the cores are idle now.
     """
     file = stored_calibration.path()
-    files.check_folder(file.parent, stored_calibration.VARIABLE)
+    files.check_stored_path(file)
     with lock_calibration(progress):
         stored = files.read_stored(file)
-        if stored.probes is None:
-            fix = f"`{typed('calibrate')}` replaces it"
-            progress.say(f"note: the stored calibration is of an earlier version, and cannot be checked: {fix}")
-            return
-        names = [probe for part, probe in drift.PROBES.items() if part in unchecked & stored.parts]
-        if names and not 0 <= time.time() - file.stat().st_mtime < FRESH_S:
-            stored = _check_speed(stored, names, progress)
+        if stored.was_disturbed and may_replace and _are_cores_idle():
+            progress.say("note: the stored calibration is measured again, since other programs disturbed it")
+            stored = _make_blank()
         if lacking := needed - stored.parts:
             progress.say(f"note: the simulator first measures this machine: {parts.list_parts(lacking)}")
             from harness.calibration.everything import calibrate_parts  # noqa: PLC0415 - takes seconds
@@ -75,24 +66,8 @@ def update_calibration(needed: Set[str], unchecked: Set[str], progress: Progress
             calibrate_parts(lacking, stored, progress)
 
 
-def _check_speed(stored: Stored, names: list[str], progress: Progress) -> Stored:
-    """Return the calibration rescaled to the present speed, or a blank one if it must be measured again."""
-    probes = drift.Probes(twins.real(None).topology, names)
-    probes.sample_for(drift.CHECK_S)
-    factors = drift.find_factors(stored.probes or {}, probes.times)
-    if not probes.are_disturbed and (stored.was_disturbed or drift.is_far(factors)):
-        moved = f"times have changed too much ({drift.describe_factors(factors)})"
-        reason = "other programs disturbed it" if stored.was_disturbed else moved
-        progress.say(f"note: the stored calibration is measured again, since {reason}")
-        return _make_blank()
-    if factors := drift.damp_factors(factors):
-        times = {name: seconds * factors.get(name, 1.0) for name, seconds in (stored.probes or {}).items()}
-        stored = replace(stored, constants=drift.rescale_constants(stored.constants, factors), probes=times)
-        store_calibration(stored)
-        changes = drift.describe_factors(factors)
-        progress.say(f"note: this machine's speed has changed, so its calibrated times are rescaled: {changes}")
-    stored_calibration.path().touch()
-    return stored
+def _are_cores_idle() -> bool:
+    return other_programs.measure_lost_frac(twins.real(None)) < other_programs.DISTURBED
 
 
 def _make_blank() -> Stored:

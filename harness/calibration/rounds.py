@@ -47,12 +47,12 @@ class Rounds:
         num_workers: the number of cores to use, for example under a CPU quota; None for all.
         deadlines: runs the measurements and the fits.
         chosen: the parts to measure. The constants of the others must be given to `constants`.
-        is_quick: whether the fits that take longest use fewer simulations.
+        is_quick: whether single operators and the constants of `parts.CORES` are measured only in the first round, since
+            a twin times its own step, and whether the fits that take longest use fewer simulations.
         transport: the transport under the steps of torch's libraries, whose messages must be chosen or known.
 
     Attributes:
         times: for each round, the seconds of operators and loops by case.
-        probes_s: for each measurement of loops, the seconds of the probe between them.
         is_over: whether measuring has stopped because a measurement did not end.
     """
 
@@ -66,7 +66,6 @@ class Rounds:
         transport: Transport = "gloo",
     ) -> None:
         self.times: list[dict[str, float]] = []
-        self.probes_s: list[float] = []
         self.is_over = False
         cpus = [seat.cpus[0] for seat in topology.seats(num_workers or topology.num_cores)]
         self._cores = len(cpus)
@@ -91,7 +90,9 @@ class Rounds:
             (parts.KERNELS, "native kernels", partial(_kernels, cpus[0])),
         ]
         self._unfitted = [
-            Repetitions(partial(self._measured, what, measure)) for part, what, measure in unfitted if part in chosen
+            (part, Repetitions(partial(self._measured, what, measure)))
+            for part, what, measure in unfitted
+            if part in chosen
         ]
 
     def measure(self, between: Callable[[], None] = lambda: None) -> None:
@@ -121,7 +122,7 @@ class Rounds:
         Args:
             sizes: the constants that are measured only once, and those of the parts that were not chosen.
         """
-        unfitted = [each for repetitions in self._unfitted for each in repetitions.constants()]
+        unfitted = [each for _, repetitions in self._unfitted for each in repetitions.constants()]
         # A later constant replaces an earlier one of the same name.
         found = {each.name: each for each in (*sizes, *unfitted)}
         if parts.STEPS in self._chosen:
@@ -146,34 +147,30 @@ class Rounds:
 
     def _round(self, between: Callable[[], None]) -> dict[str, float]:
         chosen = self._chosen
-        times = self._measured("operators", _operator_times) if parts.STEPS in chosen else {}
+        is_whole = not (self._is_quick and self.times)
+        times = self._measured("operators", _operator_times) if parts.STEPS in chosen and is_whole else {}
         between()
         exchanging = {(transport, crew) for transport, crews in self._crews.items() for crew in crews}
         stepping = {(self._transport, 2)} if chosen & {*steps.PHASES} else set()
         for transport, crew in sorted(exchanging | stepping):
             libraries = chosen if (transport, crew) in stepping else set()
             measure = partial(_time_loops, transport, crew, libraries, with_messages=transport in self._crews)
-            times |= self._measure_loops(f"steps and messages of {crew} workers", measure)
+            times |= self._measured(f"steps and messages of {crew} workers", measure)
             between()
         # measure this directly before `between_cores`, since a hypervisor sometimes moves a virtual machine's cores
         # apart
         if self._cores > 1 and parts.SHARING in chosen:
             times |= self._measured("shared models", partial(sharing.seconds, twins.real(2), self._is_quick))
         if self._cores == 1 and chosen & {parts.STEPS, parts.MESSAGES, parts.SHARED}:
-            times |= self._measure_loops("steps of one worker", _on_one_core)
-        for repetitions in self._unfitted:
-            repetitions.add()
+            times |= self._measured("steps of one worker", _on_one_core)
+        for part, repetitions in self._unfitted:
+            if is_whole or part != parts.CORES:
+                repetitions.add()
         between()
         return times
 
     def _measured(self, what: str, measure: Callable[[], Any]) -> Any:
         return self._deadlines.call(f"measuring {what}", measure)
-
-    def _measure_loops(self, what: str, measure: Callable[[], dict[str, float]]) -> dict[str, float]:
-        times = self._measured(what, measure)
-        if loops.PROBE in times:
-            self.probes_s.append(times.pop(loops.PROBE))
-        return times
 
     def _fitted(self, what: str, fit: Callable[..., Iterable[Constant]], *arguments: Any) -> dict[str, Constant]:
         found = self._deadlines.call(f"fitting the costs of {what}", partial(fit, self.times, *arguments), FIT_S)
@@ -194,7 +191,7 @@ def _operator_times() -> dict[str, float]:
 
 
 def _operator_costs(rounds: Sequence[Seconds], compute: Roofline) -> Iterator[Constant]:
-    return operators.fitted(rounds, _passes(), compute)
+    return operators.fitted([each for each in rounds if each.keys() >= rounds[0].keys()], _passes(), compute)
 
 
 def _time_loops(transport: Transport, crew: int, chosen: Set[str], with_messages: bool) -> dict[str, float]:

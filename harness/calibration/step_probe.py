@@ -1,4 +1,4 @@
-"""The probe of torch's speed, which is timed during a calibration and again before commands (`drift.py`)."""
+"""The probe of torch's speed, which is timed between the loops of a calibration (`loops.py`)."""
 
 from collections.abc import Callable
 from functools import cache

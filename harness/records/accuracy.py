@@ -11,6 +11,8 @@ from harness.terminal.commands import typed
 
 TWIN = "sim_here"  # the hardware whose cases are measured
 UNKNOWN = "unknown: no run like this one has been measured for real"
+AGREES = "agrees within the noise"
+NO_PREDICTION = "none: with one worker the twin is a measurement of its own step, not a prediction"
 
 
 @dataclass(frozen=True)
@@ -20,12 +22,14 @@ class Case:
     Args:
         algorithm: the name of the option, as in `algorithm=...`. The same holds for `problem`.
         error: the relative error of the simulated time per epoch; negative if it is too short.
+        spread: the relative spread of the real runs; None if it is not known.
     """
 
     algorithm: str
     problem: str
     num_workers: int
     error: float
+    spread: float | None = None
 
 
 def path() -> Path:
@@ -58,7 +62,18 @@ def sentence(hardware: str, algorithm: str, problem: str, num_workers: int) -> s
     if near is None or distance(near)[0]:
         return f"unknown: algorithm={algorithm} was not measured on this machine"
     same = "this case" if distance(near) == (False, False, 0.0) else f"the nearest case ({_named(near)})"
-    return f"the time per epoch of {same} was off by {signed(near.error)} when it was measured on this machine"
+    found = f"the time per epoch of {same} was off by {signed(near.error)} when it was measured on this machine"
+    return found if near.spread is None else f"{found} ({compare_with_spread(near.error, near.spread)})"
+
+
+def compare_with_spread(error: float, spread: float) -> str:
+    """Return the spread of the real runs in words, and whether an error lies within it.
+
+    >>> compare_with_spread(-0.04, 0.06), compare_with_spread(0.2, 0.06)
+    ('real runs vary by 6.0%: agrees within the noise', 'real runs vary by 6.0%')
+    """
+    varies = f"real runs vary by {signed(spread).lstrip('+')}"
+    return f"{varies}: {AGREES}" if abs(error) <= spread else varies
 
 
 def signed(error: float) -> str:

@@ -74,16 +74,17 @@ def is_usable() -> bool:
 
 def at(file: Path) -> AbstractContextManager[None]:
     """Use another file as this machine's calibration within this block."""
-    return _set_variable(VARIABLE, file)
+    return set_variable(VARIABLE, file)
 
 
 def use_copy(file: Path) -> AbstractContextManager[None]:
     """Read the constants from a copy of the stored calibration within this block, also in child processes."""
-    return _set_variable(COPY_VARIABLE, file)
+    return set_variable(COPY_VARIABLE, file)
 
 
 @contextmanager
-def _set_variable(variable: str, file: Path) -> Iterator[None]:
+def set_variable(variable: str, file: Path) -> Iterator[None]:
+    """Name a file in an environment variable within this block."""
     before = os.environ.get(variable)
     os.environ[variable] = str(file)
     try:

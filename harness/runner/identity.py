@@ -5,8 +5,7 @@ from typing import Any, cast
 
 from harness.records.canonical import digest
 from harness.records.manifest import RunInfo, new_run_id, pair_id, run_name
-from harness.rules import given_settings
-from harness.runner.setup import Setup
+from harness.runner.setup import Setup, describe_component
 from harness.settings.changed import changed_settings
 from harness.settings.from_environment import recorded_config
 from harness.settings.varied import for_name
@@ -19,7 +18,7 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
         config: the composed configuration, in plain types.
         group: the sweep that the run belongs to, or None.
     """
-    algorithm = _describe_component(setup.algorithm)
+    algorithm = describe_component(setup.algorithm)
     cast(dict, algorithm[1]).pop("queue_clients", None)  # it only decides the number of workers, and twins differ in it
     for key in ("all_reduce_gradients", "overlap_gradients"):  # they change no value, and a recipe has gained them
         cast(dict, algorithm[1]).pop(key, None)
@@ -37,7 +36,7 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
         clock_kind=setup.hardware.clock_kind,
         num_workers=setup.num_workers,
         seed=seed,
-        pair_id=pair_id(algorithm, _describe_problem(setup), _describe_component(setup.data), setup.num_workers, seed),
+        pair_id=pair_id(algorithm, _describe_problem(setup), describe_component(setup.data), setup.num_workers, seed),
         problem_id=identify_problem(setup),
         group=group,
         calibration=setup.calibration,
@@ -50,17 +49,13 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
 
 def identify_problem(setup: Setup) -> str:
     """Return the key that runs share if they have the same problem, data, initial model and seed."""
-    data = _describe_component(setup.data.at_hand())
+    data = describe_component(setup.data.at_hand())
     return digest([_describe_problem(setup), setup.problem.data_version(), data, setup.settings.seed])
 
 
 def _describe_problem(setup: Setup) -> list[Any]:
-    large = [] if setup.timed_as is None else _describe_component(setup.timed_as)
-    return [*_describe_component(setup.problem), *setup.settings.weights.version(), *large]
-
-
-def _describe_component(component: Any) -> list[Any]:
-    return [type(component).__qualname__, given_settings(component)]
+    large = [] if setup.timed_as is None else describe_component(setup.timed_as)
+    return [*describe_component(setup.problem), *setup.settings.weights.version(), *large]
 
 
 def _name_details(setup: Setup, varied: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any], list[str]]:

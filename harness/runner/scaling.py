@@ -1,4 +1,4 @@
-"""The settings `measured.*`, and what they change in a simulated machine."""
+"""The settings `measured.*`, and what these and a twin's own measurements change in a simulated machine."""
 
 from collections.abc import Mapping
 from contextlib import suppress
@@ -10,6 +10,7 @@ from omegaconf.errors import OmegaConfBaseException
 
 from harness.errors import UserError, require
 from harness.records.metrics import Summary
+from harness.records.own_steps import OwnStep, parse_steps
 from harness.records.record import Record
 from harness.rules import Component, Positive
 from harness.settings.invocation import Invocation
@@ -56,6 +57,8 @@ class Scaling:
         timings: the fields of the `Timings` of each measured collective.
         note: a sentence that says what the run is scaled by.
         device: the device that the factor holds for; "" without a factor.
+        steps: the steps that a twin of this machine has timed for the run and its baselines; see `Setup.own_step`.
+        warning: a sentence that says why a measurement is missing or cannot be trusted.
     """
 
     given: Mapping[str, Any] = field(default_factory=dict)
@@ -63,6 +66,8 @@ class Scaling:
     timings: list[dict[str, Any]] = field(default_factory=list)
     note: str = ""
     device: str = ""
+    steps: tuple[OwnStep, ...] = field(default=(), kw_only=True)
+    warning: str = field(default="", kw_only=True)
 
     def scale_hardware(self, hardware: Any) -> Any:
         """Return simulated hardware with the measured speeds."""
@@ -90,7 +95,7 @@ class Scaling:
 
     def describe(self) -> dict[str, Any]:
         """Return the manifest entry of a scaled run."""
-        return {"scaling": asdict(self)} if self.note else {}
+        return {"scaling": asdict(self)} if self.note or self.steps or self.warning else {}
 
 
 def read_stored_scaling(measured: Measurements, invocation: Invocation) -> Scaling | None:
@@ -98,7 +103,7 @@ def read_stored_scaling(measured: Measurements, invocation: Invocation) -> Scali
     with suppress(UserError, KeyError, OmegaConfBaseException):  # a plan has no folder, and a new run no manifest
         manifest = Record(invocation.directory).manifest()
         if manifest["scaling"]["given"] == asdict(measured) and manifest["tags"][1] == invocation.choices["hardware"]:
-            return Scaling(**manifest["scaling"])
+            return Scaling(**manifest["scaling"] | {"steps": parse_steps(manifest["scaling"].get("steps", ()))})
     return None
 
 

@@ -7,14 +7,20 @@ from functools import cached_property
 from typing import Any
 
 from algorithms.base import Algorithm, Preflight
+from algorithms.parts.optimizers.built_in import PlainSGD
 from algorithms.parts.step.gradient import GradientAlgorithm
 from hardware.base import Hardware
 from harness.budget import USUAL_EPOCHS, USUAL_OBSERVATIONS, Budget
 from harness.core.worker.index_sampler import chunk_size
+from harness.environment.limits import cpu_quota
+from harness.environment.system import allowed_cpus
 from harness.problems.base import Problem
 from harness.problems.experts.modules import experts_in
 from harness.problems.outline import model_to_look_at
+from harness.records.canonical import digest
+from harness.records.own_steps import OwnStep, Work, find_nearest_step
 from harness.records.tracking import Tracking
+from harness.rules import given_settings
 from harness.runner.scaling import Scaling
 from harness.runner.settings import Settings
 from harness.sampling.policies import DataPolicy, Partitioned
@@ -37,7 +43,7 @@ class Setup:
         from_environment: the settings that read environment variables.
         suited: the defaults that have given way to the chosen options, each with a note for the user, or with "".
         has_default_workers: whether nobody has chosen the number of workers, so that a split model may take fewer.
-        scaling: what the user's measurements have changed in `hardware`.
+        scaling: what the user's measurements have changed in `hardware`, and the steps that a twin has timed.
     """
 
     algorithm: Algorithm
@@ -130,9 +136,34 @@ class Setup:
     def machine(self) -> Hardware:
         """The hardware that executes the program, with a rank for each worker and each server."""
         machine = replace(self.hardware, num_workers=self.num_workers + self.num_servers)
+        if step := self.own_step:
+            machine = step.scale_hardware(machine)
         servers = range(self.num_workers, self.num_workers + self.algorithm.servers())
         place = self.algorithm.known_settings.servers_on
         return machine if place == "devices" else machine.move_servers(servers, place == "own_hosts")
+
+    @property
+    def work(self) -> Work:
+        """What each worker computes in a step, and how many of this machine's cores would do that at once."""
+        algorithm = self.algorithm
+        known = algorithm.known_settings
+        reading = self.problem, self.data.at_hand(), self.settings.loader
+        settings = [describe_component(known.optimizer or PlainSGD(0.0)), known.accumulate * known.micro_batches]
+        if isinstance(algorithm, GradientAlgorithm):
+            settings += [algorithm.max_grad_norm, algorithm.autocast]
+        return Work(
+            problem=digest([*map(describe_component, reading)]),
+            is_native=algorithm.releases_gil(self.problem),
+            cores=min(self.num_workers, len(allowed_cpus()), math.ceil(cpu_quota() or self.num_workers)),
+            batch_size=algorithm.count_batch_samples(self.problem),
+            settings=digest(settings),
+        )
+
+    @cached_property
+    def own_step(self) -> OwnStep | None:
+        """The timed step that gives a twin its computing times; None if it has only the operators' prices."""
+        steps = self.scaling.steps
+        return find_nearest_step(steps, replace(self.work, cores=self.num_workers)) if steps else None
 
     def with_workers(self, num_workers: int) -> "Setup":
         """Return the same run with another number of workers."""
@@ -161,6 +192,11 @@ class Setup:
         found |= {"predicted/float8": self.preflight.float8} if self.preflight.float8 else {}
         optimizer = parts.get("algorithm/optimizer")
         return found | ({"predicted/optimizer": optimizer} if optimizer else {})
+
+
+def describe_component(component: Any) -> list[Any]:
+    """Return a component's class and settings, for a hash."""
+    return [type(component).__qualname__, given_settings(component)]
 
 
 def find_usual_chunk(num_samples: int, num_workers: int) -> int:

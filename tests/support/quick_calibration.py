@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from harness.calibration import bandwidth, core, drift, everything, loops, memory, messages, sharing
+from harness.calibration import bandwidth, core, everything, loops, memory, messages, other_programs, sharing
 from harness.calibration.deadlines import Deadlines
 from harness.environment.system import allowed_cpus
 
@@ -14,7 +14,7 @@ QUICK = {
     memory: {"ROUNDS": 12, "UPDATES": 16, "MEMORY_BYTES": 1 << 24, "REPETITIONS": 4, "WARM": 2048},
     core: {"SAMPLES": 1000, "FEWER": 1000, "TRIALS": 2, "REPETITIONS": 2, "SIDE": 64, "LARGE": 1 << 16},
     bandwidth: {"LARGE": 1 << 16, "AT_LEAST": 1 << 14},
-    drift: {"SAMPLE_S": 0.001, "ROWS": 100},
+    other_programs: {"SAMPLE_S": 0.001, "DISTURBED": 2.0},
     sharing: {"SAMPLES": 1000},
     loops: {"REAL": loops.SIMULATED, "PASSES": 1},
     messages: {"SIZES_BYTES": (1024, 65_536)},

@@ -17,7 +17,13 @@ from hardware.launcher.real import run as real
 from hardware.launcher.simulated import run as simulated
 from hardware.launcher.simulated.spawns.layout import MAX_RANKS
 from hardware.simulated.machine import Simulated
-from harness.calibration.in_use import is_calibrated, open_calibration, prepare_calibration
+from harness.calibration.in_use import (
+    describe_calibration,
+    is_calibrated,
+    open_calibration,
+    prepare_calibration,
+    warn_about_calibration,
+)
 from harness.calibration.parts import FOR_SCRIPTS
 from harness.environment import torch_versions
 from harness.errors import UserError, require
@@ -101,6 +107,8 @@ def _calibrate_for(hardware: DictConfig) -> None:
         progress = Progress(Terminal(file=sys.stderr))
         open_calibration(progress)
         prepare_calibration(FOR_SCRIPTS, progress)
+        if warning := warn_about_calibration(describe_calibration(hardware)):
+            progress.say(f"warning: {warning}")
 
 
 def _laid_out(hardware: DictConfig, options: Options) -> Options:

@@ -4,7 +4,7 @@ import shlex
 from argparse import Namespace
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -21,10 +21,13 @@ from harness.commands.tune.study import grouped, study
 from harness.environment.system import allowed_cpus
 from harness.errors import UserError, unwritable
 from harness.records.canonical import to_json
+from harness.records.own_steps import share_steps
 from harness.records.record import Record
 from harness.records.tracking import WandB
 from harness.runner.baselines.tuned import remember_baseline
 from harness.runner.resume.lock import lock_folder
+from harness.runner.twin.measuring import add_own_steps
+from harness.runner.twin.summary import warn_about_measurements
 from harness.settings.arguments import of_hydra
 from harness.settings.folders import shown
 from harness.terminal.commands import typed
@@ -56,7 +59,9 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
             console.say(f"note: {each}")
         folder = folder or begin(Path(rows[0].setup.settings.runs_dir), arguments)
         stack.enter_context(lock_folder(folder, "tuning"))
+        stack.enter_context(share_steps(folder))
         try:
+            _time_own_steps(rows, console)
             answers = _answers(rows, given, folder, Progress(console))
         except KeyboardInterrupt:
             if keeps:
@@ -67,6 +72,15 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
             _show(console, contest, found)
         _write(answers, entries, folder if keeps else None, given, console)
     return entries, not refused and all(each["time_to_target_s"] is not None for each in entries)
+
+
+def _time_own_steps(rows: Sequence[Row], console: Terminal) -> None:
+    """Let twins of this machine time their steps before the first trial, while the cores are idle."""
+    compared = (replace(row.setup, settings=replace(row.setup.settings, baseline="tuned")) for row in rows)
+    setups = [add_own_steps(each, Progress(console)) for each in compared]
+    for warning in dict.fromkeys(warn_about_measurements(each, each.calibration) for each in setups):
+        if warning:
+            console.say(f"warning: {warning}")
 
 
 def _answers(rows: Sequence[Row], given: Namespace, folder: Path, progress: Progress) -> list[Answered]:

@@ -20,6 +20,7 @@ from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
 from harness.runner.run import execute_and_record
 from harness.runner.setup import Setup
+from harness.runner.twin.measuring import recall_own_steps
 from harness.terminal.progress import Progress
 from harness.tuning.trials import Result, Settings, Trial
 
@@ -47,6 +48,7 @@ def run_trial(trial: Trial) -> Result:
     try:
         config = case.config(*own)
         setup, notices = set_up_trial(config)
+        setup = recall_own_steps(setup)
         baseline = make_baseline_with(setup, trial.settings) if case.is_sequential else None
     except UserError as error:
         return Result(error=scrubbed(str(error)), is_refused=True)

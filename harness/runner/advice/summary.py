@@ -17,7 +17,8 @@ def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: Refer
     summary = outcome.summary
     if info.kind == "simulated" and "perf/time_per_epoch_s" in summary and setup.timed_as is None:
         algorithm, hardware, problem, *_ = info.tags
-        summary["sim/accuracy"] = accuracy.sentence(hardware, algorithm, problem, info.num_workers)
+        known = accuracy.sentence(hardware, algorithm, problem, info.num_workers)
+        summary["sim/accuracy"] = accuracy.NO_PREDICTION if "measured/is_whole_run" in summary else known
     summary.update(summarize_twin(setup))
     summary.update(advise_on_loading(setup, summary))
     if references is not None and outcome.failure is None:

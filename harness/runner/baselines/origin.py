@@ -48,6 +48,7 @@ def run_key(setup: Setup) -> str:
             "data": [setup.problem.data_version(), *setup.settings.weights.version()],
             "settings": [setup.settings.seed, _describe_budget(setup), setup.settings.replay],
             "stop_epochs": setup.stop_epochs,
+            "own_step": setup.own_step and asdict(setup.own_step),
             # the target decides where the run takes its probes
             "target": [target.metric, target.level, target.rises, target.resolution],
             "lasting": [asdict(setup.settings.checkpoint), asdict(setup.settings.faults)],

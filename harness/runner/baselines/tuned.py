@@ -27,6 +27,7 @@ from harness.runner.baselines.trials import (
     why_not_tunable,
 )
 from harness.runner.checks.budget import why_length_matters
+from harness.runner.scaling import Scaling
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
 from harness.tuning.settings import Question, Tuned, tuned
@@ -142,6 +143,7 @@ def _make_origin(setup: Setup) -> Origin:
         found, algorithm=replace(found.algorithm, learning_rate=1.0, batch_size=1 if _runs_kernel(found) else 2)
     )
     budget = Budget(keep_one_worker(setup).epochs if why_length_matters(found) else 1.0, 1)
+    found = replace(found, scaling=Scaling())  # the best settings do not depend on the speed that a twin has measured
     origin = Origin(replace(found, settings=replace(found.settings, seed=0, budget=budget)))
     origin.key = key({"tuned": origin.key})
     return origin

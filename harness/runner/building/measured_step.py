@@ -39,6 +39,7 @@ from harness.settings.invocation import make_current, restored
 from harness.settings.mistakes import MISTAKES, sentence
 from harness.settings.outside_hydra import composed_command
 from harness.target import Target
+from harness.terminal.summary import is_disturbed
 
 TOLERANCE = 0.002  # the fraction by which the scaled prediction may miss the measured step
 _MOST_PREDICTIONS = 8
@@ -53,11 +54,12 @@ _factors: dict[str, tuple[float, float]] = {}  # this process's cache, since tri
 
 
 class _Step(NamedTuple):
-    """A measured step: the run that predicts it, its seconds, and words that say where it comes from."""
+    """A measured step: the run that predicts it, its seconds, where it comes from, and why it may be wrong."""
 
     setup: Setup
     seconds: float
     origin: str
+    warning: str = ""
 
 
 def add_step(setup: Setup, scaling: Scaling) -> Scaling:
@@ -86,7 +88,7 @@ def add_step(setup: Setup, scaling: Scaling) -> Scaling:
     if not 1 / _USUAL_FACTOR < factor < _USUAL_FACTOR:
         note += ", which is unusual: check the step's unit, batch size and dtype"
     note = "; ".join(filter(None, (note, scaling.note)))
-    return replace(scaling, compute_factor=factor, note=note, device=name_device(setup))
+    return replace(scaling, compute_factor=factor, note=note, device=name_device(setup), warning=step.warning)
 
 
 def solve_factor(predict: Callable[[float], float], measured_s: float) -> tuple[float, float]:
@@ -231,7 +233,11 @@ def _read_run(setup: Setup) -> _Step:
     origin = f"in the run {manifest['name']} (as {measured.settings or ' '.join(own) or 'this hardware'})"
     if gpus and gpus != name_device(setup):
         origin += f" on {gpus} (the times are now those of that GPU, not of {name_device(setup)})"
-    return _Step(reference, _count_samples(reference) / _find_steady_rate(record, reference), origin)
+    seconds = _count_samples(reference) / _find_steady_rate(record, reference)
+    if not is_disturbed(summary := record.summary()):
+        return _Step(reference, seconds, origin)
+    lost = f"other programs disturbed measured.run={measured.run} for {summary['perf/disturbed_frac']:.0%} of its time"
+    return _Step(reference, seconds, origin, f"{lost}, so these times are too long: repeat that run on idle cores")
 
 
 def _find_steady_rate(record: Record, reference: Setup) -> float:

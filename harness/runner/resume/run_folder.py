@@ -1,5 +1,6 @@
 """Decides whether a command starts, resumes or skips the run in its folder, and applies that to the run's steps."""
 
+import json
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
@@ -11,6 +12,7 @@ from omegaconf import DictConfig, OmegaConf
 from harness.calibration.in_use import restore_calibration_
 from harness.environment.hidden import scrubbed
 from harness.errors import Diverged, Unexpected, UserError
+from harness.records.canonical import to_json
 from harness.records.file_system import check_file_system
 from harness.records.jobs import AUTO
 from harness.records.manifest import RunInfo
@@ -24,6 +26,7 @@ from harness.runner.resume.preparation import prepare_resume
 from harness.runner.resume.stored_settings import keep_earlier_values_, restore_settings, split_as_saved
 from harness.runner.resume.unused_folder import delete_run_folder
 from harness.runner.setup import Setup
+from harness.runner.twin.measuring import read_recorded_steps
 from harness.settings.folders import shown
 from harness.settings.from_environment import recorded_config, settings_from_environment, with_types
 from harness.settings.invocation import Invocation
@@ -88,10 +91,10 @@ class RunFolder:
         if setup.tracking.writes_files:
             check_file_system(Path(setup.settings.runs_dir), directory)
         if self.resumes:
-            return self._restore_settings(setup)
+            return self._restore_steps(self._restore_settings(setup))
         if (number := setup.settings.checkpoint.resume_from) is not None:
             raise UserError(f"checkpoint.resume_from={number} names a checkpoint of a run: add resume=RUN_FOLDER")
-        return setup
+        return replace(setup, calibration=self._calibration or setup.calibration)
 
     def show_earlier_summary(self, setup: Setup) -> Summary:
         """Print and return the summary of a run that has ended, or raise `Diverged` if it diverged."""
@@ -144,6 +147,15 @@ class RunFolder:
         if keep_earlier_values_(self._config, setup, record):
             return split_as_saved(rebuild_setup(self._config, setup), record)
         return setup
+
+    def _restore_steps(self, setup: Setup) -> Setup:
+        """Return the setup with the steps that a twin has timed, unless the resume gives it other devices."""
+        directory = setup.invocation.directory
+        if not (steps := read_recorded_steps(directory)):
+            return setup
+        then = Record(directory).manifest()["config"]["hardware"]["compute"]
+        now = json.loads(to_json(self._resolve_settings()["hardware"].get("compute")))
+        return replace(setup, scaling=replace(setup.scaling, steps=steps)) if then == now else setup
 
     def _read_earlier(self, setup: Setup) -> Earlier:
         return Earlier(setup.invocation.directory, setup, self._resolve_settings())

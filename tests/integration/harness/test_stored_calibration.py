@@ -1,15 +1,16 @@
-"""The stored calibration gets the parts that a command needs, and is checked before a command uses it."""
+"""The stored calibration gets the parts that a command needs, and is replaced if it was disturbed."""
 
 import json
 import os
 import shutil
-import time
-from dataclasses import fields
+import subprocess
+import sys
+from dataclasses import fields, replace
 from pathlib import Path
+from statistics import fmean
 from types import SimpleNamespace
 
 import pytest
-import torch
 from commands import CALIBRATION
 from composed import options, setup, unchecked
 from omegaconf import OmegaConf
@@ -18,7 +19,7 @@ from rich.console import Console
 
 from hardware.simulated.costs import phases
 from hardware.simulated.costs.compute import Roofline
-from harness.calibration import drift, everything, files, on_demand, parts, storing, twins
+from harness.calibration import everything, files, on_demand, other_programs, parts, storing, twins
 from harness.calibration import in_use as calibrating
 from harness.calibration.constant import Constant
 from harness.compare.labels import differing, settings
@@ -26,6 +27,7 @@ from harness.environment.system import allowed_cpus
 from harness.errors import UserError
 from harness.records import stored_calibration
 from harness.records.record import Record
+from harness.runner import run
 from harness.runner.program.making import make_program
 from harness.runner.run import run_config
 from harness.settings.composing import composed
@@ -34,7 +36,6 @@ from harness.terminal.progress import Progress
 
 DIGITS = ["hardware=sim_here", "problem=digits_mlp", "hardware.num_workers=2"]
 ALL_REDUCE = [*DIGITS, "algorithm=all_reduce"]
-TIMES = {drift.STEP: 5e-4, drift.KERNEL: 2e-3, drift.LINE: 5e-8}
 
 
 @pytest.fixture
@@ -43,14 +44,14 @@ def cache(tmp_path, monkeypatch):
     file = tmp_path / "cache" / "stored.yaml"
     monkeypatch.setattr(stored_calibration, "_name", lambda cpus: file)
     monkeypatch.setattr(stored_calibration, "VARIABLE", "TWINCLOCK_TEST_CALIBRATION")
-    monkeypatch.setenv(calibrating.CHECKED, "")
+    monkeypatch.setenv(calibrating.UPDATED, "")
     return file
 
 
 @pytest.fixture
 def machine(cache, monkeypatch):
-    """Return a machine that is measured in no time, with its probes' times and a log of measurements and checks."""
-    found = SimpleNamespace(times=dict(TIMES), is_busy=False, measured=[], checked=[], transport="gloo")
+    """Return a machine that is measured in no time, with a log of its measurements."""
+    found = SimpleNamespace(is_busy=False, measured=[], transport="gloo")
 
     def measure(lacking, earlier, progress):
         found.measured.append({*lacking})
@@ -61,22 +62,24 @@ def machine(cache, monkeypatch):
                 *constants,
                 *(Constant(f"shared_memory.{each.name}", each.value / 10, "made up") for each in gloo),
             ]
-        storing.store_calibration(files.Stored(constants, earlier.parts | lacking, found.times, found.is_busy))
-
-    def check(topology, names):
-        found.checked.append(names)
-        times = {name: found.times[name] for name in names}
-        return SimpleNamespace(sample_for=lambda seconds: None, times=times, are_disturbed=found.is_busy)
+        storing.store_calibration(files.Stored(constants, earlier.parts | lacking, found.is_busy))
 
     monkeypatch.setattr(everything, "calibrate_parts", measure)
-    monkeypatch.setattr(drift, "Probes", check)
+    monkeypatch.setattr(other_programs, "measure_lost_frac", lambda machine: 0.5 * found.is_busy)
+    monkeypatch.setattr(run, "add_own_steps", lambda setup, progress: setup)
     monkeypatch.setattr(stored_calibration, "find_default_transport", lambda: found.transport)
     return found
 
 
-def begin_later_command(file):
-    os.environ[calibrating.CHECKED] = ""
-    os.utime(file, (0, time.time() - 2 * on_demand.FRESH_S))
+def begin_later_command():
+    os.environ[calibrating.UPDATED] = ""
+
+
+def calibrate_again(file):
+    """Replace the stored calibration by one with another latency."""
+    stored = files.read_stored(file)
+    constants = [replace(each, value=1.5 * each.value) if "latency" in each.name else each for each in stored.constants]
+    storing.store_calibration(replace(stored, constants=constants))
 
 
 def test_a_command_measures_what_it_needs_and_a_later_one_adds_what_it_lacks(machine):
@@ -84,7 +87,7 @@ def test_a_command_measures_what_it_needs_and_a_later_one_adds_what_it_lacks(mac
         unchecked(*DIGITS, f"algorithm={algorithm}")
     unchecked(*ALL_REDUCE, "hardware.num_workers=4")
     first = {parts.CORES, parts.STEPS, parts.MESSAGES}
-    assert machine.measured == [first, {parts.FSDP}, {parts.CACHES}, {parts.CREWS}] and machine.checked == []
+    assert machine.measured == [first, {parts.FSDP}, {parts.CACHES}, {parts.CREWS}]
 
 
 def test_native_kernels_need_neither_operators_nor_messages(machine):
@@ -99,87 +102,38 @@ def test_a_mistake_in_the_settings_is_reported_before_anything_is_measured(machi
     assert machine.measured == []
 
 
-def test_a_slower_machine_gets_rescaled_constants_once_for_a_command(machine, cache, capsys):
+def test_a_disturbed_calibration_is_marked_in_every_run_and_replaced_once_the_machine_is_idle(machine, capsys):
+    machine.is_busy = True
+    for _ in range(2):
+        assert "disturbed the calibration" in calibrating.warn_about_calibration(unchecked(*ALL_REDUCE).calibration)
+        begin_later_command()
+    assert len(machine.measured) == 1
+    machine.is_busy = False
+    assert calibrating.warn_about_calibration(unchecked(*ALL_REDUCE).calibration) == ""
+    assert machine.measured[1:] == machine.measured[:1] and "measured again" in capsys.readouterr().out
+
+
+def test_a_calibration_with_the_probes_of_an_earlier_version_gets_further_parts(machine, cache):
     before = unchecked(*ALL_REDUCE).hardware
-    begin_later_command(cache)
-    machine.times[drift.STEP] *= 1.5
-    after, again = (unchecked(*ALL_REDUCE).hardware for _ in range(2))
-    assert machine.checked == [[drift.STEP]] and len(machine.measured) == 1 and again == after
-    assert capsys.readouterr().out.count("rescaled: torch's steps +23%") == 1
-    longer = [
-        after.compute.operator_overhead_s / before.compute.operator_overhead_s,
-        after.compute.operator_launch_s["addmm"] / before.compute.operator_launch_s["addmm"],
-        before.compute.flops_per_s["float32"] / after.compute.flops_per_s["float32"],
-        after.network.latency_s / before.network.latency_s,
-        before.network.bandwidth_bytes_per_s / after.network.bandwidth_bytes_per_s,
-    ]
-    assert longer == pytest.approx([1.228] * 5, rel=2e-3)  # the file has four digits
-    assert (after.memory, after.compute.nonzero_s) == (before.memory, before.compute.nonzero_s)
-    assert after.compute.operator_efficiency == before.compute.operator_efficiency
-    assert "# s from worker to worker; made up\n" in cache.read_text()
+    cache.write_text(cache.read_text().replace("  was_disturbed", "  probes: {step_s: 5.000e-04}\n  was_disturbed"))
+    assert unchecked(*DIGITS, "algorithm=fsdp").hardware == before and machine.measured[1:] == [{parts.FSDP}]
 
 
-def test_kernels_and_cache_lines_are_rescaled_by_their_own_probes(machine, cache):
-    hogwild = ["hardware=sim_here", "algorithm=hogwild", "hardware.num_workers=2"]
-    before = unchecked(*hogwild).hardware
-    begin_later_command(cache)
-    machine.times |= {drift.KERNEL: TIMES[drift.KERNEL] / 1.5, drift.LINE: 3 * TIMES[drift.LINE]}
-    after = unchecked(*hogwild).hardware
-    assert before.compute.nonzero_s / after.compute.nonzero_s == pytest.approx(1.228, rel=2e-3)
-    assert after.memory.same_socket_s / before.memory.same_socket_s == pytest.approx(2.456, rel=2e-3)
-    assert after.network == before.network and len(machine.measured) == 1
-
-
-def test_a_lasting_change_of_speed_arrives_over_a_few_commands(machine, cache):
-    before_s = unchecked(*ALL_REDUCE).hardware.network.latency_s
-    machine.times[drift.STEP] *= 1.5
-    for _ in range(4):
-        begin_later_command(cache)
-        after_s = unchecked(*ALL_REDUCE).hardware.network.latency_s
-    assert after_s / before_s == pytest.approx(1.5, rel=drift.NOISE)
-
-
-def test_a_change_within_the_noise_changes_nothing(machine, cache, capsys):
-    unchecked(*ALL_REDUCE)
-    before = cache.read_text()
-    begin_later_command(cache)
-    machine.times[drift.STEP] *= 1.05
-    unchecked(*ALL_REDUCE)
-    assert len(machine.checked) == 1 and cache.read_text() == before and "rescaled" not in capsys.readouterr().out
-
-
-@pytest.mark.parametrize(("was_busy", "factor", "reason"), [(False, 3, "changed too much"), (True, 1, "disturbed it")])
-def test_a_useless_calibration_is_measured_again_once_the_machine_is_idle(
-    was_busy, factor, reason, machine, cache, capsys
-):
-    machine.is_busy = was_busy
-    unchecked(*ALL_REDUCE)
-    for is_busy, measurements in ((True, 1), (False, 2)):
-        machine.is_busy = is_busy
-        machine.times[drift.STEP] *= factor
-        begin_later_command(cache)
-        unchecked(*ALL_REDUCE)
-        assert len(machine.measured) == measurements
-    assert machine.measured[0] == machine.measured[1] and reason in capsys.readouterr().out
-
-
-def test_a_named_calibration_is_never_checked_or_completed(machine, cache, tmp_path):
+def test_a_named_calibration_is_never_completed(machine, cache, tmp_path):
     unchecked(*ALL_REDUCE)
     named = Path(shutil.copy(cache, tmp_path / "lab.yaml"))
-    begin_later_command(named)
     with stored_calibration.at(named):
         unchecked(*ALL_REDUCE)
         with pytest.raises(UserError, match=r"lab\.yaml lacks parts that this run needs \(FSDP\)"):
             unchecked(*DIGITS, "algorithm=fsdp")
-    assert machine.checked == [] and len(machine.measured) == 1 and named.read_text() == cache.read_text()
+    assert len(machine.measured) == 1 and named.read_text() == cache.read_text()
 
 
-def test_a_stored_calibration_of_an_earlier_version_is_used_as_it_is(machine, cache, capsys):
+def test_a_stored_calibration_of_an_earlier_version_is_used_as_it_is(machine, cache):
     cache.parent.mkdir()
     shutil.copy(CALIBRATION, cache)
-    begin_later_command(cache)
     assert unchecked(*DIGITS, "algorithm=fsdp").hardware.network.latency_s == 1.5e-5
-    assert machine.measured == machine.checked == [] and "cannot be checked" in capsys.readouterr().out
+    assert machine.measured == []
 
 
 def test_a_sweep_measures_once_and_keeps_its_calibration_when_it_is_resumed(machine, cache, tmp_path):
@@ -189,8 +143,7 @@ def test_a_sweep_measures_once_and_keeps_its_calibration_when_it_is_resumed(mach
         calibrate()
         first = unchecked(*ALL_REDUCE)
     assert machine.measured == [{parts.CORES, parts.STEPS, parts.MESSAGES, parts.FSDP}]
-    begin_later_command(cache)
-    machine.times[drift.STEP] *= 1.5
+    calibrate_again(cache)
     other = unchecked(*ALL_REDUCE)
     with calibrating.share_calibration(tmp_path) as calibrate:
         calibrate()
@@ -211,8 +164,7 @@ def run_in(directory, *overrides, resumes=False):
 
 def test_a_resumed_run_keeps_its_constants_and_a_label_tells_it_from_a_later_run(machine, cache, tmp_path):
     first = run_in(tmp_path / "first", "budget.epochs=0.1")
-    begin_later_command(cache)
-    machine.times[drift.STEP] *= 1.5
+    calibrate_again(cache)
     later = run_in(tmp_path / "later", "budget.epochs=0.1", "hardware.network.latency_s=0.001")
     resumed = run_in(tmp_path / "first", "budget.epochs=0.2", resumes=True)
     assert resumed["config"]["budget"]["epochs"] == 0.2 and resumed["config"]["hardware"] == first["config"]["hardware"]
@@ -232,8 +184,7 @@ def test_a_job_that_starts_again_in_a_resumed_sweep_keeps_its_calibration(machin
 
     first = run_job()
     Record(tmp_path / "job").finish({}, "interrupted")
-    begin_later_command(cache)
-    machine.times[drift.STEP] *= 1.5
+    calibrate_again(cache)
     again = run_job()
     assert again["id"] != first["id"] and again["calibration"] == first["calibration"]
     assert settings(again, "hardware") == settings(first, "hardware")
@@ -244,14 +195,10 @@ def test_a_calibration_of_gloo_gets_shared_memory_added_and_its_runs_keep_gloo(m
     machine.transport = "shared_memory"
     resumed = run_in(tmp_path / "first", "budget.epochs=0.2", resumes=True)
     assert resumed["config"]["hardware"] == first["config"]["hardware"] and len(machine.measured) == 1
-    for factor in (1, 1.228):
-        shared = unchecked(*ALL_REDUCE, "hardware.num_workers=4").hardware
-        gloo = unchecked(*ALL_REDUCE, "hardware.transport=gloo").hardware
-        assert (shared.protocol.transport, gloo.protocol.transport) == ("shared_memory", "gloo")
-        latencies_s = [shared.network.latency_s, gloo.network.latency_s]
-        assert latencies_s == pytest.approx([factor * 1.5e-6, factor * 1.5e-5], rel=2e-3)
-        begin_later_command(cache)
-        machine.times[drift.STEP] *= 1.5
+    shared = unchecked(*ALL_REDUCE, "hardware.num_workers=4").hardware
+    gloo = unchecked(*ALL_REDUCE, "hardware.transport=gloo").hardware
+    assert (shared.protocol.transport, gloo.protocol.transport) == ("shared_memory", "gloo")
+    assert [shared.network.latency_s, gloo.network.latency_s] == pytest.approx([1.5e-6, 1.5e-5], rel=2e-3)
     assert machine.measured[1:] == [{parts.SHARED}]
 
 
@@ -261,14 +208,27 @@ def test_a_transport_that_a_named_calibration_lacks_is_refused(value, reason):
         unchecked(*ALL_REDUCE, f"hardware.transport={value}")
 
 
-def test_the_probes_leave_the_process_as_it_was():
-    def describe():
-        return allowed_cpus(), torch.get_num_threads(), torch.get_rng_state().tolist()
+@pytest.mark.skipif(not hasattr(os, "sched_setaffinity"), reason="needs Linux")
+def test_a_busy_process_is_noticed_on_whichever_core_it_runs():
+    before = allowed_cpus()
+    machine = twins.real(None)
+    spin = [sys.executable, "-c", "print(flush=True)\nwhile True: pass"]
+    with subprocess.Popen(spin, stdout=subprocess.PIPE) as busy:
+        try:
+            busy.stdout.readline()
+            os.sched_setaffinity(busy.pid, {seat.cpus[0] for seat in machine.topology.seats(min(2, len(before)))})
+            lost_frac = fmean(other_programs.measure_lost_frac(machine) for _ in range(4))
+        finally:
+            busy.kill()
+    assert lost_frac >= other_programs.DISTURBED and allowed_cpus() == before
 
-    before = describe()
-    probes = drift.Probes(twins.real(None).topology, [drift.STEP])
-    probes.sample()
-    assert probes.times[drift.STEP] > 0 and describe() == before
+
+def test_a_place_that_cannot_hold_the_calibration_is_refused_with_a_fix(cache, tmp_path):
+    cache.parent.write_text("a file in place of the folder")
+    with pytest.raises(UserError, match="set XDG_CACHE_HOME to a writable folder"):
+        unchecked(*ALL_REDUCE)
+    with stored_calibration.at(tmp_path), pytest.raises(UserError, match="is a folder: name a file"):
+        unchecked(*ALL_REDUCE)
 
 
 def test_a_users_algorithm_needs_every_part():
@@ -297,10 +257,10 @@ def test_every_algorithm_needs_the_parts_of_the_phases_that_it_is_charged_for(mo
 def test_parts_that_are_really_measured_one_after_the_other_make_a_whole_calibration(cache, monkeypatch):
     measure_quickly(monkeypatch)
     measure_here(monkeypatch)
-    monkeypatch.setattr(everything, "QUICK_ROUNDS", range(1, 2))
+    monkeypatch.setattr(everything, "QUICK_ROUNDS", 1)
     unchecked("hardware=sim_here", "algorithm=hogwild", "hardware.num_workers=2")
     kernels = OmegaConf.load(cache)
-    assert "phase_s" not in kernels.compute and {*kernels.measured.probes} == {*TIMES}
+    assert "phase_s" not in kernels.compute
     unchecked(*DIGITS, "algorithm=fsdp")
     later = OmegaConf.load(cache)
     assert "phase_s" in later.compute and later.memory == kernels.memory

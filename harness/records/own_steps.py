@@ -1,0 +1,100 @@
+"""The steps that a twin of this machine has timed, and the file through which the jobs of one command share them."""
+
+import json
+import math
+import os
+from collections.abc import Iterable, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from harness.records.stored_calibration import set_variable
+
+VARIABLE = "TWINCLOCK_OWN_STEPS"  # the jobs of a sweep or a tuning find their file here
+FILE = "own_steps.json"
+
+
+@dataclass(frozen=True)
+class Work:
+    """What a worker computes in one step, and on how many cores that happens at once.
+
+    Args:
+        problem: a hash of the model, the data and how they are read.
+        is_native: whether a native kernel takes the steps, one for each sample.
+        settings: a hash of the optimizer, the micro-batches, clipping and autocast.
+    """
+
+    problem: str
+    is_native: bool
+    cores: int
+    batch_size: int
+    settings: str
+
+
+@dataclass(frozen=True)
+class OwnStep:
+    """A step that was timed on real cores, without communication.
+
+    Args:
+        step_s: its real seconds, with the reading of its batch.
+        factor: the factor of the prices with which the simulator reproduces that time.
+        loading_s: the seconds that reading a batch takes beyond its price, before the factor. It may be negative.
+        disturbed_frac: the fraction of the time for which other programs took a core.
+    """
+
+    work: Work
+    step_s: float
+    factor: float
+    loading_s: float = 0.0
+    disturbed_frac: float = 0.0
+
+    def scale_hardware(self, hardware: Any) -> Any:
+        """Return simulated hardware on which the step takes the measured time."""
+        compute = hardware.compute
+        if self.work.is_native:
+            return replace(hardware, compute=replace(compute, nonzero_s=compute.nonzero_s * self.factor))
+        compute = replace(compute, batch_overhead_s=max(0.0, compute.batch_overhead_s + self.loading_s))
+        return replace(hardware, compute=compute, compute_factor=self.factor)
+
+
+def find_nearest_step(steps: Sequence[OwnStep], work: Work) -> OwnStep | None:
+    """Return the step that is most like some work, such as a trial's with another batch size; None if there is none."""
+
+    def measure_distance(step: OwnStep) -> tuple[float, ...]:
+        cores = abs(math.log(step.work.cores / work.cores))
+        return cores, abs(math.log(step.work.batch_size / work.batch_size)), step.work.settings != work.settings
+
+    return min((each for each in steps if each.work.is_native == work.is_native), key=measure_distance, default=None)
+
+
+def parse_steps(entries: Iterable[dict[str, Any]]) -> tuple[OwnStep, ...]:
+    """Return the steps that `dataclasses.asdict` has turned into these entries."""
+    return tuple(OwnStep(**each | {"work": Work(**each["work"])}) for each in entries)
+
+
+def share_steps(directory: Path) -> AbstractContextManager[None]:
+    """Let all runs in this block time each step once, also in child processes and after a resume."""
+    return set_variable(VARIABLE, directory.absolute() / FILE)
+
+
+def are_steps_shared() -> bool:
+    """Return whether this run is a job of a sweep or a tuning."""
+    return VARIABLE in os.environ
+
+
+def read_shared_steps() -> tuple[OwnStep, ...]:
+    """Return the steps that other jobs of this command have timed."""
+    if not are_steps_shared() or not Path(os.environ[VARIABLE]).is_file():
+        return ()
+    return parse_steps(json.loads(Path(os.environ[VARIABLE]).read_text(encoding="utf-8")))
+
+
+def add_shared_steps(steps: Sequence[OwnStep]) -> None:
+    """Pass steps on to the other jobs of this command, if it has any. The caller holds the calibration's lock."""
+    if not are_steps_shared():
+        return
+    file = Path(os.environ[VARIABLE])
+    partial = file.with_suffix(".partial")
+    partial.write_text(json.dumps([*map(asdict, (*read_shared_steps(), *steps))], indent=1) + "\n", encoding="utf-8")
+    partial.replace(file)

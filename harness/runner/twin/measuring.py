@@ -1,0 +1,100 @@
+"""Gives a run on a twin of this machine the measured times of its own step, and of its baselines' steps.
+
+The steps are timed without communication, and never in the run that is predicted. A resumed or replayed run takes them
+from its record, and a named calibration times none. The jobs of a sweep or a tuning time each step once.
+"""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+from harness.calibration.in_use import is_twin
+from harness.environment.hidden import scrubbed
+from harness.errors import TwinclockError, UserError
+from harness.records import stored_calibration
+from harness.records.own_steps import OwnStep, add_shared_steps, are_steps_shared, parse_steps, read_shared_steps
+from harness.records.record import Record
+from harness.runner.baselines.setups import FOUND, keep_one_worker, make_baseline
+from harness.runner.setup import Setup
+from harness.terminal.progress import Progress
+
+
+def add_own_steps(setup: Setup, progress: Progress) -> Setup:
+    """Return a checked setup with its measured steps, if it needs them. If they cannot be timed, it has a warning."""
+    if not _needs_steps(setup):
+        return setup
+    wanted = {each.work: each for each in _list_setups(setup)}
+    steps = [each for each in _read_replayed_steps(setup) if each.work in wanted]
+    if not any(each.work == setup.work for each in steps):
+        if stored_calibration.is_named():
+            return setup
+        try:
+            steps = [each for each in _time_new_steps([*wanted.values()], progress) if each.work in wanted]
+        except TwinclockError as error:
+            warning = f"the twin could not time its own step, so its computing has only the operators' prices: {error}"
+            return replace(setup, scaling=replace(setup.scaling, steps=(), warning=scrubbed(warning)))
+    return replace(setup, scaling=replace(setup.scaling, steps=tuple(steps)))
+
+
+def recall_own_steps(setup: Setup) -> Setup:
+    """Return a trial's setup with the steps that its tuning has timed. Trials run side by side, and so time none."""
+    if not _needs_steps(setup):
+        return setup
+    steps = tuple(each for each in read_shared_steps() if each.work.problem == setup.work.problem)
+    return replace(setup, scaling=replace(setup.scaling, steps=steps))
+
+
+def read_recorded_steps(directory: Path) -> tuple[OwnStep, ...]:
+    """Return the steps that the run in a folder has timed; none if it has timed none, or there is no run."""
+    with suppress(UserError, KeyError):
+        return parse_steps(Record(directory).manifest()["scaling"]["steps"])
+    return ()
+
+
+def _needs_steps(setup: Setup) -> bool:
+    """Return whether a run trains with values on this machine's cores, and nothing else gives the time of its step."""
+    trains = setup.algorithm.compared_with != "nothing" and not setup.problem.is_fake
+    return is_twin(setup.calibration) and trains and setup.timed_as is None and not setup.settings.measured.has_step
+
+
+def _list_setups(setup: Setup) -> list[Setup]:
+    """Return the setups whose steps a run needs. For a job, the first has the step that links it with other jobs."""
+    sequential = make_baseline(setup)
+    baselines = [sequential, keep_one_worker(setup)] if setup.settings.baseline in (*FOUND, "tuned") else []
+    if not are_steps_shared():
+        return [*baselines, setup]
+    size = 1 if sequential.work.is_native else min(setup.problem.minibatch_size, setup.problem.num_samples)
+    return [replace(sequential, algorithm=replace(sequential.algorithm, batch_size=size)), *baselines, setup]
+
+
+def _read_replayed_steps(setup: Setup) -> tuple[OwnStep, ...]:
+    return read_recorded_steps(Path(setup.settings.replay)) if setup.settings.replay else ()
+
+
+def _time_new_steps(setups: Sequence[Setup], progress: Progress) -> list[OwnStep]:
+    """Return the steps of this command, with those of `setups` added.
+
+    The machine's speed may have changed since an earlier job. So new steps are timed in turns with a known one, and
+    rescaled to the speed at which that was timed first.
+
+    Raises:
+        TwinclockError: if a step fails, or its model is too large to be held by every core.
+    """
+    from harness.calibration.storing import lock_calibration  # noqa: PLC0415 - only twins need these
+    from harness.runner.twin.timing import time_steps  # noqa: PLC0415
+
+    if any(each.algorithm.splits_model and each.problem.is_large for each in setups):
+        raise UserError("each core would hold the whole of a large model")
+    with lock_calibration(progress):
+        known = {each.work: each for each in read_shared_steps()}
+        new = [each for each in setups if each.work not in known]
+        if not new:
+            return [*known.values()]
+        again = [each for each in setups if each.work in known][:1]
+        with progress.phase("timing the run's own step on real cores", None, of="rounds", rate="") as update:
+            timed = time_steps([*again, *new], update)
+        speed = known[timed[0].work].step_s / timed[0].step_s if again else 1.0
+        steps = [replace(each, step_s=speed * each.step_s, factor=speed * each.factor) for each in timed[len(again) :]]
+        add_shared_steps(steps)
+    return [*known.values(), *steps]

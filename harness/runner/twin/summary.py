@@ -1,0 +1,30 @@
+"""Says in a run's summary which step its twin has timed, and which measurements cannot be trusted."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from harness.calibration.in_use import warn_about_calibration
+from harness.records.metrics import Summary
+from harness.runner.setup import Setup
+from harness.terminal.summary import DISTURBED
+
+
+def summarize_measurements(setup: Setup, calibration: Mapping[str, Any]) -> Summary:
+    """Return the entries `measured/*` of a twin's own step, and `measured/warning` of any simulated run."""
+    found: Summary = {}
+    if step := setup.own_step:
+        found["measured/step_s"] = step.step_s
+        found["measured/cores"] = step.work.cores
+        found["measured/compute_factor"] = step.factor
+    if step and setup.num_workers + setup.num_servers == 1:
+        found["measured/is_whole_run"] = True
+    warning = warn_about_measurements(setup, calibration)
+    return found | ({"measured/warning": warning} if warning else {})
+
+
+def warn_about_measurements(setup: Setup, calibration: Mapping[str, Any]) -> str:
+    """Return what is known to be wrong with the measurements that a simulated run rests on; "" if nothing is."""
+    warnings = [warn_about_calibration(calibration), setup.scaling.warning]
+    if max((each.disturbed_frac for each in setup.scaling.steps), default=0.0) >= DISTURBED:
+        warnings.append("other programs disturbed the timing of the twin's own step: repeat the command on idle cores")
+    return "; ".join(filter(None, warnings))
