@@ -7,7 +7,7 @@ from statistics import median
 from harness.compare.baselines import Baseline
 from harness.compare.conclusion import conclude
 from harness.compare.decisions import Winner, choices, find_faster_baseline, winner
-from harness.compare.errors import TOLERANCE
+from harness.compare.errors import BADLY_MEASURED, TOLERANCE, WHOLLY_MEASURED, predicted
 from harness.compare.labels import find_shared_settings
 from harness.compare.machines import ANOTHER, name_true_twin
 from harness.compare.partners import described
@@ -61,13 +61,15 @@ def caveats(table: Table) -> Iterator[tuple[str, str]]:
     """Yield what the marks in the ranking mean, and what to do about them."""
     for kind in KINDS if table.key else ():
         yield from (("to decide", deciding_sentence(race)) for race in undecided(table.on(kind))[:COMMANDS])
-    notes = (run.summary.get("measured/note") for line in table.lines for run in line.cell.runs)
-    yield from (("scaled by", note) for note in dict.fromkeys(notes) if note)
+    for label, key in (("scaled by", "measured/note"), ("warning", BADLY_MEASURED)):
+        notes = (run.summary.get(key) for line in table.lines for run in line.cell.runs)
+        yield from ((label, note) for note in dict.fromkeys(notes) if note)
     found = {
         "in all rows": ", ".join(find_shared_settings([row.name for row in table.rows])),
         "timed as": table.lines[0].cell.runs[0].summary.get("timed_as/note", ""),
         "not held": _describe_lost_targets(table),
         "test samples": _describe_test_subset(table),
+        "one worker": _describe_measured_twins(table),
         "common value": _common_values(table),
         "rough": rough_sentence(table),
         ANOTHER: _other_machines(table) if _true_twins(table) else "",  # otherwise the line "simulator" says it
@@ -188,17 +190,29 @@ def _accuracy(table: Table) -> str:
         errors = [row.errors["time_per_epoch"] for row in rows if "time_per_epoch" in row.errors]
         quantity = "time per epoch"
     if not errors:
-        is_simulated = any(row.simulated for row in table.rows)
-        return (
-            "not checked: no simulated run has an undisturbed real twin to compare times with" if is_simulated else ""
-        )
+        if not any(row.simulated for row in table.rows):
+            return ""
+        if any(row.simulated and not predicted(row.simulated.cell).runs for row in rows):
+            return "not checked: the twins are measurements, or rest on a bad one"
+        return "not checked: no simulated run has an undisturbed real twin to compare times with"
     verdicts = Counter("undecided" if error.missing_runs else error.verdict for error in errors)
     values = sorted((error.signed for error in errors), key=abs)
+    spreads = [error.spread for error in errors if error.spread]
+    noise = f", where real runs vary by {signed(median(spreads)).removeprefix('+')}" if spreads else ""
     if len(values) == 1:
-        return f"{quantity} predicted with an error of {signed(values[0])} ({next(iter(verdicts))})"
-    counts = ", ".join(f"{count} {verdict}" for verdict, count in sorted(verdicts.items(), reverse=True))
+        return f"{quantity} predicted with an error of {signed(values[0])}{noise} ({next(iter(verdicts))})"
+    counts = ", ".join(_count_verdict(verdict, count) for verdict, count in sorted(verdicts.items(), reverse=True))
     typical = signed(median(map(abs, values))).removeprefix("+")
-    return f"{quantity} predicted with a median error of {typical}, {signed(values[-1])} at worst ({counts})"
+    return f"{quantity} predicted with a median error of {typical}, {signed(values[-1])} at worst{noise} ({counts})"
+
+
+def _count_verdict(verdict: str, count: int) -> str:
+    return f"{count} {verdict.replace('agrees', 'agree') if count > 1 else verdict}"
+
+
+def _describe_measured_twins(table: Table) -> str:
+    is_measured = any(row.lines[-1].cell.values(WHOLLY_MEASURED) for row in _true_twins(table))
+    return "such a twin is a measurement of its own step, and counts in no error" if is_measured else ""
 
 
 def _true_twins(table: Table) -> list[Row]:

@@ -7,10 +7,13 @@ from harness.compare.baselines import against
 from harness.compare.cells import Cell, Twins
 from harness.compare.quantities import QUANTITIES, SHARES, Measure, by_seed, period, shares
 from harness.compare.runs import Run
-from harness.compare.statistics import MANY, Interval, missing_runs, ratio, spread
+from harness.compare.statistics import MANY, Interval, geometric_mean, missing_runs, ratio, spread
+from harness.records.accuracy import AGREES
 
 TOLERANCE = 0.05
 COUNTED = ("bytes", "memory")  # quantities that do not depend on timing
+WHOLLY_MEASURED = "measured/is_whole_run"  # a twin with one worker has timed all that it simulates
+BADLY_MEASURED = "measured/warning"
 SAME_LENGTH = 0.01  # asynchronous runs with one budget may differ by a few batches
 
 
@@ -20,7 +23,7 @@ class Error:
 
     Args:
         ratio: simulated / real, with its interval.
-        spread: the relative spread of the real runs; None for one run.
+        spread: the relative spread of the real runs, beyond what their seeds explain; None for one run.
         is_exact: whether the quantity is counted, not timed, so that one run is enough.
     """
 
@@ -34,19 +37,26 @@ class Error:
         return self.ratio.value - 1
 
     @property
+    def is_within_noise(self) -> bool:
+        """Whether the error is no larger than the spread of the real runs, of which that takes three to estimate."""
+        return not self.is_exact and self.ratio.size >= 3 and abs(self.signed) <= (self.spread or -1.0)
+
+    @property
     def missing_runs(self) -> int:
         """The number of further runs needed to decide whether the error is within the tolerance."""
-        return 0 if self.is_exact else missing_runs(self.ratio, 1 - TOLERANCE, 1 + TOLERANCE)
+        return 0 if self.is_exact or self.is_within_noise else missing_runs(self.ratio, 1 - TOLERANCE, 1 + TOLERANCE)
 
     @property
     def verdict(self) -> str:
-        """Return "within 5%", "off" or "too few runs"; from three runs on, with an estimate of how many are missing.
+        """Return "agrees within the noise", "within 5%", "off", or "too few runs" with how many are missing, if known.
 
-        >>> Error(Interval(1.01, 0.98, 1.04, size=5), spread=0.02).verdict
-        'within 5%'
+        >>> [Error(Interval(1.02, 1.0, 1.04, size=5), spread).verdict for spread in (0.03, 0.01)]
+        ['agrees within the noise', 'within 5%']
         >>> Error(Interval(1.01, 0.0, math.inf, size=1), spread=None).verdict
         'too few runs'
         """
+        if self.is_within_noise:
+            return AGREES
         if self.missing_runs and self.ratio.size < 3:
             return "too few runs"
         if more := self.missing_runs:
@@ -71,12 +81,19 @@ def error(real: Cell, simulated: Cell, measure: Measure) -> Error | None:
         return None
     compared = [measured[seed] for seed in seeds]
     runs = [number for each in compared for number in each]
-    return Error(ratio([modelled[seed] for seed in seeds], compared), spread(runs))
+    relative = [number / geometric_mean([modelled[seed]]).value for seed in seeds for number in measured[seed]]
+    noise = spread(runs) and min(spread(runs) or 0.0, spread(relative) or 0.0)  # seeds change both clocks alike
+    return Error(ratio([modelled[seed] for seed in seeds], compared), noise)
 
 
 def undisturbed(cell: Cell, baselines_too: bool = False) -> Cell:
     """Return the undisturbed runs of a cell, by which the simulator can be judged. There may be none."""
     return Cell([run for run in cell.runs if not (run.is_disturbed or (baselines_too and run.has_disturbed_baseline))])
+
+
+def predicted(cell: Cell) -> Cell:
+    """Return the runs of a simulated cell whose times are predictions from sound measurements. There may be none."""
+    return Cell([run for run in cell.runs if not run.summary.keys() & {WHOLLY_MEASURED, BADLY_MEASURED}])
 
 
 def _error_of(real: Cell, simulated: Cell, name: str) -> Error | None:
@@ -87,6 +104,7 @@ def _error_of(real: Cell, simulated: Cell, name: str) -> Error | None:
         real = _as_long_as(simulated, real)
     if name not in COUNTED:
         real = undisturbed(real, baselines_too=name == "throughput_speedup")
+        simulated = predicted(simulated)
     first = next((found for measure in QUANTITIES[name] if (found := error(real, simulated, measure))), None)
     if first and name in COUNTED and (first.ratio.size == 1 or first.ratio.low == first.ratio.high):
         return replace(first, is_exact=True)

@@ -15,7 +15,7 @@ from statistics import fmean
 from harness.compare.baselines import Baseline, shared
 from harness.compare.cells import Cell, Twins, cells, twins
 from harness.compare.coverage import Nearest, nearest
-from harness.compare.errors import Error, causes, error, errors, undisturbed
+from harness.compare.errors import Error, causes, error, errors, predicted, undisturbed
 from harness.compare.quantities import QUANTITIES, period, quantity, shares, step_samples, value
 from harness.compare.runs import Run
 from harness.compare.statistics import Interval, Reach
@@ -337,7 +337,7 @@ def _row(pair: Twins, name: str, key: str, unit: str = "") -> Row:
         Line(cell, key, work=_work(cell, unit)) if cell else None for cell in (pair.real, pair.simulated)
     )
     measure = partial(value, key=key)
-    both = error(undisturbed(pair.real), pair.simulated, measure) if pair.real and pair.simulated else None
+    both = error(undisturbed(pair.real), predicted(pair.simulated), measure) if pair.real and pair.simulated else None
     return Row(name, pair, real, simulated, None if key == RUN else both)  # a real script's time includes its imports
 
 

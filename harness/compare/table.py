@@ -43,7 +43,7 @@ SPARE = {  # columns to leave out on a narrow terminal, before names are wrapped
 }
 BATCH = "global\nbatch"
 # the colours of verdicts in the terminal; the HTML page uses colours for algorithms
-COLOURS = {"within": "green", "off": "red"}
+COLOURS = {"agrees": "green", "within": "green", "off": "red"}
 
 
 def show(runs: Sequence[Run], skipped: Sequence[Skipped], console: Console, metrics: Sequence[str] = ()) -> None:

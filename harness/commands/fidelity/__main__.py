@@ -48,7 +48,11 @@ def _run(suite: Suite, begin_s: float) -> None:
     again = f"the first tables again: {typed('compare')} {twins[0]} {twins[1]}"
     console.say("\n".join(["", *errors.table(results), "", *errors.summary(results), again]))
     accuracy.keep(
-        [accuracy.Case(it.case.algorithm, it.case.problem, it.num_workers, it.error("stored")) for it in results]
+        [
+            accuracy.Case(each.case.algorithm, each.case.problem, each.num_workers, each.error("stored"), each.spread)
+            for each in results
+            if each.is_prediction
+        ]
     )
 
 

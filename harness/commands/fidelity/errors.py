@@ -9,14 +9,17 @@ from typing import TYPE_CHECKING
 from scipy.stats import spearmanr
 
 from harness.calibration.constant import middle_half
-from harness.records.accuracy import signed
+from harness.records.accuracy import AGREES, signed
 from harness.records.metrics import Summary
 
 if TYPE_CHECKING:
     from harness.commands.fidelity.suites import Case
 
 EPOCH = "perf/time_per_epoch_s"
-CALIBRATIONS = {"stored": "the stored calibration", "meanwhile": "the calibration that was measured meanwhile"}
+CALIBRATIONS = {
+    "stored": "the stored calibration",
+    "meanwhile": "the operators' prices alone, from a calibration that was measured meanwhile",
+}
 
 
 @dataclass(frozen=True)
@@ -43,6 +46,11 @@ class Result:
         """The interquartile range of the real times, divided by their median."""
         return middle_half([each[EPOCH] for each in self.real]) / self.real_s
 
+    @property
+    def is_prediction(self) -> bool:
+        """Whether the twin predicts something. With one worker it has timed all that it simulates."""
+        return "measured/is_whole_run" not in self.simulated["stored"]
+
     def error(self, calibration: str) -> float:
         """Return predicted / real time per epoch - 1."""
         return self.simulated[calibration][EPOCH] / self.real_s - 1
@@ -55,7 +63,7 @@ def table(results: Sequence[Result]) -> Iterator[str]:
     ]
     for each in results:
         name = each.case.algorithm + (" (c)" if each.case.is_calibrated else "")
-        errors = [f"{round(100 * each.error(calibration)):+}%" for calibration in CALIBRATIONS]
+        errors = [_judge_error(each, calibration) for calibration in CALIBRATIONS]
         rows.append(
             [name, each.case.detail, str(each.num_workers), f"{1e3 * each.real_s:.1f}", f"{each.spread:.0%}", *errors]
         )
@@ -64,10 +72,18 @@ def table(results: Sequence[Result]) -> Iterator[str]:
         yield f"| {' | '.join(map(str.ljust, row, widths))} |"
 
 
+def _judge_error(result: Result, calibration: str) -> str:
+    if not result.is_prediction:
+        return "a measurement" if calibration == "stored" else ""
+    error = result.error(calibration)
+    return f"{round(100 * error):+}%" + (f" {AGREES}" if abs(error) <= result.spread else "")
+
+
 def summary(results: Sequence[Result]) -> Iterator[str]:
     """Yield the errors of all cases, of the cases that resemble the calibration's loops, and of the other cases."""
     spread = median(each.spread for each in results)
     yield f"real times are medians of {len(results[0].real)} runs, half of which usually lie within {spread:.0%}"
+    results = [each for each in results if each.is_prediction]
     groups = {
         "in all": results,
         "left out of the calibration": [each for each in results if not each.case.is_calibrated],

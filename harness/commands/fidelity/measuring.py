@@ -1,9 +1,8 @@
 """Runs the cases of a suite for real and on the simulated twin of this machine.
 
 Cases take turns, so that a temporary disturbance of the machine affects all cases equally. Each case is predicted
-twice: with the stored calibration, like any run of `hardware=sim_here`, and with a calibration whose rounds alternate
-with the real runs. The second error is the simulator's own. The first error also includes any change of the machine's
-speed since the stored calibration.
+twice. The first twin is like any run of `hardware=sim_here`: it times its own step, and has the stored calibration. The
+second has the operators' prices alone, like a named calibration, from rounds that alternate with the real runs.
 """
 
 import io
@@ -27,6 +26,7 @@ from harness.runner.build import build_setup
 from harness.runner.check import check_setup
 from harness.runner.identity import describe_run
 from harness.runner.run import execute_and_record
+from harness.runner.twin.measuring import add_own_steps
 from harness.settings.composing import composed
 from harness.terminal.progress import Progress
 
@@ -48,7 +48,8 @@ class Runs:
     def __init__(self, case: Case, hardware: str, folder: Path, number: int, transport: str = "auto") -> None:
         own = f"hardware={hardware}", "tracking=files", f"runs_dir={folder}"
         config = composed([f"hardware.transport={transport}", *case.overrides(), *own], as_hydra=True)
-        self.setup, self._notices = check_setup(build_setup(config))
+        setup, self._notices = check_setup(build_setup(config))
+        self.setup = add_own_steps(setup, Progress(Console(file=io.StringIO())))
         settings = OmegaConf.masked_copy(config, [str(key) for key in config if key != "hydra"])
         self._config = cast(dict[str, Any], OmegaConf.to_container(settings, resolve=True))
         self._folder = folder / f"{number}-{case.algorithm}"

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import plotly.graph_objects as go
 
-from harness.compare.errors import TOLERANCE
+from harness.compare.errors import TOLERANCE, predicted
 from harness.compare.machines import ANOTHER
 from harness.compare.plots.lines import Line, agreement, lines
 from harness.compare.plots.looks import Look, series, twins, workers_axis
@@ -17,7 +17,7 @@ QUANTITY = "time_per_epoch"  # runs of scripts use their time per step instead
 
 def predicted_and_measured(table: Table) -> go.Figure | None:
     """Plot the simulated time per epoch against the real one. They are equal on the diagonal."""
-    known = [look for look in twins(table) if _epoch_s(look)]
+    known = [look for look in twins(table) if _epoch_s(look) and predicted(look.row.lines[-1].cell).runs]
     if not known:
         return None
     times = {id(look): _epoch_s(look) for look in known}
@@ -80,6 +80,7 @@ def _selection(table: Table, known: Sequence[Look]) -> Selection:
     chosen = Selection(table).keep(lambda look: len(look.row.lines) == 2, "there is no twin")
     chosen.keep(lambda look: id(look.cell) in shown or not look.row.is_another_machine, f"the model is of {ANOTHER}")
     chosen.keep(lambda look: id(look.cell) in shown or not look.row.lines[0].cell.is_disturbed, "runs were disturbed")
+    chosen.keep(lambda look: bool(predicted(look.row.lines[-1].cell).runs), "the twin is no sound prediction")
     return chosen.keep(lambda look: id(look.cell) in shown, "no times were recorded")
 
 

@@ -39,7 +39,14 @@ def test_errors_use_medians_and_calibrated_algorithms_are_listed_separately():
 
 def test_the_spread_of_real_runs_stands_beside_each_error():
     row = [*fidelity.table(RESULTS)][3]
-    assert row.replace("|", "").split() == ["gossip", "digits_mlp", "2", "2000.0", "10%", "-60%", "+0%"]
+    assert " ".join(row.replace("|", "").split()) == "gossip digits_mlp 2 2000.0 10% -60% +0% agrees within the noise"
+
+
+def test_a_twin_with_one_worker_counts_in_no_error():
+    alone = result("sgd", 1, 5.0)
+    alone.simulated["stored"]["measured/is_whole_run"] = True
+    assert [*fidelity.summary([*RESULTS, alone])] == [*fidelity.summary(RESULTS)]
+    assert "a measurement" in [*fidelity.table([alone])][2]
 
 
 def test_the_full_suite_has_every_algorithm_that_trains():

@@ -30,6 +30,16 @@ def test_the_verdict_depends_on_the_whole_interval_of_the_error(tmp_path, simula
     assert errors(pair(tmp_path))["time_per_epoch"].verdict.startswith(verdict)
 
 
+@pytest.mark.parametrize(
+    ("real", "simulated", "verdict"),
+    [((1.0, 1.2, 0.8), (1.1, 1.1, 1.1), "agrees within the noise"), ((1.0, 2.0, 4.0), (1.2, 2.41, 4.8), "off")],
+    ids=["noise", "differences between seeds are no noise"],
+)
+def test_an_error_within_the_spread_of_the_real_runs_agrees(tmp_path, real, simulated, verdict):
+    write_twins(tmp_path, real, simulated)
+    assert errors(pair(tmp_path))["time_per_epoch"].verdict == verdict
+
+
 def test_one_run_on_each_clock_is_too_few_for_a_verdict(tmp_path):
     write_twins(tmp_path, (1.0,), (1.0,))
     assert errors(pair(tmp_path))["time_per_epoch"].verdict.startswith("too few runs")
