@@ -47,8 +47,8 @@ class Rounds:
         num_workers: the number of cores to use, for example under a CPU quota; None for all.
         deadlines: runs the measurements and the fits.
         chosen: the parts to measure. The constants of the others must be given to `constants`.
-        is_quick: whether single operators and the constants of `parts.CORES` are measured only in the first round, since
-            a twin times its own step, and whether the fits that take longest use fewer simulations.
+        is_quick: whether single operators and the constants of `parts.CORES` are measured only in the first round,
+            since a twin times its own step, and whether the fits that take longest use fewer simulations.
         transport: the transport under the steps of torch's libraries, whose messages must be chosen or known.
 
     Attributes:
