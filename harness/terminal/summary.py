@@ -9,6 +9,7 @@ from rich.text import Text
 
 from harness.target import ROUGH, Target, is_rough
 from harness.terminal.goodput import goodput
+from harness.terminal.guesses import describe_missing_tests, describe_unpriced_operators
 from harness.terminal.numbers import seconds, written
 from harness.terminal.predicted import known_error, period, pipeline, predicted, server, timed_as
 from harness.terminal.primitives import primitives
@@ -33,6 +34,8 @@ def show(
         ("scaled by", summary.get("measured/note", "")),
         ("measured", _own_step(summary)),
         ("warning", summary.get("measured/warning", "")),
+        ("warning", describe_missing_tests(summary)),
+        ("unpriced", describe_unpriced_operators(summary)),
         ("target", _target(summary)),
         ("metrics", _metrics(summary)),
         ("replicas", _replicas(summary)),
