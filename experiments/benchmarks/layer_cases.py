@@ -49,6 +49,7 @@ def _list_convolutions() -> dict[str, Case]:
     images = _draw(16, 32, 32, 32)
     return {
         "Conv1d": (nn.Conv1d(32, 64, 5, padding=2), (_draw(64, 32, 128),)),
+        "Conv1d, short": (nn.Conv1d(32, 32, 5, padding=2), (_draw(128, 32, 20),)),
         "Conv1d, depthwise": (nn.Conv1d(128, 128, 7, padding=3, groups=128), (_draw(16, 128, 128),)),
         "Conv2d": (nn.Conv2d(32, 32, 3, padding=1), (images,)),
         "Conv2d, first": (nn.Conv2d(3, 32, 3, padding=1), (torch.randn(32, 3, 32, 32),)),

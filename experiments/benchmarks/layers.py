@@ -4,18 +4,20 @@
 
 The device gets the flop rate and the memory bandwidth that one core of this machine reaches now, so the errors are
 those of the counts. `--compute here` needs a stored calibration, and keeps its other constants. Each figure is the real
-time divided by the price. The real time is the least CPU time of several passes, since other activity of the machine
-can only slow them down. It takes half a minute.
+time divided by the price. The real time is the least CPU time of several rounds over all layers, since other
+activity of the machine can only slow them down. It takes half a minute.
 """
 
 import argparse
 import json
+import math
 import statistics
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
+from itertools import product
 
 import torch
 from torch import nn
@@ -27,28 +29,34 @@ from hardware.simulated.costs.metering import Meter
 from harness.settings.build import build
 from harness.settings.composing import composed
 
-REPEATS = 7
+ROUNDS = 4
+REPEATS = 2  # of a call in a round
 MOST_FACTOR = 2.0  # a layer that is off by more than this factor is listed
 MATRIX = 1024  # the side of the matrices that measure the flop rate
 STREAMED = 2**25  # the elements of the tensor that measures the bandwidth
 
 
-def time_call(call: Callable[[], object]) -> float:
-    """Return the least CPU seconds of a call."""
-    times_s = []
-    for _ in range(REPEATS):
+def time_calls(calls: Mapping[str, Callable[[], object]]) -> dict[str, float]:
+    """Return the least CPU seconds of each call. The calls take turns, since the machine's speed changes."""
+    least_s = dict.fromkeys(calls, math.inf)
+    for _, (name, call), _ in product(range(ROUNDS), calls.items(), range(REPEATS)):
         begin_s = time.thread_time()
         call()
-        times_s.append(time.thread_time() - begin_s)
-    return min(times_s)
+        least_s[name] = min(least_s[name], time.thread_time() - begin_s)
+    return least_s
 
 
-def build_device(name: str) -> Roofline:
-    """Return a device of conf/hardware/compute with the rates of this machine."""
+def list_probes() -> dict[str, Callable[[], object]]:
+    """Return the calls that measure the flop rate and the bandwidth."""
     matrix = torch.randn(MATRIX, MATRIX)
     vector = torch.zeros(STREAMED)
-    flops_per_s = 2 * MATRIX**3 / time_call(lambda: matrix @ matrix)
-    bytes_per_s = 2 * vector.nbytes / time_call(partial(torch.neg, vector, out=torch.empty_like(vector)))
+    return {"flops": lambda: matrix @ matrix, "bytes": partial(torch.neg, vector, out=torch.empty_like(vector))}
+
+
+def build_device(name: str, times_s: Mapping[str, float]) -> Roofline:
+    """Return a device of conf/hardware/compute with the rates that the probes have reached."""
+    flops_per_s = 2 * MATRIX**3 / times_s["flops"]
+    bytes_per_s = 2 * 4 * STREAMED / times_s["bytes"]
     device = build(composed(["hardware=sim_cpu", f"hardware/compute={name}"]).hardware.compute, "hardware.compute")
     return replace(device, flops_per_s={"float32": flops_per_s}, memory_bytes_per_s=bytes_per_s, warm_up_s=0.0)
 
@@ -85,15 +93,16 @@ def main() -> None:
     torch.set_num_threads(1)
     torch.manual_seed(0)
     keep_freed_memory()  # as real workers do
-    device = build_device(given.compute)
+    cases = {name: case for name, case in list_cases().items() if any(part in name for part in given.names or [""])}
+    layers = {name: build_passes(case) for name, case in cases.items()}
+    times_s = time_calls(list_probes() | layers)
+    device = build_device(given.compute, times_s)
     ratios = {}
     unpriced = Counter[str]()
-    for name, case in list_cases().items():
-        if any(part in name for part in given.names or [""]):
-            passes = build_passes(case)
-            price_s, without_price = price_call(device, passes)
-            ratios[name] = round(time_call(passes) / price_s, 2)
-            unpriced += without_price
+    for name, passes in layers.items():
+        price_s, without_price = price_call(device, passes)
+        ratios[name] = round(times_s[name] / price_s, 2)
+        unpriced += without_price
     factors = {name: max(ratio, 1 / ratio) for name, ratio in ratios.items()}
     found = {
         "compute": given.compute,

@@ -188,7 +188,8 @@ class Answer:
         return [
             f"The choice depends on the network: {self._name_layout(modelled)} is best as it is modelled, and "
             f"{self._name_layout(safest)} if large groups are up to {SLOWER_NETWORK} times slower, as some are. "
-            "To decide, add measured.collectives=FILE with the output of nccl-tests."
+            "To decide, add measured.collectives=FOLDER with the output of nccl-tests: all_reduce_perf, "
+            "all_gather_perf and reduce_scatter_perf."
         ]
 
     def _name_layout(self, index: int) -> str:

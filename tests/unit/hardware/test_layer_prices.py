@@ -40,7 +40,7 @@ def test_an_lstm_costs_its_matmuls(streams, layers, directions):
 def test_groups_divide_the_flops_of_all_passes_of_a_convolution():
     whole, grouped = (price(nn.Conv2d(128, 128, 3, groups=each, bias=False), (2, 128, 8, 8)) for each in (1, 2))
     assert whole > 3 * 2 * 128 * 128 * 9 * 72 - 1
-    assert grouped == pytest.approx(whole / 2, rel=0.05)  # the activations are copied in either case
+    assert grouped == pytest.approx(whole / 2, rel=0.1)  # the activations are copied in either case
 
 
 def test_scalar_kernels_cost_their_steps_on_a_cpu_only():

@@ -252,9 +252,9 @@ def attend(tensors, causal=False):
 @pytest.mark.parametrize(("causal", "efficiency"), [(False, 1.0), (True, 1.0), (False, 0.5)])
 def test_fused_attention_costs_its_flops(causal, efficiency):
     compute = Roofline("none", False, {"float32": 1.0}, 1e30, 0.0, None, attention_efficiency=efficiency)
-    flops = 2 * (2 * 2 * 256 * 256 * 16)  # two products of (256 x 16) and (16 x 256), 2 heads
-    tensors = torch.ones(3, 1, 2, 256, 16, requires_grad=True)
-    expected_s = flops * (0.5 if causal else 1.0) / efficiency
+    flops = 2 * (2 * 2 * 1024 * 1024 * 16)  # two products of (1024 x 16) and (16 x 1024), 2 heads
+    tensors = torch.ones(3, 1, 2, 1024, 16, requires_grad=True)
+    expected_s = flops * (0.75 if causal else 1.0) / efficiency  # a CPU skips one of four blocks
     assert seconds(lambda: attend(tensors.detach(), causal), compute) == expected_s
     both_s = seconds(lambda: attend(tensors, causal).sum().backward(), compute)
     assert both_s == pytest.approx(3.5 * expected_s, rel=0.05)  # five products backward, and the sum's elements
@@ -352,9 +352,9 @@ def test_a_precision_that_the_device_lacks_is_refused():
 @pytest.mark.parametrize(("allowed", "rate"), [(True, 8 * PEAK), (False, PEAK)])
 def test_convolutions_have_their_own_tf32_switch(monkeypatch, allowed, rate):
     monkeypatch.setattr(torch.backends.cudnn, "allow_tf32", allowed)
-    compute = Roofline("none", False, {"float32": PEAK, "tf32": 8 * PEAK}, 1e30, 0.0, None)
+    compute = Roofline("none", True, {"float32": PEAK, "tf32": 8 * PEAK}, 1e30, 0.0, None)
     images, kernel = torch.ones(1, 1, 8, 8), torch.ones(1, 1, 1, 1)
-    assert seconds(lambda: torch.conv2d(images, kernel), compute) == pytest.approx(2 * 64 / rate)
+    assert run_s(lambda: torch.conv2d(images, kernel), compute) == pytest.approx(2 * 64 / rate)
 
 
 def test_flops_are_those_that_torch_counts():
@@ -380,7 +380,7 @@ class Counted(Roofline):
 
     def operator_s(self, operator, inputs, options, output):
         counts = operator.overloadpacket in flop_registry
-        return super().operator_s(operator, inputs, options, output) if counts else 0.0
+        return self.time_flops_and_bytes(operator, inputs, options, output) if counts else 0.0
 
 
 def test_copies_need_no_peak_for_their_dtype():

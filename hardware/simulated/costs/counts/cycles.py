@@ -26,7 +26,9 @@ _WINDOW = 32  # the cycles to find the bounds of a pooling window
 _TAP = 4  # the cycles to add one element of a window, or one neighbour of an interpolation
 _BRANCH = 12  # the cycles of a comparison whose outcome the processor often mispredicts
 
-Arguments = Mapping[str, Any]  # by their names in torch's schema; "result" is the first output, and "operator" itself
+# The arguments of a call by their names in torch's schema, followed by its first "result", its "operator", and the
+# "flops_per_cycle" of the device's fastest dtype.
+Arguments = Mapping[str, Any]
 Count = Callable[[Arguments], float]
 
 
@@ -39,6 +41,7 @@ def time_cycles(flops_per_s: Mapping[str, float], operator: Any, inputs: tuple, 
     arguments["result"] = output[0] if isinstance(output, list | tuple) else output
     arguments["operator"] = operator
     float32_per_s = flops_per_s.get("float32") or 2 * min(flops_per_s.values())
+    arguments["flops_per_cycle"] = FLOPS_PER_CYCLE * max(flops_per_s.values()) / float32_per_s
     return count(arguments) * FLOPS_PER_CYCLE / float32_per_s
 
 
@@ -112,7 +115,7 @@ def _count_interpolation(taps: int, call: Arguments) -> float:
 
 
 def _count_convolution(call: Arguments) -> float:
-    """Count the passes of oneDNN, which copies all operands into a layout of its own and back.
+    """Count the passes of oneDNN, which copies all operands into a layout of its own before it computes, or after.
 
     With one channel in a group, it has vector kernels for the weight gradient of small filters only.
     """
@@ -121,7 +124,7 @@ def _count_convolution(call: Arguments) -> float:
     cycles = 0.0
     for each in list_passes(operator.overloadpacket.__name__, inputs, call["result"]):
         if not each.is_channels_last:
-            cycles += 3 * each.moved_bytes / each.itemsize
+            cycles += each.flops / call["flops_per_cycle"] + 2 * each.moved_bytes / each.itemsize
         if each.groups > 1 and each.in_channels == 1 and each.result == "weight gradient" and max(each.window) > 3:
             cycles += _TAP * each.flops / 2
     return cycles
@@ -133,7 +136,7 @@ def _count_causal_attention(call: Arguments) -> float:
         return 0.0
     attention = attention_of(call["operator"], (), call)
     computed = attention._replace(visible=min(attention.keys, (attention.keys + _KEY_BLOCK) / 2))
-    return computed.flops * call["query"].itemsize / 4 / FLOPS_PER_CYCLE
+    return computed.flops / call["flops_per_cycle"]
 
 
 def _count_bags(call: Arguments) -> float:
