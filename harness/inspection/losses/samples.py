@@ -1,6 +1,7 @@
 """Reads many samples before a run, to find those with missing labels and to choose a batch for the dry runs."""
 
 from collections.abc import Callable, Iterator
+from typing import Any
 
 import torch
 from torch import Tensor
@@ -82,7 +83,7 @@ class InspectedSamples:
         return torch.cat([torch.stack([each.double() for each in parts]).sum(0) for parts in sums])
 
 
-def _count_bytes(row: Tensor) -> int:
+def _count_bytes(row: Any) -> int:
     """Return the size of a row. A sparse tensor counts as a dense one, and an object as the tensors in it."""
     return row.numel() * row.element_size() if isinstance(row, Tensor) else row.nbytes
 

@@ -10,6 +10,8 @@ from typing import Any
 import numpy as np
 import torch
 
+from harness.problems.batch_objects import find_tensors
+
 _KEPT = 16  # the number of values that a fingerprint keeps of each array
 _ROUNDING = 1e-4  # relative difference of float32 values that another processor or number of threads may cause
 
@@ -74,3 +76,5 @@ def _arrays(value: Any) -> Iterator[np.ndarray]:
     elif isinstance(value, Number | str | bytes) or hasattr(value, "__array_interface__"):  # as PIL images have
         array = np.asarray(value)
         yield array if array.dtype.kind != "O" else np.zeros(array.shape, bool)
+    else:  # an object, such as a graph
+        yield from _arrays(find_tensors(value))

@@ -13,6 +13,7 @@ from unusual_batches import CASES, SAMPLES, Critic, join_moving, pairs, sequence
 from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.problems.batch import move_to_device
+from harness.problems.streams.samples import Fingerprint
 from harness.problems.without_values import without_values
 from harness.runner.evaluation.snapshots import Evaluator
 from harness.runner.program.making import make_program
@@ -83,6 +84,11 @@ def test_an_object_moves_by_its_own_method_or_else_tensor_by_tensor():
 def test_a_missing_attribute_is_refused_before_the_run(changes, message):
     with pytest.raises(UserError, match=message):
         checked(replace(CASES["dataclass"].make_problem(), **changes), "algorithm=ddp")
+
+
+def test_the_samples_of_a_stream_are_told_apart_by_the_tensors_in_their_objects():
+    first, again, other = (Fingerprint.of(join_moving([sequences()[number]])[0]) for number in (0, 0, 15))
+    assert first.matches(again) and not first.matches(other)
 
 
 def test_predictions_and_data_servers_refuse_objects():
