@@ -12,6 +12,7 @@ from typing import Any
 from torch.utils.data import get_worker_info
 
 from harness.environment.patching import patch
+from harness.problems.streams.cuts import fix_cuts, is_cut
 
 _PREPARE = "_prepare_ex_iterable_for_iteration"
 
@@ -57,12 +58,6 @@ def has_cut(dataset: Any) -> bool:
     return any(map(is_cut, _list_stages(dataset)))
 
 
-def is_cut(stage: Any) -> bool:
-    """Return whether a stage is a filter by index, or a `take` or `skip` that the user has not made for one rank."""
-    is_filter = hasattr(stage, "mask_column_name") and getattr(stage, "with_indices", False)
-    return is_filter or getattr(stage, "split_when_sharding", False)
-
-
 def has_slice(dataset: Any) -> bool:
     """Return whether a wrapped WebDataset selects samples by their position."""
     stages = dataset.stages if isinstance(dataset, SeededWebDataset) else []
@@ -100,8 +95,6 @@ def correct_datasets(fixes_cuts: Callable[[], bool] = lambda: True) -> AbstractC
     def prepare_iteration(rows: Any, *arguments: Any, **options: Any) -> Any:
         with ExitStack() as changes:
             if fixes_cuts() and has_cut(rows):
-                from harness.problems.streams.cuts import fix_cuts  # noqa: PLC0415 - imports `datasets`
-
                 changes.enter_context(patch(rows, "_ex_iterable", fix_cuts(rows._ex_iterable)))
                 if getattr(rows._distributed, "strategy", None) == "shards":
                     changes.enter_context(patch(rows._distributed, "strategy", "auto"))
