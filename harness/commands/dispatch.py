@@ -24,6 +24,7 @@ COMMANDS = {  # each command's module and description, by the command's name
     "dashboard": ("harness.commands.dashboard", "make a workspace on W&B for some runs, and upload them with it"),
     "lecture": ("experiments.lectures", "run a sweep that shows one thing, such as Amdahl's law"),
 }
+COMPLETION_FLAGS = ("-sc", "--shell-completion")
 
 
 def main() -> int:
@@ -32,6 +33,9 @@ def main() -> int:
     if word in COMMANDS:
         del sys.argv[1]
         _run(COMMANDS[word][0])
+        return 0
+    if word in COMPLETION_FLAGS:  # the script that Hydra installs in a shell calls `twinclock` without a command
+        _run("run")
         return 0
     if word in ("-h", "--help"):
         print(_page())

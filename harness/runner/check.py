@@ -53,6 +53,7 @@ def check_timed_as(setup: Setup) -> Findings:
 
 CHECKS: tuple[Check, ...] = (
     # These need only the options, so they refuse a run at once.
+    settings.check_users_files,
     settings.list_replaced_defaults,
     settings.check_torch,
     sizes.check_ranks,

@@ -13,7 +13,16 @@ from hydra import compose, initialize_config_dir
 from omegaconf import DictConfig
 
 from harness.errors import require
-from harness.settings import arguments, hydra_cache, hydra_parser, nesting, omegaconf_speed, precedence, resolvers
+from harness.settings import (
+    arguments,
+    hydra_cache,
+    hydra_parser,
+    nesting,
+    omegaconf_speed,
+    precedence,
+    registrations,
+    resolvers,
+)
 from harness.settings.folders import CONF
 from harness.settings.invocation import make_current
 
@@ -87,3 +96,4 @@ arguments.leave_presets_to_jobs()
 hydra_cache.cache_compositions()
 omegaconf_speed.speed_up()
 nesting.limit_nesting()
+registrations.import_registrations_on_demand()

@@ -24,6 +24,8 @@ from typing_extensions import override
 
 from harness.environment.patching import patch
 from harness.environment.sizes import FILES
+from harness.settings.package_header import find_package
+from harness.settings.precedence import is_ours
 
 MOST_KEPT = 256  # the most entries in each cache; a merged configuration takes about 0.3 MB
 # This matches resolvers such as ${oc.env:NAME}, whose values are in no file.
@@ -82,10 +84,21 @@ class _Repository(CachingConfigRepository):
             lookup = self._note(config_path)
             contents, result = _files.get(lookup, (None, None))
             if contents != self.contents[lookup]:
-                result = self.delegate.load_config(config_path)
+                result = self._read_file(config_path)
                 _keep(_files, lookup, (self.contents[lookup], result))
             self.loaded[config_path] = result and replace(result, config=copy.deepcopy(result.config))
         return self.loaded[config_path]
+
+    def _read_file(self, config_path: str) -> ConfigResult | None:
+        """Load a file. In a configuration of ours, it gets the package that Hydra may have missed in its text."""
+        result = self.delegate.load_config(config_path)
+        if result is None or result.header["package"] is not None or not any(map(is_ours, self.get_sources())):
+            return result
+        scheme, _, path = result.path.partition("://")
+        content = _content(scheme, path, ConfigSource._normalize_file_name(config_path))
+        if isinstance(content, bytes):
+            result.header["package"] = find_package(content.decode("utf-8"))
+        return result
 
     def _note(self, config_path: str) -> Lookup:
         lookup = self.search_path, config_path

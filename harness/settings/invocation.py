@@ -48,6 +48,11 @@ class Invocation:
         return Path(self.hydra.runtime.output_dir)
 
     @property
+    def has_directory(self) -> bool:
+        """Whether the run has a folder. A configuration that was only composed has none."""
+        return not OmegaConf.is_missing(self.hydra.runtime, "output_dir")
+
+    @property
     def has_own_directory(self) -> bool:
         """Whether Hydra has created the folder for this run alone, not for a sweep or an earlier attempt."""
         return not self.is_job and self.hydra.output_subdir is not None

@@ -14,6 +14,7 @@ from harness.environment.hidden import scrubbed
 from harness.errors import TwinclockError
 from harness.settings.build import group_with, nearest, unknown_key
 from harness.settings.folders import GROUPS, folders, found
+from harness.settings.registrations import explain_unknown_resolver
 from harness.settings.unreadable import UNREADABLE, explain, misnamed, odd_blank
 from harness.terminal.commands import typed
 
@@ -37,6 +38,8 @@ def sentence(error: BaseException, overrides: Sequence[str] = ()) -> str:
     Args:
         overrides: the overrides of a sweep's job; by default, the command line's.
     """
+    if told := explain_unknown_resolver(str(error)):
+        return told
     if isinstance(error, TwinclockError):
         return str(error)
     if isinstance(error, UNREADABLE):

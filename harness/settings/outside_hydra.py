@@ -56,7 +56,7 @@ def composed_as_typed(arguments: Sequence[str]) -> DictConfig | None:
 
 
 def composed_command(arguments: Sequence[str]) -> DictConfig:
-    """Return the configuration of a single run's command line, without importing the code that it names."""
+    """Return the configuration of a single run's command line, without building what it names."""
     given = get_args_parser().parse_known_args(sorted(arguments, key=is_override))[0]
     path = create_config_search_path(str(CONF.parent / (given.config_path or CONF)))
     if given.config_dir is not None:

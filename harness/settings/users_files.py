@@ -1,15 +1,18 @@
 """Finds the settings that a user's files name, among all files that Hydra has merged for a run."""
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from hydra._internal import config_loader_impl
 from hydra._internal.config_loader_impl import ConfigLoaderImpl
 from hydra._internal.config_search_path_impl import ConfigSearchPathImpl
+from hydra.plugins.config_source import ConfigResult
 from hydra.types import RunMode
 from omegaconf import OmegaConf
 
-from harness.settings.folders import CONF
+from harness.settings.folders import CONF, shown
 from harness.settings.invocation import Invocation
 from harness.settings.precedence import is_ours
 
@@ -17,36 +20,81 @@ PRESETS = ("experiment", "sweep")  # the values of these groups are chosen too, 
 _OF_HYDRA = ("hydra", "schema")  # the providers of Hydra's own files and of its config store
 
 
+@dataclass(frozen=True)
+class MergedFile:
+    """A YAML file or a structured config that Hydra has merged into a run's configuration.
+
+    Args:
+        name: its group and option, such as "algorithm/ddp".
+        place: its path, for messages.
+        package: the dotted key under which its settings are merged; "" for the top.
+        values: its values, by their dotted keys in the configuration.
+        top_names: the keys at the top of the configuration under which it has values.
+        groups: the dotted key of each group whose option it chooses.
+        is_ours: whether it is in conf/.
+    """
+
+    name: str
+    place: str
+    package: str
+    values: dict[str, Any]
+    top_names: list[str]
+    groups: list[str]
+    is_ours: bool
+
+    @property
+    def is_preset(self) -> bool:
+        """Whether the file is an option of `experiment` or `sweep`."""
+        return self.name.partition("/")[0] in PRESETS
+
+
 def find_written_settings(invocation: Invocation) -> set[str]:
     """Return the dotted keys of the values in presets and in files outside conf/, including inherited files."""
+    files = [each for each in list_merged_files(invocation) if each.is_preset or not each.is_ours]
+    return {key for file in files for key in (*file.values, *file.groups)}
+
+
+def list_merged_files(invocation: Invocation) -> list[MergedFile]:
+    """Return a run's files in the order in which they are merged; [] if it has no preset and no folder of its own."""
     has_own_folder = not all(is_ours(each) or each.provider in _OF_HYDRA for each in invocation.sources)
     if not has_own_folder and not any(map(invocation.choices.get, PRESETS)):
-        return set()
+        return []
     search_path = ConfigSearchPathImpl()
     for source in invocation.sources:
         search_path.append(source.provider, f"{source.schema}://{source.path}")
     loader = ConfigLoaderImpl(search_path)
     merged = loader.compute_defaults_list(invocation.hydra.job.config_name, invocation.overrides, RunMode.RUN)
-    found: set[str] = set()
+    repository = config_loader_impl.CachingConfigRepository(loader.repository)  # `hydra_cache` replaces this class
+    found = []
     for default in merged.defaults:
         name = str(default.config_path)
-        file = None if name.startswith("hydra/") else loader.repository.load_config(name)
-        if file is None:
-            continue
-        is_in_conf = Path(file.path.partition("://")[2]).resolve() == CONF.resolve()
-        if not is_in_conf or name.partition("/")[0] in PRESETS:
-            found.update(_list_keys(OmegaConf.to_container(file.config), default.package or ""))
-            found.update(_list_groups(file.defaults_list or (), default.package or ""))
+        file = None if name.startswith("hydra/") else repository.load_config(name)
+        if file is not None:
+            found.append(_describe_file(name.removesuffix(".yaml"), default.package or "", file))
     return found
 
 
-def _list_keys(node: Any, key: str) -> Iterator[str]:
-    """Yield the dotted key of each value below a node."""
+def _describe_file(name: str, package: str, file: ConfigResult) -> MergedFile:
+    scheme, _, folder = file.path.partition("://")
+    content: Any = OmegaConf.to_container(file.config)
+    return MergedFile(
+        name=name,
+        place=shown(Path(folder, f"{name}.yaml")) if scheme == "file" else f"the option {name}",
+        package=package,
+        values=dict(_list_values(content, package)),
+        top_names=[package.partition(".")[0] or str(key) for key in content],
+        groups=[*_list_groups(file.defaults_list or (), package)],
+        is_ours=Path(folder).resolve() == CONF.resolve(),
+    )
+
+
+def _list_values(node: Any, key: str) -> Iterator[tuple[str, Any]]:
+    """Yield each value below a node, after its dotted key."""
     if not isinstance(node, dict):
-        yield key
+        yield key, node
         return
     for name, value in node.items():
-        yield from _list_keys(value, f"{key}.{name}".lstrip("."))
+        yield from _list_values(value, f"{key}.{name}".lstrip("."))
 
 
 def _list_groups(entries: Any, package: str) -> Iterator[str]:

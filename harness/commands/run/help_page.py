@@ -19,6 +19,7 @@ from harness.errors import UserError
 from harness.settings.commented_yaml import LOADER, settings
 from harness.settings.folders import CONF, CONFIG_DIR, GROUPS, found
 from harness.settings.nesting import ENDLESS_DEFAULTS, check_yaml
+from harness.settings.package_header import find_package
 from harness.settings.suited import problem_for
 from harness.terminal.commands import typed
 
@@ -116,9 +117,9 @@ def _settings(group: str, name: str, place: str) -> Rows:
     Args:
         place: where the option is in the configuration of a run, such as "algorithm.outer".
     """
-    text = _file(group, name).read_text("utf-8")
+    text = _file(group, name).read_text("utf-8-sig")
     check_yaml(text, str(_file(group, name)))
-    prefix = "" if "@package _global_" in text else f"{place}."
+    prefix = "" if find_package(text) == "_global_" else f"{place}."
     own: Rows = {f"{prefix}{each.name}": (each.value, each.comment) for each in settings(text)}
     parts: Rows = {}
     for part, chosen in _defaults(text):
@@ -171,7 +172,7 @@ def _file(group: str, name: str) -> Path:
 
 def description(path: Path) -> str:
     """Return the first comment line of a YAML file that is not a Hydra directive."""
-    for line in path.read_text(encoding="utf-8").splitlines():
+    for line in path.read_text(encoding="utf-8-sig").splitlines():
         if line.startswith("#") and "@package" not in line:
             return line.lstrip("# ")
     return ""

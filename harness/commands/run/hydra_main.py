@@ -16,6 +16,7 @@ from hydra._internal.utils import get_args_parser
 from hardware.real.world.world import SRUN, World, find_world, joined_world
 from harness.commands.run.agent import from_agent
 from harness.commands.run.callbacks import Report
+from harness.commands.run.completion import asks_for_completion, complete
 from harness.commands.run.help_page import asks_for_help, help_page
 from harness.commands.run.resume import continued
 from harness.environment.ending import end_quickly
@@ -112,6 +113,8 @@ def _status(main: Callable[[], None]) -> int:
     try:
         if asks_for_help(sys.argv[1:]):
             print(help_page(sys.argv[1:]))
+        elif asks_for_completion(sys.argv[1:]):
+            complete(main)
         else:
             sys.argv[1:] = for_hydra(from_agent(sys.argv[1:]))
             main()

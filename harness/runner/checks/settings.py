@@ -5,7 +5,9 @@ from harness.core.contract.preflight import WHOLE_STEP
 from harness.environment import torch_private, torch_versions
 from harness.runner.identity import find_changed_settings
 from harness.runner.program.eager_figures import describe_real_run, is_priced_as_fused
+from harness.runner.resume.earlier_run import has_run
 from harness.runner.setup import Setup
+from harness.settings.ignored import describe_ignored_settings
 
 LONG_FOR_ADAM = 0.02  # at least ten times the usual learning rate of Adam
 
@@ -55,6 +57,15 @@ def note_compiling(setup: Setup) -> list[str]:
 def list_replaced_defaults(setup: Setup) -> list[str]:
     """Return a note for each default that has given way to the chosen options."""
     return [note for note in setup.suited.values() if note]
+
+
+def check_users_files(setup: Setup) -> list[str]:
+    """Refuse a new run whose preset is ignored whole. Return notes on other settings in files that have no effect."""
+    invocation = setup.invocation
+    if invocation.config is None:
+        return []
+    is_resumed = invocation.has_directory and has_run(invocation.directory)
+    return describe_ignored_settings(invocation, refuses=not is_resumed)
 
 
 def check_torch(setup: Setup) -> list[str]:

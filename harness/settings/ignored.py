@@ -1,0 +1,87 @@
+"""Finds the settings in a user's files that have no effect on a run."""
+
+import re
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from harness.errors import UserError
+from harness.settings.build import nearest
+from harness.settings.folders import CONF, GROUPS, shown
+from harness.settings.invocation import Invocation
+from harness.settings.options import plain
+from harness.settings.precedence import is_ours
+from harness.settings.users_files import PRESETS, MergedFile, list_merged_files
+
+
+def describe_ignored_settings(invocation: Invocation, refuses: bool) -> list[str]:
+    """Return a note for each file of the user's that is not read, or whose settings reach nothing.
+
+    Args:
+        refuses: whether a preset that is ignored as a whole is an error.
+
+    Raises:
+        UserError: for such a preset.
+    """
+    if invocation.hydra.job.config_name is None:  # the caller has composed the configuration from unknown files
+        return []
+    files = list_merged_files(invocation)
+    used = _find_used_names(files, [*invocation.overrides, *invocation.hydra.overrides.hydra])
+    notes = [*_describe_misnamed_files(invocation)]
+    for number, file in enumerate(files):
+        if file.is_ours:
+            continue
+        unknown = {name for name in file.top_names if name not in used}
+        if file.package in PRESETS and unknown:
+            sentence = f"{file.place} has no effect: begin it with the line `# @package _global_`"
+            if refuses:
+                raise UserError(sentence)
+            notes.append(sentence)
+        else:
+            notes += [
+                f"{file.place} sets {name}, which nothing reads: {_suggest_key(name)}" for name in sorted(unknown)
+            ]
+        notes += _describe_replaced_values(file, files[number + 1 :])
+    return notes
+
+
+def _list_known_names() -> list[str]:
+    """Return the keys at the top of a configuration that a run reads."""
+    groups = [each for each in GROUPS if "/" not in each and each not in PRESETS]
+    return [*groups, *plain(CONF / "config.yaml"), "resume"]
+
+
+def _find_used_names(files: Sequence[MergedFile], overrides: Sequence[str]) -> set[str]:
+    """Return the known keys, and every word that follows the start of an interpolation."""
+    texts = [*overrides, *(str(value) for file in files if not file.is_ours for value in file.values.values())]
+    words = (word for text in texts for word in re.findall(r"[\w-]+", text.partition("${")[2]))
+    return {*_list_known_names(), *words}
+
+
+def _suggest_key(name: str) -> str:
+    first, dot, rest = name.partition(".")
+    if "/" in name:
+        return f"choose an option under `defaults:`, with `- override /{name}: OPTION`"
+    if dot:
+        return f"write `{first}:`, and indent {rest} below it"
+    close = nearest(name, _list_known_names())
+    return f"did you mean {close}?" if close else "move it into the section that it belongs to, or remove it"
+
+
+def _describe_replaced_values(file: MergedFile, later_files: Sequence[MergedFile]) -> Iterator[str]:
+    """Yield a note for each file of conf/ that is merged after a user's file, and replaces values of it."""
+    for later in later_files:
+        keys = [key for key, value in file.values.items() if later.values.get(key, value) != value]
+        if keys and later.is_ours and not later.is_preset:
+            is_main = later.name == "config"
+            fix = "set that in a file of experiment/" if is_main else "put `_self_` last in its `defaults`"
+            yield f"{file.place} sets {', '.join(keys)}, which conf/{later.name}.yaml then replaces: {fix}"
+
+
+def _describe_misnamed_files(invocation: Invocation) -> Iterator[str]:
+    """Yield a note for each chosen option that a user's folder has only under a name that Hydra does not read."""
+    folders = [Path(each.path) for each in invocation.sources if each.schema == "file" and not is_ours(each)]
+    for folder in folders:
+        for group, option in invocation.choices.items():
+            path = folder / group.partition("@")[0] / f"{option}.yml"
+            if path.is_file() and not path.with_suffix(".yaml").exists():
+                yield f"{shown(path)} is not read: call it {option}.yaml"
