@@ -55,8 +55,12 @@ class Outcome:
             return "interrupted"
         return "diverged" if isinstance(self.failure, Diverged) else "failed"
 
-    def keep(self, record: Record) -> None:
-        """Write the rows, weights, summary, facts, tags, notices and timeline to a started record."""
+    def keep(self, record: Record, status: Status | None = None) -> None:
+        """Write the rows, weights, summary, facts, tags, notices and timeline to a started record.
+
+        Args:
+            status: replaces the outcome's own status.
+        """
         if self.rows:
             try:
                 record.rewrite(self.rows)
@@ -70,8 +74,9 @@ class Outcome:
             record.attach_all(self.weights)
         started = record.manifest()
         tags = [*started["tags"], *(tag for tag in self.tags if tag not in started["tags"])]
-        record.amend({"facts": self.facts, "tags": tags, "notices": [*started["notices"], *self.notices]})
-        record.finish(self.summary, self.status, str(self.failure or ""))
+        notices = [*started["notices"], *(each for each in self.notices if each not in started["notices"])]
+        record.amend({"facts": self.facts, "tags": tags, "notices": notices})
+        record.finish(self.summary, status or self.status, str(self.failure or ""))
         if self.interleavings:
             record.attach(FILE, partial(write, interleavings=self.interleavings))
         if self.timeline is not None:

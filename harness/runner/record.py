@@ -19,7 +19,7 @@ from harness.records.index import RunIndex
 from harness.records.manifest import RunInfo, manifest
 from harness.records.metrics import Summary
 from harness.records.outcome import Outcome
-from harness.records.record import Record
+from harness.records.record import Record, Status
 from harness.records.tracker import reporting_errors
 from harness.records.tracking import Tracker
 from harness.runner.baselines.origin import Origin
@@ -58,6 +58,7 @@ class Recording:
         self._info = info
         self._tracker = tracker
         self._record = Record(directory) if setup.tracking.writes_files else None
+        self._has_results = False
         self.curves = Curves(self._record, tracker)
         if self._record is not None:
             self._origin = Origin(setup)
@@ -65,6 +66,12 @@ class Recording:
                 self._record.reopen(_describe_resume(self._record, setup, info, notes))
             else:
                 self._record.start(_describe_start(directory, setup, info, notes))
+
+    def keep_results(self, outcome: Outcome, status: Status) -> None:
+        """Write the results of a run that has trained, so that they outlast a kill while it is being compared."""
+        if self._record is not None:
+            with suppress(UserError):  # `finish` tries again, and reports the error
+                self._keep(outcome, self._record, status)
 
     def finish(self, outcome: Outcome) -> None:
         """Write the outcome to the files, and then send it to the tracker."""
@@ -85,11 +92,18 @@ class Recording:
         show(console, self._info.name, outcome.summary, place, hint, self._setup.tracking.label)
         return outcome.summary
 
+    def _keep(self, outcome: Outcome, record: Record, status: Status) -> None:
+        """Write an outcome, except the parts that an earlier call has written and that no comparison changes."""
+        if self._has_results:
+            outcome = replace(outcome, rows=[], probes=(), weights=None, timeline=None, interleavings=())
+        outcome.keep(record, status)
+        self._has_results = True
+
     def _write_files(self, outcome: Outcome, record: Record) -> None:
         checkpoint = self._setup.settings.checkpoint
         try:
             with deferred() as heard:
-                outcome.keep(record)
+                self._keep(outcome, record, outcome.status)
                 self._origin.add(RunIndex(Path(self._setup.settings.runs_dir)), record)
                 if checkpoint.is_on:  # workers may have imported more of the user's modules
                     record.amend({"code": users_code.hashes() | record.manifest()["code"]})

@@ -1,11 +1,13 @@
 """Step 3 of a run: gets its baselines, and compares the run with them once it has ended."""
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from harness.errors import TwinclockError, Unexpected, WorkerFailed
 from harness.records.index import RunIndex
 from harness.records.outcome import Outcome
+from harness.records.record import Status
 from harness.runner.baselines.kept import KeptBaselines
 from harness.runner.baselines.references import References
 from harness.runner.baselines.retiming import repeat_timings
@@ -16,6 +18,8 @@ from harness.runner.program.timed_as import why_untimed
 from harness.runner.setup import Setup
 from harness.target import BLEW_UP
 from harness.terminal.progress import Progress
+
+Keep = Callable[[Outcome, Status], None]
 
 
 @dataclass
@@ -34,8 +38,13 @@ class Baselines:
     tuned: Setup | None
     references: References | None = None
 
-    def compare(self, outcome: Outcome) -> Outcome:
-        """Return the outcome with its speedups, unless it blew up. The run's results outlast any failure in here."""
+    def compare(self, outcome: Outcome, keep: Keep) -> Outcome:
+        """Return the outcome with its speedups, unless it blew up. The run's results outlast any failure in here.
+
+        Args:
+            keep: writes the results so far. The run is "running" while its baselines may still have to be trained,
+                since a resume then makes up for them. It is "finished" before its timings are repeated.
+        """
         if outcome.failure is not None:
             return outcome
         if BLEW_UP in outcome.summary:
@@ -45,6 +54,8 @@ class Baselines:
         setup = match_run_length(self.setup, outcome) if may_end_early else self.setup
         try:
             found = self.references
+            if may_end_early or found is not None:
+                keep(outcome, "running")
             if may_end_early:
                 found = find_references(setup, self.index, self.progress, self.tuned, self.kept, outcome)
             self.references = confirm_references(found, outcome, setup, self.index, self.progress, self.kept)
@@ -56,16 +67,22 @@ class Baselines:
         except Exception as error:
             return replace(outcome, failure=Unexpected.of(error))
         if self.references is not None:
-            outcome = self._add_timings(outcome, setup, self.references)
+            outcome = self._add_timings(outcome, setup, self.references, keep)
             outcome.summary.update(self.references.compare(outcome, setup.settings.target))
         return outcome
 
-    def _add_timings(self, outcome: Outcome, setup: Setup, references: References) -> Outcome:
+    def _add_timings(self, outcome: Outcome, setup: Setup, references: References, keep: Keep) -> Outcome:
         """Return the outcome with repeated timings of the run and its sequential baseline."""
         if references.baseline is None:
             return outcome
+
+        def keep_first_timing() -> None:
+            speedups = references.compare(outcome, setup.settings.target)
+            keep(replace(outcome, summary=outcome.summary | speedups), "finished")
+
+        baseline = references.baseline
         try:
-            timings = repeat_timings(setup, outcome.summary, references.baseline, self.tuned, self.progress)
+            timings = repeat_timings(setup, outcome.summary, baseline, self.tuned, self.progress, keep_first_timing)
             outcome.summary.update(timings)
         except KeyboardInterrupt:
             return replace(outcome, was_told_to_stop=True)

@@ -11,6 +11,7 @@ uses the first timings.
 import math
 import statistics
 import time
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 import numpy as np
@@ -111,13 +112,19 @@ class _Span:
 
 
 def repeat_timings(
-    setup: Setup, summary: Summary, baseline: Reference, tuned: Setup | None, progress: Progress
+    setup: Setup,
+    summary: Summary,
+    baseline: Reference,
+    tuned: Setup | None,
+    progress: Progress,
+    before: Callable[[], None],
 ) -> Summary:
     """Return the summary entries of repeated timings; {} if both runs are long, or cannot be repeated.
 
     Args:
         summary: the summary of the run, which has just finished. It is the first of the run's timings.
         tuned: the sequential run of `baseline=tuned`.
+        before: is called before the first repetition, if there is one.
 
     Raises:
         TwinclockError: if a repetition fails.
@@ -132,6 +139,7 @@ def repeat_timings(
     other = _Span.of(tuned or make_baseline(setup), recorded, first["speedup/throughput_over"])
     if not (own.is_short or other.is_short):
         return {}
+    before()
     factors = _time_pairs(own, other, progress)
     once = {} if own.is_short and other.is_short else {"speedup/timed_once": "baseline" if own.is_short else "run"}
     return {

@@ -10,7 +10,8 @@ from rich.console import Console
 from harness.compare.baselines import shared
 from harness.compare.runs import read_runs
 from harness.errors import WorkerFailed
-from harness.runner.baselines import retiming
+from harness.records.record import Record
+from harness.runner.baselines import comparison, retiming
 from harness.runner.identity import describe_run
 from harness.runner.run import execute_and_record
 from harness.terminal.progress import Progress
@@ -64,6 +65,31 @@ def test_the_speedup_is_the_median_of_the_pairs_also_in_a_comparison(tmp_path, m
     shutil.rmtree(tmp_path / "baselines")
     (compared,), _ = shared(read_runs([tmp_path])[0])
     assert compared.summary["speedup/time_to_target"] == pytest.approx(summary["speedup/time_to_target"])
+
+
+@pytest.mark.usefixtures("_any_clock")
+def test_a_kill_during_the_repetitions_leaves_a_finished_run(tmp_path, monkeypatch):
+    def copy_files(span):
+        shutil.copytree(tmp_path / "day", tmp_path / "killed", dirs_exist_ok=True)
+        return 2.0
+
+    monkeypatch.setattr(retiming._Span, "measure_slowdown", copy_files)
+    outcome = train(tmp_path, *SIMULATED, "algorithm=all_reduce")
+    killed = Record(tmp_path / "killed" / "run")
+    assert killed.rows() == outcome.rows and killed.summary()["run/status"] == "finished"
+    assert killed.summary()["speedup/throughput"] > 0 and "speedup/timings" not in killed.summary()
+    assert Record(tmp_path / "day" / "run").summary()["speedup/timings"] == 3
+
+
+def test_a_kill_during_a_late_baseline_leaves_the_results_of_a_run_that_can_resume(tmp_path, monkeypatch):
+    def copy_files(*arguments):
+        shutil.copytree(tmp_path / "day", tmp_path / "killed")
+
+    monkeypatch.setattr(comparison, "find_references", copy_files)
+    outcome = train(tmp_path, *SIMULATED, "algorithm=all_reduce", "budget.until_target=true")
+    killed = Record(tmp_path / "killed" / "run")
+    assert killed.rows() == outcome.rows and killed.summary()["run/status"] == "running"
+    assert killed.summary()["target/time_s"] == outcome.summary["target/time_s"]
 
 
 @pytest.mark.usefixtures("_any_clock")
