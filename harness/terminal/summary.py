@@ -37,6 +37,7 @@ def show(
         ("warning", describe_missing_tests(summary)),
         ("unpriced", describe_unpriced_operators(summary)),
         ("target", _target(summary)),
+        ("stopped", summary.get("run/stopped", "")),
         ("metrics", _metrics(summary)),
         ("replicas", _replicas(summary)),
         ("advice", summary.get("target/advice") or summary.get("speedup/advice", "")),

@@ -66,7 +66,12 @@ def run_trial(trial: Trial) -> Result:
 
 def _recorded(setup: Setup, config: dict[str, Any], notices: list[str], folder: Path) -> Result:
     budget = setup.settings.budget
-    config["budget"] |= {"epochs": budget.epochs, "until_target": budget.until_target}
+    config["budget"] |= {
+        "epochs": budget.epochs,
+        "until_target": budget.until_target,
+        "patience": None,
+        "min_delta": 0.0,
+    }
     if "id" in config["tracking"]:
         config["tracking"]["id"] = None  # an id names one run, and a tuning has many
     info = replace(describe_run(setup, config, None), group=folder.parent.name)
@@ -86,7 +91,9 @@ def _baseline(setup: Setup) -> Result:
 
 def _timed(setup: Setup) -> Result:
     """Run a setup to the end of its budget, and return its epochs and its time."""
-    budget = replace(setup.settings.budget, observations=1, seconds=None, until_target=False)
+    budget = replace(
+        setup.settings.budget, observations=1, seconds=None, until_target=False, patience=None, min_delta=0.0
+    )
     setup = replace(setup, settings=replace(setup.settings, budget=budget))
     outcome = execute_setup(setup, describe_run(setup, {}, None), "", _silent())
     if isinstance(outcome.failure, KeyboardInterrupt):

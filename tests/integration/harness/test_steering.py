@@ -29,9 +29,10 @@ WHOLE = f"algorithm.batch_size={GLOBAL_BATCH}"
 
 
 def run(folder, *arguments):
-    """Run a command in a folder."""
+    """Run a command in a folder, and return what it has printed."""
     done = command(*arguments, cwd=folder, PYTHONPATH=str(ROOT / "tests/support"))
     assert done.returncode == 0, done.stderr
+    return " ".join((done.stdout + done.stderr).split())
 
 
 def start(folder, *settings):
@@ -68,8 +69,8 @@ def test_the_rate_falls_and_the_run_stops_as_in_a_plain_loop_although_it_restart
     shorter = [f"budget.epochs={len(losses) - 2.5}", "checkpoint.keep=1", "checkpoint.every_epochs=100"]
     start(tmp_path, *PLATEAU, *PATIENCE, *shorter, *settings.split())
     assert "run/stopped" not in Record(tmp_path / "run").summary()
-    run(tmp_path, "resume=run", f"budget.epochs={EPOCHS}")
-    assert f"{losses[max(losses) - 6 * SAMPLES]:.4g}" in Record(tmp_path / "run").summary()["run/stopped"]
+    printed = run(tmp_path, "resume=run", f"budget.epochs={EPOCHS}")
+    assert f"budget.patience=6 evaluations after it was {losses[max(losses) - 6 * SAMPLES]:.4g}" in printed
     assert_plain(tmp_path, weights, losses)
 
 
