@@ -54,7 +54,7 @@ def test_a_resumed_summary_equals_the_uninterrupted_one_if_timing_decides_nothin
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_a_resumed_run_locates_the_target_like_an_uninterrupted_run(is_killed, tmp_path, monkeypatch):
     if is_killed:  # so that only the rows that were written during the run are kept
-        monkeypatch.setattr(Outcome, "keep", lambda self, record: None)
+        monkeypatch.setattr(Outcome, "keep", lambda self, record, status=None: None)
     setup = composed("all_reduce")
     losses = [row["train/loss"] for row in outcome_of(setup, tmp_path / "first").rows]
     target = Target((losses[0] + min(losses)) / 2, resolution=0.02)
