@@ -5,14 +5,13 @@ NCCL only between ranks for which the algorithm promises that order (`Preflight.
 copied to the host and sent over gloo.
 """
 
-import sys
 from collections.abc import Collection, Sequence
 from functools import cache, wraps
 
 import torch
 import torch.distributed as dist
 
-from harness.environment.patching import patch
+from hardware.python_groups import replace_everywhere
 from harness.errors import UserError
 
 Pairs = Collection[tuple[int, int]]  # pairs of global ranks, in either order
@@ -75,6 +74,4 @@ def hand_batches_to_groups() -> None:
         batch = getattr(groups.pop(), "batch", original) if len(groups) == 1 else original
         return batch(p2p_op_list)
 
-    for module in list(sys.modules.values()):  # patch modules that have imported the name, too
-        if getattr(module, "__dict__", {}).get(original.__name__) is original:
-            patch(module, original.__name__, batch_isend_irecv)
+    replace_everywhere(original, batch_isend_irecv)

@@ -27,7 +27,8 @@ NEEDS = {  # feature -> module -> names in it; "old|new" is a name that differs 
     },
     "a large model": {"torch._C": "_swap_tensor_impl", "torch": "Tensor._make_subclass nn.Module._apply"},
     "a group of real processes": {
-        "torch": "autograd.Variable._execution_engine _C._DisableTorchDispatch",
+        "torch": "autograd.Variable._execution_engine _C._DisableTorchDispatch "
+        "distributed.Reducer._set_forward_pass_work_handle",
         _NATIVE: "ProcessGroup._start_coalescing ProcessGroup._end_coalescing ProcessGroup._register_backend "
         "Backend._allgather_base Backend._reduce_scatter_base "
         "ProcessGroup._set_default_backend ProcessGroupGloo._Options Work._source_rank",

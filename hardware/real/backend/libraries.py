@@ -47,7 +47,7 @@ class Library:
 
     def collective(self, name: str) -> Callable[..., dist.Work]:
         """Return the function that runs the collective with this name."""
-        return getattr(self.group if name.endswith("single_coalesced") else self.backend, name)
+        return getattr(self.group if name.endswith(("single_coalesced", "gather_coalesced")) else self.backend, name)
 
 
 class Gloo(Library):

@@ -27,10 +27,12 @@ import torch.distributed as dist
 from torch import Tensor
 from torch.distributed.distributed_c10d import AllgatherOptions
 
-from hardware import routes
+from hardware import python_groups, routes
+from hardware.python_groups import unwrap_tensors
 from hardware.real.backend import staging
+from hardware.real.backend.arguments import count_bytes, is_on_cpu
 from hardware.real.backend.libraries import Connections, Gloo, Nccl
-from hardware.real.backend.metered_work import MeteredWork, record_stalls
+from hardware.real.backend.metered_work import MeteredWork, keep_works_of_reducers, record_stalls
 from hardware.real.timing.meter import ANYONE, Log, Meter
 from hardware.real.timing.stopwatch import stopwatch_of
 from hardware.real.transport.group import SharedGroup
@@ -95,6 +97,7 @@ class MeteredGroup(dist.ProcessGroup):
             store = options.store.underlying_store  # torch's last prefix names the device, in which the ranks differ
             options = GroupOptions(store, options.group_rank, options.group_size, options.group_id, timeout, ranks)
         self._name = name
+        self._timeout = timeout
         self._device = device
         self._on_gpu = device.type != "cpu"
         self._routes = routes.Routes(connections.pairs if name == "nccl" else (), ranks, options.group_rank)
@@ -140,6 +143,10 @@ class MeteredGroup(dist.ProcessGroup):
     def allgather(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any = None) -> dist.Work:
         """Copy every rank's tensor to every rank."""
         return self._collective("allgather", inputs, opts or AllgatherOptions(), outputs, inputs)
+
+    def allgather_coalesced(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any = None) -> dist.Work:
+        """Run several all-gathers as one; `outputs[rank][place]` receives the tensors."""
+        return self._collective("allgather_coalesced", inputs, opts or AllgatherOptions(), outputs, inputs)
 
     def all_gather_single(self, output: Tensor, input: Tensor, opts: Any = None) -> dist.Work:
         """Copy every rank's tensor to every rank, in one buffer."""
@@ -199,6 +206,12 @@ class MeteredGroup(dist.ProcessGroup):
             opts.device_ids = [self._device.index]
         return self._collective("barrier", (), opts)
 
+    def monitored_barrier(self, timeout: timedelta | None = None, wait_all_ranks: bool = False) -> None:
+        """Wait for every rank's host, and name the ranks that do not arrive in time."""
+        place = self._meter.start(self._log, 0, ("barrier", 0))
+        self._gloo.backend.monitored_barrier(timeout or self._timeout, wait_all_ranks)
+        self._meter.finish(self._log, place)
+
     def send(self, tensors: list[Tensor], destination: int, tag: int) -> dist.Work:
         """Send a message to one rank."""
         if self._shared is None:
@@ -238,6 +251,7 @@ class MeteredGroup(dist.ProcessGroup):
         return [works[each] for each in operations]
 
     def _message(self, name: str, tensors: list[Tensor], peer: int | None, tag: int) -> dist.Work:
+        tensors = unwrap_tensors(tensors)
         place = self._start(name, tensors, peer, tag)
         receives = name != "send"
         handle = self._shared.start_message(not receives, tensors, peer, tag) if self._shared else None
@@ -254,13 +268,13 @@ class MeteredGroup(dist.ProcessGroup):
             assert self.nccl is not None and peer is not None
             work = self.nccl.message(receives, _on_gpu(tensors[0]), peer)
         else:
-            self._meter.count_host_bytes(0 if receives else _count_bytes(tensors))
+            self._meter.count_host_bytes(0 if receives else count_bytes(tensors))
             work = staging.message(call, receives, tensors, *arguments)
         return MeteredWork(work, self._meter, self._meter.messages, place)
 
     def _start(self, name: str, tensors: list[Tensor], peer: int | None, tag: int) -> int:
         """Record that a message begins, and return its place in the log."""
-        size_bytes = _count_bytes(tensors)
+        size_bytes = count_bytes(tensors)
         other = ANYONE if peer is None else peer
         sends = name == "send"
         route = (self._own_rank, other) if sends else (other, self._own_rank)
@@ -270,12 +284,13 @@ class MeteredGroup(dist.ProcessGroup):
     def _collective(self, name: str, sent: Iterable[Tensor], opts: Any, *arguments: Any) -> dist.Work:
         meter = self._meter
         log = self._log
-        size_bytes = _count_bytes(sent)
+        arguments = tuple(map(unwrap_tensors, arguments))
+        size_bytes = count_bytes(sent)
         place = meter.start(log, 0 if self._alone else size_bytes, (name, size_bytes))
         work = self._run_shared(self._shared, name, place, opts, arguments) if self._shared else None
         if work is not None:
             return work
-        library = self._gloo if self.nccl is None or _is_on_cpu(arguments) else self.nccl
+        library = self._gloo if self.nccl is None or is_on_cpu(arguments) else self.nccl
         if staged := self._on_gpu and library is self._gloo:
             meter.count_host_bytes(0 if self._alone else size_bytes)
         call = library.collective(name)
@@ -324,6 +339,9 @@ class MeteredGroup(dist.ProcessGroup):
         return () if opts.rootRank == self._own_rank else tensors
 
 
+python_groups.accept_short_forms(MeteredGroup)
+
+
 def init_metered_group(
     store: dist.Store,
     rank: int,
@@ -340,25 +358,20 @@ def init_metered_group(
     if device.type == "cuda" and name == "nccl":
         meter.stream = torch.cuda.current_stream(device)
     record_stalls(meter)
+    keep_works_of_reducers()
     routes.hand_batches_to_groups()
+    python_groups.adapt_functions()
     # `MeteredGroup.barrier` chooses its device itself
     warnings.filterwarnings("ignore", r"barrier\(\): using the device under current context")
     dist.Backend.register_backend(
-        "metered",
+        python_groups.METERED,
         lambda options, _: MeteredGroup(options, meter, timeout_s, device, name, address, connections, progress),
         extended_api=True,
         devices=[device.type],
     )
     timeout = timedelta(seconds=timeout_s)
-    dist.init_process_group("metered", store=store, rank=rank, world_size=num_workers, timeout=timeout)
+    dist.init_process_group(python_groups.METERED, store=store, rank=rank, world_size=num_workers, timeout=timeout)
     return meter
-
-
-def _is_on_cpu(value: Any) -> bool:
-    """Return whether a tensor, or any tensor in nested lists, is on the CPU."""
-    if isinstance(value, list | tuple):
-        return any(map(_is_on_cpu, value))
-    return isinstance(value, Tensor) and value.is_cpu
 
 
 def _on_gpu(tensor: Tensor) -> Tensor:
@@ -367,8 +380,4 @@ def _on_gpu(tensor: Tensor) -> Tensor:
             "a message between ranks of Preflight.direct_pairs goes over NCCL, and this tensor is on the CPU: move it "
             "to worker.device, or give the message a tag other than 0"
         )
-    return tensor
-
-
-def _count_bytes(tensors: Iterable[Tensor]) -> int:
-    return sum(tensor.nbytes for tensor in tensors)
+    return unwrap_tensors(tensor)

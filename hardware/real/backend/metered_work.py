@@ -9,8 +9,9 @@ as long as one was pending.
 from collections.abc import Callable
 from contextlib import ExitStack
 from datetime import timedelta
-from functools import wraps
+from functools import cache, wraps
 from typing import Any
+from weakref import WeakKeyDictionary
 
 import torch
 import torch.distributed as dist
@@ -71,6 +72,22 @@ class MeteredWork(dist.Work):
         if self._log is self._meter.messages:
             self._meter.hear(self._place, source)
         return source
+
+
+@cache
+def keep_works_of_reducers() -> None:
+    """Keep the handle alive that DistributedDataParallel gives to its reducer under `Join`.
+
+    C++ keeps only its own half of a handle that is written in Python, and the `wait` of that half never returns.
+    """
+    kept = WeakKeyDictionary[dist.Reducer, dist.Work]()
+    hand_over = dist.Reducer._set_forward_pass_work_handle
+
+    def keep(reducer: dist.Reducer, work: dist.Work, *options: Any) -> None:
+        kept[reducer] = work
+        hand_over(reducer, work, *options)
+
+    patch(dist.Reducer, "_set_forward_pass_work_handle", keep)
 
 
 def record_stalls(meter: Meter) -> None:

@@ -22,6 +22,7 @@ NAMES = {  # the names of operations, by the library's name if that differs
     "allreduce": "all_reduce",
     "allreduce_coalesced": "all_reduce",
     "allgather": "all_gather",
+    "allgather_coalesced": "all_gather",
     "_allgather_base": "all_gather",
     "all_gather_single_coalesced": "all_gather",
     "_reduce_scatter_base": "reduce_scatter",

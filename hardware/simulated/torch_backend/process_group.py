@@ -10,14 +10,16 @@ reported at once, as a deadlock; one with any other timeout times out.
 """
 # mypy: disable-error-code="call-arg, override"
 
+import re
 from collections.abc import Callable, Sequence
 from datetime import timedelta
-from functools import partial, wraps
+from functools import partial
 from typing import Any, NoReturn
 
 import torch
 import torch.distributed as dist
 
+from hardware import python_groups
 from hardware.routes import Pairs, Routes, hand_batches_to_groups
 from hardware.simulated.costs.gpu.meter import end_kernel
 from hardware.simulated.devices.device import ConnectionLost, ExchangeTimedOut
@@ -29,7 +31,8 @@ from hardware.simulated.torch_backend.named_group import NamedGroup
 from hardware.simulated.torch_backend.torch_world import current_world
 from hardware.simulated.torch_backend.values import Call, Reduction
 
-BACKEND = "simulated"
+BACKEND = python_groups.SIMULATED
+_WITH_TENSORS = re.compile("all|broadcast|reduce|gather|scatter|send|recv")  # how those methods' names begin
 
 Tensor = torch.Tensor
 
@@ -369,23 +372,6 @@ for _name in (
     setattr(SimulatedGroup, _name, _missing(_name))
 
 
-def _in_any_form(name: str) -> Callable[..., dist.Work]:
-    """Return the method of this name, extended to the forms of arguments that torch's own method accepts."""
-    method = getattr(SimulatedGroup, name)
-    general = getattr(dist.ProcessGroup, name)
-
-    @wraps(method)
-    def call(self: SimulatedGroup, *given: Any, **named: Any) -> dist.Work:
-        plain = not named and given and type(given[-1]).__name__.endswith("Options")
-        return method(self, *given) if plain else general(self, *given, **named)
-
-    return call
-
-
-for _name in ("allreduce", "allreduce_coalesced", "broadcast", "allgather", "reduce_scatter"):
-    setattr(SimulatedGroup, _name, _in_any_form(_name))
-
-
 def _create(options: Any, backend_options: object) -> SimulatedGroup:
     world = current_world()
     ranks = tuple(options.global_ranks_in_group) or tuple(range(options.group_size))
@@ -394,5 +380,8 @@ def _create(options: Any, backend_options: object) -> SimulatedGroup:
     return SimulatedGroup(channel, world.device, options.group_rank, timeout_s, world.fabric.direct_pairs)
 
 
+python_groups.unwrap_arguments(SimulatedGroup, filter(_WITH_TENSORS.match, [*vars(SimulatedGroup)]))
+python_groups.accept_short_forms(SimulatedGroup)
+python_groups.adapt_functions()
 hand_batches_to_groups()
 dist.Backend.register_backend(BACKEND, _create, extended_api=True, devices=["cpu", "cuda"])

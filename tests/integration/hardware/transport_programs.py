@@ -90,7 +90,7 @@ def run_random_operations(seeds, groups, may_stride):
 def random_operations_equal_gloos(rank, size, count=96):
     members = [[*range(size)], [*range(1, size)], [0, size - 1]]
     ours = [dist.new_group(each) for each in members]
-    gloos = [dist.new_group(each, backend="gloo") for each in members]
+    gloos = [dist.new_group.__wrapped__(each, backend="gloo") for each in members]  # groups of torch's own
     for first in range(1000 * size, 1000 * size + count, 8):
         seeds = range(first, first + 8)
         found = run_random_operations(seeds, ours, may_stride=True)
@@ -125,7 +125,7 @@ def sums_follow_the_order_of_ranks(rank, size):
 
 
 def operations_go_on_while_a_rank_is_elsewhere(rank, size):
-    elsewhere = dist.new_group(backend="gloo")
+    elsewhere = dist.new_group.__wrapped__(backend="gloo")  # a group of torch's own
     for length in (1, LONG):
         for absent in range(2):
             message = torch.full([length], float(rank))

@@ -8,12 +8,14 @@ from datetime import timedelta
 import torch
 import torch.distributed as dist
 import torch.distributed._functional_collectives as functional
+import torch.distributed.nn.functional as dist_nn
 from torch import nn
 from torch.distributed.algorithms.join import Join
 from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.fsdp import fully_shard
 from torch.distributed.optim import ZeroRedundancyOptimizer
 from torch.distributed.pipelining import PipelineStage, ScheduleInterleaved1F1B, schedules
+from torch.distributed.tensor import DTensor
 from torch.distributed.tensor.parallel import ColwiseParallel, RowwiseParallel, parallelize_module
 from torch.nn.parallel import DistributedDataParallel
 
@@ -234,7 +236,12 @@ def movers_async():
 def coalesced():
     first, second = given((3,)), given((4,))
     dist.all_reduce_coalesced([first, second])
-    return [*first.tolist(), *second.tolist()]
+    with dist._coalescing_manager():
+        dist.all_reduce(first)
+        dist.all_reduce(second)
+    rows = [[given((3,)), given((4,))] for _ in range(dist.get_world_size())]
+    dist.all_gather_coalesced(rows, [given((3,)), given((4,))])
+    return [each.tolist() for each in (first, second, *(each for row in rows for each in row))]
 
 
 def objects():
@@ -280,6 +287,64 @@ def functionals():
     return results
 
 
+def results_of_functionals():
+    """A functional collective returns a tensor that only wraps its values, which other calls then get."""
+    rank, ranks = dist.get_rank(), dist.get_world_size()
+
+    def wrapped(size=4):
+        return functional.all_reduce(given((size,)), "sum", dist.group.WORLD).detach()
+
+    dist.all_reduce(summed := wrapped())
+    dist.all_reduce(later := wrapped(), async_op=True).wait()
+    dist.broadcast(copied := wrapped(), 1)
+    dist.all_gather(parts := [wrapped() for _ in range(ranks)], wrapped())
+    dist.all_gather_into_tensor(whole := given((4 * ranks,)), wrapped())
+    dist.reduce_scatter_tensor(part := wrapped(), wrapped(4 * ranks))
+    dist.all_to_all_single(mixed := given((ranks,)), wrapped(ranks))
+    box = wrapped()
+    sent = wrapped() + rank
+    for work in (dist.isend(sent, (rank + 1) % ranks), dist.irecv(box, (rank - 1) % ranks)):
+        work.wait()
+    return [each.tolist() for each in (summed, later, copied, *parts, whole, part, mixed, box)]
+
+
+def sparse():
+    rank = dist.get_rank()
+    first, second = (torch.sparse_coo_tensor([[0, rank, 0]], given((3, 2)), (9, 2)) for _ in range(2))
+    dist.all_reduce(first)
+    dist.all_reduce(second, async_op=True).wait()
+    torch.manual_seed(0)
+    table = DistributedDataParallel(nn.Embedding(9, 2, sparse=True).double())
+    table(torch.tensor([0, rank])).square().sum().backward()
+    return [each.to_dense().tolist() for each in (first, second, table.module.weight.grad)]
+
+
+def differentiable():
+    x = given().requires_grad_()
+    gathered = torch.cat(dist_nn.all_gather(x))
+    total = (gathered * gathered.flip(0)).sum() + dist_nn.all_reduce(x).square().sum()
+    total += dist_nn.broadcast(x + 1, 0).sum()
+    total.backward()
+    return [total.item(), x.grad.tolist()]
+
+
+def distributed_tensor_is_refused():
+    tensor = DTensor.from_local(given(), init_device_mesh("cpu", (dist.get_world_size(),)))
+    try:
+        dist.all_reduce(tensor)
+    except (NotImplementedError, AssertionError):
+        return True
+    return False
+
+
+def other_dtypes():
+    results = []
+    for dtype in (torch.complex128, torch.bfloat16, torch.uint8):
+        dist.all_reduce(x := given(dtype=dtype))
+        results += x.abs().tolist()
+    return results
+
+
 def groups():
     rank = dist.get_rank()
     pair = dist.new_group([0, 1])
@@ -288,6 +353,7 @@ def groups():
         dist.all_reduce(x, group=pair)
     mine, _ = dist.new_subgroups_by_enumeration([[i] for i in range(dist.get_world_size())])
     dist.all_reduce(x, group=mine)
+    dist.all_reduce(x, group=dist.new_group(backend="gloo"))
     return x.tolist()
 
 
@@ -404,7 +470,8 @@ CASES = [
     zero_bubble_v, all_reduces, all_reduces_async, reduces, reduces_async,
     reduce_scatters, reduce_scatters_async, movers, movers_async, coalesced, objects,
     messages, functionals, groups, barriers, works, uneven, uneven_with_zero, uneven_to_the_first_end,
-    unused_and_accumulated, static_graph, futures, methods,
+    unused_and_accumulated, static_graph, futures, methods, results_of_functionals, sparse, differentiable,
+    distributed_tensor_is_refused, other_dtypes,
 ]  # fmt: skip
 
 
