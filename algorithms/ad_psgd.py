@@ -11,6 +11,9 @@ if that would disconnect the graph, the parity of the distance from rank 0 decid
 it was after the worker's last step. Passive workers that have finished training continue to answer until all active
 ones have finished too.
 
+If a simulated worker dies, its neighbours drop their edges to it and train on, alone if no edge is left. The run's
+model is then the average of the living workers.
+
 With `algorithm/inner` a group of workers takes the place of worker i. Its leader holds all of w_i and exchanges it, so
 that all shards see averages and steps in the same order.
 
@@ -18,7 +21,9 @@ The leader then needs memory for several copies of the whole model. Each worker 
 is due, so before the end of the run the evaluated shards of a replica may be one step apart.
 """
 
+from contextlib import suppress
 from dataclasses import dataclass
+from itertools import compress
 from typing import ClassVar
 
 import numpy as np
@@ -33,7 +38,8 @@ from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Constant, Schedule
 from algorithms.parts.replica.outer import OuterAlgorithm
 from algorithms.parts.servers.correspondence import read_values
-from harness.core.contract.headers import announce
+from harness.core.contract.deaths import PeersDied
+from harness.core.contract.headers import announce, expect_from
 from harness.core.worker import Worker
 from harness.environment.torch_private import unset_fake_temporarily
 from harness.problems.base import Problem
@@ -140,36 +146,51 @@ class Averager:
             self._works = [dist.irecv(self._answer, peer, tag=ANSWER), dist.isend(request, peer, tag=REQUEST)]
 
     def wait(self) -> None:
-        """Wait for the neighbour's answer."""
-        for work in self._works:
-            assert work is not None  # None only for a rank outside the group
-            work.wait()
+        """Wait for the neighbour's answer. If the neighbour has died, it is not asked again."""
+        try:
+            for work in self._works:
+                assert work is not None  # None only for a rank outside the group
+                work.wait()
+        except PeersDied as error:
+            self._works = []
+            living = [peer not in error.dead for peer in self._asked]
+            self._asked = [*compress(self._asked, living)]
+            with unset_fake_temporarily():
+                self._chances = self._chances[living]
 
     def move(self, known: torch.Tensor) -> None:
         """Finish the average: add half the difference between the neighbour's weights and the weights sent to it."""
-        if self._asked:
+        if self._works:
             self.weights.add_(self._answer - known, alpha=0.5)
 
     def leave(self) -> None:
         """Notify the neighbours that this worker will send no more requests."""
         goodbye = announce(torch.cat([self.weights, self.weights.new_zeros(1)]), 0)
         for peer in self._asked:
-            dist.send(goodbye, peer, tag=REQUEST)
+            with suppress(PeersDied):
+                dist.send(goodbye, peer, tag=REQUEST)
 
     def _answer_requests(self) -> None:
-        """Answer requests until all active neighbours have finished."""
+        """Answer requests until all active neighbours have finished or died."""
         request = self.weights.new_empty(len(self.weights) + 1)
         present = set(self._asking)
         while present:
-            source = self._worker.asynchronous.receive(request, tag=REQUEST)
-            if (
-                (request[-1] == 0)
-                if self._worker.sees_values
-                else read_values(self._worker, request[-1:], request) == [0]
-            ):
-                present.remove(source)
-                continue
-            with self._worker.asynchronous.turn():
-                answer = self.weights.clone()
-                self.weights.add_(request[:-1] - answer, alpha=0.5)
-            dist.send(answer, source, tag=ANSWER)
+            try:
+                source = self._worker.asynchronous.receive(expect_from(request, present), tag=REQUEST)
+                if self._is_goodbye(request):
+                    present.remove(source)
+                else:
+                    self._average_with(source, request[:-1])
+            except PeersDied as error:
+                present -= error.dead
+
+    def _is_goodbye(self, request: torch.Tensor) -> bool:
+        if self._worker.sees_values:
+            return bool(request[-1] == 0)
+        return read_values(self._worker, request[-1:], request) == [0]
+
+    def _average_with(self, source: int, theirs: torch.Tensor) -> None:
+        with self._worker.asynchronous.turn():
+            answer = self.weights.clone()
+            self.weights.add_(theirs - answer, alpha=0.5)
+        dist.send(answer, source, tag=ANSWER)

@@ -30,6 +30,7 @@ from hardware.simulated.network.protocol import Nccl, Protocol
 from hardware.simulated.prediction.replay.links import ReservedLinks
 from hardware.simulated.prediction.symmetry import HINT, CannotCollapse, Symmetry
 from hardware.simulated.torch_backend.values import MADE_UP, Call, described, nbytes, unwatched
+from harness.core.contract.headers import get_expected_senders
 from harness.core.contract.periods import SentLog
 from harness.errors import UserError, WorkerFailed
 
@@ -189,7 +190,7 @@ class Fabric:
 
         A receive that names no sender may depend on any rank.
         """
-        if not (self.engine.deaths and self.protocol.notices_deaths):
+        if not (self.engine.deaths and (self.protocol.notices_deaths or part.route == "host")):  # that route is gloo's
             return []
         known = part.missing(float("inf")) if part.exchange is None else part.exchange.ranks
         me, heard = self.engine.current.rank, known or range(len(self.sent_bytes))
@@ -395,6 +396,8 @@ class Channel:
         lane = self if route == "group" else (self, peer) if route == "pair" else (self, sends, peer)
         part = Part(name, size_bytes, words, lane, self._mailbox.why, fabric.breaks, gives=sends, peer=device)
         part.route, part.joins = route, joins
+        if peer is None:
+            part.senders = get_expected_senders(tensor)
         part.buffered = sends and route in OVER_NCCL and size_bytes <= getattr(fabric.protocol, "buffer_bytes", 0)
         post = Post(sends, rank, peer, tag, tensor, part, engine.place())
         engine.at(engine.current.now(), self.ranks[rank], partial(self._mailbox.put, post))

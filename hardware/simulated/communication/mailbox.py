@@ -89,9 +89,15 @@ class Mailbox:
         begins = partial(self._fabric.message_begins_s, from_anyone=from_anyone)
         return self._fabric.carry("message", size_bytes, 0, None, np.array([source, target]), begins, through_host)
 
+    def _is_alive(self, post: Post) -> bool:
+        engine = self._fabric.engine
+        return engine.env.now < engine.deaths.get(self._ranks[post.rank], float("inf"))
+
     def _match(self, post: Post) -> None:
         route = post.part.route
         own, others = self._queues(post)
+        if self._fabric.engine.deaths:
+            others[:] = filter(self._is_alive, others)  # what a dead rank has posted can never be carried
         opposite = next((other for other in others if post.matches(other) and other.part.route == route), None)
         if opposite is None:
             own.append(post)

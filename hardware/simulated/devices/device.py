@@ -22,6 +22,7 @@ from hardware.simulated.devices.shared_core import UNSHARED, SharedCore
 from hardware.simulated.engine.activity import Signal, TimedOut
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.torch_backend.futures import ExchangeFuture, Outstanding
+from harness.core.contract.deaths import PeersDied
 
 __all__ = ["RELOADING", "ConnectionLost", "Device", "ExchangeFailed", "ExchangeTimedOut", "ExchangeWork", "HostDevice"]
 
@@ -68,16 +69,18 @@ class ExchangeTimedOut(ExchangeFailed):
         self.missing = part.missing(by_s)
 
 
-class ConnectionLost(ExchangeFailed):
+class ConnectionLost(ExchangeFailed, PeersDied):
     """Torch's error for a broken connection to a rank that has died.
 
     Args:
         part: the part that will not end.
         by_s: virtual time at which the rank notices.
         origin_s: virtual time from which the run's clock counts.
+        dead: the dead ranks that the part needs.
     """
 
-    def __init__(self, part: Part, by_s: float, origin_s: float = 0.0) -> None:
+    def __init__(self, part: Part, by_s: float, origin_s: float = 0.0, dead: frozenset[int] = frozenset()) -> None:
+        self.dead = dead
         why = part.why(by_s)
         self.missing = part.missing(by_s)
         run_s = by_s - origin_s
@@ -153,7 +156,8 @@ class Device(ABC):
             self._wait_for_times_of_deaths(part, timeout_s)
             for break_s, rank in part.breaks():
                 if break_s < give_up_s and self._is_lost(part, break_s, rank):
-                    raise ConnectionLost(part, self._engine.current.local_s, self._engine.origin_s)
+                    dead = part.senders if part.exchange is None and part.senders else frozenset([rank])
+                    raise ConnectionLost(part, self._engine.current.local_s, self._engine.origin_s, dead)
             left_s = give_up_s - self._engine.current.now()
         try:
             self._engine.wait(part.ended, part.waited_for, timeout_s=left_s)

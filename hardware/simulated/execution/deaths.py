@@ -1,14 +1,36 @@
 """The metrics and the final snapshot of a run in which some ranks died and the others continued."""
 
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from operator import itemgetter
 from typing import Any
 
+from hardware.averaging import evaluates_average
 from hardware.base import Execution
+from hardware.simulated.engine.activity import Died
 from hardware.simulated.execution.run_state import Machine
 from harness.core.contract.place import Observation
 from harness.core.worker import Worker
+
+
+@contextmanager
+def reporting_death(worker: Worker, machine: Machine) -> Iterator[None]:
+    """Run a worker's training. If it dies, the models of the other workers are averaged without its own from then on.
+
+    This holds where each worker trains a whole model at its own pace, and only while some other worker lives.
+    """
+    try:
+        yield
+    except Died:
+        program = worker.program
+        engine = machine.engine
+        is_independent = evaluates_average(program, machine.num_ranks) and not program.algorithm.synchronous
+        has_whole_model = not program.algorithm.splits_model and program.preflight.replica_size == 1
+        has_survivors = len({*engine.died, worker.rank}) < worker.num_workers
+        if is_independent and has_whole_model and has_survivors and worker.sees_values and not program.servers():
+            worker._observer.report_death(engine.current.dies_s - engine.origin_s)
+        raise
 
 
 def death_metrics(machine: Machine, budget_samples: int) -> dict[str, Any]:

@@ -4,6 +4,8 @@ A fake tensor has no values, so the header travels as an attribute, which the si
 the receiving one. The header adds no bytes and takes no time. Real tensors are not changed.
 """
 
+from collections.abc import Collection
+
 import torch
 
 from harness.environment.torch_private import FakeTensor
@@ -32,6 +34,17 @@ def expect_whole(buffer: torch.Tensor) -> torch.Tensor:
 def expects_whole(buffer: torch.Tensor) -> bool:
     """Return whether `expect_whole` has marked this receive buffer."""
     return "expects_whole" in vars(buffer)
+
+
+def expect_from(buffer: torch.Tensor, ranks: Collection[int]) -> torch.Tensor:
+    """Name the only global ranks that can fill a receive from any rank, so that it fails once they have all died."""
+    vars(buffer)["expected_senders"] = frozenset(ranks)
+    return buffer
+
+
+def get_expected_senders(buffer: torch.Tensor) -> frozenset[int]:
+    """Return the ranks that `expect_from` has named for this receive buffer; none if it has not been called."""
+    return vars(buffer).get("expected_senders", frozenset())
 
 
 def copy_in_background(tensor: torch.Tensor) -> torch.Tensor:

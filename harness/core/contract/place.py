@@ -61,6 +61,7 @@ class Observation:
         of_replica: whether `part` is a shard of one of several replicas, which are averaged.
         metrics: the model's metrics, if the workers have evaluated it; `parameters` is then empty.
         initial_metrics: the initial model's metrics; set only in the first observation that the workers evaluate.
+        has_died: whether the worker has died before this point. It then has no model, and the others' are averaged.
     """
 
     time_s: float
@@ -77,6 +78,7 @@ class Observation:
     of_replica: bool = False
     metrics: Mapping[str, float] | None = None
     initial_metrics: Mapping[str, float] | None = None
+    has_died: bool = False
 
 
 class Place(ABC):

@@ -8,6 +8,7 @@ import math
 import time
 from bisect import bisect_right
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 import torch
@@ -110,6 +111,14 @@ class Observer:
             self._report(len(self._milestones), self._place.rank)
         elif not self._own and self._reported != self._seen[0] == self._place.add("samples", 0):
             self._report(len(self._milestones))
+
+    def report_death(self, time_s: float) -> None:
+        """Report that this worker has no model for the remaining points, so that they do not wait for one."""
+        absence = Observation(time_s, time.perf_counter(), *self._seen, _NOTHING, self._place.rank, has_died=True)
+        for number in range(self._probed, len(self._probes)):
+            self._place.report(replace(absence, milestone=number, is_probe=True))
+        for number in range(self._reached, len(self._milestones)):
+            self._place.report(replace(absence, milestone=number))
 
     def last(self) -> torch.Tensor | None:
         """Return a current copy of the model observed last; None if there is none, or it has fake tensors."""

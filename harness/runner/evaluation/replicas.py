@@ -18,7 +18,7 @@ def evaluate_replicas(setup: Setup, point: Point, evaluate: Callable[[Observatio
     """Return the mean and the worst value of each metric over the replicas' own models."""
     size = setup.preflight.replica_size
     target = setup.settings.target
-    ordered = sorted(point, key=lambda seen: seen.member or 0)
+    ordered = sorted((seen for seen in point if not seen.has_died), key=lambda seen: seen.member or 0)
     with catch_logs():  # only the run's model logs pictures
         replicas = [evaluate(join_snapshots(ordered[at : at + size])[0]) for at in range(0, len(ordered), size)]
     found = {}

@@ -211,7 +211,7 @@ def join_snapshots(point: Point) -> tuple[Observation, dict[str, float]]:
     """Return the run's model at an evaluation point, and its consensus distance; see `average_snapshots`."""
     if point[0].member is None:
         return point[0], {}
-    own = sorted(point, key=_get_rank)
+    own = sorted((seen for seen in point if not seen.has_died), key=_get_rank)
     parameters, spread = _combine_models(own)
     return replace(stamp_point(own), parameters=parameters, buffers=_combine_buffers(own)), spread
 

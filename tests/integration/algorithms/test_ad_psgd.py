@@ -1,6 +1,7 @@
 """AD-PSGD: pairs keep their sum, nobody waits for a straggler, and a real run is repeated in virtual time."""
 
 from dataclasses import replace
+from itertools import product
 
 import numpy as np
 import pytest
@@ -8,6 +9,7 @@ import torch
 from composed import execution, setup
 from rich.console import Console
 from simulated_ranks import execute
+from torch.nn.utils import vector_to_parameters
 
 from algorithms.ad_psgd import Averager
 from algorithms.parts.mixing.graphs import Complete, Ring, Star, Torus
@@ -104,6 +106,63 @@ def test_a_straggler_delays_no_other_worker():
         return done.run_s
 
     assert run_s("ad_psgd") < 0.5 * run_s("gossip")
+
+
+DYING = [
+    ("complete", "sim_ethernet", {3: 0.3}),  # an active worker
+    ("complete", "sim_ethernet", {0: 0.3}),  # a passive one
+    ("ring", "sim_ethernet", {1: 0.2, 2: 0.6}),
+    ("star", "sim_ethernet", {0: 0.4}),  # the centre, without which each worker trains alone
+    ("ring", "sim_ethernet", {2: 1e-9}),  # before its first step has ended
+    ("complete", "sim_dgx", {0: 0.3, 3: 0.5}),
+]
+
+
+@pytest.mark.parametrize(("mixing", "hardware", "fractions"), DYING)
+def test_the_living_workers_train_on_and_their_average_is_the_result(mixing, hardware, fractions):
+    chosen = ["algorithm=ad_psgd", f"algorithm/mixing={mixing}", *SMALL, f"hardware={hardware}"]
+    chosen += ["hardware.num_workers=4", "tracking=none"]
+    well_s = execution(*chosen).run_s
+    chosen.append(f"hardware.deaths={ {rank: fraction * well_s for rank, fraction in fractions.items()} }")
+    done = execution(*chosen)
+    assert done.failure is None
+    assert done.run_s < 4 * well_s  # nobody has waited for a timeout
+    assert done.metrics["run/lost_samples"] <= 6 * len(fractions)  # the batches that the dead had begun
+    last = [seen for seen in done.observations if seen.milestone == 1 and not (seen.is_probe or seen.has_died)]
+    assert {seen.member for seen in last} == {0, 1, 2, 3} - fractions.keys()
+    composed = setup(*chosen)
+    model = composed.problem.build_model(torch.device("cpu"), 0)
+    vector_to_parameters(torch.stack([seen.parameters for seen in last]).mean(dim=0), model.parameters())
+    outcome = execute_setup(composed, describe_run(composed, {}, None), "", Progress(Console(quiet=True)))
+    assert outcome.failure is None
+    assert outcome.rows[-1]["train/loss"] == pytest.approx(composed.problem.evaluate(model)["train/loss"], rel=1e-9)
+
+
+def test_a_death_at_any_moment_of_an_exchange_stops_no_other_worker():
+    def average(worker):
+        pair = Averager(worker, torch.ones(4, dtype=torch.float64), Complete("uniform"))
+        for _ in range(4):
+            pair.ask(pair.weights.clone())
+            pair.wait()
+            with worker.asynchronous.turn():
+                pair.move(torch.ones(4, dtype=torch.float64))
+        pair.leave()
+        ends[worker.rank] = pair.weights.tolist()
+
+    ends = {}
+    well_s = execute(average, 4).run_s
+    for rank, step in product((0, 1), range(1, 13)):
+        ends = {}
+        done = execute(average, 4, deaths={rank: well_s * step / 13})
+        assert done.failure is None and done.run_s < 4 * well_s, (rank, step)
+        assert [ends[each] for each in range(4) if each != rank] == [[1.0] * 4] * 3
+
+
+def test_the_death_of_all_workers_is_an_error():
+    chosen = ["hardware=sim_ethernet", "hardware.num_workers=2", "hardware.deaths={0: 1e-4, 1: 2e-4}", "tracking=none"]
+    composed = setup("algorithm=ad_psgd", *SMALL, *chosen)
+    outcome = execute_setup(composed, describe_run(composed, {}, None), "", Progress(Console(quiet=True)))
+    assert "died before the end" in str(outcome.failure)
 
 
 def test_a_real_run_is_replayed_in_virtual_time():

@@ -14,6 +14,7 @@ from harness.runner.program.making import make_program
 SEARCH = "hyperparameter_search"  # observes when a trial ends, and takes divergence for a result
 SERVED = ("parameter_server", "elastic_averaging", "federated")
 DEATHS = [(algorithm, 1) for algorithm in SENDING] + [(algorithm, 2) for algorithm in SERVED]  # a worker, a server
+FATAL = [each for each in DEATHS if each[0] != "ad_psgd"]  # whose simulated workers train on
 SERVER = "server 0 (rank 2)"
 LONG = ["budget.epochs=2000", "budget.observations=2000", "hardware.timeout_s=20"]
 CONSISTENCIES = ("synchronous", "backup_workers", "bounded_staleness")
@@ -27,7 +28,7 @@ def failing(algorithm, *extra):
 
 @pytest.mark.slow(except_for=["pipeline-1", "elastic_averaging-2"])
 @pytest.mark.parametrize(
-    ("algorithm", "rank"), [pytest.param(*each, marks=pytest.mark.slow if each[0] in ALIKE else ()) for each in DEATHS]
+    ("algorithm", "rank"), [pytest.param(*each, marks=pytest.mark.slow if each[0] in ALIKE else ()) for each in FATAL]
 )
 def test_a_simulated_rank_that_dies_is_named(algorithm, rank):
     budget = [briefly(algorithm)] if "problem=digits_mlp" in settings(algorithm) else []

@@ -1,0 +1,13 @@
+"""The error by which an algorithm learns that other ranks have died."""
+
+
+class PeersDied(RuntimeError):
+    """A message or a collective cannot end, since ranks that it needs have died. An algorithm may go on without them.
+
+    Only simulated ranks get this error, since a real run ends when one of its processes dies.
+
+    Attributes:
+        dead: the global ranks that have died.
+    """
+
+    dead: frozenset[int]
