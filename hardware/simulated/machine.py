@@ -21,7 +21,7 @@ from hardware.simulated.devices.pace import Pace
 from hardware.simulated.devices.streams import StreamDevice
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.execution.averaging import simulate_averaging_s
-from hardware.simulated.execution.deaths import death_metrics, look_at_the_end
+from hardware.simulated.execution.deaths import death_metrics, look_at_the_end, reporting_death
 from hardware.simulated.execution.metrics import collect_metrics
 from hardware.simulated.execution.real_values import RealValues, release_threads
 from hardware.simulated.execution.restarts import kill_at, since
@@ -47,6 +47,7 @@ from harness.core.contract.preflight import Axis
 from harness.core.worker import Worker
 from harness.core.worker.program import Program
 from harness.environment.cuda_switches import switched
+from harness.environment.default_group import replace_default_group
 from harness.environment.sizes import SIMULATED_RANKS
 from harness.errors import require
 from harness.inspection.eager import eager
@@ -259,13 +260,14 @@ class Simulated(Hardware):
 
         def body(place: SimulatedPlace) -> None:
             if place.rank == 0:  # warm up once, uncharged; otherwise rank 0 alone would be billed for one-time work
-                with simulation.machine.engine.uncharged():
+                with simulation.machine.engine.uncharged(), replace_default_group(None):  # no other rank takes part
                     program.touch(place.device)
             with fake or nullcontext(), replay.of_rank(place.rank), follower.of_rank(place):
                 workers.append(Worker(place, program))
                 if self.start_s:
                     place.spend(self.start_s, idle=True)
-                program.run(workers[-1])
+                with reporting_death(workers[-1], simulation.machine):
+                    program.run(workers[-1])
 
         named = cache(partial(program.name_of, num_ranks=self.workers_offered, worker="rank"))
         num_servers = program.algorithm.servers() + program.data.servers()

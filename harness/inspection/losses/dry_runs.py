@@ -14,6 +14,7 @@ from torch import Tensor, nn
 from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.torch_private import _BatchNorm, tree_leaves
 from harness.inspection.gradients import COMPARED, backward_without_memory
+from harness.inspection.losses.communication import communicates
 from harness.inspection.losses.reductions import Reduction, Reductions
 from harness.inspection.losses.sites import Site
 from harness.inspection.losses.terms import LossTerms
@@ -151,6 +152,11 @@ class DryRuns:
                 raise
             self._noise, self.takes_rows = None, self._problem.has_rows
             return self.forward(batch, in_model)
+
+    def communicates(self, batch: Read) -> bool:
+        """Return whether the loss of a batch would exchange tensors with other ranks, if there were any."""
+        with kept_buffers(self._model, self._problem.traits.rewritten), _WithoutNoise(self._noise):
+            return communicates(lambda: self._problem.loss(self._model, batch.indices))
 
     def change_noise(self) -> None:
         """Switch the constant that replaces random floats, in case a random mask has selected nothing."""

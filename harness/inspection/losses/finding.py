@@ -73,7 +73,8 @@ class _DryRun:
         of_torch = {site for each in self._seen for site, reduction in each.found.items() if reduction.is_loss}
         means = {site: term for site, term in terms.terms.items() if term.kind == "mean" and site in of_torch}
         nearest = replace(terms, terms=means, is_weighted=any(term.is_counted for term in means.values()))
-        return replace(nearest, difference=self._difference(nearest) or least, needs_pairs=self._needs_pairs())
+        nearest = replace(nearest, difference=self._difference(nearest) or least, needs_pairs=self._needs_pairs())
+        return replace(nearest, communicates=self._passes.communicates(self._batches[2]))
 
     def _readings(self, terms: LossTerms) -> Iterator[LossTerms]:
         """Yield candidates for the loss's terms, likeliest first. A term may be too small to detect at first."""

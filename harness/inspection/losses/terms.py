@@ -56,6 +56,7 @@ class LossTerms:
         is_untested: whether that comparison was impossible, since the loss has noise or state, or its passes fit no
             device.
         needs_pairs: whether a batch of one sample has no gradient.
+        communicates: whether a loss with a `difference` exchanges tensors with other ranks, which its dry runs lack.
         labelled: some samples that have labels, for other dry runs; empty if all inspected samples have labels.
         takes_rows: whether the loss accepts the rows that were read for counting, so that they are not read again.
     """
@@ -72,6 +73,7 @@ class LossTerms:
     needs_pairs: bool = False
     labelled: tuple[int, ...] = ()
     takes_rows: bool = False
+    communicates: bool = False
 
     @cached_property
     def counted(self) -> dict[Site, Term]:

@@ -30,7 +30,9 @@ def check_loss(setup: Setup) -> list[str]:
     notes = (
         [f"{why}, so it is not known whether it can be split (docs/reference/models.md)"] if terms.is_untested else []
     )
-    if terms.difference:
+    if terms.communicates and ranks > 1:
+        notes.append(_describe_communicating_loss(ranks * batch_size, passes))
+    elif terms.difference:
         if terms.needs_pairs and batch_size // passes == 1:
             fix = "raise algorithm.batch_size" + (", or use fewer micro-batches" if passes > 1 else "")
             raise UserError(
@@ -47,6 +49,16 @@ def check_loss(setup: Setup) -> list[str]:
         needs = "only if it gets its gradients from `FlatModel.backward` or a `Replica`"
         notes.append(f"the loss is not a mean over samples, and {type(algorithm).__name__} weights ranks {needs}")
     return notes
+
+
+def _describe_communicating_loss(global_batch_size: int, passes: int) -> str:
+    """Return the note for a loss that compares samples, and may gather those of all ranks to do so."""
+    if passes == 1:
+        return "the loss communicates with other ranks, so no dry run has checked it (docs/reference/models.md)"
+    return (
+        f"the loss cannot be split: this run averages {passes} micro-batches of {global_batch_size // passes} samples "
+        f"on all ranks together, which is not the loss of one batch of {global_batch_size} (docs/reference/models.md)"
+    )
 
 
 def _count_averaging_ranks(setup: Setup) -> int:
