@@ -28,6 +28,7 @@ from harness.runner.evaluation.live import Live
 from harness.runner.evaluation.missed_target import summarize_advice
 from harness.runner.evaluation.replicas import add_exchanges_
 from harness.runner.evaluation.snapshots import Evaluator, Point, join_snapshots
+from harness.runner.evaluation.stalling import describe_lost_patience
 from harness.runner.evaluation.warnings import find_warning
 from harness.runner.program.eager_figures import predict_eagerly
 from harness.runner.program.prediction import add_predicted_rates
@@ -36,8 +37,9 @@ from harness.runner.resume.attempts import Attempts
 from harness.runner.resume.counts import count_worker_batches
 from harness.runner.resume.rules import explain_rollback
 from harness.runner.setup import Setup
+from harness.runner.twin.summary import summarize_measurements
 from harness.state.weights import delete_weights
-from harness.target import BLEW_UP, GIVEN_UP, Target, drop_crossing, has_blown_up
+from harness.target import BLEW_UP, GIVEN_UP, STOPPED, Target, drop_crossing, has_blown_up
 
 _TIMED = ("time/", "perf/", "goodput/", "target/time", "target/exchange", "target/advice")
 
@@ -82,6 +84,7 @@ def evaluate_run(executed: Executed, info: RunInfo) -> Outcome:
         failure = _add_rollback_advice(failure, setup, attempts, live)
         if is_trained and home:
             delete_weights(home)
+    summary |= summarize_measurements(setup, info.calibration)
     summary = _finish_summary(summary, setup, info, live.rows, failure) | info.stamp(execution.tags)
     return Outcome(
         live.rows,
@@ -124,7 +127,11 @@ def _summarize_execution(
     is_whole = live.trains and execution.failure is None
     due_samples = program.budget_samples if program.ending is None else 0
     stall = live.probes.describe_stall() if is_whole and not summary.get("target/reached") else ""
-    if stall:
+    is_cut = is_whole and summary.get("progress/sample", 0) < program.budget_samples
+    lost_patience = describe_lost_patience(setup.settings.patience, live.rows) if is_cut else ""
+    if lost_patience:
+        summary[STOPPED] = lost_patience
+    if stall or (lost_patience and summary.get("target/reached") is False):
         summary[GIVEN_UP] = True
     if is_whole and has_blown_up(summary, live.rows):
         summary[BLEW_UP] = True
