@@ -17,6 +17,7 @@ SECOND_WAYS = {  # the module to use -> patterns of code that does its job
 }
 # These are made to be set. "sys" alone is the owner in `setattr(sys, stream, ...)`.
 SETTINGS = ("sys", "sys.argv", "sys.path", "sys.stdout", "sys.stderr", "sys.excepthook", "numba.config.CACHE_DIR")
+SETTINGS += ("dist.group.WORLD",)  # a property with a setter, which `patch` could not restore
 IMPORT = re.compile(r"\n *(?:from ([\w.]+) )?import (\([^)]*\)|[^#\n]*)")
 ASSIGNMENT = re.compile(r"\n *(?:(?!self\.)(\w+\.[\w.]+)(?:, [\w.]+)* = |setattr\(([\w.]+),|vars\(([\w.]+)\)\.update)")
 
