@@ -4,11 +4,13 @@ import json
 import math
 import os
 from collections.abc import Iterable, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from harness.errors import UserError
+from harness.records.record import Record
 from harness.records.stored_calibration import set_variable
 
 VARIABLE = "TWINCLOCK_OWN_STEPS"  # the jobs of a sweep or a tuning find their file here
@@ -71,6 +73,13 @@ def find_nearest_step(steps: Sequence[OwnStep], work: Work) -> OwnStep | None:
 def parse_steps(entries: Iterable[dict[str, Any]]) -> tuple[OwnStep, ...]:
     """Return the steps that `dataclasses.asdict` has turned into these entries."""
     return tuple(OwnStep(**each | {"work": Work(**each["work"])}) for each in entries)
+
+
+def read_recorded_steps(directory: Path) -> tuple[OwnStep, ...]:
+    """Return the steps that the run in a folder has timed; none if it has timed none, or there is no run."""
+    with suppress(UserError, KeyError):
+        return parse_steps(Record(directory).manifest()["scaling"]["steps"])
+    return ()
 
 
 def share_steps(directory: Path) -> AbstractContextManager[None]:

@@ -25,6 +25,7 @@ from harness.runner.evaluation.failures import (
     find_missing_weights,
 )
 from harness.runner.evaluation.live import Live
+from harness.runner.evaluation.measurements import summarize_measurements
 from harness.runner.evaluation.missed_target import summarize_advice
 from harness.runner.evaluation.replicas import add_exchanges_
 from harness.runner.evaluation.snapshots import Evaluator, Point, join_snapshots
@@ -37,7 +38,6 @@ from harness.runner.resume.attempts import Attempts
 from harness.runner.resume.counts import count_worker_batches
 from harness.runner.resume.rules import explain_rollback
 from harness.runner.setup import Setup
-from harness.runner.twin.summary import summarize_measurements
 from harness.state.weights import delete_weights
 from harness.target import BLEW_UP, GIVEN_UP, STOPPED, Target, drop_crossing, has_blown_up
 

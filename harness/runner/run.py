@@ -18,6 +18,7 @@ from harness.runner.execute import execute_run, execute_setup
 from harness.runner.record import Recording, open_recording
 from harness.runner.resume.run_folder import open_run_folder
 from harness.runner.setup import Setup
+from harness.runner.twin.measuring import add_own_steps
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
 
@@ -42,6 +43,7 @@ def run_config(config: DictConfig, screen: Console | None = None, resumes: bool 
             return folder.show_earlier_summary(setup)
 
         setup, notes = check_setup(setup)  # 2. check
+        setup = add_own_steps(setup, progress)
         setup, info, notes = folder.accept(setup, notes)
 
         with open_recording(setup, info, notes, folder.resumes, screen) as recording:
@@ -52,7 +54,7 @@ def run_config(config: DictConfig, screen: Console | None = None, resumes: bool 
             except (Exception, KeyboardInterrupt) as failure:
                 outcome = make_failed_outcome(info, failure)
             else:
-                outcome = baselines.compare(outcome)
+                outcome = baselines.compare(outcome, recording.keep_results)
                 add_advice_(outcome, setup, info, baselines.references)
             recording.finish(outcome)  # 6. record
         return recording.show_summary(outcome, console)
@@ -76,7 +78,7 @@ def execute_and_record(
     except (Exception, KeyboardInterrupt) as failure:
         outcome = make_failed_outcome(info, failure)
     else:
-        outcome = baselines.compare(outcome)
+        outcome = baselines.compare(outcome, recording.keep_results)
         add_advice_(outcome, setup, info, baselines.references)
     recording.finish(outcome)
     return outcome

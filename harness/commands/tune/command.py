@@ -25,9 +25,9 @@ from harness.records.own_steps import share_steps
 from harness.records.record import Record
 from harness.records.tracking import WandB
 from harness.runner.baselines.tuned import remember_baseline
+from harness.runner.evaluation.measurements import warn_about_measurements
 from harness.runner.resume.lock import lock_folder
 from harness.runner.twin.measuring import add_own_steps
-from harness.runner.twin.summary import warn_about_measurements
 from harness.settings.arguments import of_hydra
 from harness.settings.folders import shown
 from harness.terminal.commands import typed

@@ -2,5 +2,4 @@
 
 measuring.py   decides which steps are timed, and which are taken from a record
 timing.py      times steps on both clocks, and finds the factors between them
-summary.py     reports the measurements, and warns about bad ones
 """

@@ -5,7 +5,6 @@ from its record, and a named calibration times none. The jobs of a sweep or a tu
 """
 
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -13,8 +12,13 @@ from harness.calibration.in_use import is_twin
 from harness.environment.hidden import scrubbed
 from harness.errors import TwinclockError, UserError
 from harness.records import stored_calibration
-from harness.records.own_steps import OwnStep, add_shared_steps, are_steps_shared, parse_steps, read_shared_steps
-from harness.records.record import Record
+from harness.records.own_steps import (
+    OwnStep,
+    add_shared_steps,
+    are_steps_shared,
+    read_recorded_steps,
+    read_shared_steps,
+)
 from harness.runner.baselines.setups import FOUND, keep_one_worker, make_baseline
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
@@ -43,13 +47,6 @@ def recall_own_steps(setup: Setup) -> Setup:
         return setup
     steps = tuple(each for each in read_shared_steps() if each.work.problem == setup.work.problem)
     return replace(setup, scaling=replace(setup.scaling, steps=steps))
-
-
-def read_recorded_steps(directory: Path) -> tuple[OwnStep, ...]:
-    """Return the steps that the run in a folder has timed; none if it has timed none, or there is no run."""
-    with suppress(UserError, KeyError):
-        return parse_steps(Record(directory).manifest()["scaling"]["steps"])
-    return ()
 
 
 def _needs_steps(setup: Setup) -> bool:

@@ -12,6 +12,7 @@ from algorithms.parts.optimizers.built_in import PlainSGD
 from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.sgd import SGD
 from hardware.base import Execution, Hardware
+from hardware.simulated.machine import Simulated
 from harness.budget import MOST_SAMPLES, Budget
 from harness.calibration import twins
 from harness.calibration.step_timer import COMPUTING, LOADING, KernelTimer, StepTimer
@@ -110,7 +111,8 @@ def _price_step(timer: Setup) -> _Timing:
 
 def _time_step(timer: Setup, priced_s: float) -> _Timing:
     """Return the real seconds of a step in one round."""
-    memory = getattr(timer.hardware, "memory", None)
+    assert isinstance(timer.hardware, Simulated)
+    memory = timer.hardware.memory
     machine = twins.real(timer.num_workers, "auto")
     machine = machine if memory is None else replace(machine, pin_policy=memory.pin_policy)
     return _execute_timer(timer, machine, MOST_SAMPLES, Ending(max(ROUND_S, FEWEST_STEPS * priced_s)))

@@ -127,7 +127,7 @@ def test_a_disturbed_timing_and_a_failed_one_get_a_warning(cores, tmp_path, monk
 def test_a_twin_with_one_worker_is_a_measurement_and_counts_in_no_error(stored, tmp_path, monkeypatch):
     monkeypatch.setattr(timing, "ROUNDS", 1)
     monkeypatch.setattr(timing, "ROUND_S", 0.05)
-    monkeypatch.setattr("harness.runner.twin.summary.DISTURBED", 2.0)
+    monkeypatch.setattr("harness.runner.evaluation.measurements.DISTURBED", 2.0)
     summary = run_in(tmp_path / "twin", "hardware.num_workers=1")
     run_in(tmp_path / "real", "hardware.num_workers=1", "hardware=cpu")
     assert "a measurement" in summary["sim/accuracy"] and summary["measured/step_s"] > 0
