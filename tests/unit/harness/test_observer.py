@@ -56,6 +56,8 @@ def observer(budget_samples):
     program.budget_samples, program.share, program.observes_own = budget_samples, lambda place: (0, 1), False
     program.probes, program.evaluates_on_workers = (), False
     program.sparse_tables = ()
+    program.steering_metrics = ()
+    program.ending = None
     return Observer(place, program), seen
 
 
