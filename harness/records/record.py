@@ -207,6 +207,14 @@ def _scrubbed(lines: str | Sequence[str]) -> str | list[str]:
     return scrubbed(lines) if isinstance(lines, str) else [*map(scrubbed, lines)]
 
 
+def has_run(directory: Path) -> bool:
+    """Return whether a run has begun in a folder."""
+    try:
+        return "id" in Record(directory).manifest() and "run/status" in Record(directory).summary()
+    except UserError:
+        return False
+
+
 def _unreadable(path: Path, reason: object) -> UserError:
     return UserError(f"{path} cannot be read ({reason}): choose another run, or run it again")
 

@@ -9,7 +9,7 @@ from rich.text import Text
 
 from harness.target import ROUGH, Target, is_rough
 from harness.terminal.goodput import goodput
-from harness.terminal.guesses import describe_missing_tests, describe_unpriced_operators
+from harness.terminal.guesses import describe_missing_tests, describe_own_step, describe_unpriced_operators
 from harness.terminal.numbers import seconds, written
 from harness.terminal.predicted import known_error, period, pipeline, predicted, server, timed_as
 from harness.terminal.primitives import primitives
@@ -32,7 +32,7 @@ def show(
     lines = [
         ("timed as", timed_as(summary)),
         ("scaled by", summary.get("measured/note", "")),
-        ("measured", _own_step(summary)),
+        ("measured", describe_own_step(summary)),
         ("warning", summary.get("measured/warning", "")),
         ("warning", describe_missing_tests(summary)),
         ("unpriced", describe_unpriced_operators(summary)),
@@ -347,21 +347,6 @@ def _no_speedup(summary: dict[str, Any]) -> str:
         return f"no speedup to the target, which was not {'held' if summary.get('target/lost') else 'reached'}"
     missed = summary["target/time_s"] > 0
     return f"no speedup to the target, which {'the baseline has not reached' if missed else 'the initial model meets'}"
-
-
-def _own_step(summary: dict[str, Any]) -> str:
-    """Return what a twin has measured before its run.
-
-    >>> _own_step({"measured/step_s": 0.0031, "measured/cores": 2, "measured/compute_factor": 1.12})
-    "a step without communication takes 3.10 ms on 2 real cores at once, 1.12 times the operators' prices"
-    """
-    if "measured/step_s" not in summary:
-        return ""
-    count = summary["measured/cores"]
-    cores = f"{count} real cores at once" if count > 1 else "one real core"
-    step = seconds(summary["measured/step_s"], {"time/clock": "wall"})
-    prices = f"{summary['measured/compute_factor']:.2f} times the operators' prices"
-    return f"a step without communication takes {step} on {cores}, {prices}"
 
 
 def is_disturbed(summary: Mapping[str, Any], key: str = "perf/disturbed_frac") -> bool:

@@ -3,9 +3,9 @@
 from algorithms.parts.optimizers.built_in import Adam
 from harness.core.contract.preflight import WHOLE_STEP
 from harness.environment import torch_private, torch_versions
+from harness.records.record import has_run
 from harness.runner.identity import find_changed_settings
 from harness.runner.program.eager_figures import describe_real_run, is_priced_as_fused
-from harness.runner.resume.earlier_run import has_run
 from harness.runner.setup import Setup
 from harness.settings.ignored import describe_ignored_settings
 

@@ -22,7 +22,7 @@ from harness.records.canonical import differences, list_settings_kept_off, plain
 from harness.records.jobs import AUTO, Command, Job, jobs_of
 from harness.records.mentions import texts_in
 from harness.records.places import MOST_FILES, Places, places_entry
-from harness.records.record import Record
+from harness.records.record import Record, has_run
 from harness.runner.resume.stored_settings import list_derived_settings
 from harness.runner.resume.unused_folder import delete_run_folder
 from harness.runner.setup import Setup
@@ -72,14 +72,6 @@ def reenter_earlier_folder(command: Command) -> bool:
     Invocation.current().move_to(earlier)
     command.remember(earlier)
     return True
-
-
-def has_run(directory: Path) -> bool:
-    """Return whether a run has begun in a folder."""
-    try:
-        return "id" in Record(directory).manifest() and "run/status" in Record(directory).summary()
-    except UserError:
-        return False
 
 
 @dataclass(frozen=True)

@@ -18,10 +18,10 @@ from harness.records.jobs import AUTO
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Summary
 from harness.records.own_steps import read_recorded_steps
-from harness.records.record import Record
+from harness.records.record import Record, has_run
 from harness.runner.build import rebuild_setup
 from harness.runner.identity import describe_run
-from harness.runner.resume.earlier_run import Earlier, choose_action, has_run, identify_command, reenter_earlier_folder
+from harness.runner.resume.earlier_run import Earlier, choose_action, identify_command, reenter_earlier_folder
 from harness.runner.resume.lock import FolderInUse, lock_folder
 from harness.runner.resume.preparation import prepare_resume
 from harness.runner.resume.stored_settings import keep_earlier_values_, restore_settings, split_as_saved
