@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 import torch
 
 from harness.environment.torch_private import tree_map
-from harness.problems.batch_objects import ObjectRow
+from harness.state.batch_objects import ObjectRow
 
 if TYPE_CHECKING:
     from harness.problems.base import Problem

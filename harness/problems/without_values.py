@@ -13,12 +13,12 @@ from harness.environment.torch_private import _disable_current_modes
 from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.problems.batch import Layout
-from harness.problems.batch_objects import refuse_objects
 from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
 from harness.problems.experts.grouped import GROUPED_FLOPS
 from harness.problems.experts.modules import notes_of_even_load
 from harness.problems.fake.models import give_memory_
 from harness.problems.outline import shapes_of
+from harness.state.batch_objects import refuse_objects
 
 
 def without_values(problem: Problem) -> Problem:

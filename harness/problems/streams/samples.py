@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 import torch
 
-from harness.problems.batch_objects import find_tensors
+from harness.state.batch_objects import find_tensors
 
 _KEPT = 16  # the number of values that a fingerprint keeps of each array
 _ROUNDING = 1e-4  # relative difference of float32 values that another processor or number of threads may cause

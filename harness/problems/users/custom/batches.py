@@ -7,7 +7,7 @@
     an object with the attribute y, such as a graph      loss(model(graph), graph.y)
 
 The parts may be tensors, NumPy arrays, numbers or lists of numbers. A `collate_fn` may also return objects that hold
-tensors (harness/problems/batch_objects.py). Floating-point data get `problem.dtype`, and integers of 16 or 32 bits
+tensors (harness/state/batch_objects.py). Floating-point data get `problem.dtype`, and integers of 16 or 32 bits
 become int64, except inside of objects.
 """
 
@@ -24,10 +24,10 @@ from torch.utils.data import IterableDataset, TensorDataset, default_collate
 from harness.environment.torch_private import _disable_current_modes, tree_leaves, tree_map
 from harness.errors import TwinclockError, UserError, require
 from harness.inspection.own_generators import generators_in_use, reseed_
-from harness.problems.batch_objects import is_batch_object, wrap_object
 from harness.problems.named.targets import reported
 from harness.problems.streams.samples import copied
 from harness.problems.streams.stream import SHARE_INDICES, Stream
+from harness.state.batch_objects import is_batch_object, wrap_object
 from harness.state.random_streams import forked_generators
 
 _TARGETS = ("label", "labels", "target", "targets", "y")  # usual keys of the target

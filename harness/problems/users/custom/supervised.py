@@ -26,7 +26,6 @@ from harness.errors import Unfit, UserError, require
 from harness.inspection.allocations import Allocations
 from harness.inspection.losses.reductions import outside_of_loss
 from harness.problems.batch import Layout, Samples
-from harness.problems.batch_objects import find_tensors, refuse_objects, unwrap_row
 from harness.problems.differentiating import keep_needed_autograd
 from harness.problems.dry_runs import cached_on_problem, dry_run_model, get_dry_run_results, on_dry_run_device
 from harness.problems.evaluation.classes import MeanOutput, MeanProbability, subset
@@ -43,6 +42,7 @@ from harness.problems.users.custom.evaluation import measure
 from harness.problems.users.custom.modules import build_loss, build_on_cpu, build_on_meta
 from harness.problems.users.custom.own_loss import OWN, own_loss
 from harness.rules import Count, Natural, optional
+from harness.state.batch_objects import find_tensors, refuse_objects, unwrap_row
 from harness.state.building import unwatched
 from harness.state.random_streams import forked_generators
 
