@@ -21,7 +21,7 @@ from pathlib import Path
 
 import torch
 
-from experiments.benchmarks.twins import run_command
+from experiments.benchmarks.commands import run_command
 from harness.calibration.twins import option
 from harness.problems.base import Problem
 

@@ -25,8 +25,8 @@ from harness.runner.scaling import Scaling
 from harness.runner.setup import Setup, find_usual_chunk
 from harness.target import Target
 
-ROUNDS = 3
-ROUND_S = 0.35  # the time for which one step is repeated in a round
+ROUNDS = 5
+ROUND_S = 0.25  # the time for which one step is repeated in a round
 ENOUGH_S = 8.0  # no further round begins after this time, which includes the start of workers
 FEWEST_STEPS = 3  # the steps that the simulator takes, and that a round should have
 KERNEL_SAMPLES = 30_000  # the samples of each worker for which a native kernel is simulated
