@@ -19,9 +19,12 @@ class TwinclockSweeper(Sweeper):
         max_batch_size: the number of jobs that the launcher gets at a time; None for all.
         params: overrides beside those of the command line, such as {"seed": "0,1,2"}.
         resume: whether the folder holds an interrupted sweep to continue.
+        n_jobs: the number of simulated jobs that run at once; None for as many as cores and memory are free.
     """
 
-    def __init__(self, max_batch_size: int | None, params: Mapping[str, str] | None, resume: bool) -> None:
+    def __init__(
+        self, max_batch_size: int | None, params: Mapping[str, str] | None, resume: bool, n_jobs: int | None = None
+    ) -> None:
         self._max_batch_size = max_batch_size
         self._params = params or {}
 

@@ -5,9 +5,11 @@ if a process is killed in the middle of an answer.
 """
 
 import multiprocessing
+import os
 import pickle
 import signal
 import sys
+import time
 import traceback
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -16,7 +18,7 @@ from itertools import count
 from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection, wait
 from multiprocessing.process import BaseProcess
-from typing import Any, Generic, Literal, Self, TypeVar
+from typing import Any, Generic, Literal, Self, TypeVar, cast
 
 from harness.environment.parent import die_with_parent
 from harness.environment.system import pin
@@ -80,6 +82,16 @@ class ProcessPool(Generic[Job, Result]):
             while ended := left.keys() & self._answers.keys():
                 number = min(ended)
                 yield left.pop(number), self._take_result(number)
+
+    def stop_jobs(self, signal_number: int, timeout_s: float) -> None:
+        """Drop the waiting jobs, send a signal to the running ones, and wait until these have ended."""
+        self._waiting.clear()
+        for pipe in self._running:
+            with suppress(ProcessLookupError):
+                os.kill(cast(int, self._processes[pipe].pid), signal_number)
+        until_s = time.monotonic() + timeout_s
+        for pipe in self._running:
+            pipe.poll(max(0.0, until_s - time.monotonic()))
 
     def _queue_jobs(self, jobs: Iterable[Job]) -> dict[int, Job]:
         numbered = {next(self._numbers): job for job in jobs}

@@ -16,6 +16,7 @@ from harness.commands.sweeps.lines import print_job
 from harness.commands.sweeps.log import LOG, redirect_output, terminal
 from harness.commands.sweeps.objective import DEFAULT, get_worst_objective, read_objective
 from harness.compare.quantities import step_samples
+from harness.environment.claims import are_claims_shared
 from harness.environment.hidden import scrubbed
 from harness.environment.user_signals import as_sigterm
 from harness.records.metrics import Summary
@@ -90,7 +91,7 @@ def _end(status: Status, start_s: float, directory: Path, result: str) -> None:
 
 def is_local(hydra: Any) -> bool:
     """Return whether jobs run one after the other in the process of the sweep."""
-    return str(hydra.launcher._target_).endswith(".BasicLauncher")
+    return str(hydra.launcher._target_).endswith(".BasicLauncher") and not are_claims_shared()
 
 
 def _result(summary: Summary, key: str) -> str:

@@ -18,13 +18,13 @@ ADVICE = ("target/advice",)  # the keys of a summary that say how to get a resul
 _ROUTINE = re.compile(r"replaces the default|is that of the problem's recipe|^resuming from")
 
 
-def print_job(directory: Path, ended: Ended, width: int) -> None:
+def print_job(directory: Path, ended: Ended, width: int, console: Terminal | None = None) -> None:
     """Print how a job of the sweep in a folder has ended. An error that has been printed is only referred to."""
     if ended.status in ("failed", "refused"):
         first = _get_printed_errors(directory.resolve()).setdefault(ended.result, ended.number)
         if first != ended.number:
             ended = replace(ended, result=f"see job {first}")
-    Terminal().say(ended.line(width))
+    (console or Terminal()).say(ended.line(width))
 
 
 @cache

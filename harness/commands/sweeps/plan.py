@@ -4,7 +4,7 @@ import itertools
 import math
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -15,19 +15,28 @@ from hydra.core.override_parser.types import Override
 from omegaconf import DictConfig, open_dict
 from rich.console import Console
 
+from hardware.simulated.costs.compute import Fixed, Roofline
+from hardware.simulated.machine import Simulated
+from harness.calibration.in_use import is_twin
 from harness.commands.sweeps.fitting import Fitted, explain_omissions, fit_settings
 from harness.commands.sweeps.log import terminal
 from harness.commands.sweeps.resume import has_every_combination
 from harness.environment.sizes import JOBS
 from harness.errors import UserError
+from harness.problems.base import Problem
+from harness.records import stored_calibration
 from harness.runner.build import build_setup
 from harness.runner.building.folder_name import name_folder_
+from harness.runner.setup import Setup
 from harness.settings.invocation import make_current, restored
 from harness.settings.mistakes import MISTAKES
 from harness.settings.suited import problem_for
 from harness.settings.varied import folder_name, label, num_values, parsed, settings_of
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
+
+JOB_BYTES = 2**31  # the assumed memory of a job's libraries, data and activations
+COPIES = 6  # of each worker's model: weights, gradients, optimizer states and snapshots
 
 
 @dataclass(frozen=True)
@@ -38,6 +47,7 @@ class Job:
         folder: the name of its folder in the sweep's.
         label: the values of the swept settings, as typed.
         refusal: why the job cannot run, in one sentence; "" if it can.
+        shared_bytes: the memory that the job may need beside other jobs; None if it has to run alone.
     """
 
     number: int
@@ -45,6 +55,7 @@ class Job:
     folder: str
     label: str
     refusal: str
+    shared_bytes: int | None = None
 
     def for_launcher(self) -> list[str]:
         """Return the job's overrides with its folder and number, since launchers number their jobs anew."""
@@ -68,9 +79,11 @@ def plan(sweep: DictConfig, loader: ConfigLoader, overrides: Sequence[str]) -> l
     """
     may_omit = not has_every_combination(Path(sweep.hydra.sweep.dir))
     folders: dict[tuple, str] = {}
+    sizes: dict[tuple, int | None] = {}
     with closing(_show_progress(combinations(overrides, loader))) as everything:
-        fitted = fit_settings(everything, partial(_check_job, sweep, loader, folders), may_omit)
+        fitted = fit_settings(everything, partial(_check_job, sweep, loader, folders, sizes), may_omit)
     jobs = [_make_job(sweep, number, each, folders.get(each.overrides)) for number, each in enumerate(fitted)]
+    jobs = [replace(job, shared_bytes=sizes.get(tuple(job.overrides))) for job in jobs]
     if all(job.refusal for job in jobs):
         job = next((job for job in jobs if "did you mean" in job.refusal), jobs[0])
         alike = len({job.refusal for job in jobs}) == 1
@@ -125,9 +138,14 @@ def _values(override: Override) -> list[str]:
 
 
 def _check_job(
-    sweep: DictConfig, loader: ConfigLoader, folders: dict[tuple, str], overrides: Sequence[str], number: int
+    sweep: DictConfig,
+    loader: ConfigLoader,
+    folders: dict[tuple, str],
+    sizes: dict[tuple, int | None],
+    overrides: Sequence[str],
+    number: int,
 ) -> Mapping[str, str]:
-    """Build a job as its run would, enter the name of its folder in `folders`, and return its choice of options."""
+    """Build a job as its run would, enter its folder's name and its `shared_bytes`, and return its options."""
     try:
         config = loader.load_sweep_config(sweep, list(overrides))
         with open_dict(config):
@@ -136,12 +154,31 @@ def _check_job(
         with restored():
             make_current(config)
             folders[tuple(overrides)] = str(config.hydra.sweep.subdir)
-            build_setup(config)
+            sizes[tuple(overrides)] = _estimate_shared_bytes(build_setup(config))
     except MISTAKES:
         raise
     except Exception:
         return {}  # a bug in the user's own component: let the job run and show the traceback
     return {group: config.hydra.runtime.choices.get(group) for group in ("algorithm", "problem")}
+
+
+def _estimate_shared_bytes(setup: Setup) -> int | None:
+    """Return the memory that a job may need beside other jobs; None if it has to run alone.
+
+    Real runs and twins of this machine measure its cores. A run with checkpoints needs its own handlers of signals.
+    """
+    hardware = setup.hardware
+    measures = is_twin(setup.calibration) and not stored_calibration.is_named()
+    if not isinstance(hardware, Simulated) or measures or setup.settings.checkpoint.is_on:
+        return None
+    if hardware.values_on != 1 or not all(isinstance(each, Roofline | Fixed) for each in hardware.devices):
+        return None
+    if type(setup.problem).kernel is not Problem.kernel:  # the size of its model would need the data
+        return JOB_BYTES
+    try:
+        return JOB_BYTES + COPIES * setup.num_workers * setup.problem.model_facts.total_bytes
+    except Exception:  # the job reports what is wrong with its model
+        return None
 
 
 def _explain_problems(sweep: DictConfig, fitted: Sequence[Fitted[Mapping[str, str]]]) -> list[str]:

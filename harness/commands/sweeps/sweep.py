@@ -16,6 +16,7 @@ from harness.commands.sweeps.journal import Ended
 from harness.commands.sweeps.lines import print_job
 from harness.commands.sweeps.plan import Job, choices, plan
 from harness.commands.sweeps.resume import begin, how_to_continue
+from harness.commands.sweeps.side_by_side import choose_cores, run_side_by_side
 from harness.errors import require
 from harness.records.record import Record
 from harness.runner.resume.lock import lock_folder
@@ -44,6 +45,9 @@ def sweep(
         KeyboardInterrupt: with the command that continues the sweep.
     """
     require(at_once is None or at_once > 0, "hydra.sweeper.max_batch_size", "must be > 0 or null", at_once)
+    n_jobs = config.hydra.sweeper.get("n_jobs")
+    is_count = n_jobs is None or (type(n_jobs) is int and n_jobs > 0)
+    require(is_count, "hydra.sweeper.n_jobs", "must be > 0, or null for the free cores", n_jobs)
     directory = Path(config.hydra.sweep.dir)
     continues = config.hydra.sweeper.resume
     with ExitStack() as lock:
@@ -73,10 +77,15 @@ def _launched(config: DictConfig, launcher: Launcher, jobs: Sequence[Job], at_on
             _refuse(config, job)
     left = [job for job in jobs if job.number not in finished and not job.refusal]
     returned: list[JobReturn] = []
-    with _continuable(directory), _reported(config):
-        while left:
-            some, left = left[:at_once], left[at_once:] if at_once else []
-            returned += launcher.launch([job.for_launcher() for job in some], initial_job_idx=some[0].number)
+    with _continuable(directory):
+        shared = [job for job in left if job.shared_bytes is not None]
+        if len(cores := choose_cores(config, shared)[:at_once]) > 1:
+            returned += run_side_by_side(config, launcher, shared, cores)
+            left = [job for job in left if job.shared_bytes is None]
+        with _reported(config):
+            while left:
+                some, left = left[:at_once], left[at_once:] if at_once else []
+                returned += launcher.launch([job.for_launcher() for job in some], initial_job_idx=some[0].number)
     for each in returned:
         _ = each.return_value  # raises the job's error, if the user asked for tracebacks
     return returned

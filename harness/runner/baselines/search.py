@@ -8,10 +8,11 @@ run on one worker, which gives only a throughput (`baseline_size.py`).
 
 import math
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
+from harness.environment.claims import claim
 from harness.errors import Diverged, TwinclockError, UserError, WorkerFailed, require
 from harness.records.index import BASELINES, RunIndex
 from harness.records.manifest import manifest
@@ -118,6 +119,12 @@ class _Search:
         return self._find_or_measure(role, wanted)
 
     def _find_or_measure(self, role: str, wanted: Setup) -> Reference:
+        """Find or run a baseline. If a job beside this one is running it, wait for its record."""
+        is_reused = wanted.tracking.writes_files and not self.is_fresh
+        with claim(run_key(wanted)) if is_reused else nullcontext():
+            return self._find_or_run(role, wanted)
+
+    def _find_or_run(self, role: str, wanted: Setup) -> Reference:
         """Find a baseline in the index, or run as much of it as there is memory and time for."""
         kept = self.kept
         if found := self._find_in_index(wanted):

@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from harness.budget import Budget
+from harness.environment.claims import claim
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError, require
 from harness.records.index import RunIndex, key
@@ -98,7 +99,8 @@ def tune_baseline_once(setup: Setup, index: RunIndex, progress: Progress, kept: 
         kept.keep("baseline", Reference.without_room(reason))
         return None
     kept.begin("baseline")
-    return find_tuned_baseline(setup, index, progress)
+    with claim(_make_origin(setup).key):  # a job beside this one may be tuning it
+        return find_tuned_baseline(setup, index, progress)
 
 
 def make_final_baseline(setup: Setup, settings: Settings, seed: int, stop_epochs: float) -> Setup:
