@@ -19,7 +19,7 @@ FILE = "own_steps.json"
 
 @dataclass(frozen=True)
 class Work:
-    """What a worker computes in one step, and on how many cores that happens at once.
+    """The computation of a worker in one step, and the number of cores that do it at once.
 
     Args:
         problem: a hash of the model, the data and how they are read.

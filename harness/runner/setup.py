@@ -144,7 +144,7 @@ class Setup:
 
     @property
     def work(self) -> Work:
-        """What each worker computes in a step, and how many of this machine's cores would do that at once."""
+        """The computation of a worker in one step, and the number of this machine's cores that would do it at once."""
         algorithm = self.algorithm
         known = algorithm.known_settings
         reading = self.problem, self.data.at_hand(), self.settings.loader
