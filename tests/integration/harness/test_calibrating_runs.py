@@ -84,19 +84,23 @@ def test_a_calibration_loop_without_communication_takes_the_mean_time_of_its_wor
     assert loops.seconds(replace(MACHINE, stragglers={1: 3.0}), cases) == pytest.approx(doubled)
 
 
-def test_loops_and_their_probe_keep_their_ratios_if_the_machine_slows_down_meanwhile(monkeypatch):
+def test_loops_keep_their_ratios_if_the_machine_slows_down_meanwhile(monkeypatch):
     cases = steps.cases({"steps": steps.PLAIN["steps"]})
     measure = twins.measured
+    found = {}
 
     def find_ratios(machine):
-        monkeypatch.setattr(twins, "measured", lambda _, *arguments: measure(machine, *arguments))
+        monkeypatch.setattr(
+            twins, "measured", lambda _, *arguments: found.update(measure(machine, *arguments)) or found
+        )
         times = loops.seconds(twins.real(1), cases, loops.Length(first=0, blocks=2, untimed=0, timed=1))
-        return times[loops.PROBE], [times[case] / times[loops.PROBE] for case in cases]
+        total_s = sum(times.values())
+        return total_s, [times[case] / total_s for case in cases]
 
     steady = replace(MACHINE, num_workers=1)
-    probe_s, ratios = find_ratios(steady)
-    slower_s, slower_ratios = find_ratios(replace(steady, slowdowns={0: {20 * probe_s: 1.5}}))
-    assert 1.2 < slower_s / probe_s < 1.45
+    total_s, ratios = find_ratios(steady)
+    slower_s, slower_ratios = find_ratios(replace(steady, slowdowns={0: {20 * found[f"{loops.PROBE} 1_mean"]: 1.5}}))
+    assert 1.2 < slower_s / total_s < 1.45
     assert slower_ratios == pytest.approx(ratios, rel=0.11)  # the block in which the speed changes is uncertain
 
 
