@@ -55,7 +55,7 @@ def unwrap_tensors(value: Any) -> Any:
     Raises:
         NotImplementedError: for any other tensor that wraps others, such as a DTensor.
     """
-    kind = type(value)
+    kind: type = type(value)
     if kind is list:
         return [each if type(each) is Tensor else unwrap_tensors(each) for each in value]
     if kind is Tensor or not _wraps_others(kind):
