@@ -47,7 +47,7 @@ def assert_plain(folder, weights, losses):
     assert found == pytest.approx(losses, rel=1e-10)
 
 
-@pytest.mark.slow(except_for=["algorithm=ddp", "hardware=cpu"])
+@pytest.mark.slow(except_for=["algorithm=ddp"])
 @pytest.mark.parametrize(
     "settings",
     [

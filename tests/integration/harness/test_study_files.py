@@ -100,7 +100,7 @@ def test_an_unknown_resolver_and_a_failing_module_are_explained(compose):
         compose({"registering.py": "1 / 0" + REGISTERING}, "seed=${triple:4}")
 
 
-@pytest.mark.slow(except_for=["own"])
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "words"),
     [
