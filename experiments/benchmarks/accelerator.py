@@ -20,6 +20,9 @@ on which simulated ranks compute: the error includes operators that CUDA fuses o
 - Transposing copies and sums of few elements are slower than their bytes explain.
 - Small tensors lie in the L2 cache, which is not modelled.
 - The host's time to issue an operator varies, and the file has one value for each pass.
+
+There, 28 operators and small models are off by 12% in the median (-63 to +50%). Five cases whose GPU waits for its
+host, a Xeon of 2.1 GHz, are off by 27%, and by -53% at worst.
 """
 
 import json

@@ -16,6 +16,10 @@ among ties.
 Up to 64 GPUs, the search had ties of 10% and `algorithm.all_reduce_gradients=false`. On 256 GPUs it had `--set
 llama=ordinary measured.collectives=FILE`, with the output of `playbook_collectives`. Its choice for `8.9B_256` is a
 pipeline that was not measured, so the sweep's best pipeline stands in for it.
+
+In seven sweeps on up to 64 H100s, the planner's choice is 0 to 3% slower than the best. In two on 256, it is the best.
+With the same settings, it is wrong in both sweeps that had no part in the rules, on 128 and 512 GPUs: one choice
+crashed, and a layout close to the other took 42x the best time.
 """
 
 import argparse

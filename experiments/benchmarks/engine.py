@@ -6,6 +6,8 @@ The ratio is host seconds per blocking call at 1,024 ranks over those at 256, in
 Those of the launcher are processes: `launched_call_us` is the host time of an all-reduce of one number, over
 calls and 16 ranks, and `launched_start_ms` is what each further rank adds to a command, from 64 to 128 ranks.
 `launched_start_few_ms` is the same from 4 to 60 ranks, for which the launcher uses no huge pages.
+
+On an EPYC, each rank of a script takes 21 ms to start, and 0.18 ms for an all-reduce.
 """
 
 import json

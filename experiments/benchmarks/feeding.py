@@ -3,6 +3,8 @@
 One worker trains a small convolutional network on images that take a millisecond of CPU time each to decode. The
 figures are samples per second after the first fifth of the steps, by the number of loader processes. With --gpu both
 loops train on the first GPU, from pinned memory.
+
+On a Xeon (2.0 GHz), one loader process has 1.02x the throughput of the `DataLoader`.
 """
 
 import json

@@ -14,9 +14,12 @@ computes as an H100 does.
 
 It prints one JSON line with the errors of each table and GPU, as fractions of the measured time.
 
-The errors in docs/reference/measurements.md are of tables from microsoft/vidur (A100, H100), MooreThreads/SimuMax
-(B200) and stas00/ml-engineering (H200). Constants come from these tables, so the errors show only how well a few
-numbers fit many shapes.
+The errors below are of tables from microsoft/vidur (A100, H100), MooreThreads/SimuMax (B200) and stas00/ml-engineering
+(H200). Constants come from these tables, so the errors show only how well a few numbers fit many shapes.
+
+    matmuls                 6% in the median on the A100 and H100, and 12% on the B200
+    attention               13% on the B200
+    all-reduces in a host   4 to 9% from 4 MiB, but -57% up to 1 MiB, on the A100, H100 and H200
 """
 
 import argparse

@@ -6,6 +6,9 @@ The device gets the flop rate and the memory bandwidth that one core of this mac
 those of the counts. `--compute here` needs a stored calibration, and keeps its other constants. Each figure is the real
 time divided by the price. The real time is the least CPU time of several rounds over all layers, since other
 activity of the machine can only slow them down. It takes half a minute.
+
+On a Xeon (2.0 GHz), the prices of 105 layers are off by a factor of 1.4 in the median, and 3.1 at worst. Ten are more
+than twice too fast.
 """
 
 import argparse

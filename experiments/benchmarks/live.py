@@ -5,6 +5,8 @@
 The runs alternate, and the result is the median of the pairs' ratios. Long ones train for some five seconds; short ones
 take a snapshot at nearly every step. `live_rows` is the median number of rows that a run of 40 points had written
 before it ended.
+
+On a Xeon (2.0 GHz), the ratio of short runs is 1.08. On an EPYC, that of `cnn` and `transformer` was 1.3.
 """
 
 import io

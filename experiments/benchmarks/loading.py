@@ -5,6 +5,8 @@
 The figures are medians of processor seconds, and of the rise in peak resident memory, each in a process of its own; the
 loaders take turns. `first` parses, caches and normalizes a file, `again` reads it from the cache. `text_peak_mb` is the
 whole memory of a process that reads 100 MB for `problem=transformer`.
+
+On an EPYC, 200 MB of LIBSVM text take 0.93 s and 281 MB. scikit-learn takes 8.5 s and 221 MB.
 """
 
 import json

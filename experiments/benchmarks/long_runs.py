@@ -5,6 +5,9 @@
 Each run is a whole command on two workers, with checkpoints. The time after the last step lasts until the command has
 ended. Figures are medians, and each pair is the short run and the long one. `--checkout` measures another version.
 The default cases take 13 minutes on two slow cores.
+
+On a Xeon (2.0 GHz), the peak memory grows by at most 2% on both clocks. The time after the last step is 2 to 5 s, and
+does not grow.
 """
 
 import argparse

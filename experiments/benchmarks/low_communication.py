@@ -15,6 +15,9 @@ Prints one JSON line. All times are virtual, so it is the same on every machine.
 OpenDiLoCo's figure comes from a second-hand summary. Without a delay, streaming gains nothing over DiLoCo here, since
 an average begins after the optimizer's step and blocks. The paper's figures imply that about two thirds of a step are
 hidden even then, so our `delay=2` is closest to its overlap of one step.
+
+OpenDiLoCo's exchange is predicted 25% too fast. To compute for 90% of the time, DiLoCo needs 21% more bandwidth here
+than in the paper, and streaming needs 1.4 to 2.1x the paper's.
 """
 
 import json

@@ -5,6 +5,8 @@
 Within one run the meter is on for some steps and off for the next ones, in turn. Each pair of such blocks gives a ratio
 of the median times of their steps, without the step in which the meter was switched. The counter of steps, which takes
 a few microseconds, stays on. With the default script it takes about a minute.
+
+On a Xeon (2.0 GHz), the ratio is 1.02 with `--steps 200`.
 """
 
 import argparse

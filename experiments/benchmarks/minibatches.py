@@ -6,6 +6,8 @@ For each sparse problem, one real worker runs `algorithm=all_reduce` with the pr
 `algorithm=sgd` with batches of one sample. The time is that of whole steps: sampling, the pass, the all-reduce and the
 update. The target is a ratio of at most 3. `predicted` is the same ratio on `hardware=sim_cpu`. Overrides, such as
 `algorithm.batch_size=4096`, apply to the minibatch runs.
+
+On a Xeon (2.0 GHz), the ratio is 2.1 to 3.9, but 38 for `least_squares`.
 """
 
 import json

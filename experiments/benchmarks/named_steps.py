@@ -17,6 +17,8 @@ rate of matmuls, from one measured operator.
 
 No step on a GB200 or with MXFP8 was compared. Recurrent layers, QLoRA, offloading, the GB300, and all-to-alls that
 overlap another micro-batch are left out.
+
+Six steps with LoRA on H100s and RTX 4090s are off by -28 to +1%. A negative error is too fast.
 """
 
 import json

@@ -3,6 +3,21 @@
 Prints one JSON line. The ratio is that of solver to shortcut for the same ring, in the same run.
 
     python -m experiments.benchmarks.network
+
+The network model's errors come from two sweeps over real slow links, which both have these settings:
+
+    problem=digits_mlp hardware=netns4,sim_netns4
+    hardware.network.bandwidth_bytes_per_s=1.25e7,1.25e8 hardware.network.latency_s=0,0.01
+
+The first times collectives. On an EPYC, they are predicted within 12% at 1 MiB, but small ones without latency are up
+to 2x off:
+
+    twinclock run -m algorithm=primitives 'algorithm.sizes_bytes=[65536,1048576]'
+
+The second is that of docs/reference/measurements.md. With the following algorithm on a Xeon (2.0 GHz), its epochs are
+off by -12 to -7%, but by -40% where the cores are the limit:
+
+    twinclock run -m algorithm=streaming_diloco algorithm.period=8 'problem.hidden_sizes=[4096]'
 """
 
 import json

@@ -4,6 +4,8 @@
     python -m experiments.benchmarks.planning llama_8b --all   # also simulates every layout, to see what is missed
 
 Prints one JSON line. The times are absolute, since there is nothing to compare them with; use an idle machine.
+
+On an EPYC (2.45 GHz), `deepseek_v3` on 1,024 GPUs takes 130 s. docs/reference/measurements.md has `llama_8b`.
 """
 
 import argparse

@@ -7,8 +7,11 @@
 Prints one JSON line: the host seconds of each case, and what was predicted. The times are absolute, since there is
 nothing to compare them with; use an idle machine. The aim is 20 s for 405B on 8,192 devices.
 
-docs/reference/measurements.md compares 405B with arXiv:2407.21783, table 4, as `algorithm=megatron` with 4 stages a
-rank. That run had its own schedule and savings of memory.
+On an EPYC (2.45 GHz), `mesh_405b_8192` takes 19 s.
+
+Against arXiv:2407.21783, table 4, the steps of 405B on 8,192 and 16,384 H100s are off by -13% and -8%, but the model is
+predicted not to fit. That is `twinclock run algorithm=megatron problem=transformer_405b`, with the paper's layout and 4
+stages a rank. The published run had its own schedule and savings of memory.
 """
 
 import json

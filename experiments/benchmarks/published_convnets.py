@@ -5,6 +5,13 @@
 The command prints each row's error and settings to stderr. Its JSON line has the errors of step time, and how many
 published rankings of two families are kept. By default it takes the rows with up to 32 GPUs, since every host of a run
 with servers or gossip is simulated.
+
+These are the median sizes of the errors on V100s, with the 10th and 90th percentile, or for gossip the range. A
+negative error is too fast. docs/reference/measurements.md has the other figures.
+
+    all-reduce over Ethernet, 14 steps   14% (-22 to +1%)   --most-gpus 128 --given-one-gpu
+    BytePS's servers, 9 steps            16% (-36 to -2%)   --most-gpus 64
+    gossip, 6 steps                      13% (-23 to +3%)   --most-gpus 64
 """
 
 import argparse

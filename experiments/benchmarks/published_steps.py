@@ -52,6 +52,16 @@ The errors that runs print come from samples that are predicted as a user would 
     tensor and pipeline   vTrain, --every 14
     H100                  nanotron, the first 14 of --set llama=ordinary --within 0.12 --only pp=1 --every 2
     --given-step          9 of those (--only tied=1), and 7 of MPT (--only gpu=a100_80gb --every 8)
+
+These are the median sizes of their errors, with the 10th and 90th percentile. A negative error is too fast.
+
+    FSDP, 11 steps                 3% (-9 to +9%)
+    tensor and pipeline, 8 steps   4% (-6 to +11%)
+    H100, 14 steps                 17% (-21 to -9%)
+    --given-step, 16 steps         4% (-5 to +12%)
+
+The 24 steps on B200s are predicted too fast, by 10% in the median and 26% at worst, given their machine's matmul rate.
+In 12 runs on H100s, our peak of tensors is 2 to 27 GB below the memory that nanotron reports.
 """
 
 import argparse

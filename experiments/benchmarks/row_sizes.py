@@ -7,6 +7,8 @@ does. Sizes take turns, and each figure is a low quantile of short parts of the 
 machine can only slow them down. The simulator gets the sizes and latencies of this machine's caches, and the cost of a
 nonzero in the largest data, in random order and in that of storage; all costs between these follow from its rules.
 Prints one JSON line.
+
+On an EPYC 7003, the simulated cost is off by -16 to +44% for data near the cache's size.
 """
 
 import json

@@ -11,6 +11,8 @@ modded-nanogpt (f411b3d3) took 145 ms a step in its record of 2024-11-10. The le
 h for 5,568 steps of:
 
     -m scripts.base_train -- --depth=24 --target-param-data-ratio=8 --device-batch-size=16 --fp8 --eval-every=-1
+
+The predictions of these two are off by -1% and -2%.
 """
 
 import argparse

@@ -5,6 +5,8 @@
 The rows and the loop are those of `kernels`. The loop also runs with a prefetch of the model's cache lines for writing.
 Our kernel also runs on a replica for each thread, and on replicas of the hottest coordinates, without merges. All take
 turns, and each figure is the median of its passes. It needs two cores and gcc.
+
+On an EPYC (2.45 GHz), `hot_replica` is 0.87x as fast as full replicas.
 """
 
 import json

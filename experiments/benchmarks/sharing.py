@@ -11,6 +11,14 @@ Prints one JSON line for each part, all of them by default. What is compared tak
     model      throughput speedup of two workers, predicted by calibrations within this run, and the real one
                (each as median, least and largest), with the signed error of the prediction
     sockets    simulated machines of two and four sockets, 1 to 64 workers: speedup by sharing; simulated updates/s
+
+On an EPYC (2.45 GHz), two replicas with the default `merge_every` reach the target 1.4 to 2.3x as fast as one worker
+(`twinclock run baseline=fresh algorithm.sharing=replica_per_worker`). docs/reference/measurements.md has the result of
+`whole_run`.
+
+The simulator also predicts the additions that Hogwild loses. On a Xeon (2.0 GHz), it predicts 0.16% where 0.09 to 0.43%
+are counted, and up to 4x too many on tiny models (`python -m experiments.lost_updates`, with `hardware=cpu` and then
+`hardware=sim_here`).
 """
 
 import json

@@ -5,6 +5,8 @@
 Memory is the peak of the proportional set size of all processes of a run together, read every 10 ms. It includes the
 pages of spooled snapshots while they are mapped. Training alone is the same execution with an observer that takes no
 snapshot, and without the runner's evaluation.
+
+On an EPYC, the extra memory is about one model.
 """
 
 import io

@@ -8,6 +8,10 @@ of a ratio to that seed's baseline, or null if the target was mostly missed. `th
 `gensim` compares one worker's epoch of word2vec with gensim's on the same sentences and settings, and needs that
 package. gensim draws windows and negatives on the clock, where our problem has drawn them before. `ethernet` gives the
 virtual speedups of `all_reduce` on `mnist1d` over the workers of `sim_ethernet`.
+
+On a Xeon (2.0 GHz), `hogwild`, `all_reduce` and `gossip` reach the target of `fashion_mnist` 1.5 to 2.2x as fast, with
+1.8x the throughput (`seeds=1`). Our epoch of word2vec is 2.7x as fast as gensim's. The other figures are in
+docs/reference/measurements.md.
 """
 
 import json

@@ -9,6 +9,8 @@ Prints one JSON line. Runs are `all_reduce` on one worker, whose values are thos
 
 Only `svm` and `digits_mlp` had no part in developing the search and the fit, and the latter is close to a case that
 had. The predicted batches lie between the tuned ones. The benchmark takes about 10 minutes.
+
+On any processor, `steps_error` is 5% in the median and +11% at worst. The fit does not hold for `least_squares`.
 """
 
 import json

@@ -5,6 +5,9 @@
 
 Every command has an empty `runs_dir`, so its time includes both baselines and the offline W&B run. The first round is a
 warm-up, which compiles the kernels. The figures are medians of the other rounds.
+
+On a Xeon (2.0 GHz), an algorithm takes 16 s (8 to 32) on `numa2`, without repeated timings. The default problem takes 2
+minutes on `sim_dgx`, and 6 on `sim_nvl72`.
 """
 
 import json
