@@ -6,12 +6,46 @@ import shlex
 
 import pytest
 from commands import command, module
-from pages import arguments, page, shown, write_study
+from composed import setup
+from pages import ROOT, arguments, page, shown, write_study
 
 QUICK = ["budget.observations=4", "tracking=files", "baseline=none"]
 ALGORITHMS, PROBLEMS, CLUSTERS = (f"docs/guides/{name}.md" for name in ("algorithms", "problems", "clusters"))
 COMPOSING = f"{ALGORITHMS}#Write an outer algorithm"
 STREAMS, TUNE = "docs/guides/data.md#Streams", "docs/guides/tune.md"
+HOGWILD = "docs/guides/hogwild.md"
+
+
+def test_a_result_follows_each_block_of_at_most_two_commands():
+    """A result is a block of output, or a paragraph with a figure or with what the reader should see."""
+    lacking = []
+    for guide in ROOT.glob("docs/guides/*.md"):
+        for block, after in re.findall(r"^```sh\n([^`]*)```\n(?=(```text|(?:(?!```).+\n)*))", guide.read_text(), re.M):
+            has_result = re.search(r"```text|\b\d|\bprints\b|\bshould\b", after)
+            if not has_result or block.replace("\\\n", "").count("\n") > 2:
+                lacking.append(f"{guide.name}: {block}")
+    assert lacking == []
+
+
+@pytest.mark.slow
+def test_eight_replicas_blow_up_and_the_remedies_end_with_the_guides_losses(tmp_path):
+    (line,) = shown(f"{HOGWILD}#Replicas")
+    words = [*line.split(), *QUICK]
+    assert "blew up" in command(*words, runs_dir=tmp_path).stdout
+    remedies = re.findall(r"^\| `(\S+)` \| ([\d.]+) \|", page(HOGWILD), re.M)
+    assert len(remedies) == 4
+    for setting, loss in remedies:
+        (found,) = re.findall(r"train/loss (\S+) at the end", command(*words, setting, runs_dir=tmp_path).stdout)
+        assert float(found) == pytest.approx(float(loss), abs=0.01), setting  # the guide has two decimals
+
+
+@pytest.mark.slow
+def test_hogwild_takes_the_settings_of_its_guide():
+    rows = re.findall(r"^\| `(\S+)=(\S+)` \|", page(f"{HOGWILD}#Locks and layouts"), re.M)
+    assert rows
+    for key, values in rows:
+        for value in values.split(","):
+            setup("algorithm=hogwild", "hardware=sim_numa2", "hardware.num_workers=8", f"{key}={value}")
 
 
 @pytest.mark.slow(except_for=["--config-dir my_study algorithm=my_local_sgd problem=digits_mlp hardware=cpu"])
