@@ -1,20 +1,19 @@
 """python -m experiments.bounded_staleness: shows which workers wait, under jitter and with a permanent straggler."""
 
-import math
 import sys
 from collections.abc import Sequence
 from pathlib import Path
 
 import plotly.graph_objects as go
 
-from experiments.sweeping import FEW_ROWS, SEEDS, TO_TARGET, Case, Experiment, Figures, Row, mean, short, where
+from experiments.sweeping import MANY_ROWS, SEEDS, Case, Experiment, Figures, Row, choose_best, mean, short, where
 from harness.compare.plots.bars import bars
 from harness.compare.plots.panels import side_by_side
 from harness.compare.plots.style import BLUE, GREEN, GREY, ORANGE, Axis
 
 WORKERS, BATCH = 8, 16
-STEPS = (0.07, 0.1, 0.14, 0.2, 0.28)  # learning rates for one batch; under jitter each method uses its best
-SAME = 0.1  # the learning rate with a straggler
+STEPS = (0.05, 0.07, 0.1, 0.14, 0.2)  # learning rates for one batch; under jitter each method uses its best
+SAME = 0.07  # the learning rate with a straggler, which is the best of BSP under jitter
 SITUATIONS = {"jitter": "hardware.compute.jitter=exponential", "straggler": "hardware.stragglers={3: 5.0}"}
 SERVER = "algorithm=parameter_server"
 METHODS: dict[str, tuple[str, ...]] = {
@@ -26,17 +25,16 @@ METHODS["AD-PSGD"] = ("algorithm=ad_psgd",)
 METHODS["all-reduce"] = ("algorithm=all_reduce",)
 # A method that averages batches multiplies its learning rate by their number (linear scaling).
 AVERAGED = {"backup 1": WORKERS - 1, "AD-PSGD": WORKERS, "all-reduce": WORKERS}
-EPOCHS, LONGER = 6, 24
+EPOCHS, LONGER = 8, 24
 
 
 def case(situation: str, method: str, step: float, seed: int, epochs: int = EPOCHS) -> Case:
-    """Return one run. It ends at the target, unless `throughput` reads it."""
-    whole = method.startswith("SSP") and step == SAME and seed == 0
-    length = (f"budget.epochs={epochs}", *(FEW_ROWS if whole else TO_TARGET), f"algorithm.batch_size={BATCH}")
+    """Return one run. It uses all its epochs, since stale gradients can throw the loss back long after the target."""
+    length = (f"budget.epochs={epochs}", *MANY_ROWS, f"algorithm.batch_size={BATCH}")
     step_size = f"algorithm.learning_rate={AVERAGED.get(method, 1) * step:g}"
     workers = SITUATIONS[situation], f"hardware.num_workers={WORKERS}", f"seed={seed}"
     labels = {"situation": situation, "method": method, "step": step, "seed": seed, "epochs": epochs}
-    return Case(labels, (*METHODS[method], step_size, *length, *workers))
+    return Case(labels, (*METHODS[method], step_size, *length, *workers), ("train/loss",), must_stay=True)
 
 
 CASES = [case("jitter", method, step, seed) for method in METHODS for step in STEPS for seed in SEEDS]
@@ -46,10 +44,7 @@ CASES += [case("straggler", method, SAME, 0, LONGER) for method in ("SSP 0", "SS
 
 def chosen(rows: Sequence[Row], situation: str, method: str) -> list[Row]:
     """Return the rows of all seeds; under jitter, for the learning rate that reaches the target first on average."""
-    found = where(rows, situation=situation, method=method, epochs=EPOCHS)
-    reached = {step: mean(found, "target/time_s", step=step) for step in {row["step"] for row in found}}
-    best = min((step for step in reached if math.isfinite(reached[step])), key=lambda step: reached[step])
-    return where(found, step=best)
+    return choose_best(where(rows, situation=situation, method=method, epochs=EPOCHS), "step", "target/time_s")
 
 
 def speedup(rows: Sequence[Row], situation: str, method: str) -> float:
@@ -102,7 +97,7 @@ BARS = {
     "AD-PSGD, ring": "AD-PSGD",
 }
 TITLES = {
-    "jitter": "Every batch's time is drawn anew",
+    "jitter": "The times of batches are random",
     "straggler": "One worker is always 5 times as slow",
 }
 

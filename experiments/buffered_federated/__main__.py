@@ -1,4 +1,9 @@
-"""python -m experiments.buffered_federated: rounds wait for their slowest client, a buffer does not."""
+"""python -m experiments.buffered_federated: compares FedBuff with FedAvg in client trips and in time.
+
+A client trip is one client's download, training and upload. The concurrency is the number of clients that train at a
+time. FedAvg takes a step for that many trips, and FedBuff for K of them. The server's learning rate is tuned, since
+FedBuff's discount of stale changes would otherwise just give it shorter steps.
+"""
 
 import sys
 from collections.abc import Sequence
@@ -6,73 +11,102 @@ from pathlib import Path
 
 import plotly.graph_objects as go
 
-from experiments.sweeping import SEEDS, TO_TARGET, Case, Experiment, Figures, Row, mean, short, where
+from experiments.sweeping import MANY_ROWS, SEEDS, Case, Experiment, Figures, Row, choose_best, mean, short, where
 from harness.compare.plots.bars import bars
 from harness.compare.plots.panels import side_by_side
-from harness.compare.plots.style import BLUE, GREY, SKY, Axis
+from harness.compare.plots.style import BLUE, GREY, Axis
 
+CLIENTS = 100
 COMMON = (
-    "algorithm.num_clients=100",
+    f"algorithm.num_clients={CLIENTS}",
     "algorithm.local_epochs=3",
     "algorithm.batch_size=14",
     "algorithm.learning_rate=0.2",
     "algorithm/partition=dirichlet",
-    "hardware.num_workers=10",
-    "budget.epochs=20",
-    *TO_TARGET,
+    *MANY_ROWS,
 )
-METHODS = {  # ten clients at a time; the server steps after ten changes or five
-    "FedAvg": ("algorithm=federated", "algorithm.participation=0.1"),
-    "FedBuff, K = 10": ("algorithm=fedbuff", "algorithm.buffer_size=10"),
-    "FedBuff, K = 5": ("algorithm=fedbuff", "algorithm.buffer_size=5"),
+BUFFER = 10
+FEDAVG = "FedAvg"
+FEDBUFF = f"FedBuff, K = {BUFFER}"
+METHODS = {
+    FEDAVG: ("algorithm=federated",),
+    FEDBUFF: ("algorithm=fedbuff", f"algorithm.buffer_size={BUFFER}", "algorithm.staleness_exponent=0.5"),
 }
-DEVICES = ("equal", "classes")
+DEVICES = ("classes",)
+# The length of a run, by concurrency and method, leaves room to stay at the target.
+EPOCHS = {10: {FEDAVG: 15, FEDBUFF: 15}, 50: {FEDAVG: 39, FEDBUFF: 30}}
+SERVER_RATES = (1.4, 2.0, 3.0)  # each method uses its best at each concurrency
+
+
+def make_case(devices: str, method: str, concurrency: int, rate: float, seed: int) -> Case:
+    """Return one run, in which `rate` is the learning rate of the server."""
+    settings = [*METHODS[method], *COMMON, f"algorithm/devices={devices}", f"algorithm.server_learning_rate={rate}"]
+    settings += [f"hardware.num_workers={concurrency}", f"budget.epochs={EPOCHS[concurrency][method]}", f"seed={seed}"]
+    if method == FEDAVG:
+        settings.append(f"algorithm.participation={concurrency / CLIENTS}")
+    labels = {"devices": devices, "method": method, "concurrency": concurrency, "server_rate": rate, "seed": seed}
+    return Case(labels, tuple(settings), ("train/loss",), must_stay=True)
+
+
 CASES = [
-    Case(
-        {"devices": devices, "method": method, "seed": seed},
-        (*settings, *COMMON, f"algorithm/devices={devices}", f"seed={seed}"),
-    )
+    make_case(devices, method, concurrency, rate, seed)
     for devices in DEVICES
-    for method, settings in METHODS.items()
+    for concurrency in EPOCHS
+    for method in METHODS
+    for rate in SERVER_RATES
     for seed in SEEDS
 ]
 
 
-def rounds(rows: Sequence[Row], devices: str, method: str) -> float:
+def choose_runs(rows: Sequence[Row], devices: str, method: str, concurrency: int = BUFFER) -> list[Row]:
+    """Return the rows of the server's learning rate that needs the fewest client trips, with these as `trips`."""
+    key = "stat/steps_to_target"
+    best = choose_best(where(rows, devices=devices, method=method, concurrency=concurrency), "server_rate", key)
+    trips_per_step = concurrency if method == FEDAVG else BUFFER
+    return [row | {"trips": trips_per_step * row[key]} for row in best]
+
+
+def rounds(rows: Sequence[Row], devices: str, method: str, concurrency: int = BUFFER) -> float:
     """Return the server's steps to the target."""
-    return mean(rows, "stat/steps_to_target", devices=devices, method=method)
+    return mean(choose_runs(rows, devices, method, concurrency), "stat/steps_to_target")
 
 
-def time_s(rows: Sequence[Row], devices: str, method: str) -> float:
+def time_s(rows: Sequence[Row], devices: str, method: str, concurrency: int = BUFFER) -> float:
     """Return the seconds to the target."""
-    return mean(rows, "target/time_s", devices=devices, method=method)
+    return mean(choose_runs(rows, devices, method, concurrency), "target/time_s")
 
 
 def figures(rows: Sequence[Row]) -> Figures:
-    """Return the rounds and seconds to the target, as means over seeds, and those of FedBuff over FedAvg's."""
+    """Return, by concurrency, each method's best rate and its mean costs to the target, and how FedBuff compares."""
     found: Figures = {}
-    for devices in DEVICES:
-        many = {method: rounds(rows, devices, method) for method in METHODS}
-        long_s = {method: time_s(rows, devices, method) for method in METHODS}
-        found[devices] = {method: {"rounds": many[method], "time_s": long_s[method]} for method in METHODS}
-        for method in ("FedBuff, K = 10", "FedBuff, K = 5"):
-            found[devices][method] |= {"more_rounds": many[method] / many["FedAvg"]}
-            found[devices][method] |= {"speedup": long_s["FedAvg"] / long_s[method]}
+    for concurrency in EPOCHS:
+        own: Figures = {}
+        for method in METHODS:
+            best = choose_runs(rows, "classes", method, concurrency)
+            own[method] = {
+                "server_rate": best[0]["server_rate"],
+                "steps": rounds(rows, "classes", method, concurrency),
+                "trips": mean(best, "trips"),
+                "time_s": time_s(rows, "classes", method, concurrency),
+            }
+        own["trips_ratio"] = own[FEDBUFF]["trips"] / own[FEDAVG]["trips"]
+        own["speedup"] = own[FEDAVG]["time_s"] / own[FEDBUFF]["time_s"]
+        found[f"{concurrency} at a time"] = own
     return short(found)
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
-    """Return a picture of rounds and time to the target on different devices.
-
-    A bar is the mean over seeds, a dot one seed.
-    """
-    found = {method: where(rows, devices="classes", method=method) for method in METHODS}
-    many = {name: [rounds([row], "classes", name) for row in own] for name, own in found.items()}
-    long_ms = {name: [1e3 * row["target/time_s"] for row in own] for name, own in found.items()}
-    colours = (GREY, BLUE, SKY)
+    """Return a picture of the client trips and the time to the target: a bar for the mean, a dot for each seed."""
+    found = {
+        f"{name}, {concurrency} at once": choose_runs(rows, "classes", method, concurrency)
+        for concurrency in EPOCHS
+        for name, method in (("FedAvg", FEDAVG), ("FedBuff", FEDBUFF))
+    }
+    trips = {name: [row["trips"] for row in own] for name, own in found.items()}
+    times_ms = {name: [1e3 * row["target/time_s"] for row in own] for name, own in found.items()}
     return side_by_side(
-        bars(many, Axis("server's steps to the target"), "More rounds", colours),
-        bars(long_ms, Axis("virtual ms to the target"), "Less time", colours),
+        bars(trips, Axis("client trips to the target"), "Work of the clients", (GREY, BLUE)),
+        bars(times_ms, Axis("virtual ms to the target"), "Time", (GREY, BLUE)),
     )
 
 

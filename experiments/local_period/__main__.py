@@ -2,23 +2,23 @@
 
 Workers are in lockstep, without jitter, and values do not depend on the network: as in `gossip_crossover`, whole runs
 measure the steps to the target, and short ones the seconds of a step and of an average. Each period uses
-its best learning rate.
+its best learning rate. Whole runs are evaluated after every average and nowhere else, since the mean of the workers'
+models in the middle of a period is a model that no worker has.
 """
 
 import math
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from statistics import fmean
 
 import plotly.graph_objects as go
 
-from experiments.sweeping import SEEDS, TO_TARGET, Case, Experiment, Figures, Row, mean, short, where
+from experiments.sweeping import SEEDS, Case, Experiment, Figures, Row, choose_best, mean, short, where
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.style import BLUE, GREEN, ORANGE, RED, Axis, bits_per_s
 
 PERIODS = (1, 2, 4, 8, 16, 32, 64, 128)
-STEPS = (0.4, 0.8)  # learning rates tried; the best of a period counts
+STEPS = (0.2, 0.4, 0.8)  # learning rates tried; the best of a period counts
 BANDWIDTHS = (1.25e9, 1.25e8, 1.25e7, 1.25e6)  # bytes/s of a port
 COMMON = (
     "algorithm=local_sgd",
@@ -27,7 +27,20 @@ COMMON = (
     "hardware.network.latency_s=1e-6",
 )
 SHORT = (f"budget.epochs={128 * 64 / 1438}", "budget.observations=1")  # 128 steps of every worker: whole periods
-WHOLE = ("budget.epochs=16", *TO_TARGET)
+WHOLE = ("target.resolution=null",)
+SKEWED = "dirichlet"  # the workers' data differ, so their models drift apart
+IID = "partitioned"  # a control, in which the first average of the longest period already meets the target
+
+
+def make_case(data: str, period: int, rate: float, seed: int) -> Case:
+    """Return a whole run, which takes 128 steps and four more periods."""
+    steps = 128 + 4 * period
+    length = (f"budget.steps={steps}", f"budget.observations={steps // period}")
+    settings = (f"data={data}", f"algorithm.period={period}", f"algorithm.learning_rate={rate}", f"seed={seed}")
+    labels = {"data": data, "period": period, "learning_rate": rate, "seed": seed}
+    return Case(labels, (*COMMON, *WHOLE, *length, *settings), ("train/loss",), must_stay=True)
+
+
 CASES = [
     Case(
         {"bandwidth_bytes_per_s": bandwidth, "period": period},
@@ -36,38 +49,39 @@ CASES = [
     for bandwidth in BANDWIDTHS
     for period in PERIODS
 ]
-CASES += [
-    Case(
-        {"period": period, "learning_rate": rate, "seed": seed},
-        (*COMMON, *WHOLE, f"algorithm.period={period}", f"algorithm.learning_rate={rate}", f"seed={seed}"),
-    )
-    for period in PERIODS
-    for rate in STEPS
-    for seed in SEEDS
-]
+CASES += [make_case(SKEWED, period, rate, seed) for period in PERIODS for rate in STEPS for seed in SEEDS]
+CASES += [make_case(IID, PERIODS[-1], 0.4, seed) for seed in SEEDS]
 
 
 def by_step(rows: Sequence[Row], period: int) -> dict[float, float]:
     """Return the epochs to the target by learning rate, as means over seeds, without rates that never reach it."""
-    found = {rate: mean(rows, "stat/epochs_to_target", period=period, learning_rate=rate) for rate in STEPS}
+    own = where(rows, data=SKEWED, period=period)
+    found = {rate: mean(own, "stat/epochs_to_target", learning_rate=rate) for rate in STEPS}
     return {rate: epochs for rate, epochs in found.items() if not math.isnan(epochs)}
 
 
+def choose_runs(rows: Sequence[Row], period: int, data: str = SKEWED) -> list[Row]:
+    """Return the rows of the learning rate that needs the fewest averages, with their number as `averages`."""
+    key = "stat/steps_to_target"  # this is interpolated between two averages, of which the later one counts
+    own = where(rows, data=data, period=period)
+    counted = [row | {"averages": math.ceil(row[key] / period)} if key in row else row for row in own]
+    return choose_best(counted, "learning_rate", "averages")
+
+
 def time_s(rows: Sequence[Row], bandwidth: float, period: int) -> float:
-    """Return the seconds to the target. The last average counts whole, even if its period is cut short."""
+    """Return the seconds until the end of the average from which a run stays at the target, as the mean over seeds."""
     (timed,) = where(rows, bandwidth_bytes_per_s=bandwidth, period=period)
     step_s = timed["perf/time_per_epoch_s"] * timed["progress/epoch"] / timed["progress/update"]
-    average_s = period * step_s * timed["perf/comm_frac"]
-    epochs = by_step(rows, period)
-    best = where(rows, period=period, learning_rate=min(epochs, key=epochs.__getitem__))
-    steps = [row["stat/steps_to_target"] for row in best]
-    return fmean(each * (step_s - average_s / period) + math.ceil(each / period) * average_s for each in steps)
+    return mean(choose_runs(rows, period), "averages") * period * step_s
 
 
 def figures(rows: Sequence[Row]) -> Figures:
-    """Return the best period and the seconds to the target by bandwidth, and the epochs by rate and period."""
+    """Return each period's best rate and averages to the target, and the best period and the seconds by bandwidth."""
+    chosen = {str(period): choose_runs(rows, period) for period in PERIODS}
     found: Figures = {
-        f"epochs, step {rate}": {str(period): by_step(rows, period).get(rate) for period in PERIODS} for rate in STEPS
+        "learning_rate": {period: own[0]["learning_rate"] for period, own in chosen.items()},
+        "averages": {period: mean(own, "averages") for period, own in chosen.items()},
+        "averages with IID data": {str(PERIODS[-1]): mean(choose_runs(rows, PERIODS[-1], IID), "averages")},
     }
     for bandwidth in BANDWIDTHS:
         seconds = {period: time_s(rows, bandwidth, period) for period in PERIODS}
@@ -85,9 +99,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         curves.append(Line(PERIODS, times_s, bits_per_s(bandwidth), colour, marks="filled"))
         curves.append(Line([PERIODS[best]], [times_s[best]], colour=colour, stroke="", marks="ring"))
     period = Axis("steps between two averages (ring: the best)", log=True, ticks=PERIODS)
-    return lines(
-        curves, period, Axis("virtual s to the target", log=True), "8 workers, batches of 8, by bandwidth of a port"
-    )
+    return lines(curves, period, Axis("virtual s to the target", log=True), "8 workers whose data differ, by bandwidth")
 
 
 EXPERIMENT = Experiment(Path(__file__).parent, CASES, figures, draw)

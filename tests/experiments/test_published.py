@@ -10,8 +10,9 @@ from composed import config
 
 from experiments import sweeping
 from experiments.pictures import numbers
-from experiments.sweeping import where
+from experiments.sweeping import choose_best, find_last_crossing, where
 from harness.errors import UserError
+from harness.target import Target
 
 ROOT = Path(__file__).parents[2]
 NAMES = sorted(path.parent.name for path in (ROOT / "experiments").glob("*/picture.svg"))
@@ -84,17 +85,48 @@ def test_the_gallery_shows_every_picture():
     assert sorted(re.findall(r"\((\w+)/picture\.svg\)", text)) == NAMES
 
 
+@pytest.mark.parametrize(
+    ("losses", "time_s"),
+    [
+        pytest.param([9, 3, 1, 1, 1, 1, 1, 1, 1, 1, 1], 1.5, id="stays"),
+        pytest.param([9, 3, 1, 1, 1, 1, 1, 3, 1, 1, 1], 7.5, id="falls back and returns"),
+        pytest.param([9, 3, *[1] * 16, 3, 1, 1], None, id="returns too late"),
+        pytest.param([9, 3, 1, 1, 1, 1, 1, 1, 1, 1, 3], 1.5, id="a partial last step"),
+        pytest.param([9, 3, 3, 3], None, id="never arrives"),
+    ],
+)
+def test_the_target_counts_from_where_a_run_stays_there(losses, time_s):
+    axes = ("time/run_s", "progress/sample", "progress/epoch", "progress/update")
+    history = [dict.fromkeys(axes, number) | {"train/loss": loss} for number, loss in enumerate(losses)]
+    assert find_last_crossing(Target(2.0), history).get("target/time_s") == time_s
+
+
+def test_one_seed_that_misses_the_target_rules_out_a_learning_rate():
+    rows = [{"rate": 1, "time_s": 1}, {"rate": 1}, {"rate": 2, "time_s": 6}, {"rate": 3, "time_s": 5}]
+    assert choose_best(rows, "rate", "time_s") == rows[3:]
+    with pytest.raises(UserError, match=r"rate.*target\.loss"):
+        choose_best(rows[:2], "rate", "time_s")
+
+
+def test_the_runs_that_bounded_staleness_compares_end_at_the_target():
+    staleness = module("bounded_staleness")
+    rows = staleness.EXPERIMENT.rows()
+    for situation in staleness.SITUATIONS:
+        for method in staleness.METHODS:
+            assert all(row["train/loss"] <= 0.4 for row in staleness.chosen(rows, situation, method))
+
+
 SOON = ("target.loss=1.8", "budget.epochs=3")
 
 
 def staleness_row(situation, method, *overrides):
-    labels = {"step": 0.1, "seed": 0, "epochs": 6}
+    labels = {"step": 0.07, "seed": 0, "epochs": 8}
     return run("bounded_staleness", *overrides, situation=situation, method=method, **labels)
 
 
 @pytest.mark.slow
 def test_ssp_beats_bsp_under_jitter():
-    rows = [staleness_row("jitter", f"SSP {s}", *SOON) for s in (0, 3)]
+    rows = [staleness_row("jitter", f"SSP {s}") for s in (0, 3)]
     assert rows[0]["target/time_s"] > 1.5 * rows[1]["target/time_s"]
     assert rows[1]["stat/epochs_to_target"] < 1.05 * rows[0]["stat/epochs_to_target"]
 
@@ -162,17 +194,14 @@ def test_gossip_hides_messages_only_if_they_take_no_longer_than_its_computing():
     assert gain("D-PSGD", 1.25e6) < 1
 
 
-@pytest.mark.slow
 def test_the_best_period_grows_as_bandwidth_falls():
-    def epoch_s(bandwidth, period):
-        return run("local_period", bandwidth_bytes_per_s=bandwidth, period=period)["perf/time_per_epoch_s"]
-
-    loose, labels = ("target.loss=1", "budget.epochs=4"), {"learning_rate": 0.8, "seed": 0}
-    epochs = {
-        period: run("local_period", *loose, period=period, **labels)["stat/epochs_to_target"] for period in (1, 8)
-    }
-    for bandwidth, best in ((1.25e9, 1), (1.25e6, 8)):
-        assert min(epochs, key=lambda period: epochs[period] * epoch_s(bandwidth, period)) == best
+    local = module("local_period")  # test_stored_results.py runs some of these rows again
+    rows = local.EXPERIMENT.rows()
+    found = local.figures(rows)
+    best = [found[f"{bandwidth:g} bytes/s"]["best"] for bandwidth in local.BANDWIDTHS]
+    assert best == sorted(best)
+    assert best[0] < best[-1] < max(local.PERIODS)
+    assert all(row["averages"] > 1 for period in local.PERIODS for row in local.choose_runs(rows, period))
 
 
 @pytest.mark.slow
@@ -187,17 +216,11 @@ def test_local_steps_keep_more_statistical_efficiency_than_large_batches():
     assert small < local < large / 1.5
 
 
-@pytest.mark.slow
-def test_fedbuff_takes_more_rounds_and_less_time():
-    loose = ("target.loss=1.5", "budget.epochs=8")
-    rounds, buffered = (
-        run("buffered_federated", *loose, devices="classes", method=method, seed=0)
-        for method in ("FedAvg", "FedBuff, K = 10")
-    )
-    assert buffered["target/time_s"] < rounds["target/time_s"] / 1.5
-    assert (
-        buffered["stat/epochs_to_target"] > rounds["stat/epochs_to_target"]
-    )  # a round is ten clients' changes in both
+def test_fedbuff_saves_much_time_but_few_client_trips():
+    experiment = module("buffered_federated").EXPERIMENT  # test_stored_results.py runs some of these rows again
+    low, high = experiment.figures(experiment.rows()).values()
+    assert low["trips_ratio"] > 1 > high["trips_ratio"] > 0.5  # the paper has 1 / 3.3
+    assert 1 < low["speedup"] < high["speedup"]
 
 
 @pytest.mark.slow

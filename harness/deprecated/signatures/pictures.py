@@ -71,14 +71,11 @@ def draw_bounded_staleness(rows: Sequence[Row], panels: Sequence[Axes]) -> None:
 
 def draw_buffered_federated(rows: Sequence[Row], panels: Sequence[Axes]) -> None:
     """Draw the rounds and the seconds to the target on unequal devices."""
-    found = {
-        method: buffered_federated.where(rows, devices="classes", method=method)
-        for method in buffered_federated.METHODS
-    }
+    found = {method: buffered_federated.choose_runs(rows, "classes", method) for method in buffered_federated.METHODS}
     many = {name: [buffered_federated.rounds([row], "classes", name) for row in own] for name, own in found.items()}
     long_ms = {name: [1e3 * row["target/time_s"] for row in own] for name, own in found.items()}
     for axes, values, words in zip(panels, (many, long_ms), ("server's steps", "virtual ms"), strict=True):
-        bars(axes, values, (GREY, BLUE, SKY))
+        bars(axes, values, (GREY, BLUE))
         axes.set_xlabel(f"{words} to the target")
     panels[0].set_title("More rounds")
     panels[1].set_title("Less time")
