@@ -1,5 +1,5 @@
 # @package _global_
-# The problem of the tutorial: a small network learns handwritten digits with AdamW, and its target is a loss of 0.2.
+# A quick problem for examples: a small network learns handwritten digits with AdamW, and its target is a loss of 0.2.
 defaults:
   - override /problem: digits_mlp
   - override /algorithm: ddp

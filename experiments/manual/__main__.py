@@ -20,7 +20,7 @@ import plotly.graph_objects as go
 import twinclock
 from experiments.manual.examples import Example, examples, write_files
 from experiments.pictures import save
-from harness.compare.plots.catalogue import overview
+from harness.compare.plots.panels import in_two_columns
 from harness.compare.plots.style import titled
 from harness.errors import UserError, require
 from harness.terminal.console import status_of
@@ -31,10 +31,9 @@ PAGES = (ROOT / "docs/tutorial.md", ROOT / "docs/concepts/two_clocks.md", ROOT /
 KINDS = ("real", "virtual", "plan")
 HEADINGS = {  # by the name of a picture: how the heading of its figure begins in a report
     "speedup_over_period": "Speedup over period",
-    "epochs_over_learning_rate": "Epochs over the learning rate",
+    "speedup_over_learning_rate": "Speedup over learning",
     "efficiency_plane": "Where a speedup comes from",
     "real_and_simulated": "Loss over run time",
-    "first_steps": "The first steps",
     "time_shares": "Where the time goes",
     "client_drift": "Loss over epochs",
 }
@@ -69,9 +68,9 @@ def figure_of(report: Path, heading: str) -> go.Figure:
 
 
 def draw_picture(name: str, report: Path) -> go.Figure:
-    """Return the figure of a report for a picture of the manual. `both_clocks` has the report's first panels."""
+    """Return the figure of a report for a picture of the manual. `both_clocks` has its first two panels."""
     if name == "both_clocks":
-        return overview(twinclock.compare(report.parent).figures)
+        return in_two_columns(*[*twinclock.compare(report.parent).figures.values()][:2])
     return figure_of(report, HEADINGS[name])
 
 

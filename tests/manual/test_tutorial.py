@@ -10,8 +10,9 @@ from experiments.manual.examples import Example, examples, write_files
 
 TWINCLOCK = "import sys; sys.argv[0] = 'twinclock'; from twinclock_imports.own_process import main; sys.exit(main())"
 NUMBER = re.compile(r"(?<![\w.=])[-+]?\d[\d,]*(?:\.\d+)?")
-HEADS = re.compile(r"virtual time until|fastest|baseline|sequential")
 TIME = re.compile(r"([\d.]+) virtual ms")
+THROUGHPUT = re.compile(r" = ([\d.]+) ?x")
+STUDY = "experiment=mnist1d"
 CLOCK_LINE = re.compile(r"^  (?:hardware|network|time|sent|memory|goodput)  .*", re.M)  # the weights do not affect them
 
 
@@ -22,13 +23,20 @@ def numbers(pattern, text):
 def assert_as_shown(printed, example):
     """Compare virtual figures. Another processor rounds otherwise, so a run may reach its target a step or two later.
 
-    Its tuning may prefer a neighbouring learning rate, or swap rows that tie. So only the times of a tuning count.
+    The noisy loss of mnist1d may then cross it as far away as with another seed, so only the throughput counts there.
     """
-    if example.commands.startswith("twinclock tune"):
-        assert numbers(TIME, printed) == pytest.approx(numbers(TIME, example.shown), rel=0.3), printed
+    if is_grid(example):
+        assert re.search(r"^1 local_sgd", printed, re.M), printed
+    elif STUDY in example.commands or example.shown.startswith("ranking of mnist1d"):
+        found, shown = (sorted(numbers(THROUGHPUT, each)) for each in (printed, example.shown))
+        assert found == pytest.approx(shown, rel=0.1), printed
     else:
         assert NUMBER.sub("", printed).split() == NUMBER.sub("", example.shown).split()
         assert numbers(NUMBER, printed) == pytest.approx(numbers(NUMBER, example.shown), rel=0.1), printed
+
+
+def is_grid(example):
+    return STUDY in example.commands and "algorithm.learning_rate=" in example.commands
 
 
 def type_in(folder, *arguments):
@@ -38,12 +46,16 @@ def type_in(folder, *arguments):
     return done.stderr + done.stdout if arguments[0] == "launch" else done.stdout
 
 
-def follow(name, folder, tunes=True):
-    """Run the examples of a page in turn, compare their output with the page's, and return it."""
+def follow(name, folder, is_short=False):
+    """Run the examples of a page in turn, compare their output with the page's, and return it.
+
+    A short pass leaves out the grid and gives the study an easy target, which hardly changes its throughput.
+    """
     write_files(page(name), folder)
     printed = []
-    for example in (each for each in examples(page(name)) if tunes or not each.commands.startswith("twinclock tune")):
-        *_, output = (type_in(folder, *arguments) for arguments in example.arguments(folder))
+    for example in (each for each in examples(page(name)) if not (is_short and is_grid(each))):
+        easier = ["target.loss=2.0"] if is_short and STUDY in example.commands else []
+        *_, output = (type_in(folder, *arguments, *easier) for arguments in example.arguments(folder))
         printed.append(example.excerpt(output))
         assert len(printed[-1].splitlines()) == len(example.shown.splitlines()), output
         if example.kind == "virtual":
@@ -52,27 +64,11 @@ def follow(name, folder, tunes=True):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("tunes", [False, pytest.param(True, marks=pytest.mark.slow)])
-def test_the_tutorial_prints_what_it_shows(tunes, tmp_path):
-    printed = follow("docs/tutorial.md", tmp_path, tunes)
-    assert len(printed) == page("docs/tutorial.md").count("```sh\ntwinclock") - (not tunes)
+@pytest.mark.parametrize("is_short", [True, False], ids=["short", "whole"])
+def test_the_tutorial_prints_what_it_shows(is_short, tmp_path):
+    printed = follow("docs/tutorial.md", tmp_path, is_short)
+    assert len(printed) == page("docs/tutorial.md").count("```sh\ntwinclock") - is_short
     assert list(tmp_path.glob("runs/wandb/offline-run-*/*.wandb"))
-
-
-@pytest.mark.slow
-def test_at_the_learning_rates_of_the_tutorial_the_winner_changes_with_the_network(tmp_path):
-    (example,) = (each for each in examples(page("docs/tutorial.md")) if each.commands.startswith("twinclock tune"))
-    ((_, *settings),) = example.arguments(tmp_path)
-    common = [each for each in settings if "," not in each] + ["budget.until_target=true", "baseline=none"]
-    times_ms = {}
-    for name, latency, rate, shown_ms in re.findall(
-        r"^\S  (\w+) (\S+) .* (\S+) +(\S+) virtual ms", example.shown, re.M
-    ):
-        own = f"algorithm={name}", latency, f"algorithm.learning_rate={rate}", "tracking=none"
-        time_ms = times_ms[name, latency.partition("=")[2]] = numbers(TIME, type_in(tmp_path, "run", *common, *own))[0]
-        assert time_ms == pytest.approx(float(shown_ms), rel=0.4)  # the page has the mean of five seeds
-    assert times_ms["ddp", "5e-05"] < times_ms["diloco", "5e-05"]
-    assert times_ms["diloco", "0.001"] < times_ms["ddp", "0.001"]
 
 
 @pytest.mark.slow
@@ -94,23 +90,6 @@ def test_the_first_command_of_a_guide_prints_what_the_guide_shows(name, tmp_path
     if example.kind == "virtual":
         for line, shown in zip(CLOCK_LINE.findall(printed), CLOCK_LINE.findall(example.shown), strict=True):
             assert_as_shown(line, example._replace(shown=shown))
-
-
-SMALL = "hardware.num_workers=2 problem.hidden_sizes=[8] algorithm.batch_size=64 target.loss=2 --seeds=2 --jobs=1"
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("size", ["small", "whole"])
-def test_the_tuning_of_the_readme_prints_what_it_shows(size, tmp_path):
-    """The whole tuning takes minutes. A small one has other figures, and too few seeds for an interval."""
-    (example,) = (each for each in examples(page("README.md")) if each.kind == "virtual")
-    (arguments,) = example.arguments(tmp_path)
-    if size == "small":
-        arguments = [each for each in arguments if "num_workers" not in each] + SMALL.split()
-    printed = example.excerpt(type_in(tmp_path, *arguments, "tracking=files"))
-    assert {*HEADS.findall(printed)} == {*HEADS.findall(example.shown)}, printed
-    if size == "whole":
-        assert_as_shown(printed, example)
 
 
 def test_an_excerpt_has_the_labels_and_as_many_rows_as_the_page():

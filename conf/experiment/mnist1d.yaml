@@ -1,0 +1,11 @@
+# @package _global_
+# The study of the tutorial: problem=mnist1d until its target, with few evaluations, since they take as long as the training.
+defaults:
+  - override /problem: mnist1d
+  - override /algorithm: ddp
+
+budget:
+  until_target: true
+  observations: 10
+target:
+  resolution: 0.05
