@@ -2,6 +2,7 @@
 
 from array import array
 from bisect import bisect_left
+from ctypes import c_double
 from dataclasses import dataclass, fields
 from math import inf
 
@@ -117,27 +118,33 @@ class Account:
 
 
 class Intervals:
-    """Intervals of time, which may overlap. An interval that begins where the last one ended extends it."""
+    """Intervals of time, which may overlap. An interval that begins where the last one ended extends it.
+
+    Attributes:
+        last_end_s: the end of the last interval, which compiled code may extend too.
+    """
 
     def __init__(self) -> None:
         self._begin_s = array("d")
-        self._end_s = array("d")
-        # the last interval, which is faster to read here than in the arrays
+        self._end_s = array("d")  # its last entry is valid only after `_store_last_end`
         self._last_begin_s = inf
-        self._last_end_s = -inf
+        self.last_end_s = c_double(-inf)
 
     def add(self, begin_s: float, end_s: float) -> None:
         """Add an interval."""
-        if not self._last_begin_s <= begin_s <= self._last_end_s:
+        last_end_s = self.last_end_s.value
+        if not self._last_begin_s <= begin_s <= last_end_s:
+            self._store_last_end()
             self._begin_s.append(begin_s)
             self._end_s.append(end_s)
             self._last_begin_s = begin_s
-            self._last_end_s = end_s
-        elif end_s > self._last_end_s:
-            self._end_s[-1] = self._last_end_s = end_s
+            self.last_end_s.value = end_s
+        elif end_s > last_end_s:
+            self.last_end_s.value = end_s
 
     def within(self, begin_s: float, end_s: float) -> float:
         """Return the seconds from `begin_s` to `end_s` that the intervals cover. They must be in the order of time."""
+        self._store_last_end()
         total_s = 0.0
         for place in reversed(range(bisect_left(self._begin_s, end_s))):
             if self._end_s[place] <= begin_s:
@@ -151,12 +158,17 @@ class Intervals:
         own = np.concatenate([self.until(begin_s), others, np.maximum(own[own[:, 1] > end_s], end_s)])
         self._begin_s = array("d", own[:, 0].tobytes())
         self._end_s = array("d", own[:, 1].tobytes())
-        self._last_begin_s, self._last_end_s = own[-1].tolist() if len(own) else (inf, -inf)
+        self._last_begin_s, self.last_end_s.value = own[-1].tolist() if len(own) else (inf, -inf)
 
     def until(self, end_s: float) -> np.ndarray:
         """Return the intervals that began before `end_s`, clipped to `end_s`, shape (intervals, 2)."""
+        self._store_last_end()
         intervals = np.array([self._begin_s, self._end_s]).T
         return np.minimum(intervals[intervals[:, 0] < end_s], end_s)
+
+    def _store_last_end(self) -> None:
+        if self._end_s:
+            self._end_s[-1] = self.last_end_s.value
 
 
 def _covered_s(intervals: np.ndarray) -> float:

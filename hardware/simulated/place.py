@@ -294,5 +294,6 @@ class SimulatedPlace(MemoryPlace):
         meter = compute.watch(charge, device.read, lambda: activity.uncharged > 0, made)
         can_time_passes = compute.kernel is not None or activity.measure is not None
         passes = allowing_passes(can_time_passes and not compute.streams)
-        with self._machine.values.used(), self._machine.repeats.of(compute, meter), landing, passes:
+        tally = device.make_tally(1.0 if factor is None else factor)
+        with self._machine.values.used(), self._machine.repeats.of(compute, meter, tally), landing, passes:
             yield

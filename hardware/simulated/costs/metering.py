@@ -52,6 +52,7 @@ class Meter(DispatchMode):
     Attributes:
         unpriced: the calls of operators without a price of their own, by torch's name.
         steps: recognises the step counters of optimizers.
+        last_pass: torch's number of the last backward pass that was charged. The numbers increase.
     """
 
     def __init__(
@@ -70,7 +71,7 @@ class Meter(DispatchMode):
         self._made = made
         self.unpriced = Counter[str]()
         self.steps = StepCounters()
-        self._last_pass = -1  # torch's number of the last backward pass that was charged: numbers increase
+        self.last_pass = -1
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         if func is _DEVICE and isinstance(args[0], FakeTensor):  # two of three calls, so this comes first
@@ -129,8 +130,14 @@ class Meter(DispatchMode):
             if price.unpriced:
                 self.unpriced[price.unpriced] += 1
             self._charge(self._launch_s(price.operator), price.run_s)
-        elif self._roofline.view_s and price.operator is not DETACH:
-            self._charge(self._roofline.view_s, 0.0)
+        elif view_s := self.time_launch(price):
+            self._charge(view_s, 0.0)
+
+    def time_launch(self, price: Price) -> float:
+        """Return the seconds that the host needs for a call now. The first of a backward pass also starts the pass."""
+        if price.run_s is None:
+            return 0.0 if price.operator is DETACH else self._roofline.view_s
+        return self._launch_s(price.operator)
 
     def _priced(self, operator: Any, inputs: tuple, options: dict, output: Any) -> Price:
         if operator is SPEND and not is_on_meta(inputs, output):
@@ -150,9 +157,9 @@ class Meter(DispatchMode):
         launch_s = roofline.operator_overhead_s
         if backward_pass != -1:
             launch_s += roofline.backward_overhead_s
-            if backward_pass > self._last_pass:
-                launch_s += roofline.backward_start_s + (roofline.warm_up_s if self._last_pass == -1 else 0.0)
-                self._last_pass = backward_pass
+            if backward_pass > self.last_pass:
+                launch_s += roofline.backward_start_s + (roofline.warm_up_s if self.last_pass == -1 else 0.0)
+                self.last_pass = backward_pass
         own_s = roofline.operator_launch_s
         return launch_s + own_s.get(operator.overloadpacket.__name__, 0.0) if own_s else launch_s
 

@@ -4,6 +4,7 @@
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from ctypes import c_double, c_int64, pointer
 from datetime import timedelta
 from functools import partial
 from typing import ClassVar
@@ -14,12 +15,13 @@ from typing_extensions import override
 
 from hardware.simulated.account import Account
 from hardware.simulated.communication.exchange import Part
+from hardware.simulated.costs.repeats.tally import Tally
 from hardware.simulated.devices.device_memory import DeviceMemory
 from hardware.simulated.devices.interfaces import AnyDevice
 from hardware.simulated.devices.pace import Pace
 from hardware.simulated.devices.processor import RELOADING, PartT, Processor
 from hardware.simulated.devices.shared_core import UNSHARED, SharedCore
-from hardware.simulated.engine.activity import Signal, TimedOut
+from hardware.simulated.engine.activity import Activity, Signal, TimedOut
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.torch_backend.futures import ExchangeFuture, Outstanding
 from harness.core.contract.deaths import PeersDied
@@ -130,6 +132,10 @@ class Device(ABC):
         copied.then(begin)
         return self._make_work(part, tensors, source, timeout_s, partial(self._block_host, part))
 
+    def make_tally(self, factor: float) -> Tally | None:
+        """Return the numbers to which `charge` adds for the current activity; None if it does more than that."""
+        return None
+
     def give_way(self) -> None:  # noqa: B027 - the host of an accelerator has cores to spare
         """Offer the worker's core to its background activities."""
 
@@ -235,6 +241,20 @@ class HostDevice(Processor[Part], Device):
         Processor.__init__(self, engine, pace, core)
         Device.__init__(self, engine)
         self._offers = 0  # how often the worker has yielded its core to background activities
+
+    @override
+    def make_tally(self, factor: float) -> Tally | None:
+        activity = self._engine.current
+        if not self._pace.is_even or activity.beside is not None:
+            return None
+        return Tally(
+            uncharged=pointer(c_int64.from_buffer(activity, vars(Activity)["uncharged"].offset)),
+            local_s=pointer(c_double.from_buffer(activity, vars(Activity)["local_s"].offset)),
+            computed_until_s=pointer(self.account.computing.last_end_s),
+            since_exchange_s=pointer(self._since_exchange_s),
+            since_collective_s=pointer(self._since_collective_s),
+            factor=factor,
+        )
 
     @override
     def _record(self, begin_s: float, end_s: float) -> None:

@@ -2,6 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
+from ctypes import c_double
 from typing import ClassVar, Generic, Protocol, TypeVar
 
 import torch
@@ -44,7 +45,8 @@ class Processor(ABC, Generic[PartT]):
         self._pace = pace
         self._core = core
         # the compute time since the last exchange, and since the last collective
-        self._since_exchange_s = self._since_collective_s = 0.0
+        self._since_exchange_s = c_double()
+        self._since_collective_s = c_double()
 
     def charge(self, launch_s: float, run_s: float) -> None:
         """Charge a computation to the current activity."""
@@ -52,14 +54,14 @@ class Processor(ABC, Generic[PartT]):
         seconds = launch_s + run_s
         if activity.uncharged:
             return
-        if self._pace.is_even and activity.beside is None:  # a shortcut for `_occupy`, with fewer calls per operator
+        if self._pace.is_even and activity.beside is None:  # a shortcut for `_occupy`, which a `Tally` repeats
             begin_s = activity.local_s
             activity.local_s = end_s = begin_s + seconds
             self._record(begin_s, end_s)
         else:
             self._occupy(seconds)
-        self._since_exchange_s += seconds
-        self._since_collective_s += seconds
+        self._since_exchange_s.value += seconds
+        self._since_collective_s.value += seconds
 
     def read(self) -> None:
         """Do nothing: reading a CPU tensor needs no synchronization."""
@@ -76,14 +78,14 @@ class Processor(ABC, Generic[PartT]):
         core = self._core
         activity = self._timekeeper.current
         called_s = activity.local_s
-        if call_s := core.call_s + min(core.after_computing_s, RELOADING * self._since_exchange_s):
+        if call_s := core.call_s + min(core.after_computing_s, RELOADING * self._since_exchange_s.value):
             self._occupy(call_s, for_exchange=True)
         ready_s = activity.local_s
-        self._since_exchange_s = 0.0
+        self._since_exchange_s.value = 0.0
         if core.skew and not part.is_message:
-            activity.charge(core.skew * self._since_collective_s)
+            activity.charge(core.skew * self._since_collective_s.value)
             self._record(activity.local_s, activity.local_s)  # the rank was idle, but the launcher must learn its time
-            self._since_collective_s = 0.0
+            self._since_collective_s.value = 0.0
         self._record_call(part, ready_s - called_s, activity.local_s - ready_s)
         return self.host_work(part, tensors, source, timeout_s)
 

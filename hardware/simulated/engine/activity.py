@@ -60,7 +60,7 @@ class Signal:
             self._followers.append(action)
 
 
-class Activity:
+class Activity(ctypes.Structure):
     """A thread of one rank. It runs only while it holds the baton, the engine's right to run.
 
     Attributes:
@@ -71,6 +71,9 @@ class Activity:
         dies_s: virtual time at which its rank dies.
         beside: for a background activity, the worker's activity whose core it shares.
     """
+
+    _fields_ = (("local_s", ctypes.c_double), ("uncharged", ctypes.c_int64))  # compiled code shares these two
+    __hash__ = object.__hash__
 
     def __init__(self, rank: int, name: str, body: Callable[[], None], start_s: float) -> None:
         self.rank = rank

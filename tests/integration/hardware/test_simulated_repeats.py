@@ -133,6 +133,7 @@ def test_the_operator_meter_works_without_its_compiled_library(monkeypatch, tmp_
 
 
 RUNS = [
+    "algorithm=all_reduce hardware=sim_ethernet",
     "algorithm=all_reduce hardware=sim_ethernet hardware.compute.jitter=exponential",
     "algorithm=gossip hardware=sim_dgx algorithm/optimizer=adamw",
     "algorithm=hogwild hardware=sim_cpu algorithm.batch_size=16",

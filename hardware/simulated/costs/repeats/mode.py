@@ -6,7 +6,7 @@ under another dispatch mode, on sparse tensors or subclasses, of operators that 
 host of a GPU may wait.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from functools import cache
@@ -17,6 +17,7 @@ from torch import Tensor
 from hardware.simulated.costs.compute import Compute, Roofline
 from hardware.simulated.costs.metering import DETACH, Meter, Price
 from hardware.simulated.costs.repeats.native import UNNUMBERED, Native, native
+from hardware.simulated.costs.repeats.tally import KEPT_CHARGES, KnownCharge, Tally
 from hardware.simulated.costs.synchronization import may_wait
 from hardware.simulated.torch_backend.operators import ALIAS
 from harness.environment.dispatch_mode import DispatchMode
@@ -36,21 +37,30 @@ class Repeats:
     def __init__(self, devices: Iterable[Compute] = ()) -> None:
         self._native = native() if any(map(_prices_by_signature, devices)) else None
         self._prices: dict[tuple[int, bool], Prices] = {}
+        self._charges = defaultdict[tuple[int, float], object](KnownCharge * KEPT_CHARGES)
         self._unpriced: list[Counter[str]] = []  # of each meter
 
     def count_unpriced(self) -> Counter[str]:
         """Return the calls of all ranks to operators without a price of their own."""
         return sum(self._unpriced, Counter[str]())
 
-    def of(self, compute: Compute, meter: AbstractContextManager[object]) -> AbstractContextManager[object]:
-        """Return a context that charges the same as `meter`, which is the result of `compute.watch`."""
+    def of(
+        self, compute: Compute, meter: AbstractContextManager[object], tally: Tally | None = None
+    ) -> AbstractContextManager[object]:
+        """Return a context that charges the same as `meter`, which is the result of `compute.watch`.
+
+        Args:
+            tally: the numbers to which the meter's charges add, if they do nothing else.
+        """
         if isinstance(meter, Meter):
             self._unpriced.append(meter.unpriced)
         if self._native is None or not _prices_by_signature(compute):
             return meter
         assert isinstance(meter, Meter)
         prices = [self._prices.setdefault((id(compute), is_stepping), {}) for is_stepping in (False, True)]
-        return _Repeating(self._native, meter, prices).entered()
+        if tally is not None:
+            tally.charges = self._charges[id(compute), tally.factor]
+        return _Repeating(self._native, meter, prices, tally).entered()
 
 
 def _prices_by_signature(compute: Compute) -> bool:
@@ -65,11 +75,12 @@ class _Repeating(DispatchMode):
         prices: the known prices outside of an optimizer's step, and inside.
     """
 
-    def __init__(self, library: Native, meter: Meter, prices: list[Prices]) -> None:
+    def __init__(self, library: Native, meter: Meter, prices: list[Prices], tally: Tally | None) -> None:
         super().__init__()
         self._native = library
         self._meter = meter
         self._prices = prices
+        self._tally = tally
         self._skips = meter.skips
         self._steps = meter.steps
         self._left: int | BaseException | None = None  # the number of a call that has run, or why charging it failed
@@ -78,7 +89,7 @@ class _Repeating(DispatchMode):
     def entered(self) -> Iterator[None]:
         """Charge the operators of the calling thread in a block."""
         sees = self._meter.sees_views, self._meter.sees_waits
-        with self._meter.prepared(), self, self._native.watching(self, self._charge, self._fail, *sees):
+        with self._meter.prepared(), self, self._native.watching(self, self._charge, self._fail, *sees, self._tally):
             yield
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
@@ -109,6 +120,11 @@ class _Repeating(DispatchMode):
             self._left = number
             return False
         self._meter.charge(price)
+        tally = self._tally
+        if tally is not None and price.holds is None and not price.unpriced:
+            launch_s = self._meter.time_launch(price)
+            tally.repeat_s = tally.factor * launch_s + tally.factor * (price.run_s or 0.0)
+            tally.last_pass = self._meter.last_pass
         return True
 
     def _fail(self, error: BaseException) -> None:

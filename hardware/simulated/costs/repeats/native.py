@@ -10,13 +10,14 @@ file to try again.
 import ctypes
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from ctypes import c_bool, c_char_p, py_object
+from ctypes import POINTER, c_bool, c_char_p, py_object
 from functools import cache
 from pathlib import Path
 from typing import Any
 
 import torch
 
+from hardware.simulated.costs.repeats.tally import Tally
 from hardware.simulated.torch_backend.compiling import CompilerFailed, NoCompiler, compiled, library_file
 from harness.environment.torch_versions import is_tried
 
@@ -31,7 +32,7 @@ class Native:
     def __init__(self, file: Path) -> None:
         self._library = ctypes.PyDLL(str(file))
         self._library.twinclock_intercept.argtypes = c_char_p, c_char_p, c_bool, c_bool
-        self._library.twinclock_watch.argtypes = py_object, py_object, py_object, c_bool, c_bool
+        self._library.twinclock_watch.argtypes = py_object, py_object, py_object, c_bool, c_bool, POINTER(Tally)
         torch.library.define("twinclock_meter::computed", "() -> Any[]")
         self._library.twinclock_load()
 
@@ -48,6 +49,7 @@ class Native:
         fail: Callable[[BaseException], None],
         sees_views: bool,
         sees_waits: bool,
+        tally: Tally | None = None,
     ) -> Iterator[None]:
         """Watch the calling thread in a block, whenever `mode` is its only dispatch mode.
 
@@ -57,8 +59,9 @@ class Native:
             fail: called with an exception that `charge` has raised; the call then goes to the mode likewise.
             sees_views: whether `charge` is called for views.
             sees_waits: whether operators for which a host may wait go to the mode alone.
+            tally: where the library repeats a charge by itself, once `charge` has set `repeat_s` for an equal call.
         """
-        self._library.twinclock_watch(mode, charge, fail, sees_views, sees_waits)
+        self._library.twinclock_watch(mode, charge, fail, sees_views, sees_waits, tally)
         try:
             yield
         finally:

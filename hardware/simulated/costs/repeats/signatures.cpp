@@ -4,6 +4,8 @@
 // arguments and results, which of them are the same tensor, and all other values but floating-point numbers. It is
 // taken after every call, so a result whose shape depends on values has a signature for each shape.
 //
+// On a CPU the kernel also repeats known charges by itself (tally.py), which saves a call of Python for each operator.
+//
 // The kernel takes the place of torch's fallback for the dispatch key `Python`, and the meter stays on the stack of
 // dispatch modes. Torch therefore chooses the same operators as for any mode, and the kernel sees what a mode sees.
 #include <ATen/core/dispatch/Dispatcher.h>
@@ -26,6 +28,10 @@ int PyException_SetTraceback(PyObject*, PyObject*);
 void Py_DecRef(PyObject*);
 }
 
+namespace torch::autograd {
+int get_current_graph_task_id();  // its header takes long to compile
+}
+
 namespace {
 
 using c10::DispatchKey;
@@ -36,10 +42,25 @@ using Stack = std::vector<IValue>;
 
 constexpr int64_t UNNUMBERED = -1;
 constexpr size_t KEPT_BYTES = 32 << 20;  // the memory for signatures; when it is full, all are forgotten
+constexpr size_t KEPT_CHARGES = 8192;    // as in tally.py
 constexpr DispatchKeySet BELOW_PYTHON(DispatchKeySet::FULL_AFTER, DispatchKey::Python);
 constexpr DispatchKeySet FROM_PYTHON_UP = DispatchKeySet(DispatchKeySet::FULL) ^ BELOW_PYTHON;
 constexpr DispatchKeySet PLAIN(
     {DispatchKey::CPU, DispatchKey::AutogradCPU, DispatchKey::ADInplaceOrView, DispatchKey::AutocastCPU});
+
+struct KnownCharge {
+  int64_t key;  // from the number of a signature, and whether the call is in a backward pass
+  double seconds;
+};
+
+struct Tally {  // tally.py describes it
+  const int64_t* uncharged;
+  double *local_s, *computed_until_s, *since_exchange_s, *since_collective_s;
+  KnownCharge* charges;
+  double factor;
+  int64_t last_pass;
+  double repeat_s;
+};
 
 struct Watcher {
   PyObject* mode = nullptr;
@@ -47,6 +68,7 @@ struct Watcher {
   PyObject* fail = nullptr;    // takes an exception of `charge`, which the mode raises
   bool sees_views = false;
   bool sees_waits = false;  // whether operators for which a host may wait are left to the mode
+  Tally* tally = nullptr;
 };
 
 thread_local Watcher watcher;
@@ -132,7 +154,7 @@ bool is_watched() {
   return mode->ptr(&mode->pyinterpreter()) == watcher.mode;
 }
 
-bool charge(int64_t number) {
+bool charge_in_python(int64_t number) {
   const int gil = PyGILState_Ensure();
   PyObject* answer = PyObject_CallFunction(watcher.charge, "L", static_cast<long long>(number));
   const bool is_charged = answer != nullptr && PyObject_IsTrue(answer);
@@ -149,6 +171,24 @@ bool charge(int64_t number) {
   return is_charged;
 }
 
+// Returns whether the call is charged. Python charges those that begin a backward pass or an interval of computing.
+bool charge(int64_t number) {
+  Tally* const tally = watcher.tally;
+  if (tally == nullptr || number == UNNUMBERED) return charge_in_python(number);
+  const int pass = torch::autograd::get_current_graph_task_id();
+  const int64_t key = 2 * number + (pass == -1 ? 1 : 2);
+  KnownCharge& known = tally->charges[key % KEPT_CHARGES];
+  if (known.key == key && pass <= tally->last_pass && *tally->local_s == *tally->computed_until_s) {
+    for (double* total : {tally->local_s, tally->computed_until_s, tally->since_exchange_s, tally->since_collective_s})
+      *total += known.seconds;
+    return true;
+  }
+  tally->repeat_s = -1.0;
+  const bool is_charged = charge_in_python(number);
+  if (tally->repeat_s >= 0.0) known = {key, tally->repeat_s};
+  return is_charged;
+}
+
 struct Kernel final : c10::OperatorKernel {
   Kernel(c10::SafeKernelFunction to_mode, bool is_view, bool may_wait)
       : to_mode(std::move(to_mode)), is_view(is_view), may_wait(may_wait) {}
@@ -158,7 +198,8 @@ struct Kernel final : c10::OperatorKernel {
     const bool is_taken = is_watched() && !(may_wait && watcher.sees_waits);
     if (!is_taken || !std::all_of(stack->begin() + first, stack->end(), is_plain))
       return to_mode.callBoxed(op, keys, stack);
-    if (is_view && !watcher.sees_views) return run(op, keys, stack);
+    const bool is_uncharged = watcher.tally != nullptr && *watcher.tally->uncharged;
+    if (is_uncharged || (is_view && !watcher.sees_views)) return run(op, keys, stack);
     Stack arguments(stack->begin() + first, stack->end());
     run(op, keys, stack);
     const c10::ArrayRef<IValue> results(stack->data() + first, stack->size() - first);
@@ -219,8 +260,8 @@ void twinclock_intercept(const char* name, const char* overload, bool is_view, b
   keep_registered({name, overload}, DispatchKey::Python, c10::KernelFunction::makeFromBoxedFunctor(std::move(kernel)));
 }
 
-void twinclock_watch(PyObject* mode, PyObject* charge, PyObject* fail, bool sees_views, bool sees_waits) {
-  watcher = {mode, charge, fail, sees_views, sees_waits};
+void twinclock_watch(PyObject* mode, PyObject* charge, PyObject* fail, bool sees_views, bool sees_waits, Tally* tally) {
+  watcher = {mode, charge, fail, sees_views, sees_waits, tally};
 }
 
 void twinclock_unwatch() { watcher = {}; }
