@@ -21,7 +21,8 @@ from harness.state.parameters import flat_parameters, load_parameters_, trainabl
 from harness.state.random_streams import forked_generators
 
 CPU = torch.device("cpu")
-CHUNK = 2**17  # how many elements of the snapshots are in memory at a time while they are joined
+CHUNK = 2**17  # how many elements of the snapshots are joined at a time
+SHORTEST_READ = 2**13  # in elements of one snapshot; with shorter reads, time grows with the square of the workers
 ROUNDINGS = 2  # models count as equal if their relative distance is at most this many times the machine epsilon
 FEWEST_AHEAD = 3  # a pass for several models takes as long as two or three passes for one
 
@@ -248,6 +249,13 @@ def _read_chunk(chunk: torch.Tensor) -> torch.Tensor:
     return copy
 
 
+def _read_columns(own: Sequence[Observation], width: int) -> Iterator[torch.Tensor]:
+    """Yield consecutive slices of the workers' parameters, shape (workers, <= width)."""
+    step = width * math.ceil(SHORTEST_READ / width)
+    for start in range(0, len(own[0].parameters), step):
+        yield from torch.stack([_read_chunk(seen.parameters[start : start + step]) for seen in own]).split(width, dim=1)
+
+
 def _combine_models(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]:
     """Return the joined shards, the whole ensemble, or the average model with its consensus distance."""
     if own[0].part is not None:
@@ -256,10 +264,9 @@ def _combine_models(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str,
         return torch.cat([seen.parameters for seen in own]), {}
     average = torch.empty_like(own[0].parameters)
     distances = torch.zeros(len(own), dtype=torch.float64)
-    step = max(1, CHUNK // len(own))
-    for start in range(0, len(average), step):
-        models = torch.stack([_read_chunk(seen.parameters[start : start + step]) for seen in own])
-        mean = average[start : start + step] = models.mean(dim=0)
+    width = max(1, CHUNK // len(own))
+    for mean, models in zip(average.split(width), _read_columns(own, width), strict=False):
+        mean.copy_(models.mean(dim=0))
         distances += (models - mean).double().square().sum(dim=1)
     rounding = ROUNDINGS * min(torch.finfo(average.dtype).eps, torch.finfo(torch.float32).eps) * float(average.norm())
     distance = float(distances.mean())

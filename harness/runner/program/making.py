@@ -35,8 +35,11 @@ def make_program(setup: Setup, probes: bool = False) -> Program:
     program = Program(*parts, settings.seed, samples, milestones, replay, setup.preflight, loader=settings.loader)
     if setup.problem.is_fake:
         return replace(program, savings=partial(setup.algorithm.suggest_savings, setup.problem), most_samples=most)
+    if program.observes_own and setup.algorithm.synchronous:
+        milestones = _keep_last_of_each_step(milestones, setup.step_samples)
     program = replace(
         program,
+        milestones=milestones,
         evaluates_on_workers=evaluates_on_workers(setup),
         sparse_tables=find_sparse_tables(setup),
         division=divide_stream(setup),
@@ -64,6 +67,15 @@ def _choose_milestones(setup: Setup, samples: int) -> list[int]:
         return setup.settings.budget.milestones(samples, setup.stride)
     interval = schedule.interval_samples(setup.update_samples, setup.problem.num_samples)
     return [*range(interval, samples, interval), samples]
+
+
+def _keep_last_of_each_step(milestones: list[int], step_samples: int) -> list[int]:
+    """Drop the evaluation points at which every worker would report the same model again.
+
+    >>> _keep_last_of_each_step([4, 8, 12, 16, 20, 24], 10)
+    [8, 20, 24]
+    """
+    return [*{-(-samples // step_samples): samples for samples in milestones}.values()]
 
 
 def _read_replay(setup: Setup) -> list[Interleaving]:

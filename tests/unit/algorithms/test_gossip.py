@@ -10,6 +10,7 @@ from simulated_ranks import results
 
 from algorithms.parts.mixing.graphs import Exponential, Star
 from algorithms.parts.mixing.matrices import Exchange
+from harness.core.contract.place import Observation
 from harness.errors import UserError
 from harness.runner.evaluation.snapshots import average_snapshots
 from harness.runner.program.making import make_program
@@ -95,3 +96,17 @@ def test_bytes_sent_follow_the_number_of_neighbours():
 def test_the_summary_has_the_spectral_gap():
     composed = setup("algorithm=gossip", *SMALL, "hardware=sim_ethernet", "hardware.num_workers=3")
     assert composed.preflight.metrics == {"mixing/spectral_gap": pytest.approx(1)}
+
+
+def test_a_step_that_passes_several_evaluation_points_gives_one_snapshot_of_each_worker():
+    short = "problem=least_squares hardware=sim_ethernet hardware.num_workers=2 budget.steps=3"
+    done = execution("algorithm=gossip", *short.split(), *STEP)
+    assert sorted(seen.samples for seen in done.observations) == [12, 12, 24, 24, 36, 36]
+
+
+def test_the_models_of_many_workers_are_averaged_over_several_reads():
+    models = torch.randn(50, 25_000, dtype=torch.float64, generator=torch.Generator().manual_seed(0))
+    snapshots = [Observation(0.0, 0.0, 1, 1, model, rank) for rank, model in enumerate(models)]
+    (average,), (spread,) = average_snapshots(snapshots, len(models))
+    torch.testing.assert_close(average.parameters, models.mean(dim=0))
+    assert spread["stat/consensus_distance"] == pytest.approx(float(models.var(dim=0, correction=0).sum()))
