@@ -13,7 +13,7 @@ from types import FrameType
 from hardware.simulated.communication.sizing import Size
 
 Site = tuple[Hashable, ...]  # the code of the calling function, the kind of call with its tag, and a number
-_SIMULATOR = ("torch.", "hardware.simulated.")  # modules between an algorithm's call and the simulated network
+_SIMULATOR = ("torch.", "hardware.")  # modules between an algorithm's call and the simulated network
 _COMPRESSION = "algorithms.parts.compression."
 
 
