@@ -18,7 +18,8 @@ from harness.environment.system import OFF_LINUX
 from harness.errors import UserError
 
 pytestmark = pytest.mark.linux("the imitation of macOS")
-SMALL = ("problem.synthetic_samples=2000", "budget.epochs=1", "budget.observations=2", "tracking=files")
+SHORT = ("budget.epochs=1", "budget.observations=2", "tracking=files")
+SMALL = ("problem.synthetic_samples=2000", *SHORT)
 SAMPLE = (  # of `make test`: each needs a fallback, or Linux
     "tests/unit/hardware/test_memory_file.py",
     "tests/unit/hardware/test_real_metering.py",
@@ -45,7 +46,8 @@ def run_as_on_macos(*arguments):
 @pytest.mark.slow
 def test_the_run_of_make_run_trains_unpinned_on_one_node_with_a_note(tmp_path):
     words = (ROOT / "Makefile").read_text().partition("ARGS ?= ")[2].splitlines()[0].split()
-    said = run_as_on_macos("run.py", *words, *SMALL, f"runs_dir={tmp_path}", f"hydra.run.dir={tmp_path}/run")
+    words += ["problem.synthetic_tokens=20000", *SHORT]
+    said = run_as_on_macos("run.py", *words, f"runs_dir={tmp_path}", f"hydra.run.dir={tmp_path}/run")
     assert OFF_LINUX in said and "virtual sockets" not in said
     manifest = json.loads((tmp_path / "run/manifest.json").read_text())
     assert manifest["host"]["cpu"] == "Imitated Mac" and "numa_nodes" not in manifest["host"]

@@ -190,7 +190,7 @@ def test_invalid_settings_are_refused_in_one_sentence(overrides, message):
 def test_a_model_that_is_not_a_chain_of_layers_cannot_be_pipelined():
     with pytest.raises(
         UserError,
-        match=r"problem=\w+.*chain.*problem=cnn\|digits_mlp\|resnet20\|resnet50\|transformer",
+        match=r"problem=\w+.*chain.*problem=cnn\|digits_mlp\|mnist1d\|.*\|transformer",
     ):
         setup("problem=logistic_regression", "algorithm=pipeline", "hardware=sim_ethernet")
 

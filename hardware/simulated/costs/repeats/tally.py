@@ -12,7 +12,7 @@ class KnownCharge(Structure):
 
 
 class Tally(Structure):
-    """What `signatures.cpp` needs to repeat a charge of `Processor.charge`. Both add in the same order, and so agree.
+    """The numbers with which `signatures.cpp` repeats `Processor.charge`. Both add in the same order, and so agree.
 
     Attributes:
         uncharged, local_s: those of the activity.
