@@ -140,6 +140,8 @@ def twins(cells: Sequence[Cell]) -> list[Twins]:
 def unlike(real: Cell, simulated: Cell) -> list[tuple[str, Any, Any]]:
     """Return the hardware settings that both cells have but with different values, as (name, value, value)."""
     own, other = (settings(cell.runs[0].manifest, "hardware") for cell in (real, simulated))
+    if (own.get("hardware.network"), other.get("hardware.network")) == ("Links", "Switch"):
+        del own["hardware.network"]  # these two classes describe the same network, each on its clock
     transports = _compare_transports(real.runs[0], simulated.runs[0]) if other.pop("hardware.transport", None) else []
     return [(name, value, other[name]) for name, value in own.items() if other.get(name, value) != value] + transports
 

@@ -17,6 +17,7 @@ from worlds import clean_environment, parameters
 
 from hardware.real import delay_line
 from hardware.real.namespaces import Links, _inside, address, connected
+from harness.compare.cells import cells, twins
 from harness.compare.runs import read_runs
 from harness.errors import UserError
 
@@ -94,10 +95,8 @@ def test_a_real_run_and_its_twin_are_compared(tmp_path):
     chosen = ["algorithm=all_reduce,gossip", "hardware=netns4,sim_netns4", "hardware.num_workers=2", *LITTLE]
     done = command("-m", *chosen, "budget.epochs=1", runs_dir=tmp_path)
     assert done.returncode == 0, done.stderr
-    pairs = {}
-    for run in read_runs([tmp_path])[0]:
-        pairs.setdefault(run.pair_id, []).append(run.kind)
-    assert [sorted(kinds) for kinds in pairs.values()] == [["real", "simulated"]] * 2
+    pairs = twins(cells(read_runs([tmp_path])[0]))
+    assert [[cell.kind for cell in pair.cells] for pair in pairs] == [["real", "simulated"]] * 2
 
 
 def namespace(pid):

@@ -1,6 +1,8 @@
 """Seeds and repetitions are joined; real and simulated twins stand on one row."""
 
 import pytest
+from composed import config
+from omegaconf import OmegaConf
 from run_folders import write_run
 
 from harness.compare.cells import cells, twins
@@ -20,8 +22,8 @@ def test_seeds_and_repetitions_are_one_cell(tmp_path):
 def test_runs_with_other_checkpoints_faults_or_initial_weights_are_not_averaged(tmp_path):
     off = {"checkpoint": {"every_s": None, "save_s": 1.0}, "faults": {"times_s": []}, "weights": {"load": None}}
     others = {"checkpoint": {"every_s": 5}}, {"faults": {"times_s": [2]}}, {"weights": {"load": "a"}}
-    for number, config in enumerate(({}, off, *others)):
-        write_run(tmp_path / str(number), config=config)
+    for number, chosen in enumerate(({}, off, *others)):
+        write_run(tmp_path / str(number), config=chosen)
     found = cells(read_runs([tmp_path])[0])
     assert [len(cell.runs) for cell in found] == [2, 1, 1, 1]
     assert len({(cell.problem, cell.algorithm) for cell in found}) == 4
@@ -41,6 +43,23 @@ def test_a_run_that_has_used_gloo_is_no_twin_of_one_over_shared_memory(modelled,
     write_run(tmp_path / "real", comm__bytes_total=sent, config={"hardware": {"transport": "auto"}})
     hardware = {"transport": "auto", "protocol": {"transport": modelled}}
     write_run(tmp_path / "simulated", kind="simulated", config={"hardware": hardware})
+    assert len(twins(cells(read_runs([tmp_path])[0]))) == rows
+
+
+@pytest.mark.parametrize(
+    ("real", "simulated", "rows"),
+    [
+        ("cpu", "sim_here", 1),
+        ("cpu", "sim_cpu", 1),
+        ("numa2", "sim_numa2", 1),
+        ("netns4", "sim_netns4", 1),
+        ("netns4 hardware.network.latency_s=0.01", "sim_netns4", 2),
+    ],
+)
+def test_built_in_machines_are_paired_with_their_models_unless_a_setting_differs(real, simulated, rows, tmp_path):
+    for kind, typed in (("real", real), ("simulated", simulated)):
+        hardware = OmegaConf.to_container(config(*f"hardware={typed}".split()).hardware)
+        write_run(tmp_path / kind, kind=kind, config={"hardware": hardware})
     assert len(twins(cells(read_runs([tmp_path])[0]))) == rows
 
 
