@@ -80,6 +80,7 @@ def test_two_hosts_give_the_same_weights_as_one_host(tmp_path):
         str(ROOT / "tests/support"),
         "problem._target_=weighing.Weighing",
         f"+problem.file={tmp_path}/weights",
+        "target.resolution=null",  # the file would also get the weights of the probes
     ]
     done = on_two_hosts(*TWO, *kept, "hardware=torchrun", "tracking=files", "baseline=none", f"runs_dir={tmp_path}")
     assert [status for status, _, _ in done] == [0, 0], done
@@ -111,4 +112,5 @@ def test_losing_one_host_ends_the_ranks_of_the_other(tmp_path):
     much = ["budget.epochs=2000", "budget.observations=2000", "baseline=none", "tracking=files", f"runs_dir={tmp_path}"]
     done = on_two_hosts(*chosen, "hardware=torchrun", *much)
     assert [status != 0 for status, _, _ in done] == [True, True]
-    assert summary(tmp_path)["run/status"] in ("failed", "interrupted") and len(rows(tmp_path)) > 40
+    assert summary(tmp_path)["run/status"] in ("failed", "interrupted")
+    assert len(rows(tmp_path)) > 20  # the rank is killed in epoch 25, and each epoch has a row
