@@ -1,6 +1,5 @@
 """python -m experiments.sockets: workers on four sockets share one model, or one for each socket, or have one each."""
 
-import math
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -48,14 +47,10 @@ def speedup(rows: Sequence[Row], key: str, sharing: str, workers: int) -> float:
 
 
 def figures(rows: Sequence[Row]) -> Figures:
-    """Return the speedups by sharing and workers.
-
-    Only runs that end below the target have a speedup to it, since a loss that oscillates may touch it by chance.
-    """
-    converged = [row for row in rows if row.get("train/loss", math.inf) <= row.get("target/value", -math.inf)]
+    """Return the speedups by sharing and workers. A run that does not hold the target has no speedup to it."""
     found: Figures = {}
-    for name, key, kept in (("throughput", "perf/samples_per_s", rows), ("to the target", "target/time_s", converged)):
-        counts = {sharing: [row["workers"] for row in where(kept, sharing=sharing)] for sharing in SHARINGS}
+    for name, key in (("throughput", "perf/samples_per_s"), ("to the target", "target/time_s")):
+        counts = {sharing: [row["workers"] for row in where(rows, sharing=sharing) if key in row] for sharing in SHARINGS}
         found[name] = {
             sharing: {str(workers): speedup(rows, key, sharing, workers) for workers in own}
             for sharing, own in counts.items()
