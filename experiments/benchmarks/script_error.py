@@ -4,7 +4,8 @@
 
 Each round runs the script twice for real: as torchrun leaves its ranks, and with `hardware.pinning=true`, like the
 workers that `sim_here` is calibrated on. An error is the simulated step time over the median of the real ones, minus 1.
-With the default script it takes about two minutes, and more if this machine has yet to be calibrated.
+With the default script it takes about four minutes, and more if this machine has yet to be calibrated.
+The error varies between machines and runs: it was -22% on an EPYC (2.6 GHz), and up to +57% on a Xeon (2.0 GHz).
 
 Scripts for GPUs are compared with published times instead, by `twinclock launch --fake` on 8 H100s of `sim_dgx`.
 modded-nanogpt (f411b3d3) took 145 ms a step in its record of 2024-11-10. The leaderboard of nanochat (92d63d4) has 1.65
