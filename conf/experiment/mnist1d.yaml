@@ -1,5 +1,5 @@
 # @package _global_
-# The study of the tutorial: problem=mnist1d until its target, with few evaluations, since they take as long as the training.
+# The study of the tutorial: problem=mnist1d until its target, with a short history, since evaluations take as long as the training.
 defaults:
   - override /problem: mnist1d
   - override /algorithm: ddp
@@ -7,5 +7,3 @@ defaults:
 budget:
   until_target: true
   observations: 10
-target:
-  resolution: 0.05
