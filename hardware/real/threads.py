@@ -38,6 +38,7 @@ from harness.core.worker.program import Program
 from harness.environment.system import pin
 from harness.errors import WorkerFailed
 from harness.kernels.base import Kernel, Model, SplitModel
+from harness.state.random_streams import GENERATORS_LOCK
 
 PROGRESS_S = LOOK_S  # seconds between two calls of `progress`
 GRACE_S = 4.0  # seconds that threads get to stop; a native call makes at most MAX_CHUNK updates
@@ -49,6 +50,7 @@ def run_in_threads(crew: Crew, program: Program, progress: Callable[[int], None]
     torch_threads = torch.get_num_threads()
     run = _Run(crew, program, Monitor.of(progress))
     wait_s = PROGRESS_S
+    token = GENERATORS_LOCK.set(run.generators_lock)  # this thread may evaluate before all workers have paused
     try:
         progress(0)
         run.start()
@@ -59,6 +61,7 @@ def run_in_threads(crew: Crew, program: Program, progress: Callable[[int], None]
     except KeyboardInterrupt as interrupt:
         run.failures.insert(0, interrupt)
     finally:
+        GENERATORS_LOCK.reset(token)
         run.stop()
         torch.set_num_threads(torch_threads)
     return run.execution()
@@ -94,6 +97,7 @@ class _Run:
         self._measures: dict[int, Measures] = {}
         self.failures: list[BaseException] = []
         self._lock = threading.Lock()
+        self.generators_lock = threading.RLock()
         self._threads = [
             threading.Thread(target=self._work, args=(rank,), name=f"worker {rank}", daemon=True)
             for rank in range(crew.num_workers)
@@ -224,6 +228,7 @@ class _Run:
         try:
             pin(self.crew.cpus[rank])
             torch.set_num_threads(self.crew.intra_op_threads)
+            GENERATORS_LOCK.set(self.generators_lock)
             self._train(ThreadPlace(rank, self))
         except BaseException as error:
             self.fail(f"worker {rank}", error)

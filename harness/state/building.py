@@ -1,7 +1,7 @@
 """The steps that wrap every `Problem.build_model`, so that neither problems nor algorithms have to do them.
 
 1. The global generators are seeded for the call, and restored after it. All workers get the same initial model, and a
-   `torch.manual_seed(seed)` in `build_model` does not give them the same dropout masks.
+   `torch.manual_seed(seed)` in `build_model` does not give them the same dropout masks. Threads build in turn.
 2. The rank that builds a model watches its buffers, so that snapshots have them though `worker.observe` gets a vector.
 3. Recurrent layers keep their weights where the algorithm puts them. On a GPU, `flatten_parameters` would move them out
    of the flat vector that the optimizer updates.
@@ -20,7 +20,7 @@ from torch import nn
 from harness.state.attributes import ModuleAttributes
 from harness.state.buffers import Buffers, ChangedBuffers
 from harness.state.contents import ModelContents
-from harness.state.random_streams import forked_generators
+from harness.state.random_streams import GENERATORS_LOCK, forked_generators
 from harness.state.watched_parameters import watched_parameters
 from harness.state.weights import load_weights_
 
@@ -134,7 +134,7 @@ def seeded_and_watched(build_model: Callable[..., nn.Module]) -> Callable[..., n
     def build(problem: Any, device: torch.device, seed: int, *more: Any, **options: Any) -> nn.Module:
         if _is_building.get():  # a nested call through `super()`
             return build_model(problem, device, seed, *more, **options)
-        with _set(_is_building, True), forked_generators(seed):
+        with _set(_is_building, True), GENERATORS_LOCK.get(), forked_generators(seed):
             model = build_model(problem, device, seed, *more, **options)
         for layer in model.modules() if isinstance(model, nn.Module) else ():
             if isinstance(layer, nn.RNNBase):

@@ -5,17 +5,24 @@ that set, which is swapped in while its owner computes.
 
 Each rank has a stream, which follows from the seed and the rank. Federated clients, members of an ensemble and trials
 of a search have their own, so that their results do not depend on the number of workers.
+
+Real workers that are threads share the generators, and hold `GENERATORS_LOCK` to copy, set or seed them. Without it
+they can deadlock. `torch.get_rng_state` holds the generator's mutex while it allocates its result. If that starts a
+garbage collection, another thread can take the GIL, and keeps it while it waits for that mutex.
 """
 
 import random
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextvars import ContextVar
 from typing import Any, NamedTuple
 
 import numpy as np
 import torch
 
 _RANK = 8_675_309  # a salt that separates the ranks' streams from others with the same seed
+_NO_LOCK = nullcontext()  # simulated ranks take turns, and one that waited with a lock would block the others
+GENERATORS_LOCK: ContextVar[AbstractContextManager[Any]] = ContextVar("lock of the generators", default=_NO_LOCK)
 
 
 class GeneratorStates(NamedTuple):
@@ -29,7 +36,8 @@ class GeneratorStates(NamedTuple):
     @classmethod
     def now(cls, torch_only: bool = False) -> "GeneratorStates":
         """Return the current states. Copying torch's takes 1 us, and numpy's and Python's take 70 us."""
-        of_torch = torch.get_rng_state(), torch.cuda.get_rng_state() if torch.cuda.is_initialized() else None
+        with GENERATORS_LOCK.get():
+            of_torch = torch.get_rng_state(), torch.cuda.get_rng_state() if torch.cuda.is_initialized() else None
         if torch_only:
             return cls(*of_torch)
         legacy: Any = np.random.get_state()
@@ -37,12 +45,13 @@ class GeneratorStates(NamedTuple):
 
     def restore(self) -> None:
         """Put the generators into these states."""
-        torch.set_rng_state(self.cpu)
-        if self.cuda is not None:
-            torch.cuda.set_rng_state(self.cuda)
-        if self.numpy is not None:
-            np.random.set_state(self.numpy)
-            random.setstate(self.python)
+        with GENERATORS_LOCK.get():
+            torch.set_rng_state(self.cpu)
+            if self.cuda is not None:
+                torch.cuda.set_rng_state(self.cuda)
+            if self.numpy is not None:
+                np.random.set_state(self.numpy)
+                random.setstate(self.python)
 
     def have_advanced(self) -> bool:
         """Return whether a generator of the host has been used since these states were copied."""
@@ -64,11 +73,12 @@ class GlobalGenerators:
 
 def seed_generators(seed: int) -> None:
     """Seed the global generators of torch, numpy and Python."""
-    torch.default_generator.manual_seed(seed)
-    if torch.cuda.is_initialized():
-        torch.cuda.manual_seed(seed)
-    np.random.seed(seed % 2**32)
-    random.seed(seed)
+    with GENERATORS_LOCK.get():
+        torch.default_generator.manual_seed(seed)
+        if torch.cuda.is_initialized():
+            torch.cuda.manual_seed(seed)
+        np.random.seed(seed % 2**32)
+        random.seed(seed)
 
 
 @contextmanager

@@ -24,7 +24,7 @@ from harness.core.worker.program import Program
 from harness.environment.torch_private import _disable_current_modes
 from harness.errors import Diverged, UserError
 from harness.state.contents import plain_name
-from harness.state.random_streams import seed_generators
+from harness.state.random_streams import GeneratorStates, seed_generators
 from harness.state.stateful import load_, plain, state_of
 
 # These are the names that objects had in earlier checkpoints of local SGD and of pipelines.
@@ -221,7 +221,7 @@ class Tracked:
                 _later(self.runtime[OWN_GENERATOR].get_state(), self._start.samples)
             )
             if GENERATORS in self.runtime:
-                seed_generators(_later(torch.get_rng_state(), self._start.samples))
+                seed_generators(_later(GeneratorStates.now().cpu, self._start.samples))
 
     def _restore(self, section: str, name: str, value: Any) -> None:
         saved = self._saved[section]

@@ -3,6 +3,7 @@
 import os
 import signal
 import threading
+import time
 
 import pytest
 import torch
@@ -11,6 +12,8 @@ from patience import PATIENCE_S
 
 from harness.environment.system import allowed_cpus, is_linux
 from harness.errors import UserError, WorkerFailed
+from harness.state.building import seeded_and_watched
+from harness.state.random_streams import forked_generators
 from tests.support.toys import (
     StuckWithLock,
     Wild,
@@ -75,6 +78,59 @@ def test_unpinned_threads_may_run_anywhere(seen):
     execution = machine(2, pinning=False).execute(program(Wild), no_progress)
     assert seen == dict.fromkeys(range(2), allowed_cpus())
     assert execution.facts["pinning"] is None
+
+
+def call_in_two_threads(function, monkeypatch):
+    """Let two workers call a function of their problem at the same time, and return the results."""
+    results = []
+    train = Wild.train
+
+    def call_and_train(self, worker, problem):
+        worker.barrier()
+        results.append(function(problem))
+        train(self, worker, problem)
+
+    monkeypatch.setattr(Wild, "train", call_and_train)
+    assert machine(2).execute(program(Wild), no_progress).failure is None
+    return results
+
+
+def test_threads_build_the_model_of_their_seed_from_the_global_generator(monkeypatch):
+    @seeded_and_watched
+    def build_model(problem, device, seed):
+        time.sleep(0.05)  # the other thread would seed the generator meanwhile
+        return torch.nn.Linear(4, 1)
+
+    models = call_in_two_threads(lambda problem: build_model(problem, "cpu", 3), monkeypatch)
+    with torch.random.fork_rng(devices=[]):
+        torch.manual_seed(3)
+        expected = torch.nn.Linear(4, 1).weight
+    assert [torch.equal(model.weight, expected) for model in models] == [True, True]
+
+
+def test_one_thread_at_a_time_copies_or_sets_the_global_generator(monkeypatch):
+    """In torch's own functions, an overlap can deadlock the whole process."""
+    inside = set()
+    most_inside = []
+
+    def slow_down(function):
+        def call(*arguments):
+            inside.add(threading.get_ident())
+            time.sleep(0.02)
+            most_inside.append(len(inside))
+            inside.remove(threading.get_ident())
+            return function(*arguments)
+
+        return call
+
+    def fork_generators(problem):
+        with forked_generators(0):
+            pass
+
+    for name in ("get_rng_state", "set_rng_state"):
+        monkeypatch.setattr(torch, name, slow_down(getattr(torch, name)))
+    call_in_two_threads(fork_generators, monkeypatch)
+    assert max(most_inside) == 1
 
 
 def test_the_failure_of_one_thread_ends_all_workers():
