@@ -50,7 +50,8 @@ def figures(rows: Sequence[Row]) -> Figures:
     """Return the speedups by sharing and workers. A run that does not hold the target has no speedup to it."""
     found: Figures = {}
     for name, key in (("throughput", "perf/samples_per_s"), ("to the target", "target/time_s")):
-        counts = {sharing: [row["workers"] for row in where(rows, sharing=sharing) if key in row] for sharing in SHARINGS}
+        kept = [row for row in rows if key in row]
+        counts = {sharing: [row["workers"] for row in where(kept, sharing=sharing)] for sharing in SHARINGS}
         found[name] = {
             sharing: {str(workers): speedup(rows, key, sharing, workers) for workers in own}
             for sharing, own in counts.items()

@@ -1,7 +1,7 @@
 """Seeds and repetitions are joined; real and simulated twins stand on one row."""
 
+import composed
 import pytest
-from composed import config
 from omegaconf import OmegaConf
 from run_folders import write_run
 
@@ -22,8 +22,8 @@ def test_seeds_and_repetitions_are_one_cell(tmp_path):
 def test_runs_with_other_checkpoints_faults_or_initial_weights_are_not_averaged(tmp_path):
     off = {"checkpoint": {"every_s": None, "save_s": 1.0}, "faults": {"times_s": []}, "weights": {"load": None}}
     others = {"checkpoint": {"every_s": 5}}, {"faults": {"times_s": [2]}}, {"weights": {"load": "a"}}
-    for number, chosen in enumerate(({}, off, *others)):
-        write_run(tmp_path / str(number), config=chosen)
+    for number, config in enumerate(({}, off, *others)):
+        write_run(tmp_path / str(number), config=config)
     found = cells(read_runs([tmp_path])[0])
     assert [len(cell.runs) for cell in found] == [2, 1, 1, 1]
     assert len({(cell.problem, cell.algorithm) for cell in found}) == 4
@@ -58,7 +58,7 @@ def test_a_run_that_has_used_gloo_is_no_twin_of_one_over_shared_memory(modelled,
 )
 def test_built_in_machines_are_paired_with_their_models_unless_a_setting_differs(real, simulated, rows, tmp_path):
     for kind, typed in (("real", real), ("simulated", simulated)):
-        hardware = OmegaConf.to_container(config(*f"hardware={typed}".split()).hardware)
+        hardware = OmegaConf.to_container(composed.config(*f"hardware={typed}".split()).hardware)
         write_run(tmp_path / kind, kind=kind, config={"hardware": hardware})
     assert len(twins(cells(read_runs([tmp_path])[0]))) == rows
 
