@@ -49,7 +49,7 @@ def type_in(folder, *arguments):
 def follow(name, folder, is_short=False):
     """Run the examples of a page in turn, compare their output with the page's, and return it.
 
-    A short pass leaves out the grid and gives the study an easy target, which hardly changes its throughput.
+    A short pass leaves out the two grids and gives the study an easy target, which hardly changes its throughput.
     """
     write_files(page(name), folder)
     printed = []
@@ -67,7 +67,7 @@ def follow(name, folder, is_short=False):
 @pytest.mark.parametrize("is_short", [True, False], ids=["short", "whole"])
 def test_the_tutorial_prints_what_it_shows(is_short, tmp_path):
     printed = follow("docs/tutorial.md", tmp_path, is_short)
-    assert len(printed) == page("docs/tutorial.md").count("```sh\ntwinclock") - is_short
+    assert len(printed) == page("docs/tutorial.md").count("```sh\ntwinclock") - 2 * is_short
     assert list(tmp_path.glob("runs/wandb/offline-run-*/*.wandb"))
 
 
