@@ -28,6 +28,7 @@ from harness.environment.system import is_linux, may_pin, read_sysctl
 from harness.errors import UserError
 from harness.kernels.access import lock_words, open_mutex
 from harness.kernels.native import SPINS
+from harness.terminal.numbers import written
 
 TOUCHED = 64  # the number of cache lines that an update reads and then writes
 HOT, MIXED, WARM = (
@@ -418,4 +419,4 @@ def _word(cpu: int, level: int, name: str, missing: int | None = None) -> int:
 
 
 def _ns(seconds: float) -> str:
-    return f"{1e9 * seconds:.2g} ns"
+    return f"{written(1e9 * seconds, digits=2)} ns"

@@ -9,6 +9,7 @@ from harness.compare.quantities import quantity, tokens_per_s
 from harness.compare.ranking import Line, Row, Table
 from harness.compare.undecided import Undecided
 from harness.records.accuracy import signed
+from harness.terminal.numbers import format_ratio
 from harness.terminal.summary import seconds, written
 
 _TIMED_STEP = "timed_as/predicted_step_s"
@@ -17,7 +18,7 @@ _WORST = "predicted/step_error_frac_max"
 
 def factor(value: float) -> str:
     """Return a ratio, such as "1.25x"."""
-    return f"{value:.2f}x" if 0.1 <= value < 10 else f"{written(value)}x"
+    return f"{format_ratio(value)}x"
 
 
 def counted(number: int, noun: str) -> str:

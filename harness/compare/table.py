@@ -25,11 +25,10 @@ from harness.compare.swept import find_unnamed_settings
 from harness.compare.undecided import undecided
 from harness.records.accuracy import signed
 from harness.terminal.commands import typed
+from harness.terminal.numbers import BYTE_UNITS, TIME_UNITS, choose_unit, format_quantity, format_ratio
 from harness.terminal.summary import written
 
 WIDTH = 130  # the width in characters, if the output is not a terminal
-UNITS = {"s": 1.0, "ms": 1e-3, "µs": 1e-6, "ns": 1e-9}
-BYTES = {"GB": 1e9, "MB": 1e6, "kB": 1e3, "B": 1.0}
 HEADERS = {"compute": "comp\n%", "comm": "comm\n%", "idle": "idle\n%", "data": "data\n%", "other": "other\n%"}
 CAUSES = {"compute": "= computing", "comm": "+ exposed communication", "idle": "+ idle", "other": "+ other"}
 CAUSES |= {"data": "+ data"}
@@ -289,9 +288,9 @@ def _speedup(line: Line) -> str:
 
 
 def _factor(value: float) -> str:
-    if value < 0.0995:
-        return f"{value:.2g}"
-    return f"{value:4.2f}" if value < 10 else f"{value:4.3g}"
+    if value < 1:
+        return format_ratio(value, digits=2)
+    return format_ratio(value).rjust(4)
 
 
 def _errors(rows: Sequence[Row]) -> Grid:
@@ -353,26 +352,25 @@ def _causes(rows: Sequence[Row], word: str) -> Grid:
 def _unit(table: Table) -> str:
     """Return the time unit in which the shortest time of a table is at least 1."""
     times = [line.reach.time_s for row in table.rows for line in row.lines if line.reach.time_s]
-    return next((unit for unit, size in UNITS.items() if min(times, default=1.0) >= size), "ns")
+    return choose_unit(min(times, default=1.0), TIME_UNITS)[0]
 
 
 def _time(line: Line, unit: str) -> str:
     if line.time is not None:
-        return ("~" if line.is_rough else "") + written(line.time.value / UNITS[unit])
+        return ("~" if line.is_rough else "") + written(line.time.value / TIME_UNITS[unit])
     if any(run.status == "diverged" for run in line.cell.runs):
         return "diverged"
-    return f"> {written((line.missed_s or 0.0) / UNITS[unit])}"
+    return f"> {written((line.missed_s or 0.0) / TIME_UNITS[unit])}"
 
 
 def _range(interval: Interval | None, unit: str) -> str:
     """Return the ends of a time's interval; "" for a single run."""
     if interval is None or not interval.is_known:
         return ""
-    return " - ".join(written(end / UNITS[unit]) for end in (interval.low, interval.high))
+    return " - ".join(written(end / TIME_UNITS[unit]) for end in (interval.low, interval.high))
 
 
 def _bytes(interval: Interval | None) -> str:
     if interval is None:
         return ""
-    unit, size = next((unit, size) for unit, size in BYTES.items() if interval.value >= size or unit == "B")
-    return f"{written(interval.value / size)} {unit}"
+    return format_quantity(interval.value, BYTE_UNITS)

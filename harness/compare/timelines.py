@@ -23,8 +23,8 @@ from rich.table import Table as Grid
 from hardware.timeline import FILE, Event, microseconds, save
 from harness.compare.runs import Run
 from harness.compare.steps import WHOLE, Difference, Kind, Steps, differences, first_steady
-from harness.compare.table import BYTES, UNITS
 from harness.errors import UserError
+from harness.terminal.numbers import BYTE_UNITS, TIME_UNITS, choose_unit, format_quantity
 from harness.terminal.summary import written
 
 MOST_SHARE = 5  # if a part differs this many times as much as the whole step, parts cancel and shares mean nothing
@@ -163,7 +163,7 @@ def grid(pair: Pair) -> Grid:
     """Return the largest differences as a table."""
     rows = largest(pair)
     whole = rows[-1][1]
-    unit = next((unit for unit, size in UNITS.items() if min(whole.first_s, whole.second_s) >= size), "ns")
+    unit, unit_s = choose_unit(min(whole.first_s, whole.second_s), TIME_UNITS)
     found = Grid(box=None, padding=(0, 2, 0, 0), pad_edge=False, header_style="dim")
     found.add_column("mean time in a step")
     for timeline, label in zip((pair.upper, pair.lower), _labels(pair.upper.run, pair.lower.run), strict=True):
@@ -173,7 +173,7 @@ def grid(pair: Pair) -> Grid:
     has_shares = all(abs(each.seconds) < MOST_SHARE * abs(whole.seconds) for _, each in rows)
     for name, each in rows:
         share = f"{100 * each.seconds / whole.seconds:.0f}%" if has_shares else ""
-        times = (_number(seconds / UNITS[unit]) for seconds in (each.first_s, each.second_s, each.seconds))
+        times = (_number(seconds / unit_s) for seconds in (each.first_s, each.second_s, each.seconds))
         found.add_row(name, *times, share)
     return found
 
@@ -192,5 +192,4 @@ def _number(value: float) -> str:
 def _described(kind: Kind) -> str:
     """Return an activity in words, such as "all_reduce, 19.2 kB"."""
     name, size_bytes = kind
-    unit, size = next((unit, size) for unit, size in BYTES.items() if size_bytes >= size or unit == "B")
-    return f"{name}, {written(size_bytes / size)} {unit}" if size_bytes else name
+    return f"{name}, {format_quantity(size_bytes, BYTE_UNITS)}" if size_bytes else name

@@ -585,6 +585,8 @@ MOVED = {
     "harness.compare.labels:completed": "harness.deprecated.manifests:completed",
     "harness.compare.labels:with_added_settings": "harness.deprecated.manifests:with_added_settings",
     "harness.compare.report": "harness.compare.reports.report",
+    "harness.compare.table:BYTES": "harness.terminal.numbers:BYTE_UNITS",
+    "harness.compare.table:UNITS": "harness.terminal.numbers:TIME_UNITS",
     "harness.compare.upload": "harness.compare.reports.upload",
     "harness.compiling": "harness.kernels.compiling",
     "harness.contract": "harness.core.contract",

@@ -84,7 +84,9 @@ def signed(error: float) -> str:
     """
     if abs(error) < 5e-4:
         return "0%"
-    return f"{100 * error:+.{1 if abs(error) < 0.1 else 0}f}%"
+    percent = 100 * error
+    decimals = 1 if round(abs(percent), 1) < 10 else 0
+    return f"{percent:+.{decimals}f}%"
 
 
 def _named(case: Case) -> str:

@@ -173,7 +173,7 @@ class _Phase:
 
 def duration(seconds: float) -> str:
     """Return a duration in words: `42 s`, `1:02` or `2:00:05`."""
-    if seconds < 60:
+    if round(seconds) < 60:
         return f"{seconds:.0f} s"
     minutes, rest = divmod(round(seconds), 60)
     return f"{minutes // 60}:{minutes % 60:02}:{rest:02}" if minutes >= 60 else f"{minutes}:{rest:02}"

@@ -280,16 +280,18 @@ def _speedup(summary: dict[str, Any]) -> str:
     if summary["speedup/baseline_id"] == summary["run/id"]:
         return "none: this run is the sequential baseline itself"
     against = f"against {summary['speedup/baseline_name']} ({summary['speedup/baseline_kind']})"
-    throughput = f"{summary['speedup/throughput']:.3g}x throughput"
-    best = f"{summary['speedup/time_to_best']:.3g}x to the best loss; " if "speedup/time_to_best" in summary else ""
+    throughput = f"{written(summary['speedup/throughput'])}x throughput"
+    best = ""
+    if "speedup/time_to_best" in summary:
+        best = f"{written(summary['speedup/time_to_best'])}x to the best loss; "
     if "speedup/baseline_limit" in summary:
         return f"{throughput}, {against}"
     if "speedup/time_to_common_value" in summary:
         return f"{best}{_at_common_value(summary)}, {against}; {_no_speedup(summary)}"
     if "speedup/time_to_target" not in summary:
         return f"{best}{throughput}, {against}; {_no_speedup(summary)}"
-    efficiency = f"{summary['stat/efficiency_ratio']:.3g}x statistical efficiency"
-    return f"{best}{summary['speedup/time_to_target']:.3g}x to target = {throughput} x {efficiency}, {against}"
+    efficiency = f"{written(summary['stat/efficiency_ratio'])}x statistical efficiency"
+    return f"{best}{written(summary['speedup/time_to_target'])}x to target = {throughput} x {efficiency}, {against}"
 
 
 def _spread(summary: dict[str, Any]) -> str:
@@ -306,7 +308,8 @@ def _spread(summary: dict[str, Any]) -> str:
     low, high = (speedup * summary[f"speedup/throughput_{end}"] / throughput for end in ("min", "max"))
     once = summary.get("speedup/timed_once")
     how = f"against one timing of the {once}" if once else "in turns with the baseline"
-    return f"{low:.3g}x to {high:.3g}x in {summary['speedup/timings']} timings, {how}; the speedup is their median"
+    ends = f"{written(low)}x to {written(high)}x"
+    return f"{ends} in {summary['speedup/timings']} timings, {how}; the speedup is their median"
 
 
 def _at_common_value(summary: dict[str, Any]) -> str:
@@ -320,8 +323,8 @@ def _at_common_value(summary: dict[str, Any]) -> str:
     efficiency = summary["stat/efficiency_at_common_value"]
     about = "about " if summary["target/common_uncertainty_frac"] > ROUGH else ""
     value = f"{Target.of(summary).metric} {summary['target/common_value']:.4g}, the best that both hold"
-    factors = f"{speedup / efficiency:.3g}x throughput x {efficiency:.3g}x statistical efficiency"
-    return f"{about}{speedup:.3g}x to {value} = {factors}"
+    factors = f"{written(speedup / efficiency)}x throughput x {written(efficiency)}x statistical efficiency"
+    return f"{about}{written(speedup)}x to {value} = {factors}"
 
 
 def _baseline(summary: dict[str, Any]) -> str:
@@ -379,7 +382,9 @@ def _doubt(summary: dict[str, Any]) -> str:
         return ""
     reasons = []
     if summary.get("speedup/throughput_min", ratio) > summary["run/num_workers"]:
-        reasons.append(f"{ratio:.3g}x throughput is more than {_count(summary['run/num_workers'], 'worker')} can give")
+        reasons.append(
+            f"{written(ratio)}x throughput is more than {_count(summary['run/num_workers'], 'worker')} can give"
+        )
     if base_s < SHORT_S and "speedup/timings" not in summary:
         reasons.append(f"a baseline of {seconds(base_s, summary)} is too short to time")
     fix = "baseline=full" if "speedup/baseline_limit" in summary else "baseline=fresh, or raise budget.epochs"
@@ -399,7 +404,7 @@ def _count(number: int, what: str) -> str:
 def _alone(summary: dict[str, Any]) -> str:
     if summary.get("run/num_workers") == 1:
         return ""
-    ratio = (
-        f"{summary['speedup/self']:.3g}x throughput against itself with one worker" if "speedup/self" in summary else ""
-    )
+    ratio = ""
+    if "speedup/self" in summary:
+        ratio = f"{written(summary['speedup/self'])}x throughput against itself with one worker"
     return "; ".join(filter(None, [ratio, summary.get("speedup/self_limit")]))

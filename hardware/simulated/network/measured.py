@@ -192,7 +192,7 @@ def _is_covered(selected: Sequence[Timings], kind: str, num_ranks: int, payload_
 
 
 def _format_size(size_bytes: float) -> str:
-    return f"{size_bytes / 2**20:,.0f} MiB" if size_bytes >= 2**20 else f"{size_bytes / 2**10:.4g} KiB"
+    return f"{size_bytes / 2**20:,.0f} MiB" if round(size_bytes / 2**10) >= 2**10 else f"{size_bytes / 2**10:.4g} KiB"
 
 
 def _may_overstate_links(selected: Sequence[Timings], kind: str, num_hosts: int, num_ranks: int) -> bool:

@@ -8,8 +8,8 @@ from rich.text import Text
 
 from harness.commands.launch.step_time import MEAN_OF, PERIOD, STEP
 from harness.compare.sentences import counted
-from harness.compare.table import BYTES
 from harness.records.metrics import Summary
+from harness.terminal.numbers import BYTE_UNITS, format_quantity
 from harness.terminal.summary import is_disturbed, seconds, show_lines, time_fractions, written
 
 SCALINGS = {
@@ -67,7 +67,7 @@ def show_curve(console: Console, runs: Sequence[tuple[str, Summary]]) -> None:
         table.add_column(header, justify="right")
     curve = [(hardware, summary) for hardware, summary in runs if "speedup/throughput" in summary]
     for hardware, summary in sorted(curve, key=lambda run: (run[0], run[1]["run/num_workers"])):
-        ratios = f"{summary['speedup/throughput']:.3g}x", f"{summary['speedup/parallel_efficiency']:.0%}"
+        ratios = f"{written(summary['speedup/throughput'])}x", f"{summary['speedup/parallel_efficiency']:.0%}"
         table.add_row(Text(hardware), str(summary["run/num_workers"]), seconds(summary[STEP], summary), *ratios)
     if curve:
         console.print(Text(f"\nscaling, if {SCALINGS[curve[0][1]['speedup/scaling']]}", style="bold"), soft_wrap=True)
@@ -108,8 +108,7 @@ def _sent(summary: Summary) -> str:
 
 
 def _bytes(count: float) -> str:
-    unit, size = next((unit, size) for unit, size in BYTES.items() if count >= size or unit == "B")
-    return f"{written(count / size)} {unit}"
+    return format_quantity(count, BYTE_UNITS)
 
 
 def _memory(summary: Summary) -> str:
@@ -139,7 +138,7 @@ def _unpriced(summary: Summary) -> str:
 def _speedup(summary: Summary) -> str:
     if summary.get("speedup/baseline_id", summary["run/id"]) == summary["run/id"]:
         return ""
-    against = f"{summary['speedup/throughput']:.3g}x throughput against {summary['speedup/baseline_name']}"
+    against = f"{written(summary['speedup/throughput'])}x throughput against {summary['speedup/baseline_name']}"
     return f"{against}, if {SCALINGS[summary['speedup/scaling']]}"
 
 

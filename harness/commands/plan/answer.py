@@ -15,6 +15,7 @@ from harness.compare.sentences import counted
 from harness.core.contract.memory_use import GIB
 from harness.problems.outline import shapes_of
 from harness.terminal.guesses import describe_missing_tests
+from harness.terminal.numbers import choose_unit, round_to_digits
 from harness.terminal.predicted import error_range
 
 _DAY_S = 86_400
@@ -252,8 +253,19 @@ def cells(entry: dict[str, Any], among: Sequence[dict[str, Any]] = ()) -> dict[s
     found["GiB = weights + gradients + optimizer + activations"] = f"{entry['memory_bytes'] / GIB:.1f} = {parts}"
     found["free"] = f"{entry['free_frac']:.0%}"
     found["bottleneck"] = entry["bottleneck"]
-    found |= {"days": f"{entry['days']:,.{1 if entry['days'] >= 10 else 3}f}"} if entry["days"] else {}
-    return found | ({"cost": f"{entry['cost']:,.{0 if entry['cost'] >= 100 else 2}f}"} if entry["cost"] else {})
+    if entry["days"]:
+        found["days"] = _format_days(entry["days"])
+    if entry["cost"]:
+        found["cost"] = _format_cost(entry["cost"])
+    return found
+
+
+def _format_days(days: float) -> str:
+    return f"{days:.3f}" if round(days, 3) < 10 else f"{days:,.1f}"
+
+
+def _format_cost(cost: float) -> str:
+    return f"{cost:.2f}" if round(cost, 2) < 100 else f"{cost:,.0f}"
 
 
 def _table(ranks: Sequence[str], entries: Sequence[dict[str, Any]]) -> list[str]:
@@ -276,5 +288,7 @@ def _short(number: float) -> str:
     >>> _short(8.03e9), _short(412_345), _short(12)
     ('8.03B', '412k', '12')
     """
-    scale, letter = next((each for each in ((1e9, "B"), (1e6, "M"), (1e3, "k")) if number >= 0.9995 * each[0]), (1, ""))
-    return f"{number / scale:.{3 if number < 1e12 else 4}g}{letter}"
+    letter, scale = choose_unit(number, {"B": 1e9, "M": 1e6, "k": 1e3, "": 1.0})
+    if round_to_digits(number) >= 1e12:
+        return f"{number / scale:.0f}{letter}"
+    return f"{number / scale:.3g}{letter}"

@@ -7,7 +7,7 @@ from harness.commands.tune.answer import Contest, Entry, Measured, why_not
 from harness.commands.tune.efficiency import explain_efficiencies
 from harness.commands.tune.scaling import Scaling
 from harness.runner.program.timed_as import describe_sources
-from harness.terminal.numbers import seconds, written
+from harness.terminal.numbers import format_ratio, seconds, written
 from harness.tuning.trials import RATE
 
 Cells = dict[str, str]
@@ -142,9 +142,9 @@ def _describe_fastest(contest: Contest) -> str:
     if baseline and contest.loses_to_baseline(best):
         won = f"the sequential baseline, {_time(contest, baseline.mean().value)}"
         if best.is_whole:
-            return f"{won}: {best.over(baseline).value:.3g}x as fast as {best.winner.row}"
+            return f"{won}: {written(best.over(baseline).value)}x as fast as {best.winner.row}"
         return f"{won}: {best.winner.row} {held}" if best.summaries else won
-    lead = f": {baseline.over(best).value:.3g}x the tuned baseline" if baseline else ""
+    lead = f": {written(baseline.over(best).value)}x the tuned baseline" if baseline else ""
     doubt = "" if best.is_whole else f", but it {held}"
     return f"{best.winner.row}, {_time(contest, best.mean().value)}{lead}{doubt}"
 
@@ -182,4 +182,4 @@ def _speedup(entry: Entry) -> str:
 
 
 def _factor(value: float | None) -> str:
-    return "" if value is None else f"{value:.2f}" if 0.1 <= value < 10 else written(value, 2)
+    return "" if value is None else format_ratio(value, digits=2)

@@ -11,6 +11,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from harness.terminal.numbers import choose_unit
+
 # The palette of Okabe and Ito, without yellow, which is too light for a line.
 COLOURS = BLUE, ORANGE, GREEN, RED, PURPLE, SKY = "#0072B2", "#E69F00", "#009E73", "#D55E00", "#CC79A7", "#56B4E9"
 GREY = "#666666"
@@ -168,7 +170,7 @@ def _log_ticks(values: Sequence[float]) -> list[float]:
     positive = [value for value in values if value > 0 and math.isfinite(value)]
     if not positive:
         return []
-    decades = math.log10(max(positive) / min(positive))
+    decades = round(math.log10(max(positive) / min(positive)), 9)  # the last bits must not choose the ticks
     if 0 < decades < 0.5:
         return []
     between = (1, 1.5, 2, 3, 4, 5, 7) if 0 < decades < 1 else (1, 2, 5) if decades < 3 else (1,)
@@ -221,7 +223,7 @@ def unit(values: Sequence[float], units: Mapping[str, float] = TIMES) -> tuple[s
     >>> unit([0.002, 0.7]), unit([3e6], BYTES)
     (('ms', 0.001), ('MB', 1000000.0))
     """
-    return next((each for each in units.items() if max(values, default=1) >= each[1]), list(units.items())[-1])
+    return choose_unit(max(values, default=1), units)
 
 
 def seconds(value: float) -> str:
@@ -230,10 +232,8 @@ def seconds(value: float) -> str:
     >>> seconds(5e-5), seconds(0.02), seconds(1.5)
     ('50 µs', '20 ms', '1.5 s')
     """
-    for unit, factor in (("µs", 1e6), ("ms", 1e3)):
-        if value * factor < 999:
-            return f"{value * factor:g} {unit}"
-    return f"{value:g} s"
+    name, size = choose_unit(value, TIMES, digits=6)
+    return f"{value / size:g} {name}"
 
 
 def bits_per_s(bytes_per_s: float) -> str:
@@ -243,7 +243,5 @@ def bits_per_s(bytes_per_s: float) -> str:
     ('10 Mb/s', '10 Gb/s')
     """
     bits = 8 * bytes_per_s
-    for unit, factor in (("Gb/s", 1e9), ("Mb/s", 1e6)):
-        if bits >= factor:
-            return f"{bits / factor:g} {unit}"
-    return f"{bits / 1e3:g} kb/s"
+    name, size = choose_unit(bits, {"Gb/s": 1e9, "Mb/s": 1e6, "kb/s": 1e3}, digits=6)
+    return f"{bits / size:g} {name}"

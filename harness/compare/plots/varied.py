@@ -17,6 +17,7 @@ from harness.compare.plots.selection import note_left_out
 from harness.compare.plots.style import FONT_SIZE, GREY, INK, Axis
 from harness.compare.ranking import TARGET, Table
 from harness.compare.swept import WORKERS, Series, Sweep, find_sweeps
+from harness.terminal.numbers import format_ratio
 
 SPAN = 4  # an axis is logarithmic if its largest value is at least this many times its smallest
 TICKS = 8  # an axis has a tick at each value, up to this many
@@ -177,4 +178,4 @@ def _describe_failure(line: ranking.Line) -> str:
 
 
 def _format_number(number: float) -> str:
-    return f"{number:,.0f}" if number >= 100 else f"{number:.2f}" if 0.1 <= number < 10 else f"{number:.3g}"
+    return f"{number:,.0f}" if number >= 100 else format_ratio(number)

@@ -4,6 +4,7 @@ from math import prod
 
 from harness.errors import UserError
 from harness.runner.setup import Setup
+from harness.terminal.numbers import written
 
 
 def check_loss(setup: Setup) -> list[str]:
@@ -41,7 +42,7 @@ def check_loss(setup: Setup) -> list[str]:
         notes.append(
             f"the loss cannot be split: this run averages {ranks * passes} losses of {batch_size // passes} samples "
             f"each, which is not the loss of one batch of {ranks * batch_size}; in a dry run, two halves gave a "
-            f"gradient that is {100 * terms.difference:.2g} % off (docs/reference/models.md)"
+            f"gradient that is {written(100 * terms.difference, digits=2)} % off (docs/reference/models.md)"
         )
     if passes > 1 and not terms.has_rules:
         notes.append("no rule gives the loss's denominator from the labels, so an extra forward pass counts it")

@@ -13,6 +13,7 @@ from statistics import correlation, linear_regression
 from algorithms.base import Algorithm
 from harness.records.metrics import Row, Summary
 from harness.target import LOSS, STOPPED, Target
+from harness.terminal.numbers import round_to_digits
 
 FEWEST = 4  # the fewest rows to which a curve is fitted
 # A safety factor on the predicted epochs. It was enough for 97% of the recorded curves that were truncated to test it.
@@ -64,7 +65,7 @@ def advise_on_curve(rows: Sequence[Row], target_loss: float, algorithm: Algorith
         return f"train/loss did not fall steadily in the second half of the run: try {ways}"
     batch = rows[-2]["progress/sample"] / rows[-2]["progress/update"]  # the last update may have fewer samples
     updates = f"{rows[-1]['progress/update']:,} updates of {batch:.0f} samples"
-    ran = f"{epochs:.3g} epoch{'' if epochs == 1 else 's'}"
+    ran = f"{epochs:.3g} epoch{'' if round_to_digits(epochs) == 1 else 's'}"
     fell = f"train/loss was still falling after {ran}, which {'is' if epochs == 1 else 'are'} {updates}"
     size = suggest_batch_size(needed / epochs, batch, algorithm, num_workers)
     smaller = f" or algorithm.batch_size={size}" if size else ""
@@ -154,7 +155,8 @@ def format_epochs(epochs: float) -> str:
     ('31', '110', '0.13')
     """
     digit = 10.0 ** (math.floor(math.log10(epochs)) - 1)
-    return f"{math.ceil(epochs / digit) * digit:.3g}"
+    multiple = math.ceil(round(epochs / digit, 9))  # a rounding error must not add one
+    return f"{multiple * digit:g}"
 
 
 def extrapolate_epochs(curve: Sequence[tuple[float, float]], target_loss: float) -> float | None:
