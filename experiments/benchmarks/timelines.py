@@ -11,18 +11,24 @@ import json
 import os
 import statistics
 import timeit
-from array import array
-from collections.abc import Callable
-from types import SimpleNamespace
-from typing import Any
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from multiprocessing import Pipe
 
 import torch.distributed as dist
 
 from experiments.benchmarks.overhead import program
+from hardware.real.cores.segment import Segment
+from hardware.real.counters import COUNTERS
+from hardware.real.pauses import PauseFlag
 from hardware.real.timing.meter import Meter
 from hardware.real.workers.crew import Crew
+from hardware.real.workers.messages import PipeLine
+from hardware.real.workers.parcel import Parcel
+from hardware.real.workers.process_place import Launch, ProcessPlace
 from hardware.real.workers.processes import run_in_processes
-from hardware.real.workers.rank_place import RankPlace
+from hardware.real.workers.rendezvous import Rendezvous
+from hardware.real.workers.snapshot_log import SnapshotLog
 from harness.core.worker.program import Program
 
 WORKERS = 2
@@ -32,9 +38,8 @@ CALLS = 1000
 REPEATS = 300
 
 
-def run_s(program: Program, has_timeline: bool) -> float:
-    """Return the seconds of all steps, as the harness reports them."""
-    crew = Crew(
+def _make_crew(has_timeline: bool) -> Crew:
+    return Crew(
         cpus=[(cpu,) for cpu in sorted(os.sched_getaffinity(0))[:WORKERS]],
         nodes=[0] * WORKERS,
         beneath=[(0,)],
@@ -46,7 +51,36 @@ def run_s(program: Program, has_timeline: bool) -> float:
         timeout_s=300.0,
         has_timeline=has_timeline,
     )
-    execution = run_in_processes(crew, program, lambda samples: None)
+
+
+@contextmanager
+def _open_place() -> Iterator[ProcessPlace]:
+    """Yield the `Place` that a worker process has, in this process. An imitation would not follow its changes."""
+    parent, connection = Pipe()
+    with parent, connection, ExitStack() as stack:
+        launch = Launch(
+            rank=0,
+            name="worker 0",
+            crew=_make_crew(has_timeline=True),
+            environment={},
+            program=stack.enter_context(closing(Parcel(None))),
+            connection=connection,
+            rendezvous=stack.enter_context(closing(Rendezvous())),
+            counters=stack.enter_context(closing(Segment(8 * len(COUNTERS)))),
+            locks=stack.enter_context(closing(Segment())),
+            shared=stack.enter_context(closing(Segment())),
+            values=stack.enter_context(closing(Segment())),
+            flag=stack.enter_context(closing(PauseFlag())),
+            saves=False,
+            folder=None,
+            snapshots=stack.enter_context(closing(SnapshotLog())),
+        )
+        yield ProcessPlace(launch, PipeLine(connection))
+
+
+def run_s(program: Program, has_timeline: bool) -> float:
+    """Return the seconds of all steps, as the harness reports them."""
+    execution = run_in_processes(_make_crew(has_timeline), program, lambda samples: None)
     if execution.failure is not None:
         raise execution.failure
     return execution.run_s
@@ -54,8 +88,9 @@ def run_s(program: Program, has_timeline: bool) -> float:
 
 def step_ns(events_kept: int) -> float:
     """Return the nanoseconds in which a worker records that it got a batch."""
-    place: Any = SimpleNamespace(steps=array("d"), _events_kept=events_kept)
-    return _shortest_ns(lambda: RankPlace.dealt(place, 1), lambda: place.steps.__delitem__(slice(None)))
+    with _open_place() as place:
+        place._events_kept = events_kept
+        return _shortest_ns(lambda: place.dealt(1), lambda: place.steps.__delitem__(slice(None)))
 
 
 def collective_ns(events_kept: int) -> float:

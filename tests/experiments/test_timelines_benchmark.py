@@ -1,0 +1,27 @@
+"""The benchmark `timelines` runs, with few repetitions."""
+
+import json
+
+import pytest
+
+from experiments.benchmarks import timelines
+from harness.environment.system import allowed_cpus
+
+pytestmark = pytest.mark.linux("pinned workers")
+
+
+@pytest.mark.parametrize("measure_ns", [timelines.step_ns, timelines.collective_ns])
+@pytest.mark.parametrize("events_kept", [0, timelines.CALLS])
+def test_the_code_that_records_events_is_timed_by_itself(measure_ns, events_kept, monkeypatch):
+    monkeypatch.setattr(timelines, "REPEATS", 2)
+    assert measure_ns(events_kept) > 0
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(len(allowed_cpus()) < timelines.WORKERS, reason="needs 2 cores")
+def test_the_benchmark_prints_one_line_of_json(monkeypatch, capsys):
+    monkeypatch.setattr(timelines, "STEPS", 10)
+    monkeypatch.setattr(timelines, "PAIRS", 1)
+    monkeypatch.setattr(timelines, "REPEATS", 2)
+    timelines.main()
+    assert json.loads(capsys.readouterr().out).keys() >= {"ratio", "step_ns", "collective_ns", "share_of_a_step"}
