@@ -42,6 +42,7 @@ def parsed(path):
     return ast.parse(path.read_text())
 
 
+@functools.cache
 def imports(path, for_types=True):
     """Return what a file imports, also inside functions, except for its entry in `INTO_DEPRECATED`.
 
@@ -67,20 +68,6 @@ def within(module, names):
     return any(module == name or module.startswith(name + ".") for name in names)
 
 
-@pytest.mark.slow(
-    except_for=[
-        "hardware/real",
-        "hardware/simulated",
-        "harness/environment",
-        "harness/state",
-        "harness/inspection",
-        "harness/kernels",
-        "harness/data_files",
-        "harness/sampling",
-        "harness/core",
-        "twinclock_imports",
-    ]
-)
 @pytest.mark.parametrize("package", FORBIDDEN)
 def test_layer_imports_nothing_above_it(package):
     for path in sources(package):
@@ -153,7 +140,6 @@ def test_one_module_reads_the_global_configuration_of_hydra():
     assert readers == [ROOT / "harness/settings/invocation.py"]
 
 
-@pytest.mark.slow(except_for=["wandb_workspaces"])
 @pytest.mark.parametrize("module", ONLY_IN)
 def test_heavy_packages_are_imported_only_where_they_are_allowed(module):
     for package in ("harness", "algorithms", "hardware", "run.py"):
