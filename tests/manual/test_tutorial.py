@@ -77,7 +77,7 @@ def test_an_epoch_takes_as_long_as_the_page_on_two_clocks_calculates(tmp_path):
     assert numbers(TIME, printed) == pytest.approx([1438 / 32 * 2.415], rel=0.01)
 
 
-@pytest.mark.slow(except_for=["clusters"])
+@pytest.mark.slow(except_for=["clusters"], all_cases=True)
 @pytest.mark.parametrize("name", sorted(path.stem for path in ROOT.glob("docs/guides/*.md")))
 def test_the_first_command_of_a_guide_prints_what_the_guide_shows(name, tmp_path):
     guide = page(f"docs/guides/{name}.md")

@@ -17,6 +17,9 @@ def test_listed(number): pass
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [0, 1])
 def test_long(number): pass
+@pytest.mark.slow(except_for=["b"], all_cases=True)
+@pytest.mark.parametrize("name", "abc")
+def test_page(name): pass
 """
 
 
@@ -30,9 +33,9 @@ def collect(folder, text, *options):
 @pytest.mark.parametrize(
     ("options", "cases"),
     [
-        (["-m", "not slow"], "quick product[1] listed[0]"),
-        (["-m", "slow", "--first-cases"], "long[0]"),
-        (["-m", "slow"], "product[0] product[2] listed[1] long[0] long[1]"),
+        (["-m", "not slow"], "quick product[1] listed[0] page[b]"),
+        (["-m", "slow", "--first-cases"], "long[0] page[a] page[c]"),
+        (["-m", "slow"], "product[0] product[2] listed[1] long[0] long[1] page[a] page[c]"),
     ],
 )
 def test_ci_and_the_first_slow_cases_together_run_every_function(options, cases, tmp_path):

@@ -2,6 +2,7 @@
 
 `@pytest.mark.slow(except_for=["ring-2"])` marks all cases of a function but those with these ids.
 `--first-cases` keeps only the first case of each function whose cases are all slow.
+With `slow(all_cases=True)`, it keeps all slow cases of the function.
 """
 
 import pytest
@@ -48,7 +49,9 @@ def pytest_collection_modifyitems(config, items):
         return
     first = {}
     for item in items:
-        if not item.stash[HAS_QUICK_CASE]:
+        if any(marker.kwargs.get("all_cases") for marker in item.iter_markers("slow")):
+            first[item.nodeid] = item
+        elif not item.stash[HAS_QUICK_CASE]:
             first.setdefault(item.nodeid.partition("[")[0], item)
     kept = set(first.values())
     config.hook.pytest_deselected(items=[item for item in items if item not in kept])
