@@ -47,7 +47,7 @@ def _read(wanted: str, run: Run, indexes: dict[Path, dict[str, str]]) -> Run | N
 
 def _folders(wanted: str, run: Run, indexes: dict[Path, dict[str, str]]) -> Iterator[Path]:
     """Yield the folders that may hold a run's baseline. Its `runs_dir` may have been moved, or lie elsewhere."""
-    roots = [*run.directory.resolve().parents, Path(run.manifest["config"].get("runs_dir", "runs"))]
+    roots = [*run.directory.resolve().parents, Path(str(run.manifest["config"].get("runs_dir", "runs")))]
     for root in roots:
         with suppress(OSError):  # a parent folder may belong to another user
             if (folder := root / "baselines" / wanted).is_dir():

@@ -91,10 +91,15 @@ class WandB(Tracking):
     id: str | None = optional(None)
 
     def __post_init__(self) -> None:
+        # A stored configuration has the values as they were typed, so 2026 is a number there.
+        for setting in fields(WandB):
+            given = getattr(self, setting.name)
+            if isinstance(given, int | float):
+                object.__setattr__(self, setting.name, str(given))
         rule = f"must be one of {', '.join(MODES)}"
         require(self.mode in MODES, "tracking.mode (WANDB_MODE)", rule, self.mode)
         object.__setattr__(self, "mode", MODES[self.mode])
-        listed = self.tags.split(",") if isinstance(self.tags, str) else self.tags
+        listed = self.tags.split(",") if isinstance(self.tags, str) else map(str, self.tags)
         object.__setattr__(self, "tags", [tag.strip() for tag in listed if tag.strip()])
         for tag in self.tags:
             require(len(tag) <= MAX_TAG, "tracking.tags (WANDB_TAGS)", f"must have at most {MAX_TAG} characters", tag)

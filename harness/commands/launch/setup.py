@@ -85,7 +85,7 @@ def set_up(options: Options, sweep: str | None = None) -> ScriptSetup:
     ignored = [f"{flag} has no effect: --log-rank chooses the output to show" for flag in options.agent.ignored]
     info = _info(options, hardware, config, sweep)
     notices = [*torch_versions.notes(), *notices, *ignored]
-    return ScriptSetup(options, hardware, tracking, info, Path(config.runs_dir).absolute(), notices)
+    return ScriptSetup(options, hardware, tracking, info, Path(str(config.runs_dir)).absolute(), notices)
 
 
 def resized(setup: ScriptSetup, num_ranks: int) -> RunInfo:

@@ -21,6 +21,8 @@ from harness.compare.runs import read_runs
 from harness.errors import UserError
 from harness.records import wandb_log
 from harness.records.record import Record
+from harness.records.tracking import WandB
+from harness.settings.build import instantiate
 from harness.terminal.commands import typed
 
 
@@ -57,6 +59,23 @@ def test_an_offline_dashboard_is_a_file_that_pairs_the_twins(tmp_path):
     assert real["id"] in base64.b64decode(run_set["baselineRunId"]).decode()
     (those,) = run_set["filters"]["filters"]
     assert those["value"][1:] == [real["id"], simulated["id"]]
+
+
+@pytest.mark.parametrize("setting", ["project", "entity", "directory", "name", "notes", "tags", "group", "id"])
+@pytest.mark.parametrize("value", [2026, 0, 0.5, True])
+def test_a_stored_number_means_the_text_with_which_the_run_was_tracked(setting, value, monkeypatch):
+    monkeypatch.delenv("WANDB_DIR", raising=False)
+    config = tracked("runs", **{setting: ["paper", value] if setting == "tags" else value})
+    settings = instantiate(WandB, config["tracking"], "tracking")
+    assert WandB.recorded_in(config) == settings
+    assert WandB.of_run(config) == WandB.of_run({"tracking": vars(settings)})
+
+
+def test_stored_runs_with_numbers_as_tags_and_names_get_their_dashboard(tmp_path):
+    config = tracked(tmp_path, tags=["paper", 2026], project=7, group=1.5, name=3, notes=True)
+    for workers in (1, 2):
+        write_run(tmp_path / str(workers), workers=workers, config=config)
+    assert "workspace of 2 runs" in "\n".join(end_with_workspace(tmp_path))
 
 
 def test_a_dashboard_shows_the_curves_of_all_runs_and_compares_those_that_finished(tmp_path):

@@ -61,6 +61,14 @@ def test_a_baseline_whose_folder_is_gone_still_counts(tmp_path):
     assert baseline_epochs(sweep) == {"0.1-0": 2, "0.2-0": 2}
 
 
+def test_baselines_are_found_if_runs_dir_was_typed_as_a_number(tmp_path):
+    sweep = write_sweep(tmp_path, {0.1: [2], 0.2: [8]})
+    for manifest in sweep.glob("*/manifest.json"):
+        record = Record(manifest.parent)
+        record.amend({"config": record.manifest()["config"] | {"runs_dir": 2026}})
+    assert baseline_epochs(sweep) == {"0.1-0": 2, "0.2-0": 2}
+
+
 def test_a_baseline_that_ran_for_another_target_is_measured_at_the_current_target(tmp_path):
     sweep = write_sweep(tmp_path, {0.1: [2], 0.2: [8]})
     for record in map(Record, (tmp_path / "baselines").iterdir()):
