@@ -55,13 +55,15 @@ def calls_of(owner: Any, name: str) -> list[float]:
 
 def main(settings: list[str]) -> None:
     """Print one JSON line."""
-    checks_s = calls_of(plan, "_checked")
-    ends_s = calls_of(Report, "on_job_end")
-    executions_s = calls_of(Simulated, "execute")
-    losses_s = calls_of(DigitsMLP, "loss")
+    # With `__name__` instead of a string, mypy notices when a function is renamed.
+    checks_s = calls_of(plan, plan._check_job.__name__)
+    ends_s = calls_of(Report, Report.on_job_end.__name__)
+    executions_s = calls_of(Simulated, Simulated.execute.__name__)
+    losses_s = calls_of(DigitsMLP, DigitsMLP.loss.__name__)
     rates = ",".join(f"{0.05 * (trial + 1):.2f}" for trial in range(TRIALS))
     with tempfile.TemporaryDirectory() as runs, open(os.devnull, "w") as nowhere:
         sys.argv[1:] = ["-m", *SWEEP, f"algorithm.learning_rate={rates}", f"runs_dir={runs}", *settings]
+        sys.argv.append("hydra.sweeper.n_jobs=1")  # calls in other processes would not be counted
         with redirect_stdout(nowhere), suppress(SystemExit):
             runpy.run_path(str(ROOT / "run.py"), run_name="__main__")
     if Report.failed or len(ends_s) < TRIALS:

@@ -1,8 +1,9 @@
-"""The benchmark `timelines` runs, with few repetitions."""
+"""The benchmarks that reach into the harness run, with few repetitions."""
 
 import json
 
 import pytest
+from commands import python
 
 from experiments.benchmarks import timelines
 from harness.environment.system import allowed_cpus
@@ -19,9 +20,17 @@ def test_the_code_that_records_events_is_timed_by_itself(measure_ns, events_kept
 
 @pytest.mark.slow
 @pytest.mark.skipif(len(allowed_cpus()) < timelines.WORKERS, reason="needs 2 cores")
-def test_the_benchmark_prints_one_line_of_json(monkeypatch, capsys):
+def test_timelines_prints_one_line_of_json(monkeypatch, capsys):
     monkeypatch.setattr(timelines, "STEPS", 10)
     monkeypatch.setattr(timelines, "PAIRS", 1)
     monkeypatch.setattr(timelines, "REPEATS", 2)
     timelines.main()
     assert json.loads(capsys.readouterr().out).keys() >= {"ratio", "step_ns", "collective_ns", "share_of_a_step"}
+
+
+@pytest.mark.slow
+def test_trials_prints_one_line_of_json(tmp_path):
+    code = "from experiments.benchmarks import trials; trials.TRIALS = 3; trials.main(['baseline=none'])"
+    done = python("-c", code, cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+    assert json.loads(done.stdout).keys() >= {"start_s", "whole_s"}
