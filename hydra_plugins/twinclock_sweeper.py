@@ -19,7 +19,7 @@ class TwinclockSweeper(Sweeper):
         max_batch_size: the number of jobs that the launcher gets at a time; None for all.
         params: overrides beside those of the command line, such as {"seed": "0,1,2"}.
         resume: whether the folder holds an interrupted sweep to continue.
-        n_jobs: the number of simulated jobs that run at once; None for as many as cores and memory are free.
+        n_jobs: the most simulated jobs that run at once; None for one on each free core.
     """
 
     def __init__(
@@ -37,13 +37,20 @@ class TwinclockSweeper(Sweeper):
 
     def sweep(self, arguments: list[str]) -> Any:
         """Run all jobs of the sweep."""
+        from harness.commands.job_server import start_job_server  # noqa: PLC0415
         from harness.commands.run.callbacks import Report  # noqa: PLC0415 - other Hydra applications import this file
+        from harness.commands.sweeps.cores import may_run_side_by_side  # noqa: PLC0415
         from harness.environment.importing import import_without_collecting  # noqa: PLC0415
 
+        assert self.launcher is not None and self.config is not None and self.hydra_context is not None
+        is_side_by_side = may_run_side_by_side(self.config)
+        if is_side_by_side:
+            start_job_server()
         import_without_collecting("harness.commands.sweeps.sweep")
+        from harness.commands.run.job_launcher import JobLauncher  # noqa: PLC0415
         from harness.commands.sweeps.sweep import sweep  # noqa: PLC0415
 
-        assert self.launcher is not None and self.config is not None and self.hydra_context is not None
         overrides = [*(f"{key}={value}" for key, value in self._params.items()), *arguments]
         loader = self.hydra_context.config_loader
-        return sweep(self.config, loader, self.launcher, overrides, self._max_batch_size, Report.arguments)
+        launch_job = JobLauncher(self.config, loader) if is_side_by_side else None
+        return sweep(self.config, loader, self.launcher, overrides, self._max_batch_size, Report.arguments, launch_job)

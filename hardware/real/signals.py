@@ -10,6 +10,8 @@ from multiprocessing.process import BaseProcess
 from types import FrameType
 from typing import Any
 
+from harness.environment.child_signals import pass_on_suspension
+
 
 @contextmanager
 def terminable() -> Iterator[None]:
@@ -66,9 +68,6 @@ def _handled(by: Any) -> Iterator[None]:
 @contextmanager
 def suspending(processes: Sequence[BaseProcess]) -> Iterator[None]:
     """In this block, pass Ctrl-Z and the resume on to some processes, which may have left this terminal."""
-    if threading.current_thread() is not threading.main_thread() or signal.getsignal(signal.SIGTSTP) != signal.SIG_DFL:
-        yield
-        return
 
     def tell(number: int) -> None:
         for process in processes:
@@ -76,17 +75,5 @@ def suspending(processes: Sequence[BaseProcess]) -> Iterator[None]:
                 with suppress(ProcessLookupError):
                     os.kill(process.pid, number)
 
-    def suspend(*_: object) -> None:
-        tell(signal.SIGSTOP)
-        signal.signal(signal.SIGTSTP, signal.SIG_DFL)
-        try:
-            signal.raise_signal(signal.SIGTSTP)  # returns when this process continues
-        finally:
-            signal.signal(signal.SIGTSTP, suspend)
-            tell(signal.SIGCONT)
-
-    signal.signal(signal.SIGTSTP, suspend)
-    try:
+    with pass_on_suspension(tell):
         yield
-    finally:
-        signal.signal(signal.SIGTSTP, signal.SIG_DFL)

@@ -11,6 +11,7 @@ import hydra
 from omegaconf import DictConfig
 
 from harness.commands.run.hydra_main import beginning, for_hydra, leave
+from harness.environment.child_signals import reset_sigterm_in_forks
 from harness.environment.ending import end_quickly
 from harness.environment.hidden import scrubbed
 from harness.environment.parent import terminate_with_caller
@@ -30,6 +31,7 @@ def main() -> None:
     os.environ["HYDRA_FULL_ERROR"] = "1"  # makes Hydra raise the exception instead of printing it
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
+    reset_sigterm_in_forks()
     terminate_with_caller()
     answer: dict[str, Any] = {}
     try:

@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 from harness.data_files.downloads import fetch_files
 from harness.data_files.published import SOURCES, Source
 from harness.data_files.unpacking import SUFFIXES
+from harness.environment.claims import claim
 from harness.environment.seals import is_cut_off
 from harness.errors import UserError
 
@@ -35,6 +36,11 @@ def find(path: str, download: bool, field: str = "problem.path") -> Path:
     """
     if Path(os.path.expanduser(path)).is_dir():
         raise UserError(f"{field}={path!r} is a folder: name a file in it")
+    with claim("downloads"):  # a job beside this one may be fetching the file
+        return _find_or_fetch(path, download, field)
+
+
+def _find_or_fetch(path: str, download: bool, field: str) -> Path:
     name, source = _find_source(path)
     places = _places(path)
     for place in places:

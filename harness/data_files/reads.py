@@ -76,6 +76,15 @@ def first_stamps() -> dict[str, str]:
     return dict(_first)
 
 
+def has_changed_since(time_s: float) -> bool:
+    """Return whether a file or folder that the user's code has read was written after a time of `time.time`."""
+    for entry in first_stamps():
+        with suppress(OSError):
+            if os.stat(entry.partition(":")[2]).st_ctime >= time_s:
+                return True
+    return False
+
+
 def _create_log() -> None:
     global _log_name
     with tempfile.NamedTemporaryFile(prefix="twinclock-reads-", delete=is_linux()) as file:

@@ -13,9 +13,14 @@ def end_quickly() -> None:
     atexit.register(_leave_objects)
 
 
-def _leave_objects() -> None:
-    """Flush the files that are still open, and hide all objects from the garbage collector."""
+def flush_open_files() -> None:
+    """Flush the files that are still open, for a process that exits without destroying its objects."""
     for file in [each for each in gc.get_objects() if type(each) in _FILES]:
         with suppress(OSError, ValueError):  # the file is closed, or its pipe is broken
             file.flush()
+
+
+def _leave_objects() -> None:
+    """Flush the files that are still open, and hide all objects from the garbage collector."""
+    flush_open_files()
     gc.freeze()

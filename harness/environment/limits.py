@@ -5,7 +5,7 @@ on each of them, but has to wait once it has used two seconds of processor time 
 """
 
 import resource
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -15,6 +15,8 @@ GROUPS = Path("/sys/fs/cgroup")
 PROC = Path("/proc")
 MEMORY = (("memory.max", "memory.current"), ("memory.limit_in_bytes", "memory.usage_in_bytes"))  # cgroup v2, v1
 UNLIMITED = 1 << 62  # cgroup v1 writes a larger number than this for no limit
+
+_reclaimable: list[Callable[[], int]] = []  # see `count_as_free`
 
 
 def cpu_quota() -> float | None:
@@ -42,6 +44,11 @@ def free_bytes() -> int:
     return max(0, min(_free(), default=UNLIMITED))
 
 
+def count_as_free(measure_bytes: Callable[[], int]) -> None:
+    """Let `free_bytes` include memory that other processes will give up, so that no run is refused because of them."""
+    _reclaimable.append(measure_bytes)
+
+
 def allow_files_for(num_processes: int) -> None:
     """Raise the limit on open files to make room for this many child processes, up to the hard limit."""
     count = 256 + 9 * num_processes  # each process needs pipes, sockets and shared memory
@@ -52,8 +59,9 @@ def allow_files_for(num_processes: int) -> None:
 
 
 def _free() -> Iterator[int]:
+    reclaimable_bytes = sum(measure() for measure in _reclaimable)
     with suppress(OSError):  # a sandbox may have no /proc
-        yield psutil.virtual_memory().available
+        yield psutil.virtual_memory().available + reclaimable_bytes
     soft, _ = resource.getrlimit(resource.RLIMIT_AS)  # ulimit -v
     if soft != resource.RLIM_INFINITY:
         yield from (soft - 1024 * taken for taken in _numbers(PROC / "self/status", "VmSize:"))
@@ -64,7 +72,7 @@ def _free() -> Iterator[int]:
             stat = folder / "memory.stat"  # file cache is freed on demand; in cgroup v1, "total" includes subgroups
             cached = _numbers(stat, "total_inactive_file") or _numbers(stat, "inactive_file")
             if most and used:
-                yield most[0] - used[0] + sum(cached)
+                yield most[0] - used[0] + sum(cached) + reclaimable_bytes
 
 
 def _groups(controller: str) -> Iterator[Path]:

@@ -44,11 +44,13 @@ def _watch_start_pipe() -> bool:
     """Let the closing of multiprocessing's pipe to the parent kill this process, and return whether it is open.
 
     PR_SET_PDEATHSIG does not suffice: to the kernel, the parent may be a fork server, which outlives the real parent.
+    On Linux, a process that leads a process group is killed with its group.
     """
     parent = multiprocessing.parent_process()
     assert parent is not None
     if is_linux():
-        fcntl.fcntl(parent.sentinel, fcntl.F_SETOWN, os.getpid())
+        leads_group = os.getpgrp() == os.getpid()
+        fcntl.fcntl(parent.sentinel, fcntl.F_SETOWN, -os.getpid() if leads_group else os.getpid())
         fcntl.fcntl(parent.sentinel, F_SETSIG, signal.SIGKILL)
         fcntl.fcntl(parent.sentinel, fcntl.F_SETFL, fcntl.fcntl(parent.sentinel, fcntl.F_GETFL) | fcntl.FASYNC)
     else:

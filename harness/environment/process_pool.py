@@ -1,175 +1,213 @@
-"""A pool of processes that are pinned to cores, and that end with the pool's block or with their parent.
+"""A pool of processes, as many as there are cores and memory for, that end with the pool's block or with their parent.
 
-Each process has a pipe of its own. Those of Python's `ProcessPoolExecutor` share one, so that its parent waits forever
-if a process is killed in the middle of an answer.
+No process is a fork of the parent. That may have run autograd, CUDA or a user's code, whose threads do not survive a
+fork, and whose open files would share their positions.
+
+Nobody knows a job's memory before it runs, so the pool measures it. A job begins only if all running ones can grow to
+the largest size seen so far. If they outgrow the memory all the same, the youngest is preempted: it is killed, and
+begins again after another has ended. One job always runs.
 """
 
-import multiprocessing
-import os
+import math
 import pickle
-import signal
-import sys
 import time
-import traceback
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack
 from itertools import count
-from multiprocessing import resource_tracker
-from multiprocessing.connection import Connection, wait
-from multiprocessing.process import BaseProcess
-from typing import Any, Generic, Literal, Self, TypeVar, cast
+from multiprocessing.connection import wait
+from tempfile import TemporaryFile
+from typing import Any, Generic, Self, TypeVar
 
-from harness.environment.parent import die_with_parent
-from harness.environment.system import pin
+from harness.environment.child_signals import pass_on_suspension
+from harness.environment.claims import try_preemption
+from harness.environment.limits import allow_files_for, free_bytes
+from harness.environment.pool_process import PoolProcess
+from harness.environment.processes import describe_exit, read_allocated_bytes
 from harness.errors import UserError
 
 Job = TypeVar("Job")
 Result = TypeVar("Result")
 
-_LEFT_TO_PARENT = (signal.SIGINT, signal.SIGTERM)  # a terminal or a scheduler sends these to all processes
+LOOK_S = 0.1  # the interval at which memory is measured
+RESERVE = 0.1  # the fraction of the pool's memory that stays free, for the growth between two measurements
+EXIT_S = 2.0  # the time that an idle process gets to flush its files
+
+
+class ProcessDied(UserError):
+    """The process of a job has ended without an answer, `took_s` seconds after the job began."""
+
+    took_s = 0.0
 
 
 class ProcessPool(Generic[Job, Result]):
-    """Calls a function for many jobs. A process starts when it gets its first job, and is killed when the block ends.
+    """Calls a function for many jobs. A process starts when it gets its first job, and then takes further ones.
 
     Args:
-        function: computes the result of a job. Its errors are raised in the parent.
+        function: computes the result of a job, and may be called again for it. Its errors are raised in the parent.
         cores: the core of each process. Without one, a simulation would stay on whichever core it begins.
-        death_message: the message of the `UserError` that is raised if a process dies.
-        start_method: with "fork", the processes inherit the function, and only jobs and results are pickled.
+        context: the `multiprocessing` context that starts the processes, by "forkserver" or "spawn".
+        death_message: the message of `ProcessDied`, in which "{}" stands for words such as "exited with code 1".
+
+    Attributes:
+        peak_bytes: the most memory that any process has had.
+        was_short_of_memory: whether a job has had to wait for memory while a core was free.
     """
 
     def __init__(
-        self,
-        function: Callable[[Job], Result],
-        *,
-        cores: Sequence[int],
-        death_message: str,
-        start_method: Literal["spawn", "fork"] = "spawn",
+        self, function: Callable[[Job], Result], *, cores: Sequence[int], context: Any, death_message: str
     ) -> None:
-        self._function = function
+        self._function = pickle.dumps(function)
         self._cores = cores
+        self._context = context
         self._death_message = death_message
-        self._context: Any = multiprocessing.get_context(start_method)
-        self._processes: dict[Connection, BaseProcess] = {}
-        self._numbers = count()  # of jobs
-        self._waiting: deque[tuple[int, Job]] = deque()
-        self._running: dict[Connection, int] = {}
-        self._answers: dict[int, bytes] = {}  # of the jobs that have ended, until their results are asked for
+        self._processes: list[PoolProcess] = []
+        self._numbers = count()
+        self._jobs: dict[int, Job] = {}  # by their numbers, until their results are asked for
+        self._waiting: deque[int] = deque()
+        self._answers: dict[int, bytes | ProcessDied] = {}
+        self._has_preempted = False  # since the last job ended
+        self._stack = ExitStack()
+        self.peak_bytes = 0
+        self.was_short_of_memory = False
 
     def __enter__(self) -> Self:
+        allow_files_for(len(self._cores))
+        self._claims = self._stack.enter_context(TemporaryFile("a+b")).fileno()
+        self._stack.enter_context(pass_on_suspension(self._signal_groups))
         return self
 
     def __exit__(self, *_: object) -> None:
-        started = [process for process in self._processes.values() if process.pid is not None]
-        for process in started:
-            process.kill()
-        for process in started:
-            process.join()
-        for pipe in self._processes:
-            pipe.close()
+        with self._stack:
+            self._end_processes([*self._processes])
 
     def run_in_order(self, jobs: Iterable[Job]) -> Iterator[Result]:
-        """Queue jobs behind those of earlier calls, and return an iterator over their results, in the jobs' order."""
+        """Queue jobs behind those of earlier calls, and return an iterator over their results, in the jobs' order.
+
+        After the iterator has raised a job's error or `ProcessDied`, it goes on with the next job.
+        """
         return map(self._take_result, self._queue_jobs(jobs))
 
     def run_unordered(self, jobs: Iterable[Job]) -> Iterator[tuple[Job, Result]]:
         """Yield each job with its result, as soon as it has ended."""
         left = self._queue_jobs(jobs)
         while left:
-            self._receive_answer()
+            self._receive_answers()
             while ended := left.keys() & self._answers.keys():
                 number = min(ended)
                 yield left.pop(number), self._take_result(number)
 
-    def stop_jobs(self, signal_number: int, timeout_s: float) -> None:
-        """Drop the waiting jobs, send a signal to the running ones, and wait until these have ended."""
+    def stop_jobs(self, timeout_s: float) -> None:
+        """Drop the waiting jobs, interrupt the running ones, and wait until these have ended."""
         self._waiting.clear()
-        for pipe in self._running:
-            with suppress(ProcessLookupError):
-                os.kill(cast(int, self._processes[pipe].pid), signal_number)
+        for process in self._list_busy():
+            process.interrupt()
         until_s = time.monotonic() + timeout_s
-        for pipe in self._running:
-            pipe.poll(max(0.0, until_s - time.monotonic()))
+        for process in self._list_busy():
+            wait([process.pipe, process.sentinel], max(0.0, until_s - time.monotonic()))
 
     def _queue_jobs(self, jobs: Iterable[Job]) -> dict[int, Job]:
         numbered = {next(self._numbers): job for job in jobs}
-        self._waiting.extend(numbered.items())
-        self._send_jobs()
+        self._jobs |= numbered
+        self._waiting.extend(numbered)
+        self._begin_jobs()
         return numbered
-
-    def _send_jobs(self) -> None:
-        while self._waiting and len(self._running) < len(self._cores):
-            idle = [pipe for pipe in self._processes if pipe not in self._running]
-            pipe = idle[0] if idle else self._start_process()
-            number, job = self._waiting.popleft()
-            with suppress(ConnectionError):  # the process has died, which `_receive_answer` reports
-                pipe.send_bytes(pickle.dumps(job))
-            self._running[pipe] = number
-
-    def _receive_answer(self) -> None:
-        """Wait until any job has ended, and give its process the next one."""
-        pipe: Any = wait(list(self._running))[0]
-        try:
-            answer = pipe.recv_bytes()
-        except (EOFError, OSError) as error:
-            raise UserError(self._death_message) from error
-        self._answers[self._running.pop(pipe)] = answer
-        self._send_jobs()
 
     def _take_result(self, number: int) -> Result:
         while number not in self._answers:
-            self._receive_answer()
-        result, error, trace = pickle.loads(self._answers.pop(number))
+            self._receive_answers()
+        del self._jobs[number]
+        answer = self._answers.pop(number)
+        if isinstance(answer, ProcessDied):
+            raise answer
+        result, error, trace = pickle.loads(answer)
         if error is not None:
             raise error from RuntimeError(f"in a process of the pool:\n{trace}")
         return result
 
-    def _start_process(self) -> Connection:
-        ours, theirs = self._context.Pipe()
-        core = self._cores[len(self._processes)]
-        process = self._context.Process(target=_serve_jobs, args=(self._function, theirs, core))
-        if self._context.get_start_method() == "spawn":
-            resource_tracker.ensure_running()  # `start` would do this, and unblock the signals by it
-        self._processes[ours] = process
-        with theirs, _block_signals():  # the process inherits this, so Ctrl-C cannot interrupt its imports
-            process.start()
-        return ours
+    def _receive_answers(self) -> None:
+        """Wait up to `LOOK_S` for jobs to end, and then fit the number of running jobs to the memory."""
+        busy = self._list_busy()
+        ready = wait([process.pipe for process in busy] + [process.sentinel for process in busy], LOOK_S)
+        for process in busy:
+            if process.pipe in ready or process.sentinel in ready:
+                assert process.job is not None
+                self._answers[process.job] = process.receive_answer() or self._report_death(process)
+                process.job = None
+                self._has_preempted = False
+        self._free_memory()
+        self._begin_jobs()
 
+    def _report_death(self, process: PoolProcess) -> ProcessDied:
+        self._processes.remove(process)
+        wait([process.sentinel], EXIT_S)  # its pipe may have closed before it exits
+        death = ProcessDied(self._death_message.format(describe_exit(process.kill())))
+        death.took_s = time.monotonic() - process.began_s
+        return death
 
-@contextmanager
-def _block_signals() -> Iterator[None]:
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, _LEFT_TO_PARENT)
-    try:
-        yield
-    finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+    def _begin_jobs(self) -> None:
+        while self._waiting and len(self._list_busy()) < len(self._cores):
+            if self._list_busy() and not self._has_room_for_job():
+                self.was_short_of_memory = True
+                return
+            process = self._find_idle_process()
+            number = self._waiting.popleft()
+            process.begin_job(number, self._jobs[number])
 
+    def _find_idle_process(self) -> PoolProcess:
+        """Return an idle process, which is started if there is none."""
+        for process in self._list_idle():
+            if not wait([process.sentinel], 0):
+                return process
+            self._end_processes([process])  # it has died between two jobs
+        free_cores = Counter(self._cores) - Counter(process.core for process in self._processes)
+        self._processes.append(PoolProcess(self._context, self._function, next(iter(free_cores)), self._claims))
+        return self._processes[-1]
 
-def _serve_jobs(function: Callable[[Any], Any], pipe: Connection, core: int) -> None:
-    """Answer the jobs that come through a pipe, in a process of the pool."""
-    die_with_parent()
-    for number in _LEFT_TO_PARENT:
-        signal.signal(number, signal.SIG_IGN)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, _LEFT_TO_PARENT)
-    pin({core})
-    with suppress(EOFError, ConnectionError):  # the parent has ended
-        while True:
-            answer = _answer_job(function, pipe.recv_bytes())
-            sys.stdout.flush()  # this process is killed in the end
-            pipe.send_bytes(answer)
+    def _measure_memory(self) -> tuple[int, int]:
+        """Return the bytes that the processes have together, and the most that they may have."""
+        sizes = [read_allocated_bytes(process.pid) for process in self._processes]
+        self.peak_bytes = max([self.peak_bytes, *sizes])
+        return sum(sizes), math.floor((1 - RESERVE) * (sum(sizes) + free_bytes()))
 
+    def _has_room_for_job(self) -> bool:
+        _, limit_bytes = self._measure_memory()
+        return not self._has_preempted and (len(self._list_busy()) + 1) * self.peak_bytes <= limit_bytes
 
-def _answer_job(function: Callable[[Any], Any], job: bytes) -> bytes:
-    """Return a pickle of a job's result, its error and the error's traceback."""
-    try:
-        return pickle.dumps((function(pickle.loads(job)), None, ""))
-    except BaseException as error:
-        trace = traceback.format_exc()
+    def _free_memory(self) -> None:
+        """End idle processes, and then preempt the youngest jobs, until the rest fit into the memory."""
+        youngest_first = sorted(self._list_busy(), key=lambda process: -process.began_s)
+        for process in [*self._list_idle(), *youngest_first]:
+            taken_bytes, limit_bytes = self._measure_memory()
+            if taken_bytes <= limit_bytes or len(self._processes) == 1:
+                return
+            with try_preemption(self._claims, process.pid) as is_allowed:
+                if is_allowed:
+                    self._end_processes([process])
+            if is_allowed and process.job is not None:
+                self._waiting.appendleft(process.job)
+                self._has_preempted = True
+
+    def _end_processes(self, processes: Sequence[PoolProcess]) -> None:
+        """Let idle processes exit, and kill busy ones."""
+        idle = [process for process in processes if process.job is None]
+        until_s = time.monotonic() + EXIT_S
         try:
-            answer = pickle.dumps((None, error, trace))
-            pickle.loads(answer)
-        except Exception:  # not every error can be pickled and restored
-            answer = pickle.dumps((None, RuntimeError(repr(error)), trace))
-        return answer
+            for process in idle:
+                process.pipe.close()
+            for process in idle:
+                wait([process.sentinel], max(0.0, until_s - time.monotonic()))
+        finally:
+            for process in processes:
+                process.kill()
+                self._processes.remove(process)
+
+    def _signal_groups(self, number: int) -> None:
+        for process in self._processes:
+            process.signal_group(number)
+
+    def _list_busy(self) -> list[PoolProcess]:
+        return [process for process in self._processes if process.job is not None]
+
+    def _list_idle(self) -> list[PoolProcess]:
+        return [process for process in self._processes if process.job is None]

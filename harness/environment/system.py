@@ -18,6 +18,8 @@ SIGRTMAX = signal.NSIG - 1  # macOS lacks the name, and must be able to import t
 UNPINNED = "hardware.pinning=true has no effect: this system denies sched_setaffinity, so workers run on any core"
 OFF_LINUX = "workers run unpinned and on one node, since only Linux can bind them to cores and NUMA nodes"
 
+_assigned_core: int | None = None
+
 
 def is_linux() -> bool:
     """Return whether this is Linux, with its calls for CPU affinity."""
@@ -48,6 +50,20 @@ def pin(cpus: Iterable[int]) -> bool:
     except (AttributeError, OSError):
         return False
     return True
+
+
+def assign_core(core: int) -> None:
+    """Choose the core on which this process simulates.
+
+    The process itself is not pinned, since `allowed_cpus` decides which calibration a run uses.
+    """
+    global _assigned_core
+    _assigned_core = core
+
+
+def get_assigned_core() -> int | None:
+    """Return the core of `assign_core`; None if this process has none."""
+    return _assigned_core
 
 
 def may_pin() -> bool:

@@ -1,7 +1,8 @@
 """Gives any problem fake tensors, so that its steps are predicted: `+problem.fake=true`."""
 
+from collections.abc import Callable
 from dataclasses import fields
-from functools import cache, cached_property
+from functools import cache, cached_property, partial
 from typing import Any
 
 import torch
@@ -26,11 +27,24 @@ def without_values(problem: Problem) -> Problem:
     return _class_without_values(type(problem))(**{each.name: getattr(problem, each.name) for each in fields(problem)})
 
 
+def make_rebuilder(problem: Problem) -> Callable[[], Problem]:
+    """Return a function that builds a problem anew. It can be pickled, unlike the class of `without_values`."""
+    settings = {field.name: getattr(problem, field.name) for field in fields(problem) if field.init}
+    if original := getattr(problem, "class_with_values", None):
+        return partial(_build_without_values, original, settings)
+    return partial(type(problem), **settings)
+
+
+def _build_without_values(kind: Any, settings: dict[str, Any]) -> Problem:
+    return _class_without_values(kind)(**settings)
+
+
 @cache
 def _class_without_values(kind: Any) -> Any:
     class WithoutValues(kind):
         """The same problem with fake tensors in place of its weights and its rows."""
 
+        class_with_values = kind
         is_fake = True
         kernel = None
 

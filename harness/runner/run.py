@@ -12,6 +12,7 @@ from harness.runner.advice.summary import add_advice_
 from harness.runner.baselines.comparison import find_baselines
 from harness.runner.build import build_setup
 from harness.runner.check import check_setup
+from harness.runner.data_turns import take_turn_to_load
 from harness.runner.evaluate import evaluate_run, make_failed_outcome
 from harness.runner.evaluation.curves import Curves
 from harness.runner.execute import execute_run, execute_setup
@@ -37,12 +38,13 @@ def run_config(config: DictConfig, screen: Console | None = None, resumes: bool 
     console = Terminal()
     progress = Progress(console, screen=screen)
     with open_run_folder(config, resumes, console) as folder:
-        setup = build_setup(config)  # 1. build
-        setup = folder.enter(setup)
-        if folder.has_ended:
-            return folder.show_earlier_summary(setup)
+        with take_turn_to_load(config):
+            setup = build_setup(config)  # 1. build
+            setup = folder.enter(setup)
+            if folder.has_ended:
+                return folder.show_earlier_summary(setup)
+            setup, notes = check_setup(setup)  # 2. check
 
-        setup, notes = check_setup(setup)  # 2. check
         setup = add_own_steps(setup, progress)
         setup, info, notes = folder.accept(setup, notes)
 

@@ -1,6 +1,6 @@
 # Every combination of values; each job is checked with its own choices, and a sweep can be resumed.
 _target_: hydra_plugins.twinclock_sweeper.TwinclockSweeper
 max_batch_size: null  # jobs that the launcher gets at once; null for all
-n_jobs: null  # simulated jobs that run at once; null for as many as cores and memory are free, 1 for one after the other
+n_jobs: null  # most simulated jobs that run at once, if memory suffices; null for one on each free core, 1 for one after the other
 params: null  # overrides in addition to those of the command line, such as {seed: "0,1,2"}
 resume: false  # set by `twinclock run -m resume=...`

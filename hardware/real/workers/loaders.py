@@ -32,8 +32,9 @@ from hardware.real.cores.rows_file import RowsFile
 from hardware.real.workers.crew import as_failure
 from hardware.real.workers.rank_place import RankPlace
 from harness.core.worker.program import Program
+from harness.environment.child_signals import ignore_sigterm
 from harness.environment.parent import die_with_parent
-from harness.environment.processes import find_open_files
+from harness.environment.processes import describe_exit, find_open_files
 from harness.environment.system import allowed_cpus, pin
 from harness.errors import RanOutOfMemory, TwinclockError, WorkerFailed
 from harness.problems.base import Problem
@@ -175,7 +176,7 @@ class _Process:
         if code == -signal.SIGKILL:
             fix = "if memory has run out, lower loader.num_workers or loader.prefetch_factor"
             return f"{self._name} was killed by signal 9 (SIGKILL): {fix}"
-        how = f"was killed by signal {-code} ({signal.Signals(-code).name})" if code < 0 else f"exited with code {code}"
+        how = describe_exit(code)
         return f"{self._name} {how}: see what it printed, or set loader.num_workers=0 to read in the worker"
 
 
@@ -254,6 +255,7 @@ def _become_loader(parent: int, cpus: set[int]) -> None:
     signal.set_wakeup_fd(-1)
     for number in FOR_THE_RUN:
         signal.signal(number, signal.SIG_IGN)
+    ignore_sigterm()  # the processes that a dataset starts must not ignore it
     gc.freeze()  # garbage collection would copy the worker's pages, and finalize the worker's objects
     torch.set_num_threads(1)  # OpenMP's threads do not survive a fork
     pin(cpus)

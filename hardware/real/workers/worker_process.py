@@ -44,6 +44,7 @@ from harness.core.worker import Worker
 from harness.core.worker.program import Program
 from harness.data_files import reads
 from harness.environment import torch_private
+from harness.environment.child_signals import ignore_sigterm
 from harness.environment.cuda_switches import switched
 from harness.environment.parent import die_with_parent
 from harness.environment.processes import read_peak_bytes
@@ -59,7 +60,10 @@ def main(launch: Launch) -> None:
     """Run one worker from start to end; report any error to the parent."""
     die_with_parent()
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches every process of the terminal; the parent handles it
-    signal.signal(signal.SIGTERM, signal.SIG_IGN if launch.saves else signal.SIG_DFL)
+    if launch.saves:
+        ignore_sigterm()
+    else:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
     for number in (signal.SIGUSR1, signal.SIGUSR2):  # the parent handles these signals
         signal.signal(number, signal.SIG_IGN)
     with contextlib.suppress(BrokenPipeError, EOFError, ConnectionResetError):  # the parent has given up

@@ -10,7 +10,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from functools import cached_property
 
 from harness.environment.patching import patch
-from harness.environment.system import is_linux, pin
+from harness.environment.system import get_assigned_core, is_linux, pin
 
 STACK_BYTES = 4 * 2**20  # the stack of a rank's thread; only the part in use takes memory
 _AT_REST = threading.Lock()  # held in a block of `old_objects_at_rest`
@@ -78,6 +78,9 @@ def take_turns_on(core: set[int]) -> None:
 
 
 def core_of_this_thread() -> set[int]:
-    """Return the core that the calling thread runs on, if known. Concurrent simulations get different cores."""
+    """Return the core that a pool has assigned to this process, or else that of the calling thread, if known."""
+    assigned = get_assigned_core()
+    if assigned is not None:
+        return {assigned}
     cpu = ctypes.CDLL(None).sched_getcpu() if is_linux() else -1
     return {cpu} if cpu >= 0 else set()

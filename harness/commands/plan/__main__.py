@@ -11,6 +11,7 @@ from typing import Any
 
 from rich.console import Console
 
+from harness.commands.job_server import start_job_server
 from harness.environment.importing import import_without_collecting, rare_full_collections
 from harness.errors import UserError, require
 from harness.terminal.commands import typed
@@ -68,6 +69,7 @@ def main() -> int:
     """Print the plan; return 0, or 1 if nothing fits."""
     given = _parsed()
     console = Terminal()
+    start_job_server()
     import_without_collecting("harness.commands.plan.answer")
     from harness.commands.plan import answer, question, search  # noqa: PLC0415 - `--help` does without torch
     from harness.terminal.progress import Progress  # noqa: PLC0415

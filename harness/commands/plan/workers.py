@@ -1,36 +1,60 @@
-"""Predicts layouts in parallel, in processes that are forked once the problem is loaded and the simulator is warm."""
+"""Predicts layouts in parallel, in a pool of processes."""
 
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
+from functools import cached_property
 
+from harness.commands.job_server import start_job_server
 from harness.commands.plan.layouts import Layout
 from harness.commands.plan.question import Question
 from harness.commands.plan.simulation import Prediction, predict
+from harness.environment.importing import rare_full_collections
 from harness.environment.process_pool import ProcessPool
 from harness.environment.system import allowed_cpus, is_linux
+from harness.problems.without_values import make_rebuilder
 
 Job = tuple[Callable[[Question], Question], Layout]  # a change of the question, which can be pickled, and a layout
 Predict = Callable[[Sequence[Job]], Iterator[Prediction | str]]
 MOST_WORKERS = 8
-_DIED = "a process of the planner has died: give it fewer cores, as with `taskset -c 0`, if memory has run out"
+_DIED = "a process of the planner {}: give it fewer cores, as with `taskset -c 0`, if memory has run out"
 
 
 def cores() -> list[int]:
-    """Return the cores for workers; none where processes cannot be forked safely."""
+    """Return the cores for workers; none off Linux, where each would have to import torch."""
     return sorted(allowed_cpus())[:MOST_WORKERS] if is_linux() else []
 
 
 @contextmanager
 def predicting(question: Question) -> Iterator[Predict]:
     """Yield a function that predicts jobs, in their order."""
-
-    def predict_job(job: Job) -> Prediction | str:
-        change, layout = job
-        return predict(change(question), layout)
-
     free = cores()
-    if len(free) < 2:
-        yield lambda jobs: map(predict_job, jobs)
+    if len(free) < 2 or _is_users_script():
+        yield lambda jobs: (predict(change(question), layout) for change, layout in jobs)
         return
-    with ProcessPool(predict_job, cores=free, death_message=_DIED, start_method="fork") as pool:
+    with ProcessPool(_Predictor(question), cores=free, context=start_job_server(), death_message=_DIED) as pool:
         yield pool.run_in_order
+
+
+def _is_users_script() -> bool:
+    """Return whether the main module is a user's script, which each process of a pool would run again."""
+    spec = getattr(sys.modules["__main__"], "__spec__", None)
+    return spec is None or not spec.name.startswith(("harness.", "experiments."))
+
+
+class _Predictor:
+    """Predicts jobs in a process of the pool. That builds the problem anew, since fake tensors cannot be pickled."""
+
+    def __init__(self, question: Question) -> None:
+        self._build_problem = make_rebuilder(question.setup.problem)
+        self._rest = replace(question, setup=replace(question.setup, problem=None))  # type: ignore[arg-type]
+
+    @cached_property
+    def _question(self) -> Question:
+        return replace(self._rest, setup=replace(self._rest.setup, problem=self._build_problem()))
+
+    def __call__(self, job: Job) -> Prediction | str:
+        change, layout = job
+        with rare_full_collections():
+            return predict(change(self._question), layout)

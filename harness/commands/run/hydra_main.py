@@ -19,6 +19,7 @@ from harness.commands.run.callbacks import Report
 from harness.commands.run.completion import asks_for_completion, complete
 from harness.commands.run.help_page import asks_for_help, help_page
 from harness.commands.run.resume import continued
+from harness.environment.child_signals import reset_sigterm_in_forks
 from harness.environment.ending import end_quickly
 from harness.environment.importing import import_without_collecting
 from harness.environment.user_signals import as_sigterm
@@ -40,6 +41,7 @@ def command_line(main: Callable[[], None]) -> None:
     end_quickly()
     world = _joined(sys.argv[1:])
     signal.signal(signal.SIGTERM, signal.default_int_handler)
+    reset_sigterm_in_forks()
     with as_sigterm():
         if world is None:
             status = _status(main)

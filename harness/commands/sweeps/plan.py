@@ -23,7 +23,6 @@ from harness.commands.sweeps.log import terminal
 from harness.commands.sweeps.resume import has_every_combination
 from harness.environment.sizes import JOBS
 from harness.errors import UserError
-from harness.problems.base import Problem
 from harness.records import stored_calibration
 from harness.runner.build import build_setup
 from harness.runner.building.folder_name import name_folder_
@@ -35,9 +34,6 @@ from harness.settings.varied import folder_name, label, num_values, parsed, sett
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
 
-JOB_BYTES = 2**31  # the assumed memory of a job's libraries, data and activations
-COPIES = 6  # of each worker's model: weights, gradients, optimizer states and snapshots
-
 
 @dataclass(frozen=True)
 class Job:
@@ -47,7 +43,7 @@ class Job:
         folder: the name of its folder in the sweep's.
         label: the values of the swept settings, as typed.
         refusal: why the job cannot run, in one sentence; "" if it can.
-        shared_bytes: the memory that the job may need beside other jobs; None if it has to run alone.
+        runs_alone: whether no other job may run beside it.
     """
 
     number: int
@@ -55,7 +51,7 @@ class Job:
     folder: str
     label: str
     refusal: str
-    shared_bytes: int | None = None
+    runs_alone: bool = True
 
     def for_launcher(self) -> list[str]:
         """Return the job's overrides with its folder and number, since launchers number their jobs anew."""
@@ -79,11 +75,11 @@ def plan(sweep: DictConfig, loader: ConfigLoader, overrides: Sequence[str]) -> l
     """
     may_omit = not has_every_combination(Path(sweep.hydra.sweep.dir))
     folders: dict[tuple, str] = {}
-    sizes: dict[tuple, int | None] = {}
+    alone: dict[tuple, bool] = {}
     with closing(_show_progress(combinations(overrides, loader))) as everything:
-        fitted = fit_settings(everything, partial(_check_job, sweep, loader, folders, sizes), may_omit)
+        fitted = fit_settings(everything, partial(_check_job, sweep, loader, folders, alone), may_omit)
     jobs = [_make_job(sweep, number, each, folders.get(each.overrides)) for number, each in enumerate(fitted)]
-    jobs = [replace(job, shared_bytes=sizes.get(tuple(job.overrides))) for job in jobs]
+    jobs = [replace(job, runs_alone=alone.get(tuple(job.overrides), True)) for job in jobs]
     if all(job.refusal for job in jobs):
         job = next((job for job in jobs if "did you mean" in job.refusal), jobs[0])
         alike = len({job.refusal for job in jobs}) == 1
@@ -141,11 +137,11 @@ def _check_job(
     sweep: DictConfig,
     loader: ConfigLoader,
     folders: dict[tuple, str],
-    sizes: dict[tuple, int | None],
+    alone: dict[tuple, bool],
     overrides: Sequence[str],
     number: int,
 ) -> Mapping[str, str]:
-    """Build a job as its run would, enter its folder's name and its `shared_bytes`, and return its options."""
+    """Build a job as its run would, enter its folder's name and its `runs_alone`, and return its options."""
     try:
         config = loader.load_sweep_config(sweep, list(overrides))
         with open_dict(config):
@@ -154,7 +150,7 @@ def _check_job(
         with restored():
             make_current(config)
             folders[tuple(overrides)] = str(config.hydra.sweep.subdir)
-            sizes[tuple(overrides)] = _estimate_shared_bytes(build_setup(config))
+            alone[tuple(overrides)] = _must_run_alone(build_setup(config))
     except MISTAKES:
         raise
     except Exception:
@@ -162,23 +158,16 @@ def _check_job(
     return {group: config.hydra.runtime.choices.get(group) for group in ("algorithm", "problem")}
 
 
-def _estimate_shared_bytes(setup: Setup) -> int | None:
-    """Return the memory that a job may need beside other jobs; None if it has to run alone.
+def _must_run_alone(setup: Setup) -> bool:
+    """Return whether no other job may run beside a job.
 
     Real runs and twins of this machine measure its cores. A run with checkpoints needs its own handlers of signals.
     """
     hardware = setup.hardware
     measures = is_twin(setup.calibration) and not stored_calibration.is_named()
     if not isinstance(hardware, Simulated) or measures or setup.settings.checkpoint.is_on:
-        return None
-    if hardware.values_on != 1 or not all(isinstance(each, Roofline | Fixed) for each in hardware.devices):
-        return None
-    if type(setup.problem).kernel is not Problem.kernel:  # the size of its model would need the data
-        return JOB_BYTES
-    try:
-        return JOB_BYTES + COPIES * setup.num_workers * setup.problem.model_facts.total_bytes
-    except Exception:  # the job reports what is wrong with its model
-        return None
+        return True
+    return hardware.values_on != 1 or not all(isinstance(device, Roofline | Fixed) for device in hardware.devices)
 
 
 def _explain_problems(sweep: DictConfig, fitted: Sequence[Fitted[Mapping[str, str]]]) -> list[str]:

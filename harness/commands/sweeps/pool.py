@@ -6,15 +6,16 @@ from typing import TypeVar
 from rich.console import Console
 from rich.progress import track
 
+from harness.commands.job_server import start_job_server
 from harness.environment.process_pool import ProcessPool
 from harness.environment.system import allowed_cpus
 
 Job = TypeVar("Job")
 Result = TypeVar("Result")
-_DIED = "a process of the sweep has died: give it fewer cores, as with `taskset -c 0`, if memory has run out"
+_DIED = "a process of the sweep {}: give it fewer cores, as with `taskset -c 0`, if memory has run out"
 
 
 def in_parallel(function: Callable[[Job], Result], jobs: Sequence[Job]) -> list[Result]:
     """Return a function's result for each job, computed by one new process per core, with a progress bar."""
-    with ProcessPool(function, cores=sorted(allowed_cpus()), death_message=_DIED) as pool:
+    with ProcessPool(function, cores=sorted(allowed_cpus()), context=start_job_server(), death_message=_DIED) as pool:
         return list(track(pool.run_in_order(jobs), "runs", len(jobs), console=Console(stderr=True)))

@@ -10,13 +10,15 @@ from hydra.plugins.launcher import Launcher
 from omegaconf import DictConfig, OmegaConf
 
 from harness.calibration.in_use import share_calibration
+from harness.commands.job_server import wait_for_job_server
 from harness.commands.sweeps import journal
+from harness.commands.sweeps.cores import choose_cores
 from harness.commands.sweeps.job import is_local
 from harness.commands.sweeps.journal import Ended
 from harness.commands.sweeps.lines import print_job
 from harness.commands.sweeps.plan import Job, choices, plan
 from harness.commands.sweeps.resume import begin, how_to_continue
-from harness.commands.sweeps.side_by_side import choose_cores, run_side_by_side
+from harness.commands.sweeps.side_by_side import LaunchJob, run_side_by_side
 from harness.errors import require
 from harness.records.record import Record
 from harness.runner.resume.lock import lock_folder
@@ -30,6 +32,7 @@ def sweep(
     overrides: Sequence[str],
     at_once: int | None,
     arguments: Sequence[str] = (),
+    launch_job: LaunchJob | None = None,
 ) -> list[JobReturn]:
     """Run all jobs that can run and have not finished; return the launcher's results.
 
@@ -39,6 +42,7 @@ def sweep(
         overrides: the sweep's overrides, with all values of each setting.
         at_once: the number of jobs to pass to the launcher at a time; None for all.
         arguments: the command line as it was typed, which is saved for `resume=`.
+        launch_job: runs a job in another process, beside others; None if all jobs go to the launcher.
 
     Raises:
         UserError: if no job can run, the folder has another sweep, or this one is still running.
@@ -55,14 +59,18 @@ def sweep(
             lock.enter_context(lock_folder(directory, "sweep"))
         calibrate = lock.enter_context(share_calibration(directory))
         jobs = plan(config, loader, overrides)
+        if launch_job is not None:
+            wait_for_job_server()
         if not continues:
             begin(directory, arguments, continues=False)
             lock.enter_context(lock_folder(directory, "sweep"))
         calibrate()
-        return _launched(config, launcher, jobs, at_once)
+        return _launched(config, launcher, launch_job, jobs, at_once)
 
 
-def _launched(config: DictConfig, launcher: Launcher, jobs: Sequence[Job], at_once: int | None) -> list[JobReturn]:
+def _launched(
+    config: DictConfig, launcher: Launcher, launch_job: LaunchJob | None, jobs: Sequence[Job], at_once: int | None
+) -> list[JobReturn]:
     directory = Path(config.hydra.sweep.dir)
     finished = {number: ended for number, ended in journal.read(directory).items() if ended.status == "finished"}
     for folder in (directory / job.folder for job in jobs if job.number not in finished):
@@ -78,10 +86,11 @@ def _launched(config: DictConfig, launcher: Launcher, jobs: Sequence[Job], at_on
     left = [job for job in jobs if job.number not in finished and not job.refusal]
     returned: list[JobReturn] = []
     with _continuable(directory):
-        shared = [job for job in left if job.shared_bytes is not None]
-        if len(cores := choose_cores(config, shared)[:at_once]) > 1:
-            returned += run_side_by_side(config, launcher, shared, cores)
-            left = [job for job in left if job.shared_bytes is None]
+        shared = [job for job in left if not job.runs_alone]
+        cores = choose_cores(config, len(shared))[:at_once]
+        if launch_job is not None and len(cores) > 1:
+            returned += run_side_by_side(config, launch_job, shared, cores)
+            left = [job for job in left if job.runs_alone]
         with _reported(config):
             while left:
                 some, left = left[:at_once], left[at_once:] if at_once else []

@@ -18,6 +18,7 @@ from harness.runner.baselines.tuned import pose_baseline_question
 from harness.runner.build import build_setup
 from harness.runner.check import check_setup
 from harness.runner.checks.budget import why_length_matters
+from harness.runner.data_turns import take_turn_to_load
 from harness.runner.identity import describe_run
 from harness.runner.setup import Setup
 from harness.settings.composing import composed, quoted
@@ -104,7 +105,8 @@ class Row:
 
 def set_up_trial(config: DictConfig) -> tuple[Setup, list[str]]:
     """Return a checked setup and its notes. The other defaults are those of a run with a typed learning rate."""
-    return check_setup(build_setup(config, kept=[RATE]))
+    with take_turn_to_load(config):
+        return check_setup(build_setup(config, kept=[RATE]))
 
 
 def rows_of(

@@ -16,6 +16,7 @@ from hydra.core.utils import setup_globals
 from hydra.types import HydraContext, RunMode
 from omegaconf import DictConfig, open_dict, read_write
 
+from harness.commands.job_server import start_job_server
 from harness.commands.tune.executing import run_trial
 from harness.environment.process_pool import ProcessPool
 from harness.errors import UserError
@@ -24,7 +25,7 @@ from harness.settings.mistakes import MISTAKES, sentence
 from harness.tuning.trials import Result, Trial
 
 Pool = Callable[[Sequence[Trial]], Iterator[tuple[Trial, Result]]]  # yields trials as they end
-_DIED = "a process of the tuning has died: if memory has run out, resume it with --jobs 1"
+_DIED = "a process of the tuning {}: if memory has run out, resume it with --jobs 1"
 
 
 def here(trials: Sequence[Trial]) -> Iterator[tuple[Trial, Result]]:
@@ -39,7 +40,7 @@ def processes(count: int, cores: Sequence[int]) -> Iterator[Pool]:
         yield here
         return
     assigned = [cores[index % len(cores)] for index in range(count)]
-    with ProcessPool(_run_on_one_thread, cores=assigned, death_message=_DIED) as pool:
+    with ProcessPool(_run_on_one_thread, cores=assigned, context=start_job_server(), death_message=_DIED) as pool:
         yield pool.run_unordered
 
 

@@ -1,0 +1,29 @@
+"""Starts the fork server from which sweeps, tunings and plans get the processes of their jobs.
+
+It is the server of real workers, which never runs autograd, CUDA or a user's code. This module imports nothing heavy,
+so that a command can start the server first, and both import torch at the same time.
+"""
+
+import multiprocessing
+from typing import Any
+
+from hardware.real.workers.fork_server import explained, start_fork_server
+from harness.errors import UserError
+
+IMPORTED = ("harness.commands.run.start", "hardware.simulated.machine")
+
+
+def start_job_server() -> Any:
+    """Start the server unless it is running, and return the `multiprocessing` context for a `ProcessPool`."""
+    try:
+        return start_fork_server(IMPORTED)
+    except UserError:  # the server cannot have a socket, so each process has to import torch itself
+        return multiprocessing.get_context("spawn")
+
+
+def wait_for_job_server() -> None:
+    """Wait until the server has finished its imports, which would disturb any measurement of this machine."""
+    process = start_job_server().Process()
+    with explained():
+        process.start()
+    process.join()

@@ -1,0 +1,45 @@
+"""Decides whether a sweep may run jobs side by side, and on which cores. It imports nothing heavy."""
+
+import sys
+from pathlib import Path
+
+import psutil
+from omegaconf import DictConfig
+
+from harness.environment.limits import cpu_quota
+from harness.environment.system import allowed_cpus, is_linux
+from twinclock_imports import ROOT
+
+BUSY_PERCENT = 50  # a core that other programs use more than this is not free
+WATCH_S = 0.1  # the time for which the cores are watched
+
+
+def may_run_side_by_side(config: DictConfig) -> bool:
+    """Return whether the simulated jobs of a sweep may run in other processes than the sweep's.
+
+    A chosen launcher decides that by itself. A user's callback or Hydra application may collect results in the process
+    of the sweep. With `hydra.job.chdir`, a job would import the user's modules in another folder than the sweep does.
+    """
+    hydra = config.hydra
+    if not str(hydra.launcher._target_).endswith(".BasicLauncher") or {*hydra.callbacks} != {"report"}:
+        return False
+    if hydra.job.chdir or not _is_run_py() or not is_linux():
+        return False
+    return (hydra.sweeper.get("n_jobs") or len(allowed_cpus())) != 1
+
+
+def choose_cores(config: DictConfig, num_jobs: int) -> list[int]:
+    """Return a core for each job that may run at once; fewer than two if the jobs have to run in turn."""
+    if num_jobs < 2:
+        return []
+    cores = sorted(allowed_cpus())
+    if wanted := config.hydra.sweeper.get("n_jobs"):
+        return [cores[number % len(cores)] for number in range(min(wanted, num_jobs))]
+    busy_percents = psutil.cpu_percent(WATCH_S, percpu=True)
+    free = [core for core in cores if core >= len(busy_percents) or busy_percents[core] <= BUSY_PERCENT]
+    return free[: int(min(num_jobs, cpu_quota() or len(free)))]
+
+
+def _is_run_py() -> bool:
+    script = getattr(sys.modules["__main__"], "__file__", None) or ""
+    return Path(script).resolve() == Path(ROOT, "run.py").resolve()
