@@ -16,6 +16,7 @@ import torch
 from hardware.launcher.common.attempt import Attempt, with_spawns
 from hardware.launcher.common.memory_guard import PREDICT, MemoryGuard
 from hardware.launcher.common.options import Options
+from hardware.launcher.simulated.autograd_threads import start_autograd_without_devices
 from hardware.launcher.simulated.cuda import opening
 from hardware.launcher.simulated.environment import environments
 from hardware.launcher.simulated.patches import patched
@@ -83,7 +84,7 @@ def attempt(
     Returns:
         the attempt, and the node of the rank that has failed; None if no single rank has.
     """
-    _settle_autograd()
+    start_autograd_without_devices()
     import_optimizers()  # once for all ranks
     with suppress(AttributeError):  # only for speed: in a rank, init_process_group would copy these caches' memory
         torch._dynamo.trace_rules.clear_lru_cache()
@@ -177,15 +178,6 @@ def _noticing_death(proxy: Proxy, rank: RankProcess, hardware: Simulated) -> Non
     except Died:
         rank.failure = WorkerFailed(f"rank {rank.rank} died {hardware.deaths[rank.rank]:.6g} s after its start")
         raise rank.failure from None
-
-
-def _settle_autograd() -> None:
-    """Run a backward pass before torch sees devices, since the first one starts a thread for each device.
-
-    Such threads would have nothing to do, and crash in a forked rank. A CUDA build counts devices even without GPUs,
-    once DTensor has used fake tensors.
-    """
-    torch.ones(1, requires_grad=True).sum().backward()
 
 
 @contextmanager
