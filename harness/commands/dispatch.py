@@ -6,7 +6,7 @@ from difflib import get_close_matches
 from importlib import import_module
 from runpy import run_module, run_path
 
-from twinclock_imports import ROOT
+from twinclock_imports import ROOT, VERSION
 from twinclock_imports.shared_names import claim
 
 COMMANDS = {  # each command's module and description, by the command's name
@@ -41,9 +41,7 @@ def main() -> int:
         print(_page())
         return 0
     if word in ("-V", "--version"):
-        from importlib.metadata import version  # noqa: PLC0415 - slow, and only --version needs it
-
-        print(f"twinclock {version('twinclock')}")
+        print(f"twinclock {VERSION}")
         return 0
     meant = "run " + " ".join(sys.argv[1:]) if "=" in word else (get_close_matches(word, COMMANDS) or ["--help"])[0]
     print(f"error: {word} is not a command: did you mean `twinclock {meant}`?", file=sys.stderr)

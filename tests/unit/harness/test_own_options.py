@@ -1,7 +1,6 @@
 """Options in a user's own folder: they win over ours, and may extend each other."""
 
 import sys
-from importlib.metadata import version
 
 import pytest
 from composed import execution
@@ -10,6 +9,7 @@ from harness.commands import dispatch
 from harness.commands.run.help_page import help_page
 from harness.settings.composing import composed
 from harness.settings.options import names_of
+from twinclock_imports import VERSION
 
 
 @pytest.fixture
@@ -47,7 +47,7 @@ def test_a_preset_may_have_settings_for_one_algorithm():
     assert chosen["diloco"].learning_rate == chosen["ddp"].learning_rate
 
 
-def test_the_version_flag_prints_the_installed_version(monkeypatch, capsys):
+def test_the_version_flag_prints_the_version_of_the_source(monkeypatch, capsys):
     monkeypatch.setattr("sys.argv", ["twinclock", "--version"])
     assert dispatch.main() == 0
-    assert capsys.readouterr().out == f"twinclock {version('twinclock')}\n"
+    assert capsys.readouterr().out == f"twinclock {VERSION}\n"
