@@ -25,7 +25,7 @@ from harness.compare.cells import Cell, least_disturbed
 from harness.compare.labels import depends_on_length, in_brackets, training
 from harness.compare.quantities import quantity, value
 from harness.compare.references import ID, OWN_ID, own_id, references
-from harness.compare.runs import Run
+from harness.compare.runs import Run, complete_runs
 from harness.errors import UserError
 from harness.records.metrics import COMMON_KEYS, TIMING_FACTOR, compare, compare_at_common_value
 from harness.target import BLEW_UP, is_rough
@@ -147,7 +147,8 @@ def _best(runs: Sequence[Run], known: Mapping[str, Run]) -> Baseline | None:
     runs = [run for run in runs if not is_its_own_measure(run) and LIMIT not in run.summary]
     ids = dict.fromkeys([*(run.id for run in runs), *map(own_id, runs), *(run.summary.get(ID) for run in runs)])
     found: dict[tuple, list[Run]] = {}
-    for run in (known[each] for each in filter(None, ids) if each in known and _is_sequential(known[each])):
+    sequential = [known[key] for key in filter(None, ids) if key in known and _is_sequential(known[key])]
+    for run in complete_runs(sequential):
         found.setdefault(_setting(run), []).append(run)
     cells = [cell for cell in map(_cell, found.values()) if not cell.has_blown_up or cell.values(_TIME)]
     if not cells:

@@ -68,7 +68,7 @@ class Cell:
 
 @dataclass(frozen=True)
 class Twins:
-    """A row of the table: a real cell, a simulated one, or both, which then share `pair_id`s."""
+    """A row of the table: a real cell, a simulated one, or both, which then train the same."""
 
     real: Cell | None
     simulated: Cell | None
@@ -107,7 +107,7 @@ def least_disturbed(runs: Sequence[Run]) -> Cell:
 def twins(cells: Sequence[Cell]) -> list[Twins]:
     """Pair real cells with simulated ones; a cell that has no twin stands alone.
 
-    Twins share a `pair_id`, the target, the budget with its evaluations, the schedule of checkpoints and faults, and
+    Twins share an identity, the target, the budget with its evaluations, the schedule of checkpoints and faults, and
     the values of all hardware settings that both have. The twin of `numa2` is `sim_numa2` if there is one, and the
     twins of `cpu` are `sim_cpu` and `sim_here`. Otherwise a real cell is paired with every simulated machine that has
     no such namesake, and always with a model of its own machine if its namesake models another one. A simulated cell is
@@ -154,13 +154,13 @@ def _compare_transports(real: Run, simulated: Run) -> list[tuple[str, Any, Any]]
 
 
 def _identities(cell: Cell) -> set[tuple]:
-    """Return the keys by which twins are matched: `pair_id`, and the settings that `pair_id` does not cover.
+    """Return the keys by which twins are matched: `pair_id` or `settings_id`, and the settings that these lack.
 
     The twins of a script may stop after different steps.
     """
     config = cell.runs[0].manifest["config"]
     same = frozenset((goal(config) | schedule(config) | ({} if cell.runs[0].is_script else extent(config))).items())
-    return {(run.pair_id, same) for run in cell.runs}
+    return {(key, same) for run in cell.runs for key in (run.pair_id, run.settings_id)}
 
 
 def _distance(simulated: Cell, real: Cell) -> tuple:

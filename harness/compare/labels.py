@@ -55,6 +55,8 @@ def settings(manifest: Mapping[str, Any], column: str) -> dict[str, Any]:
         found |= {f"host.{key}": manifest.get("host", {}).get(key) for key in HOST}
         devices = {device["name"] for device in manifest.get("facts", {}).get("devices", [])}
         found["host.gpu"] = " and ".join(sorted(devices))
+        if manifest.get("facts", {}).get("workers") == "threads":  # only processes use a transport
+            found.pop("hardware.transport", None)
     return found
 
 

@@ -61,7 +61,7 @@ def _reason(cell: Cell, simulated: Sequence[Cell]) -> str:
         ([*differences(_settings(cell), _settings(each)), *unlike(cell, each)] for each in kin), key=len, default=[]
     )
     if kin and not found:
-        is_taken = {run.pair_id for run in cell.runs} & {run.pair_id for each in kin for run in each.runs}
+        is_taken = {run.settings_id for run in cell.runs} & {run.settings_id for each in kin for run in each.runs}
         return "the simulated runs are paired with other real ones" if is_taken else "no seed in common"
     return f"{found[0][0]} is {found[0][1]} here and {found[0][2]} there" if found else ""
 

@@ -17,7 +17,8 @@ from typing import Any
 
 from harness.compare.labels import COLUMNS, differing, in_brackets, labelled, settings
 from harness.errors import UserError
-from harness.records.canonical import normalize_manifest
+from harness.records.canonical import digest, find_class_name, find_versions, normalize_manifest
+from harness.records.class_defaults import complete_settings
 from harness.records.metrics import COMMON_KEYS, TIMING_KEYS
 from harness.records.record import Record
 from harness.target import BLEW_UP, KEYS, Target, drop_crossing, has_blown_up, in_order
@@ -154,6 +155,23 @@ class Run:
         """A hash that a simulated run shares with its real twin."""
         return self.manifest["pair_id"]
 
+    @cached_property
+    def settings_id(self) -> str:
+        """A hash like `pair_id` that twins of different versions share too, if they were read together.
+
+        It is `pair_id` itself where the settings do not tell what was trained: for scripts, baselines, loaded weights
+        and runs whose settings have changed.
+        """
+        config = self.manifest["config"]
+        loads_weights = config.get("weights", {}).get("load")
+        if self.is_script or "settings" in config or loads_weights or self.manifest.get("changes"):
+            return self.pair_id
+        parts = [self.manifest["tags"][0], self.manifest["tags"][2], self.num_workers, self.seed]
+        for group in ("algorithm", "problem", "timed_as", "data"):
+            component = config.get(group) or {}
+            parts.append(component | {"_target_": find_class_name(component)})
+        return digest(parts)
+
     @property
     def problem_id(self) -> str:
         """A hash of problem, data, order of samples and seed."""
@@ -204,7 +222,13 @@ def read_runs(paths: Iterable[str | Path]) -> tuple[list[Run], list[Skipped]]:
         folders = {folder.resolve(): read_run(folder) for folder in _candidates(directory)}
         read |= folders or {directory.resolve(): Skipped(directory, _nothing(directory))}
     runs = [each for each in read.values() if isinstance(each, Run)]
-    return distinguished(runs), [each for each in read.values() if isinstance(each, Skipped)]
+    return distinguished(complete_runs(runs)), [each for each in read.values() if isinstance(each, Skipped)]
+
+
+def complete_runs(runs: Sequence[Run]) -> list[Run]:
+    """Return the same runs, each with the defaults of the settings that only the others have."""
+    manifests = complete_settings([run.manifest for run in runs])
+    return [run.changed(manifest=manifest) for run, manifest in zip(runs, manifests, strict=True)]
 
 
 def with_readable_rows(runs: Sequence[Run]) -> tuple[list[Run], list[Skipped]]:
@@ -259,7 +283,8 @@ def read_run(directory: Path) -> Run | Skipped:
     reason = _refusal(run)
     if reason:
         return Skipped(directory, reason)
-    return replace(run, manifest=normalize_manifest(run.manifest), summary=judge_crossing(record, run.summary))
+    manifest = normalize_manifest(run.manifest) | {"versions": find_versions(run.manifest)}
+    return replace(run, manifest=manifest, summary=judge_crossing(record, run.summary))
 
 
 def judge_crossing(record: Record, summary: Mapping[str, Any]) -> Mapping[str, Any]:

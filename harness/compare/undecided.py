@@ -82,7 +82,7 @@ def _is_short(run: Run, leader_s: float) -> bool:
 
 
 def _training(run: Run) -> tuple:
-    return run.pair_id, run.manifest["tags"][1], training(run.manifest)
+    return run.settings_id, run.manifest["tags"][1], training(run.manifest)
 
 
 def _can_end_early(run: Run) -> bool:

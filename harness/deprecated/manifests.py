@@ -1,6 +1,7 @@
 """Brings the manifest of a run of an earlier version, or of a run with copied YAML files, into today's form.
 
-When you add a setting, add its default here. Otherwise comparisons tell runs without it from equal runs with it.
+Comparisons need no entry here for a new setting, since runs record their defaults (harness/records/class_defaults.py).
+Add an algorithm's new setting to `ADDED_TO_ALGORITHM` only so that a user's copy of its class accepts our YAML file.
 """
 
 from collections.abc import Mapping
@@ -51,22 +52,117 @@ ADDED_TO_ALGORITHM: dict[str, dict[str, Any]] = {
     "algorithms.parts.optimizers.torch_schedulers.TorchSchedule": {"metric": None},
     "algorithms.parts.split_models.mesh.Mesh": {"context": 1, "expert": 1},
 }
-_ADDED_TO_MEMORY = {"cores_per_complex": None, "same_complex_s": None}
 ADDED_TO_HARDWARE: dict[str, Any] = {"hardware.tf32": None, "loader.seed_by": "position"}
 ADDED_TO_REAL: dict[str, Any] = {
     "hardware.cudnn_benchmark": False,
     "loader.num_workers": 0,
     "loader.prefetch_factor": 2,
 }
-ADDED_TO_REAL |= {"loader.pin_memory": True, "hardware.transport": "gloo"}
+ADDED_TO_REAL |= {"loader.pin_memory": True, "hardware.transport": "gloo", "hardware.stragglers": {}}
 _GAINED_BY_RECIPES = ("all_reduce_gradients", "overlap_gradients")
 # These settings may be off in a resumed run although its command turns them on.
 ONCE_OFF = tuple(f"algorithm.{key}" for key in (*_GAINED_BY_RECIPES, "fused", "inner.fused"))
+# Releases 0.1 to 0.6 recorded no defaults. This closed table has those of the settings that they added, by place.
+_UNRECORDED: dict[str, dict[str, Any]] = {
+    "algorithm": {
+        **(_INNER | _IN_A_MESH | _EXCHANGES | _CHECKPOINTING),
+        **dict.fromkeys(("attention_kernel", "autocast", "max_grad_norm", "metric"), None),
+        **dict.fromkeys(("distributed_optimizer", "float32_gradients", "fused", "master_weights"), False),
+        **dict.fromkeys(("per_tensor", "queue_clients", "shard_frozen"), False),
+        **dict.fromkeys(("accumulate", "context", "expert"), 1),
+        "evaluate": "mean",
+        "groups": [],
+        "min_block_parameters": 0,
+        "optimizer": _PLAIN_SGD,
+        "schedule": _CONSTANT,
+        "tensor_overlap": "none",
+    },
+    "problem": {
+        **dict.fromkeys(("dataset_revision", "epoch_samples", "header", "loss_chunk_tokens"), None),
+        **dict.fromkeys(("recipe", "token_bits", "user"), None),
+        **dict.fromkeys(("download", "fake", "own_loss", "streaming"), False),
+        "counting": "auto",
+        "float32_logits": True,
+        "metrics": {},
+    },
+    "hardware": {
+        **dict.fromkeys(("meeting_s", "start_s"), 0.0),
+        "compute_from_rank": {},
+        "cores": None,
+        "replay_equal_work": True,
+        "transport": "gloo",
+        "values_on": 1,
+    },
+    "hardware.compute": {
+        **dict.fromkeys(("gpu", "host_bytes_per_s", "kernels", "link_bytes_per_s", "matmul_precision"), None),
+        **dict.fromkeys(("backward_start_s", "batch_overhead_s", "link_ramp_s", "phase_s"), 0.0),
+        **dict.fromkeys(("switch_efficiency", "view_s", "warm_up_s"), 0.0),
+        **{name: {} for name in ("operator_byte_s", "operator_efficiency", "operator_launch_s", "operator_row_s")},
+        "cached_bytes_per_s": {},
+        "fused": False,
+        "own_phase_s": {},
+    },
+    "hardware.compute.kernels": {"unaligned_flops_per_s": None},
+    "hardware.memory": {
+        **dict.fromkeys(("cores_per_complex", "same_complex_s"), None),
+        "oversubscribe": False,
+        "shared_cache_bytes": 0,
+        "siblings_throughput": 1.0,
+        "threads_per_core": 1,
+    },
+    "hardware.network": {"inside_per_device": False},
+    "hardware.protocol": {
+        **dict.fromkeys(("first_window_bytes", "inside_bytes_per_s", "message_share"), None),
+        **dict.fromkeys(("after_computing_s", "buffer_bytes", "call_s", "core_share", "device_share", "gap_s"), 0.0),
+        **dict.fromkeys(("network_ramp_s", "ramp_s", "skew", "slice_s", "switch_efficiency"), 0.0),
+        **dict.fromkeys(("link_efficiency", "pair_efficiency"), 1.0),
+        "host_bytes_per_s": 2.5e9,
+        "host_latency_s": 1e-5,
+        "network_ramp_bytes": 1.6e7,
+        "own_byte_s": {},
+        "own_setup_s": {},
+        "rendezvous": True,
+        "switch_s": 2.5e-5,
+        "threads": 2,
+        "transport": "gloo",
+        "window_bytes": "inf",
+    },
+    "checkpoint": {"keep": 0, "resume_from": None},
+}
+_UNRECORDED["timed_as"] = _UNRECORDED["problem"]
+_UNRECORDED_OF_CLASS = {"hardware.simulated.network.protocol.Nccl": {"buffer_bytes": 524288}}
+# These releases all called themselves 0.1.0. Each was the first to record this setting, or this limit of the budget.
+_FIRST_SETTINGS = {"0.6": "patience", "0.5": "measured", "0.4": "loader", "0.3": "checkpoint", "0.2": "objective"}
+
+
+def find_class_defaults(manifest: Mapping[str, Any], place: str, settings: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the defaults that a run knows for its `settings` at a place, such as "algorithm.optimizer"."""
+    if isinstance(manifest.get("defaults"), dict):
+        recorded = manifest["defaults"].get(place)
+        return _rename_classes(recorded) if isinstance(recorded, dict) else {}
+    # An algorithm's components have many places, such as `inner`, `outer` and `server`.
+    defaults = _UNRECORDED.get("algorithm" if place.startswith("algorithm.") else place, {})
+    defaults = defaults | _UNRECORDED_OF_CLASS.get(str(settings.get("_target_")), {})
+    return {name: _rename_classes(defaults[name]) for name in settings if name in defaults}
+
+
+def find_versions(manifest: Mapping[str, Any]) -> dict[str, str]:
+    """Return the `versions` of a manifest as it is stored, with Twinclock's true release if the settings show it.
+
+    Those of a baseline or a launched script do not.
+    """
+    versions = dict(manifest.get("versions", {}))
+    config = manifest["config"]
+    if versions.get("twinclock") == "0.1.0" and "settings" not in config and "script" not in config:
+        for release, name in _FIRST_SETTINGS.items():
+            if name in config or name in config.get("budget", {}):
+                return versions | {"twinclock": f"{release}.0"}
+    return versions
 
 
 def upgrade(manifest: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a manifest with the default of each setting that its version lacked. Its ids stay as they are."""
-    config = completed(with_added_settings(manifest["config"]))
+    """Return a manifest with today's names of classes, and the settings that readers expect. Its ids stay."""
+    config = completed(_rename_classes(manifest["config"]))
     defaults = ADDED_TO_HARDWARE | (ADDED_TO_REAL if manifest["kind"] == "real" else {})
     if "sim_here" in manifest.get("tags", ()):
         defaults["hardware.transport"] = "gloo"
@@ -74,9 +170,19 @@ def upgrade(manifest: Mapping[str, Any]) -> dict[str, Any]:
         group, _, key = name.partition(".")
         config[group] = dict(config.get(group) or {})
         config[group].setdefault(key, default)
-    if config["hardware"].get("memory"):
-        config["hardware"]["memory"] = _ADDED_TO_MEMORY | dict(config["hardware"]["memory"])
     return {**manifest, "config": config}
+
+
+def _rename_classes(value: Any) -> Any:
+    """Return a copy of some settings in which each `_target_` has today's name."""
+    if isinstance(value, list):
+        return [_rename_classes(item) for item in value]
+    if not isinstance(value, dict):
+        return value
+    renamed = {name: _rename_classes(item) for name, item in value.items()}
+    if isinstance(value.get("_target_"), str):
+        renamed["_target_"] = current_name(value["_target_"])
+    return renamed
 
 
 def completed(config: Mapping[str, Any]) -> dict[str, Any]:

@@ -8,6 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from harness.deprecated.manifests import ONCE_OFF, current_name, describe_as_it_ran, is_added_default, upgrade
+from harness.deprecated.manifests import find_class_defaults as find_class_defaults
+from harness.deprecated.manifests import find_versions as find_versions
 from twinclock_imports.users_modules import is_ours
 
 
@@ -43,7 +45,7 @@ def to_json(value: Any, indent: int | None = None) -> str:
 
 
 def normalize_manifest(manifest: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a stored manifest in the form in which runs are compared: with all of today's settings."""
+    """Return a stored manifest in the form in which runs are compared. `complete_settings` then aligns several."""
     config = manifest["config"]  # a baseline has its budget, target and so on in the section `settings`
     return upgrade({**manifest, "config": config.get("settings", {}) | config})
 
@@ -61,6 +63,11 @@ def list_settings_kept_off(then: Mapping[str, Any], now: Mapping[str, Any]) -> l
 def is_same_class(first: str, second: str) -> bool:
     """Return whether two `_target_`s name one class, which may have moved. Nothing is imported."""
     return current_name(first) == current_name(second)
+
+
+def find_class_name(settings: Mapping[str, Any]) -> str:
+    """Return the name of a component's class without its module, which may change; "" if it names no class."""
+    return str(settings.get("_target_", "")).rpartition(".")[2]
 
 
 def update_class_name(path: str) -> str:

@@ -19,6 +19,7 @@ from harness.environment.limits import cpu_quota, memory_limit
 from harness.environment.system import allowed_cpus, processor
 from harness.environment.working_directory import project_folder
 from harness.records.canonical import digest
+from twinclock_imports import VERSION
 
 PACKAGES = ("twinclock", "torch", "numpy", "numba", "simpy", "wandb", "transformers", "peft")
 
@@ -45,6 +46,7 @@ class RunInfo:
         suited: the settings whose defaults have given way to the chosen options.
         working_git: the `commit` and the `remote` of the repository in which the user works; empty outside of one.
         folder: the run's folder, for its tracker; None if the run writes no files.
+        defaults: the defaults in the classes of the run's components, by place, such as "algorithm.optimizer".
     """
 
     id: str
@@ -65,6 +67,7 @@ class RunInfo:
     suited: Sequence[str] = ()
     working_git: Mapping[str, str] = field(default_factory=lambda: find_working_git())
     folder: Path | None = None
+    defaults: Mapping[str, Any] = field(default_factory=dict)
 
     def stamp(self, tags: Sequence[str]) -> dict[str, Any]:
         """Return the entries of a summary that identify the run, with `tags` as `run/tags`."""
@@ -152,6 +155,7 @@ def manifest(info: RunInfo, notices: Sequence[str]) -> dict[str, Any]:
         **({"working_git": dict(info.working_git)} if info.working_git else {}),
         **({"calibration": dict(info.calibration)} if info.calibration else {}),
         "config": info.config,
+        **({"defaults": dict(info.defaults)} if info.defaults else {}),
         "varied": dict(info.varied),
         **({"suited": list(info.suited)} if info.suited else {}),
     }
@@ -168,7 +172,7 @@ def _versions(stamps: str) -> dict[str, str]:
     found = {"python": platform.python_version()}
     for package in PACKAGES:
         try:
-            found[package] = version(package)
+            found[package] = VERSION if package == "twinclock" else version(package)
         except PackageNotFoundError:
             continue
     return found

@@ -1,11 +1,14 @@
 """The identity of a run: its name, and the keys by which twins and baselines find each other."""
 
 from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import MISSING, Field, fields, is_dataclass
 from typing import Any, cast
 
-from harness.records.canonical import digest
+from harness.records.canonical import digest, plain
 from harness.records.manifest import RunInfo, new_run_id, pair_id, run_name
 from harness.runner.setup import Setup, describe_component
+from harness.settings.build import class_path, setting_names
 from harness.settings.changed import changed_settings
 from harness.settings.from_environment import recorded_config
 from harness.settings.varied import for_name
@@ -44,7 +47,55 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
         config=recorded_config(config, setup.from_environment),
         varied=varied,
         suited=[*setup.suited],
+        defaults=describe_defaults(setup, config),
     )
+
+
+def describe_defaults(setup: Setup, config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the defaults in the classes of a run's components, by place. `complete_settings` reads them."""
+    config = {**config.get("settings", {}), **config}  # a baseline has its budget and so on under `settings`
+    places: dict[str, Any] = {}
+    for group, stated in config.items():
+        is_component = group in ("algorithm", "hardware", "problem", "timed_as", "data")
+        places |= _list_defaults(getattr(setup if is_component else setup.settings, group, None), stated, group)
+    return places
+
+
+def _list_defaults(component: Any, stated: Any, place: str) -> dict[str, Any]:
+    """Return the defaults of a component and of its parts. `stated` is its part of the configuration."""
+    if not is_dataclass(type(component)) or not isinstance(stated, Mapping):
+        return {}
+    places: dict[str, Any] = {}
+    for name, field in zip(setting_names(type(component)), fields(component), strict=True):
+        value = getattr(component, field.name)
+        with suppress(TypeError):  # there is no default, or JSON cannot express it
+            default = _describe_value(_find_default(field))
+            if name in stated or default == _describe_value(value):  # otherwise the value was derived, or is random
+                places.setdefault(place, {})[name] = default
+        places |= _list_defaults(value, stated.get(name), f"{place}.{name}")
+    return places
+
+
+def _find_default(field: Field) -> Any:
+    """Return a field's default; `MISSING` if it has none, or if versions without the field behaved differently."""
+    if not field.init or field.metadata.get("earlier", MISSING) is not MISSING:
+        return MISSING
+    if not callable(field.default_factory):
+        return field.default
+    try:
+        return field.default_factory()
+    except Exception:  # a user's factory need not work where the setting is given
+        return MISSING
+
+
+def _describe_value(value: Any) -> Any:
+    """Return a setting's value as a configuration states it."""
+    if not is_dataclass(type(value)):
+        return plain(value)
+    settings = {"_target_": class_path(value)}
+    for name, attribute in setting_names(type(value)).items():
+        settings[name] = _describe_value(getattr(value, attribute))
+    return settings
 
 
 def identify_problem(setup: Setup) -> str:

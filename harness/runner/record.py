@@ -15,6 +15,7 @@ from harness.core.checkpoints.folder import CheckpointFolder
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError
 from harness.records import users_code
+from harness.records.canonical import find_versions
 from harness.records.index import RunIndex
 from harness.records.manifest import RunInfo, manifest
 from harness.records.metrics import Summary
@@ -174,4 +175,5 @@ def _describe_resume(record: Record, setup: Setup, info: RunInfo, notes: list[st
     entries = describe_resumable(setup, info.config, record.directory, earlier.get("code"))
     entries |= describe_identity(info, setup, earlier) | setup.scaling.describe()
     notices = list(dict.fromkeys([*earlier["notices"], *map(scrubbed, notes)]))
-    return entries | {"config": info.config, "notices": notices}
+    entries["versions"] = find_versions(earlier)  # today's settings would hide which release began the run
+    return entries | {"config": info.config, "defaults": info.defaults, "notices": notices}

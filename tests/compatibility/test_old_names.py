@@ -275,6 +275,7 @@ def test_a_run_with_old_targets_resumes_and_pairs_with_new_runs(tmp_path):
     done = command(f"resume={run}", "faults.times_s=[]", cwd=tmp_path)
     assert done.returncode == 0 and "resuming from epoch 0.401" in done.stdout, done.stderr
     assert "_target_" not in done.stdout
+    assert json.loads((run / "manifest.json").read_text())["versions"]["twinclock"] == "0.3.0"
     loss = json.loads((run / "summary.json").read_text())["train/loss"]
     assert loss == pytest.approx(2.1817299869411033, rel=1e-9)  # float64, which other processors round differently
 

@@ -52,6 +52,9 @@ class KeptBaselines:
         now = _hash_settings(setup) if self._folder else {}
         self._content = found or {"asked": asked, "settings": now, "changed": [], "begun": {}, "runs": {}}
         before = self._content["settings"]
+        for group in now.keys() & {"algorithm", "hardware"}:
+            if before.get(group) == digest(class_path(getattr(setup, group))):
+                before[group] = now[group]  # releases up to 0.6 hashed the class with its module, which may move
         changed = self._content["changed"]
         changed += [key for key, value in now.items() if before.get(key, value) != value and key not in changed]
         if asked != self._content["asked"] and asked != "auto":  # the user now asks for other baselines
@@ -127,7 +130,7 @@ def _hash_settings(setup: Setup) -> dict[str, str]:
     parts["loader"] = {"num_workers": setup.settings.loader.num_workers}
     found = {key: value for key, value in _flatten_settings(parts, "") if not key.startswith(_NO_SPEED)}
     found |= {"hardware.num_workers": setup.num_workers, "budget": [setup.epochs, setup.settings.budget.seconds]}
-    found |= {"algorithm": class_path(setup.algorithm), "hardware": class_path(setup.hardware)}
+    found |= {"algorithm": type(setup.algorithm).__qualname__, "hardware": type(setup.hardware).__qualname__}
     return {key: digest(value) for key, value in found.items()}
 
 
