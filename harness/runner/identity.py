@@ -12,6 +12,7 @@ from harness.settings.build import class_path, setting_names
 from harness.settings.changed import changed_settings
 from harness.settings.from_environment import recorded_config
 from harness.settings.varied import for_name
+from twinclock_imports.users_modules import is_ours
 
 
 def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> RunInfo:
@@ -32,6 +33,7 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
     own, machine, more = _name_details(setup, varied)
     timed = [] if setup.timed_as is None else [f"timed_as={choices['timed_as']}"]
     details = own, machine, [*dict.fromkeys([*more, *timed])]
+    recorded = recorded_config(config, setup.from_environment)
     return RunInfo(
         id=new_run_id(),
         name=run_name(kind, choices["algorithm"], choices["hardware"], setup.num_workers, seed, *details),
@@ -44,10 +46,10 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
         group=group,
         calibration=setup.calibration,
         tags=[choices["algorithm"], choices["hardware"], choices["problem"], *timed],
-        config=recorded_config(config, setup.from_environment),
+        config=recorded,
         varied=varied,
         suited=[*setup.suited],
-        defaults=describe_defaults(setup, config),
+        defaults=describe_defaults(setup, recorded),
     )
 
 
@@ -70,10 +72,19 @@ def _list_defaults(component: Any, stated: Any, place: str) -> dict[str, Any]:
         value = getattr(component, field.name)
         with suppress(TypeError):  # there is no default, or JSON cannot express it
             default = _describe_value(_find_default(field))
-            if name in stated or default == _describe_value(value):  # otherwise the value was derived, or is random
+            is_default = name in stated or default == _describe_value(value)  # otherwise it was derived, or is random
+            if is_default and (default == stated.get(name) or not _may_be_secret(component, field, default)):
                 places.setdefault(place, {})[name] = default
         places |= _list_defaults(value, stated.get(name), f"{place}.{name}")
     return places
+
+
+def _may_be_secret(component: Any, field: Field, default: Any) -> bool:
+    """Return whether a default may hold text from a user's class, such as a token from the environment or a file."""
+    for base in type(component).__mro__:
+        if is_ours(base.__module__) and is_dataclass(base) and field in fields(base):
+            return False
+    return not isinstance(default, int | float | None)
 
 
 def _find_default(field: Field) -> Any:
