@@ -4,8 +4,12 @@ It is the server of real workers, which never runs autograd, CUDA or a user's co
 so that a command can start the server first, and both import torch at the same time.
 """
 
+import atexit
 import multiprocessing
+from contextlib import suppress
 from typing import Any
+
+import psutil
 
 from hardware.real.workers.fork_server import explained, start_fork_server
 from harness.errors import UserError
@@ -15,6 +19,8 @@ IMPORTED = ("harness.commands.run.start", "hardware.simulated.machine")
 
 def start_job_server() -> Any:
     """Start the server unless it is running, and return the `multiprocessing` context for a `ProcessPool`."""
+    atexit.unregister(_kill_job_server)
+    atexit.register(_kill_job_server)
     try:
         return start_fork_server(IMPORTED)
     except UserError:  # the server cannot have a socket, so each process has to import torch itself
@@ -27,3 +33,11 @@ def wait_for_job_server() -> None:
     with explained():
         process.start()
     process.join()
+
+
+def _kill_job_server() -> None:
+    """End the server with this process. By itself it would first finish its imports, which takes seconds."""
+    for child in psutil.Process().children():
+        with suppress(psutil.Error):
+            if "fork_server_preload" in " ".join(child.cmdline()):
+                child.kill()

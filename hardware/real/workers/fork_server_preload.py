@@ -6,6 +6,7 @@ import shutil
 import signal
 
 from hardware.real.workers.fork_server import FOLDER_VARIABLE, SAFE_VARIABLE
+from harness.environment.ending import end_quickly
 from harness.environment.system import is_linux
 
 signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches every process of the terminal; the parent handles it
@@ -17,6 +18,7 @@ if is_linux():
 
     import_optimizers()  # import once here, for all workers
 del os.environ[SAFE_VARIABLE]  # programs that workers start find modules as usual
+end_quickly()
 
 # Workers end by os._exit, which skips this handler. The server runs the handler once its parent and all workers have
 # ended.
