@@ -78,10 +78,11 @@ def _docstring_lines(tree: ast.Module) -> Iterator[int]:
 
 def lines() -> Figures:
     """Return the code lines of each algorithm in conf/algorithm, and of each module that several of them share."""
-    targets = {
-        path.stem: cast(DictConfig, OmegaConf.load(path))._target_ for path in (CONF / "algorithm").glob("*.yaml")
-    }
-    files = {name: _file_of(target) for name, target in sorted(targets.items())}
+    files = {}
+    for path in sorted((CONF / "algorithm").glob("*.yaml")):
+        option = cast(DictConfig, OmegaConf.load(path))
+        if "_target_" in option:  # a preset of another algorithm has no code
+            files[path.stem] = _file_of(option._target_)
     algorithms = {name: code_lines(file) for name, file in files.items()}
     folder = ROOT / "algorithms"
     shared = sorted({*folder.rglob("*.py")} - {*files.values()})

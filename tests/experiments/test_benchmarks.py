@@ -5,7 +5,7 @@ import json
 import pytest
 from commands import python
 
-from experiments.benchmarks import timelines
+from experiments.benchmarks import algorithms, timelines
 from harness.environment.system import allowed_cpus
 
 pytestmark = pytest.mark.linux("pinned workers")
@@ -34,3 +34,10 @@ def test_trials_prints_one_line_of_json(tmp_path):
     done = python("-c", code, cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout).keys() >= {"start_s", "whole_s"}
+
+
+@pytest.mark.slow
+def test_lines_are_counted_for_algorithms_and_not_for_their_presets():
+    counts = algorithms.lines()["algorithms"]
+    assert counts["diloco"] > 0
+    assert "muloco" not in counts
