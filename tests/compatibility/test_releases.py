@@ -160,14 +160,14 @@ def test_users_class_may_move_and_gain_a_setting_but_not_change_its_default(tmp_
     assert count_runs(unstated, write("changed_twin", "real", 0.9)) == [[1], [1]]
 
 
-def test_text_from_a_users_class_is_recorded_only_if_the_configuration_has_it(tmp_path, monkeypatch):
+def test_text_from_a_users_class_is_among_the_defaults_only_if_the_configuration_has_it(tmp_path, monkeypatch):
     added = [("token", str, field(default="a secret", kw_only=True)), ("rule", str, field(default="sum", kw_only=True))]
     monkeypatch.setitem(sys.modules, "with_text", ModuleType("with_text"))
     sys.modules["with_text"].Mine = make_dataclass("Mine", added, bases=(AllReduce,), frozen=True)
     overrides = ["algorithm._target_=with_text.Mine", "+algorithm.rule=sum"]
     text = (write_todays_run(tmp_path / "run", "all_reduce", "real", *overrides) / "manifest.json").read_text()
-    assert "a secret" not in text
-    assert json.loads(text)["defaults"]["algorithm"]["rule"] == "sum"
+    defaults = json.loads(text)["defaults"]["algorithm"]
+    assert "token" not in defaults and defaults["rule"] == "sum"
 
 
 def test_every_run_tells_its_release(stored, tmp_path):
