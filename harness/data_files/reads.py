@@ -77,11 +77,14 @@ def first_stamps() -> dict[str, str]:
 
 
 def has_changed_since(time_s: float) -> bool:
-    """Return whether a file or folder that the user's code has read was written after a time of `time.time`."""
-    for entry in first_stamps():
-        with suppress(OSError):
-            if os.stat(entry.partition(":")[2]).st_ctime >= time_s:
-                return True
+    """Return whether a file or folder that the user's code has read is gone, or was written after a `time.time`."""
+    for entry, stamp in first_stamps().items():
+        try:
+            has_changed = os.stat(entry.partition(":")[2]).st_ctime >= time_s
+        except OSError:
+            has_changed = bool(stamp)
+        if has_changed:
+            return True
     return False
 
 

@@ -1,9 +1,12 @@
-"""Speeds up the exit of a process that has imported torch, whose objects take Python over a second to destroy."""
+"""Ends a process that has imported torch, without the second that Python takes to destroy its objects."""
 
 import atexit
 import gc
 import io
-from contextlib import suppress
+import weakref
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
 
 _FILES = {io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom}
 
@@ -13,14 +16,25 @@ def end_quickly() -> None:
     atexit.register(_leave_objects)
 
 
-def flush_open_files() -> None:
-    """Flush the files that are still open, for a process that exits without destroying its objects."""
-    for file in [each for each in gc.get_objects() if type(each) in _FILES]:
-        with suppress(OSError, ValueError):  # the file is closed, or its pipe is broken
-            file.flush()
+@contextmanager
+def run_new_exit_handlers() -> Iterator[None]:
+    """After the last block of a forked process, run the exit handlers that the block has registered, and flush files.
+
+    A process of `multiprocessing` would skip both, and so leave a user's temporary folders behind.
+    """
+    atexit._clear()  # the inherited handlers belong to the parent
+    finalize: Any = weakref.finalize
+    for inherited in [*finalize._registry]:
+        inherited.atexit = False
+    finalize._registered_with_atexit = False
+    end_quickly()
+    yield
+    atexit._run_exitfuncs()
 
 
 def _leave_objects() -> None:
     """Flush the files that are still open, and hide all objects from the garbage collector."""
-    flush_open_files()
+    for file in [each for each in gc.get_objects() if type(each) in _FILES]:
+        with suppress(OSError, ValueError):  # the file is closed, or its pipe is broken
+            file.flush()
     gc.freeze()

@@ -22,7 +22,7 @@ import psutil
 
 from harness.environment.child_signals import ignore_sigterm
 from harness.environment.claims import share_claims
-from harness.environment.ending import flush_open_files
+from harness.environment.ending import run_new_exit_handlers
 from harness.environment.limits import count_as_free
 from harness.environment.parent import die_with_parent
 from harness.environment.processes import read_allocated_bytes
@@ -99,7 +99,9 @@ class PoolProcess:
 def _serve_jobs(function: bytes, pipe: Connection, core: int, claims: Connection, environment: dict[str, str]) -> None:
     """Answer the jobs that come through a pipe, until the parent closes it."""
     signal.signal(INTERRUPT, signal.SIG_DFL)  # the fork server ignores it
-    os.setpgid(0, 0)
+    os.setsid()  # a group in the terminal's session would be stopped as soon as it used the terminal
+    with open(os.devnull, "rb") as no_input:
+        os.dup2(no_input.fileno(), 0)
     die_with_parent()
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # a scheduler signals all processes, and the parent handles that
     ignore_sigterm()
@@ -111,12 +113,11 @@ def _serve_jobs(function: bytes, pipe: Connection, core: int, claims: Connection
     share_claims(claims.fileno())
     count_as_free(_measure_siblings_bytes)
     load_function = cache(partial(pickle.loads, function))
-    with suppress(EOFError, ConnectionError):
+    with run_new_exit_handlers(), suppress(EOFError, ConnectionError):
         while True:
             answer = _answer_job(load_function, pipe.recv_bytes())
             sys.stdout.flush()  # this process may be killed at any time
             pipe.send_bytes(answer)
-    flush_open_files()
 
 
 def _measure_siblings_bytes() -> int:

@@ -3,9 +3,10 @@
 No process is a fork of the parent. That may have run autograd, CUDA or a user's code, whose threads do not survive a
 fork, and whose open files would share their positions.
 
-Nobody knows a job's memory before it runs, so the pool measures it. A job begins only if all running ones can grow to
-the largest size seen so far. If they outgrow the memory all the same, the youngest is preempted: it is killed, and
-begins again after another has ended. One job always runs.
+A job's memory is unknown before it runs, so the pool measures it. A job begins only if all running ones can grow
+to the largest size seen so far. If they outgrow the memory all the same, the youngest that allows it is preempted: it
+is killed, and begins again after another has ended. One job always runs. A job's own child processes do not count
+towards its size, since forks share most of their memory, but they reduce the free memory.
 """
 
 import math
@@ -31,7 +32,7 @@ Result = TypeVar("Result")
 
 LOOK_S = 0.1  # the interval at which memory is measured
 RESERVE = 0.1  # the fraction of the pool's memory that stays free, for the growth between two measurements
-EXIT_S = 2.0  # the time that an idle process gets to flush its files
+EXIT_S = 10.0  # the time that an idle process gets for its exit handlers
 
 
 class ProcessDied(UserError):

@@ -1,49 +1,81 @@
 """Lets jobs that run side by side take turns at preparing a user's data, so that none reads a half-written file.
 
-Problems with different settings may prepare the same file, so all of them share one turn. Once a job has loaded a
-problem's data without changing a file that it reads, the others with these settings load them at the same time.
+Data with different settings may come from the same file, so all of them share one turn. Once a job has loaded some data
+without changing a file that it reads, the others with these settings load them at the same time.
 Built-in problems need no turns, since they give a file its name only when it is complete.
 """
 
+import re
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
+from typing import Any
 
 from omegaconf import DictConfig, OmegaConf
+from omegaconf.errors import OmegaConfBaseException
 
 from harness.data_files import reads
 from harness.environment.claims import are_claims_shared, claim, forbid_preemption, is_done, mark_done
 from harness.problems.base import Problem
 from harness.records.canonical import digest
-from harness.runner.setup import describe_component
+from harness.rules import given_settings
 
 BUILT_IN = "harness.problems.built_in."
-TIME_STAMP_S = 1.0  # a file system may round its time stamps down by this much
+NOT_OF_DATA = ("model", "learning_rate", "minibatch_size", "minibatch_learning_rate", "target_loss", "recipe")
+TIME_STAMP_S = 0.02  # the clock of files' time stamps may lag by this much
+
+_first_turns_s: dict[str, float] = {}  # by key. A file that an import has written counts in all later turns too
 
 
 def take_turn_to_load(config: DictConfig) -> AbstractContextManager[None]:
     """Return the context in which a run is built and checked, which imports the user's code and loads the data."""
-    if not are_claims_shared() or str(config.problem.get("_target_")).startswith(BUILT_IN):
+    if not are_claims_shared():
         return nullcontext()
-    return _take_turn(digest(["load", repr(OmegaConf.to_container(config.problem, resolve=True))]))
+    modules = _list_users_modules(config)
+    if not modules and str(config.problem.get("_target_")).startswith(BUILT_IN):
+        return nullcontext()
+    try:
+        settings: Any = OmegaConf.to_container(config.problem, resolve=True)
+    except OmegaConfBaseException:  # a module that is yet to be imported may register a resolver
+        settings = {"run": OmegaConf.to_container(config)}
+    return _take_turns(f"load {modules}", settings)
 
 
-def take_turn_to_evaluate(problem: Problem) -> AbstractContextManager[None]:
-    """Return the context in which a model is evaluated, which may be the first use of the test set."""
+def take_turn_to_use(problem: Problem) -> AbstractContextManager[None]:
+    """Return the context for a step that may use data for the first time, as an evaluation does with the test set."""
     if not are_claims_shared() or not problem.runs_user_code:
         return nullcontext()
-    return _take_turn(digest(["evaluate", describe_component(problem)]))
+    return _take_turns(f"use {type(problem).__qualname__}", given_settings(problem))
 
 
 @contextmanager
-def _take_turn(key: str) -> Iterator[None]:
+def take_turn(work: str, turn: str = "the user's files") -> Iterator[None]:
+    """Run a block while no other job has a turn, unless some job has done the same work without changing a file."""
+    key = digest(work)
     if not is_done(key):
-        with claim("the user's data"):
+        with claim(turn):
             if not is_done(key):
-                began_s = time.time()
+                began_s = _first_turns_s.setdefault(key, time.time())
                 with forbid_preemption():
                     yield
                 if not reads.has_changed_since(began_s - TIME_STAMP_S):
                     mark_done(key)
                 return
     yield
+
+
+def _list_users_modules(config: DictConfig) -> list[str]:
+    modules = set()
+    for module in re.findall(r"'_target_': '([\w.]+)\.\w+'", repr(OmegaConf.to_container(config))):
+        if reads.is_users(module) and not module.startswith(("hydra.", "hydra_plugins.")):
+            modules.add(module)
+    return sorted(modules)
+
+
+@contextmanager
+def _take_turns(step: str, settings: Mapping[str, Any]) -> Iterator[None]:
+    """Wait for the jobs with the same problem, whose model may have files too, and then for the turn of the data."""
+    problem = f"{step} with the problem {settings}"
+    of_data = {name: value for name, value in settings.items() if name not in NOT_OF_DATA}
+    with take_turn(problem, turn=problem), take_turn(f"{step} with the data {of_data}"):
+        yield

@@ -3,6 +3,7 @@
 import os
 import signal
 import subprocess
+import tempfile
 import threading
 import time
 from contextlib import nullcontext
@@ -40,7 +41,8 @@ def terminate_new_children():
 
 
 def write_without_flushing(path):
-    global file
+    global file, scratch
+    scratch = tempfile.TemporaryDirectory(dir=path.parent)
     file = path.open("w")
     file.write("kept")
 

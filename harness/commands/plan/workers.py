@@ -14,6 +14,7 @@ from harness.environment.importing import rare_full_collections
 from harness.environment.process_pool import ProcessPool
 from harness.environment.system import allowed_cpus, is_linux
 from harness.problems.without_values import make_rebuilder
+from harness.runner.data_turns import take_turn_to_use
 
 Job = tuple[Callable[[Question], Question], Layout]  # a change of the question, which can be pickled, and a layout
 Predict = Callable[[Sequence[Job]], Iterator[Prediction | str]]
@@ -52,7 +53,10 @@ class _Predictor:
 
     @cached_property
     def _question(self) -> Question:
-        return replace(self._rest, setup=replace(self._rest.setup, problem=self._build_problem()))
+        problem = self._build_problem()
+        with take_turn_to_use(problem):
+            _ = problem.num_samples  # this loads the data
+        return replace(self._rest, setup=replace(self._rest.setup, problem=problem))
 
     def __call__(self, job: Job) -> Prediction | str:
         change, layout = job

@@ -4,6 +4,7 @@ Nothing of the user's is pickled. The process composes each job anew, and so imp
 """
 
 import sys
+import traceback
 
 import torch
 from hydra import version
@@ -18,6 +19,7 @@ from omegaconf import DictConfig, OmegaConf, open_dict
 from harness.commands.run.callbacks import Report
 from harness.commands.sweeps.plan import Job
 from harness.environment.user_signals import as_sigterm
+from harness.runner.data_turns import take_turn
 
 
 class JobLauncher:
@@ -48,12 +50,16 @@ class JobLauncher:
             sweep = OmegaConf.create({"hydra": self._hydra})
             OmegaConf.set_cache(sweep, self._resolver_cache)
             loader = ConfigLoaderImpl(self._search_path)
-            config = loader.load_sweep_config(sweep, job.for_launcher())
+            with take_turn("compose"):  # this imports the modules that register resolvers or structured configs
+                config = loader.load_sweep_config(sweep, job.for_launcher())
             with open_dict(config):
                 config.hydra.job.id = job.number
                 config.hydra.job.num = job.number
             context = HydraContext(config_loader=loader, callbacks=Callbacks())
             returned = run_job(sys.modules["__main__"].main, config, "hydra.sweep.dir", "hydra.sweep.subdir", context)
+        error = returned._return_value
+        if isinstance(error, Exception):  # a pickle keeps an error's notes, but neither its traceback nor its cause
+            error.add_note(f"In the job's process:\n{''.join(traceback.format_exception(error))}")
         returned.cfg = None  # the configurations may have classes that cannot be pickled
         returned.hydra_cfg = None
         return returned

@@ -1,5 +1,6 @@
 """Decides whether a sweep may run jobs side by side, and on which cores. It imports nothing heavy."""
 
+import os
 import sys
 from pathlib import Path
 
@@ -38,6 +39,19 @@ def choose_cores(config: DictConfig, num_jobs: int) -> list[int]:
     busy_percents = psutil.cpu_percent(WATCH_S, percpu=True)
     free = [core for core in cores if core >= len(busy_percents) or busy_percents[core] <= BUSY_PERCENT]
     return free[: int(min(num_jobs, cpu_quota() or len(free)))]
+
+
+def find_overwritten_file() -> str:
+    """Return a file that the user's imports have left open with the mode "w"; "" if there is none.
+
+    Each process of a pool would empty that file again, and write over the lines of the others.
+    """
+    redirected = {os.path.realpath(f"/proc/self/fd/{descriptor}") for descriptor in (1, 2)}
+    for file in psutil.Process().open_files():
+        is_from_shell = file.path in redirected or os.get_inheritable(file.fd)
+        if file.mode == "w" and not is_from_shell:
+            return file.path
+    return ""
 
 
 def _is_run_py() -> bool:

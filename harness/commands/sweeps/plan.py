@@ -3,7 +3,7 @@
 import itertools
 import math
 from collections.abc import Generator, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -23,6 +23,7 @@ from harness.commands.sweeps.log import terminal
 from harness.commands.sweeps.resume import has_every_combination
 from harness.environment.sizes import JOBS
 from harness.errors import UserError
+from harness.problems.users.custom.supervised import Supervised
 from harness.records import stored_calibration
 from harness.runner.build import build_setup
 from harness.runner.building.folder_name import name_folder_
@@ -150,7 +151,11 @@ def _check_job(
         with restored():
             make_current(config)
             folders[tuple(overrides)] = str(config.hydra.sweep.subdir)
-            alone[tuple(overrides)] = _must_run_alone(build_setup(config))
+            setup = build_setup(config)
+            alone[tuple(overrides)] = _must_run_alone(setup)
+            if isinstance(setup.problem, Supervised):
+                with suppress(UserError):  # the job reports that
+                    setup.problem.import_code()  # `find_overwritten_file` looks at the files that this opens
     except MISTAKES:
         raise
     except Exception:

@@ -12,7 +12,7 @@ from omegaconf import DictConfig, OmegaConf
 from harness.calibration.in_use import share_calibration
 from harness.commands.job_server import wait_for_job_server
 from harness.commands.sweeps import journal
-from harness.commands.sweeps.cores import choose_cores
+from harness.commands.sweeps.cores import choose_cores, find_overwritten_file
 from harness.commands.sweeps.job import is_local
 from harness.commands.sweeps.journal import Ended
 from harness.commands.sweeps.lines import print_job
@@ -23,6 +23,7 @@ from harness.errors import require
 from harness.records.record import Record
 from harness.runner.resume.lock import lock_folder
 from harness.settings.varied import parsed, settings_of
+from harness.terminal.console import Terminal
 
 
 def sweep(
@@ -89,8 +90,12 @@ def _launched(
         shared = [job for job in left if not job.runs_alone]
         cores = choose_cores(config, len(shared))[:at_once]
         if launch_job is not None and len(cores) > 1:
-            returned += run_side_by_side(config, launch_job, shared, cores)
-            left = [job for job in left if job.runs_alone]
+            if file := find_overwritten_file():
+                fix = 'open it with "a" to let them run side by side'
+                Terminal().say(f'note: jobs run in turn, since your code keeps {file} open with the mode "w": {fix}')
+            else:
+                returned += run_side_by_side(config, launch_job, shared, cores)
+                left = [job for job in left if job.runs_alone]
         with _reported(config):
             while left:
                 some, left = left[:at_once], left[at_once:] if at_once else []

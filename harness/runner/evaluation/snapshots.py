@@ -16,7 +16,7 @@ from harness.core.evaluation.logged import catch_logs
 from harness.environment.system import return_freed_memory
 from harness.inspection.eager import eager
 from harness.problems.base import Problem
-from harness.runner.data_turns import take_turn_to_evaluate
+from harness.runner.data_turns import take_turn_to_use
 from harness.state.buffers import Buffers, joined_buffers, load_buffers_, mean_buffers
 from harness.state.parameters import flat_parameters, load_parameters_, trainable
 from harness.state.random_streams import forked_generators
@@ -119,7 +119,7 @@ class Evaluator:
         """Return the metrics of a model or an ensemble. The random seed is fixed, so that the metrics repeat."""
         problem = self._problem
         with (
-            take_turn_to_evaluate(problem),
+            take_turn_to_use(problem),
             torch.no_grad(),
             eager(),
             forked_generators(self._seed),

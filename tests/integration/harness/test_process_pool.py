@@ -84,11 +84,18 @@ def test_the_end_of_the_block_kills_busy_processes_and_their_children():
     wait_until(lambda: all(map(has_ended, pids)))
 
 
-def test_idle_processes_flush_their_files_in_the_end(tmp_path, monkeypatch):
+def test_idle_processes_flush_their_files_and_run_their_exit_handlers_in_the_end(tmp_path, monkeypatch):
     monkeypatch.setattr(process_pool, "EXIT_S", PATIENCE_S)
     with make_pool() as pool:
         next(pool.run_in_order([partial(pool_jobs.write_without_flushing, tmp_path / "log")]))
     assert (tmp_path / "log").read_text() == "kept"
+    assert [*tmp_path.iterdir()] == [tmp_path / "log"]
+
+
+def test_a_job_has_no_terminal_that_could_stop_it():
+    with make_pool() as pool:
+        session, text = pool.run_in_order([partial(os.getsid, 0), partial(os.read, 0, 1)])
+    assert session != os.getsid(0) and text == b""
 
 
 @pytest.mark.parametrize(("protected", "preempted"), [("", "b"), ("b", "a")])

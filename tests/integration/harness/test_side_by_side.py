@@ -97,6 +97,24 @@ class Lazy(DigitsMLP):
     def evaluate(self, model):
         return super().evaluate(model) | {"eval/rows": len(self.held_out)}
 """
+LOGGED = """
+import mine
+LOG = open("loads.txt", "w")
+
+def data():
+    print("loaded", file=LOG, flush=True)
+    return mine.data()
+"""
+MEETING = """
+import os, time, torch
+
+def data():
+    with open("loads.txt", "a") as loads:
+        loads.write("x")
+    while os.path.getsize("loads.txt") == 2:  # the second job waits for the third
+        time.sleep(0.01)
+    return [(torch.tensor([row / 32]), row % 2) for row in range(32)]
+"""
 
 
 @pytest.fixture
@@ -137,6 +155,22 @@ def test_a_test_set_that_the_first_evaluation_prepares_is_whole_in_every_job(stu
     done = command(*SWEEP, *problem, "algorithm=all_reduce", "budget.steps=2", "seed=0,1", "tracking=files", **study)
     assert done.returncode == 0, done.stdout + done.stderr
     assert read_sizes(tmp_path) == {32}
+
+
+@pytest.mark.slow
+def test_a_file_that_an_import_opens_for_writing_gets_the_lines_of_all_jobs(study, tmp_path):
+    (tmp_path / "logged.py").write_text(LOGGED)
+    done = command(*SWEEP, *USERS, "problem.dataset=logged.data", "seed=0,1,2", **study)
+    assert done.returncode == 0 and "jobs run in turn" in done.stdout, done.stdout + done.stderr
+    assert (tmp_path / "loads.txt").read_text().split() == ["loaded"] * 3
+
+
+@pytest.mark.slow
+def test_jobs_with_different_models_load_unchanged_data_at_once(study, tmp_path):
+    (tmp_path / "meeting.py").write_text(MEETING)
+    models = ["problem.model={_target_:torch.nn.Linear,in_features:1,out_features:${width}}", "+width=2,3,4"]
+    done = command(*SWEEP, *USERS, "problem.dataset=meeting.data", *models, "hydra.sweeper.n_jobs=3", **study)
+    assert done.returncode == 0, done.stdout + done.stderr
 
 
 @pytest.mark.slow

@@ -86,6 +86,12 @@ class Supervised(Layered):
         for name, value in (("model", self.model), ("dataset", self.dataset), ("loss", self.loss_)):
             require(bool(value), f"problem.{name}", "must name a class or function by `_target_: module.Name`", value)
 
+    def import_code(self) -> None:
+        """Import the modules of the model and of the datasets, and build nothing."""
+        for name in ("model", "dataset", "test_dataset"):
+            if getattr(self, name):
+                imported(getattr(self, name), f"problem.{name}")
+
     @cached_property
     @override
     def num_samples(self) -> int:
