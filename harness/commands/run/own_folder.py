@@ -28,6 +28,6 @@ def keep_runs_together(config: DictConfig) -> Iterator[None]:
 def _make_absolute_(section: DictConfig, key: str, parent: str) -> None:
     """Put a folder before a relative path. An interpolation stays, so that records still hide a variable's value."""
     value = section.get(key)
-    if isinstance(value, str) and not os.path.isabs(value):
+    if isinstance(value, str | int | float) and not os.path.isabs(str(value)):
         written: Any = OmegaConf.to_container(section)
-        section[key] = os.path.join(parent.replace("${", r"\${"), written[key])
+        section[key] = os.path.join(parent.replace("${", r"\${"), str(written[key]))
