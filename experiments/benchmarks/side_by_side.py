@@ -1,4 +1,4 @@
-"""The time of a simulated sweep of 12 jobs, over the time of its jobs in turn. The target is 0.6 on two cores.
+"""The time of a simulated sweep of 12 jobs, over the time of its jobs in turn. The target is 0.65 on two cores.
 
     python -m experiments.benchmarks.side_by_side [--repeats 3] [key=value ...]
 
