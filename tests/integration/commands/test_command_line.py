@@ -83,7 +83,7 @@ def test_a_baseline_of_another_problem_is_refused(tmp_path):
 
 
 def test_exceeding_the_file_size_limit_fails_the_run_with_one_sentence(tmp_path):
-    limit = "resource.setrlimit(resource.RLIMIT_FSIZE, (4096, 4096)); sys.argv = sys.argv[1:]"
+    limit = "resource.setrlimit(resource.RLIMIT_FSIZE, (8192, 8192)); sys.argv = sys.argv[1:]"
     limit += "; sys.dont_write_bytecode = True"  # Python would leave cut .pyc files, which break later imports
     start = f"sys.path.insert(0, {str(ROOT)!r}); runpy.run_path(sys.argv[0], run_name='__main__')"
     many = [*QUICK, "budget.observations=100", "baseline=none", f"runs_dir={tmp_path}"]
