@@ -88,7 +88,9 @@ def cells(runs: Sequence[Run]) -> list[Cell]:
     """Group runs that differ only in seed or repetition, in order of first appearance."""
     found: dict[tuple, list[Run]] = {}
     for run in runs:
-        same = [frozenset(settings(run.manifest, column).items()) for column in COLUMNS]
+        # Labels hide the algorithm's defaults, but another release may have given it others.
+        hidden = [key for key in run.manifest.get("suited", ()) if not key.startswith("algorithm.")]
+        same = [frozenset(settings({**run.manifest, "suited": hidden}, column).items()) for column in COLUMNS]
         same.append(frozenset(run.manifest.get("changes", ())))
         found.setdefault((run.kind, *run.manifest["tags"][:3], run.num_workers, *same), []).append(run)
     return [least_disturbed(each) for each in found.values()]

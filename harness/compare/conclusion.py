@@ -1,5 +1,7 @@
 """The conclusion of a sweep in two sentences: where its optimum is, where algorithms cross, and what limits them.
 
+In a sweep of a few algorithms over the workers, each of the slower ones gets a sentence on where it stops scaling.
+
 Only cells in which every run held the target take part. One cell counts as better than another if the 95% interval of
 their ratio over paired seeds lies above 1. A single seed has no interval, so its ratio must exceed `NOISE`.
 """
@@ -11,7 +13,7 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from harness.compare.labels import COLUMNS
-from harness.compare.limits import explain_loss, explain_scaling
+from harness.compare.limits import NOTABLE, explain_loss, explain_scaling
 from harness.compare.quantities import by_seed, quantity, value
 from harness.compare.ranking import EPOCH, SPEEDUPS, STEP, TARGET, Line, Table
 from harness.compare.sentences import counted, describe_rate, describe_time, factor
@@ -23,6 +25,7 @@ from harness.terminal.summary import written
 NOISE = 1.1  # single runs that differ by less than this factor count as equal
 EXACT = 1.01  # the same for simulated throughputs, which depend neither on the seed nor on the host
 NAMED = 2  # the most cells that a clause lists by name
+EXPLAINED = 5  # the most series of which each gets a sentence
 _SPEEDUP = SPEEDUPS["time_to_target"]
 _THROUGHPUT = "perf/samples_per_s"
 
@@ -47,7 +50,8 @@ def conclude(table: Table, kind: str) -> str:
     if not contest.ranked:
         return ""
     reasons = "; ".join(filter(None, (contest.describe_leaders(), contest.describe_limits())))
-    return f"{contest.describe_optimum()}." + (f" {reasons[0].upper()}{reasons[1:]}." if reasons else "")
+    sentences = [contest.describe_optimum(), reasons[:1].upper() + reasons[1:], *contest.describe_slower_series()]
+    return " ".join(f"{sentence}." for sentence in sentences if sentence)
 
 
 @dataclass(frozen=True)
@@ -169,6 +173,30 @@ class _Contest:
             if reason
         ]
         return "; ".join([*clauses, *self._describe_slowdowns(own, subject)][:NAMED])
+
+    def describe_slower_series(self) -> list[str]:
+        """Return for each series but the best where it stops scaling, and why; [] for another kind of sweep."""
+        sweep = self.sweep
+        if sweep.setting != WORKERS or self.key != _SPEEDUP or len(sweep.values) < 3 or len(sweep.series) > EXPLAINED:
+            return []
+        slower = [series for series in sweep.series if series is not self.ranked[0].series]
+        return [self._describe_end_of_scaling(series) for series in slower]
+
+    def _describe_end_of_scaling(self, series: Series) -> str:
+        """Return the fewest workers that nearly reach a series' best speedup, and what holds more back; or ""."""
+        entries = [entry for entry in self.entries if entry.series is series]
+        speedups = {entry.value: self._average(entry.line).value for entry in entries if self._score(entry.line)}
+        if len(entries) < 2 or not speedups:
+            return ""
+        enough = min(count for count, speedup in speedups.items() if speedup * NOTABLE >= max(speedups.values()))
+        limited = next((entry for entry in entries if entry.value > enough), entries[-1])
+        reason = explain_scaling([limited.line]) if limited.value in speedups else self._describe_failure(limited.line)
+        if not reason:
+            return ""
+        place = f"{self.sweep.describe_value(enough)} ({factor(speedups[enough])})"
+        if limited.value == enough:
+            return f"{series.pair} still gains at {place}, where it {reason}"
+        return f"{series.pair} stops scaling at {place}: at {limited.value} it {reason}"
 
     def _describe_slowdowns(self, own: Sequence[_Entry], subject: str) -> Iterator[str]:
         """Yield the numbers of workers with which the best series loses to its baseline, unless that is with all."""

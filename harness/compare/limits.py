@@ -85,7 +85,10 @@ def _explain_gap(line: Line, own: _Pace, other: _Pace, reference: str, least: fl
         (waiting, f"spends {waits}"),
         (computing, f"computes {factor(computing)} as long per sample as {reference}{shared}"),
     ]
-    (loss, reason), (next_loss, next_reason), _ = sorted(losses, reverse=True)
+    if any("oversubscribed" in run.summary.get("run/tags", ()) for run in line.cell.runs):
+        # A worker that waits for a core seems to compute slowly, or to wait for the others.
+        losses[1:] = [(waiting * computing, "has workers that take turns on too few cores")]
+    (loss, reason), (next_loss, next_reason) = sorted(losses, reverse=True)[:2]
     if loss <= least:
         return ""
     return f"{reason}, and {next_reason}" if next_loss >= ALSO else reason

@@ -132,6 +132,22 @@ def test_over_workers_the_ideal_line_and_amdahls_law_are_drawn_and_the_law_is_qu
     )
 
 
+def test_each_slower_algorithm_gets_a_sentence_on_where_it_stops_scaling(study):
+    for workers in (2, 8, 32):
+        study.add("ddp", 1 / workers, workers=workers)
+        study.add("server", 1 / min(workers, 6), workers=workers, comm=max(0, 1 - 6 / workers))
+        study.add("gossip", 1 / workers, needs=workers**0.5, workers=workers)
+    conclusion = study.conclude()
+    assert "server stops scaling at 8 workers (6.00x): at 32 it spends 81% of its workers' time" in conclusion
+    assert re.search(r"gossip still gains at 32 workers \(11.3x\), where it needs 2.8\dx as many", conclusion)
+
+
+def test_workers_that_share_cores_are_not_said_to_compute_slowly(study):
+    study.add("hogwild", 0.5, workers=2)
+    study.add("hogwild", 0.5, workers=64, run__tags=["oversubscribed"])
+    assert "At 64 workers it has workers that take turns on too few cores" in study.conclude()
+
+
 def test_a_dip_below_the_baseline_is_named_and_gets_no_law(study):
     for workers, epoch_s in ((1, 1.0), (2, 4.0), (4, 2.0), (8, 1.0), (16, 0.5)):
         study.add("hogwild", epoch_s, workers=workers)
@@ -176,6 +192,13 @@ def test_a_default_that_differs_between_rows_is_shown_and_does_not_split_the_lin
     assert re.search(r"(?s)learning.*rate.*ddp +4 +0\.5 .*ddp +2 +0\.25 ", repr(study.compare()))
     assert [*study.compare().to_dataframe()["algorithm.learning_rate"]] == [0.5, 0.25]
     assert study.draw_first()[1]["ddp"] == {2: 2, 4: 4}
+
+
+def test_runs_whose_defaults_have_changed_between_releases_are_not_averaged(study):
+    for seed, rate in enumerate((0.15, 0.1, 0.1)):
+        folder = study.add("gossip", 0.5, seed=seed, follows={"learning_rate": rate})
+        Record(folder).amend({"suited": ["algorithm.learning_rate"]})
+    assert len(study.compare().to_dataframe()) == 2
 
 
 def test_options_that_differ_only_in_their_class_are_two_rows(tmp_path):
