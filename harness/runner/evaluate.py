@@ -178,7 +178,8 @@ def _finish_summary(
         if summary.get("target/time_s"):
             summary = drop_crossing(summary)
     if failure is None:
-        summary = summary | _lift_other_limits(summarize_advice(summary, rows, setup.algorithm), setup)
+        advice = summarize_advice(summary, rows, setup.algorithm, setup.settings.budget.until_target)
+        summary = summary | _lift_other_limits(advice, setup)
     if info.mixes_clocks:  # virtual and wall seconds do not add up
         summary = {key: value for key, value in summary.items() if not key.startswith(_TIMED)}
     return summary

@@ -67,6 +67,7 @@ class Baselines:
         except Exception as error:
             return replace(outcome, failure=Unexpected.of(error))
         if self.references is not None:
+            self.references = replace(self.references, is_tuned=self.tuned is not None)
             outcome = self._add_timings(outcome, setup, self.references, keep)
             outcome.summary.update(self.references.compare(outcome, setup.settings.target))
         return outcome

@@ -79,10 +79,12 @@ class References:
     Args:
         baseline: the sequential run; None if it is the run itself.
         alone: the same algorithm with one worker; None if it is the run itself. It has no rows if it diverged.
+        is_tuned: whether `baseline=tuned` has found the sequential run.
     """
 
     baseline: Reference | None
     alone: Reference | None
+    is_tuned: bool = False
 
     @property
     def are_whole(self) -> bool:
@@ -112,7 +114,7 @@ class References:
         if baseline.extent == "full" and self.baseline and own.summary.get("target/reached"):
             at_target = retarget(baseline.summary, baseline.rows, target_loss)
             if not at_target["target/reached"]:
-                found["speedup/advice"] = advise_on_baseline(baseline.rows, Target.of(at_target))
+                found["speedup/advice"] = advise_on_baseline(baseline.rows, Target.of(at_target), self.is_tuned)
         return found | self._describe_limits()
 
     def _describe_limits(self) -> Summary:

@@ -23,18 +23,27 @@ STEADY = 0.8  # the loss falls steadily if a fit explains this fraction of the v
 HUGE = 99.0  # a cap on log(epochs), far beyond any budget
 
 
-def summarize_advice(summary: Summary, rows: Sequence[Row], algorithm: Algorithm) -> Summary:
+def summarize_advice(
+    summary: Summary, rows: Sequence[Row], algorithm: Algorithm, until_target: bool = False
+) -> Summary:
     """Return the summary entry `target/advice`: why a finished run missed its target, and what would reach it.
 
     The result is empty if the run reached its target or has none, if its loss rose (`run/warning` reports that), if
     it was stopped for lack of progress, or if the curve is inconclusive.
+
+    Args:
+        until_target: whether the run has `budget.until_target` already.
     """
     if summary.get("target/reached", True) or "run/warning" in summary or STOPPED in summary:
         return {}
     target = Target.of(summary)
     if target.metric != LOSS:
         best = _describe_best_value(rows, target)
-        return {"target/advice": f"{best}: set budget.until_target=true, or another {target.setting}"}
+        if min(rows, key=target.gap)["progress/epoch"] < rows[-1]["progress/epoch"] / 2:  # more epochs have not helped
+            fix = f"try {', or '.join(algorithm.suggest_steadier_settings())}"
+        else:
+            fix = "raise the budget" if until_target else "set budget.until_target=true"
+        return {"target/advice": f"{best}: {fix}, or set another {target.setting}"}
     if "search/trials" in summary:
         found = advise_on_search(rows, summary["target/value"], summary["search/trials"])
     else:
@@ -81,13 +90,14 @@ def _describe_best_value(rows: Sequence[Row], target: Target) -> str:
     return f"{target.metric} was {value:.4g} at best, after {epochs:.3g} epochs"
 
 
-def advise_on_baseline(rows: Sequence[Row], target_loss: Target | float) -> str:
+def advise_on_baseline(rows: Sequence[Row], target_loss: Target | float, is_tuned: bool = False) -> str:
     """Return a sentence that says that the baseline missed the target, and which settings would fix that."""
     target = target_loss
     if isinstance(target, Target):
         if target.metric != LOSS:
             best = _describe_best_value(rows, target)
-            return f"the baseline missed the target: its {best}: raise the budget, or set baseline=tuned"
+            tuning = "" if is_tuned else ", or set baseline=tuned"
+            return f"the baseline missed the target: its {best}: raise the budget{tuning}"
         assert target.level is not None
         target_loss = target.level
     assert not isinstance(target_loss, Target)
@@ -99,7 +109,10 @@ def advise_on_baseline(rows: Sequence[Row], target_loss: Target | float) -> str:
     reached = float(Context(3, ROUND_CEILING).create_decimal(str(lowest)))
     if reached < curve[0][1]:
         fixes.append(f"set target.loss={reached:g}")
-    fixes.append("or set baseline=tuned for a better learning rate")
+    if not is_tuned:
+        fixes.append("set baseline=tuned for a better learning rate")
+    if len(fixes) > 1:
+        fixes[-1] = f"or {fixes[-1]}"
     return f"the baseline missed the target, with a train/loss of {lowest:.4g} at best: {', '.join(fixes)}"
 
 

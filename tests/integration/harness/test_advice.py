@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from rich.console import Console
 
 from harness.errors import UserError
-from harness.runner.evaluation.missed_target import extrapolate_epochs
+from harness.runner.evaluation.missed_target import advise_on_baseline, extrapolate_epochs, summarize_advice
 from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
 from harness.terminal.progress import Progress
@@ -94,3 +94,22 @@ def test_every_algorithm_reaches_the_target_of_digits_or_advises_settings_that_d
     if not found["target/reached"]:
         ways = settings(found.get("target/advice") or found["run/warning"])
         assert ways and all(summary(*chosen, way)["target/reached"] for way in ways)
+
+
+def list_accuracies(*values):
+    return [{"progress/epoch": float(epoch), "eval/accuracy": value} for epoch, value in enumerate(values)]
+
+
+def test_advice_names_no_setting_that_the_run_has():
+    run = setup(*SOON, "target.metric=eval/accuracy", "target.value=0.9")
+    missed = {"target/reached": False, "target/metric": "eval/accuracy", "target/value": 0.9, "target/mode": "max"}
+
+    def advise(rows, until_target):
+        return summarize_advice(missed, rows, run.algorithm, until_target)["target/advice"]
+
+    rising = list_accuracies(0.1, 0.4, 0.6, 0.7)
+    assert "budget.until_target=true" in advise(rising, until_target=False)
+    assert "until_target" not in advise(rising, until_target=True)
+    assert "algorithm.learning_rate=" in advise(list_accuracies(0.1, 0.7, 0.1, 0.1), until_target=True)
+    assert "baseline=tuned" in advise_on_baseline(rising, run.settings.target)
+    assert "baseline=tuned" not in advise_on_baseline(rising, run.settings.target, is_tuned=True)
