@@ -51,6 +51,7 @@ if TYPE_CHECKING:  # for editors and type checkers
     from harness.problems.base import Problem
     from harness.problems.batch import Samples
     from harness.problems.built_in.mlp import DigitsMLP
+    from harness.problems.hints import Suggestion
     from harness.problems.layered import Layered
     from harness.problems.recipe import Recipe
     from harness.records.tracker import Tracker
@@ -92,6 +93,7 @@ _NAMES = {
     "harness.kernels.base": ("Kernel",),
     "harness.problems.base": ("Problem",),
     "harness.problems.batch": ("Samples",),
+    "harness.problems.hints": ("Suggestion",),
     "harness.problems.layered": ("Layered",),
     "harness.problems.built_in.mlp": ("DigitsMLP",),
     "harness.problems.recipe": ("Recipe",),

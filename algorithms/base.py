@@ -28,10 +28,12 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal
 
 from harness.core.contract.preflight import Axis, Preflight
 from harness.errors import UserError
+from harness.problems.hints import Suggestion
 from harness.rules import Component, Count, Positive, shared_settings
 from twinclock_imports.users_modules import is_ours
 
 if TYPE_CHECKING:
+    from algorithms.parts.mixing.matrices import Mixing
     from algorithms.parts.optimizers.built_in import Optimizer
     from algorithms.parts.optimizers.schedules import Schedule
     from algorithms.parts.replica.inner import Inner
@@ -64,6 +66,7 @@ class KnownSettings:
         inner: how the workers of one replica train it.
         evaluate: "outer" if the outer weights, which are equal on all workers, are evaluated instead of local models.
         servers_on: where the algorithm's servers run; see `ServerAlgorithm`.
+        mixing: the graph on which models are averaged. The default rate and epochs of SGD follow it.
     """
 
     optimizer: Optimizer | None = None
@@ -79,6 +82,7 @@ class KnownSettings:
     inner: Inner | None = None
     evaluate: str = "mean"
     servers_on: str = "devices"
+    mixing: Mixing | None = None
 
 
 @dataclass(frozen=True)
@@ -243,6 +247,10 @@ class Algorithm(Component, ABC):
     def releases_gil(self, problem: Problem) -> bool:
         """Return whether the inner loop is a native kernel, so that threads can be workers."""
         return False
+
+    def suggest_defaults(self, problem: Problem) -> list[Suggestion]:
+        """Return values for the settings of other options whose defaults `preflight` would refuse."""
+        return []
 
     def suggest_steadier_settings(self) -> list[str]:
         """Return overrides that may keep the loss from rising, the most promising first."""

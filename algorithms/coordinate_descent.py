@@ -29,7 +29,7 @@ from algorithms.parts.shared_memory.replicas import Alone
 from harness.core.contract.kernel_job import Chunk
 from harness.kernels.coordinate_descent import CURVATURE, DualKernel, PrimalKernel
 from harness.kernels.sparse_linear import SparseLinearKernel
-from twinclock import Preflight, Problem, SharedModelAlgorithm, UserError, Worker, require
+from twinclock import Preflight, Problem, SharedModelAlgorithm, Suggestion, UserError, Worker, require
 
 
 @dataclass(frozen=True)
@@ -64,6 +64,12 @@ class DualCoordinateDescent(SharedModelAlgorithm):
         linear = linear_kernel(problem)
         weights, access = self.example(problem)
         DualKernel(linear, torch.zeros_like(linear.labels)).warm_up(weights, access)
+
+    @override
+    def suggest_defaults(self, problem: Problem) -> list[Suggestion]:
+        if getattr(problem, "l2", None) != 0:
+            return []
+        return [Suggestion("problem.l2", 1e-6, "the algorithm solves the dual of a regularised problem")]
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:

@@ -30,7 +30,7 @@ from algorithms.parts.sums import round_into_, upcast_for_sum
 from harness.core.contract.preflight import Rounds
 from harness.state.parameters import layout_of
 from harness.state.stateful import Stateful
-from twinclock import Correspondence, Count, FlatOptimizer, NonNegative, Preflight, Problem, Worker, require
+from twinclock import Correspondence, Count, FlatOptimizer, NonNegative, Preflight, Problem, Suggestion, Worker, require
 
 _SAMPLING = 3_628_273  # a salt that separates this random stream from others with the same seed
 
@@ -55,6 +55,10 @@ class FedBuff(WithClients):
     @override
     def clients_per_update(self) -> int:
         return self.buffer_size
+
+    @override
+    def suggest_defaults(self, problem: Problem) -> list[Suggestion]:
+        return [Suggestion("algorithm.compression.error_feedback", False, "a client keeps no state between its rounds")]
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:

@@ -41,6 +41,7 @@ from twinclock import (
     Preflight,
     Problem,
     Schedule,
+    Suggestion,
     Worker,
     require,
 )
@@ -155,6 +156,13 @@ class StochasticGradientPush(OuterAlgorithm):
         )
         worker.state.track(averaging=averaging)
         return averaging.begin
+
+    @override
+    def suggest_defaults(self, problem: Problem) -> list[Suggestion]:
+        if self.compression.is_off:
+            return []
+        graph = "algorithms.parts.mixing.graphs.Exponential"
+        return [Suggestion("algorithm.mixing._target_", graph, "compressed messages need a graph that does not change")]
 
     @override
     def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:

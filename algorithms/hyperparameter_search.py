@@ -35,7 +35,18 @@ from algorithms.parts.search.strategies import ROUNDING, Asha, Jobs, Rungs
 from algorithms.parts.search.trainer import Trainer
 from harness.environment.sizes import MODELS
 from harness.rules import ProperFraction, Several
-from twinclock import Count, GradientAlgorithm, Optimizer, Positive, Preflight, Problem, UserError, Worker, require
+from twinclock import (
+    Count,
+    GradientAlgorithm,
+    Optimizer,
+    Positive,
+    Preflight,
+    Problem,
+    Suggestion,
+    UserError,
+    Worker,
+    require,
+)
 
 Strategy = Literal["grid", "random", "successive_halving", "asha"]
 OWN = ("learning_rate", "batch_size")  # settings of a trial that are not part of its optimizer
@@ -83,6 +94,12 @@ class HyperparameterSearch(GradientAlgorithm):
     min_epochs: Positive
     max_epochs: Positive
     validation_fraction: ProperFraction
+
+    @override
+    def suggest_defaults(self, problem: Problem) -> list[Suggestion]:
+        if "momentum" in vars(self.optimizer):
+            return []
+        return [Suggestion("algorithm.space.momentum", None, "the optimizer has no momentum")]
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:

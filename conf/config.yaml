@@ -3,7 +3,7 @@ defaults:
   - hydra/twinclock
   - algorithm: hogwild
   - hardware: numa2
-  - problem: ${problem_for:${algorithm}}  # logistic_regression, or digits_mlp if the algorithm splits layers (suited.yaml)
+  - problem: ${problem_for:${algorithm}}  # logistic_regression, or digits_mlp if the algorithm splits layers (its file says so)
   - timed_as: null  # a large model whose step times, bytes and memory the run has, while it trains the problem
   - data: partitioned
   - tracking: wandb

@@ -93,12 +93,18 @@ def optional(default: Any, earlier: Any = dataclasses.MISSING) -> Any:
     return dataclasses.field(default_factory=lambda: copy(default), kw_only=True, hash=False, metadata=metadata)
 
 
+def advisory() -> Any:
+    """Declare a keyword setting that only guides the defaults of others, and so is never part of a run's identity."""
+    metadata = {"default": None, "is_advisory": True}
+    return dataclasses.field(default_factory=lambda: None, kw_only=True, compare=False, metadata=metadata)
+
+
 def given_settings(component: Any) -> dict[str, Any]:
-    """Return `dataclasses.asdict` of a component, without the `optional` settings that are at their defaults."""
+    """Return `dataclasses.asdict` of a component, without `advisory` settings and `optional` ones at defaults."""
     settings = dataclasses.asdict(component)
     for each in fields(component):
         value = getattr(component, each.name)
-        if each.metadata.get("default", dataclasses.MISSING) == value:
+        if each.metadata.get("is_advisory") or each.metadata.get("default", dataclasses.MISSING) == value:
             del settings[each.name]
         elif dataclasses.is_dataclass(value):
             settings[each.name] = given_settings(value)

@@ -17,3 +17,13 @@ learning_rate: 0.25  # learning rate of per-sample SGD on rows of norm 1
 minibatch_size: 512  # samples per worker and step, for algorithms that take batches
 minibatch_learning_rate: 128.0  # learning rate for batches of minibatch_size
 target_loss: 0.33  # train/loss; about 3 epochs of sequential SGD on the synthetic rows, 1 on a9a
+hints:  # further defaults for algorithms (docs/reference/options.md)
+  scaling: {exponent: 1.0, critical_batch: 4096, epochs: 10.0}  # how the rate and the budget follow the global batch, as in a recipe
+  learning_rates: {Adam: 0.3, Muon: 0.3, SignSGD: 0.1}  # rates of other optimizers than SGD
+  algorithms:  # settings with which these algorithms reach the target
+    fedbuff: {local_epochs: 1}  # epochs of a client
+    federated: {local_epochs: 1}  # epochs of a client
+    hyperparameter_search: {trials: 4, space: {learning_rate: 'log_uniform(128, 1024)', batch_size: 'one_of(1024, 2048)'}}  # a few trials near the best settings
+    sgld: {temperature: 0.1}  # at 1 the loss stays above the target
+    sparseloco: {outer_learning_rate: 0.5}  # learning rate of the outer optimizer
+  measured_on: {path: null, synthetic_features: 47236, synthetic_nonzeros_per_sample: 75.0, l2: [0.0, 1.0e-6]}  # the data that the rates suit; on others, trial steps find a stable rate

@@ -1,4 +1,4 @@
-# Matrix completion of MovieLens 1M (Harper and Konstan, 2015). Its rates were not tuned on these data.
+# Matrix completion of MovieLens 1M (Harper and Konstan, 2015). Trial steps find its rate for minibatches.
 defaults:
   - matrix_completion
   - _self_

@@ -33,8 +33,8 @@ def command(cell: Cell, settings: Sequence[str]) -> str:
 
 def list_sweep_commands(runs: Sequence[Run]) -> list[str]:
     """Return the command of each sweep to which some runs belong, quoted for a shell."""
-    from harness.settings.saved_command import SavedCommand  # noqa: PLC0415 - imports Hydra
-    from harness.settings.suited import SWEEP_FILE  # noqa: PLC0415
+    from harness.settings.defaults import SWEEP_FILE  # noqa: PLC0415 - imports Hydra
+    from harness.settings.saved_command import SavedCommand  # noqa: PLC0415
 
     found = []
     for folder in dict.fromkeys(each for run in runs for each in run.directory.absolute().parents):

@@ -48,9 +48,10 @@ from harness.kernels.base import Kernel
 from harness.problems.batch import Batch, Layout, Samples, read_rows
 from harness.problems.differentiating import keep_needed_autograd
 from harness.problems.dry_runs import choose_dry_run_mode, dry_run_model, on_dry_run_device
+from harness.problems.hints import Hints, Suggestion
 from harness.problems.on_meta import ModelFacts, examine
 from harness.problems.recipe import Recipe
-from harness.rules import Component, Count, Positive, optional
+from harness.rules import Component, Count, Positive, advisory, optional
 from harness.state.building import building_unwatched, seeded_and_watched
 from harness.state.pretrained import tokenizer_beside
 from harness.state.random_streams import RandomStream, forked_generators
@@ -78,6 +79,7 @@ class Problem(Component, ABC):
         minibatch_learning_rate: a good learning rate of sequential SGD with such minibatches.
         target_loss: the default of `target.loss`.
         recipe: how all algorithms get their defaults; None if they take the values above as they are.
+        hints: further defaults for algorithms; None for none.
     """
 
     loss_reads: ClassVar[tuple[str, ...]] = ()  # names of the cached tensors that `loss` reads; `to` moves them
@@ -97,6 +99,7 @@ class Problem(Component, ABC):
     target_loss: float | None
     _: KW_ONLY
     recipe: Recipe | None = optional(None)
+    hints: Hints | None = advisory()
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
@@ -225,6 +228,10 @@ class Problem(Component, ABC):
     def model_size(self) -> tuple[int, str] | None:
         """Return the model's size in bytes and the reason for it, if the data determine the size; else None."""
         return None
+
+    def suggest_defaults(self) -> list[Suggestion]:
+        """Return values for the problem's own settings that suit its data better than those in its file."""
+        return []
 
     def notices(self) -> list[str]:
         """Return warnings about the data to print before the run, one line each."""

@@ -8,9 +8,9 @@ appendix A.2. Small batches follow the linear scaling rule. Beyond the critical 
 """
 
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import Any, ClassVar
 
-from harness.rules import Component, NonNegative, Positive
+from harness.rules import Component, Count, NonNegative, Positive, optional
 
 
 @dataclass(frozen=True)
@@ -23,6 +23,9 @@ class Recipe(Component):
         exponent: 1 if the rate is proportional to small batches, as for SGD; 0.5 for Adam.
         critical_batch: the global batch that needs twice the samples of very small batches.
         epochs: a budget in which most algorithms reach the target.
+        optimizer_settings: settings that replace those of the optimizer's option; None for none.
+        warmup_epochs: the epochs of linear learning rate warmup that go with the optimizer.
+        largest_batch: many workers get smaller batches, so that the global batch is at most this; None for no limit.
     """
 
     is_sharp: ClassVar[bool] = False
@@ -32,6 +35,9 @@ class Recipe(Component):
     exponent: NonNegative
     critical_batch: Positive
     epochs: Positive
+    optimizer_settings: dict[str, Any] | None = optional(None)
+    warmup_epochs: NonNegative = optional(0.0)
+    largest_batch: Count | None = optional(None)
 
     def compare_steps(self, batch: float, other: float) -> float:
         """Return how many steps of the batch `other` do the work of one step of `batch`.

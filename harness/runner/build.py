@@ -6,7 +6,7 @@ from dataclasses import replace
 from omegaconf import DictConfig
 
 from harness.errors import require
-from harness.runner.building.components import build_components, build_unscaled_setup
+from harness.runner.building.components import build_unscaled_setup, rebuild_components
 from harness.runner.scaling import Scaling, read_collectives, read_stored_scaling
 from harness.runner.setup import Setup
 from harness.settings.from_environment import settings_from_environment, with_types
@@ -30,9 +30,7 @@ def build_setup(config: DictConfig, kept: Collection[str] = ()) -> Setup:
 
 def rebuild_setup(config: DictConfig, earlier: Setup) -> Setup:
     """Build the components after `config` has got the stored values of a resumed run. No value gives way."""
-    setup = replace(build_components(config), suited=earlier.suited, has_default_workers=earlier.has_default_workers)
-    setup = replace(setup, baseline_settings=earlier.baseline_settings, budget_recipe=earlier.budget_recipe)
-    return _scale_setup(setup, earlier.scaling)
+    return _scale_setup(rebuild_components(config, earlier), earlier.scaling)
 
 
 def _scale_setup(setup: Setup, scaling: Scaling) -> Setup:

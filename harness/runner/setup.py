@@ -49,6 +49,7 @@ class Setup:
         baseline_settings: the settings of SGD that the baseline takes from the problem, since the user has left the
             algorithm's at their defaults.
         budget_recipe: the recipe that has given the run its epochs; None if no recipe has.
+        stable_fraction: the fraction of the default learning rate that is stable on the run's data.
     """
 
     algorithm: Algorithm
@@ -68,6 +69,7 @@ class Setup:
     scaling: Scaling = field(default_factory=Scaling, compare=False, repr=False, kw_only=True)
     baseline_settings: Mapping[str, Any] = field(default_factory=dict, compare=False, repr=False, kw_only=True)
     budget_recipe: Recipe | None = field(default=None, compare=False, repr=False, kw_only=True)
+    stable_fraction: float = field(default=1.0, compare=False, repr=False, kw_only=True)
 
     @property
     def num_workers(self) -> int:

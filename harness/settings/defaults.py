@@ -12,10 +12,11 @@ from omegaconf import DictConfig, OmegaConf
 from harness.settings.folders import CONF
 from harness.settings.invocation import Invocation
 from harness.settings.options import plain, with_parts
-from harness.settings.suited import SWEEP_FILE, SWEEP_MARK
-from harness.settings.users_files import find_written_settings
+from harness.settings.users_files import MergedFile, find_written_settings, list_merged_files
 
 ABSENT = object()
+SWEEP_FILE = "sweep.json"  # the file with the arguments that started a sweep
+SWEEP_MARK = "defaults_give_way"  # a key of that file, which the sweeps of earlier versions lack
 
 
 class Defaults:
@@ -34,6 +35,7 @@ class Defaults:
         self.notes: dict[str, str] = {}
         self._invocation = invocation
         self._kept = kept
+        self._replaced: dict[str, Any] = {}  # the defaults that have given way
 
     def has(self, key: str) -> bool:
         """Return whether a setting is as one of our files has it, and the user has not chosen it."""
@@ -46,40 +48,55 @@ class Defaults:
         return not self._chosen.isdisjoint([key, key.removesuffix("._target_"), *referred])
 
     def has_usual_optimizer(self) -> bool:
-        """Return whether a built-in algorithm has the kind of optimizer that its file chooses, or takes none."""
-        usual = with_parts(CONF / "algorithm" / f"{self.choices['algorithm']}.yaml", "algorithm")
-        return written(self.config, "algorithm.optimizer._target_") == written(usual, "optimizer._target_")
+        """Return whether the algorithm has the kind of optimizer that our file chooses, or takes none."""
+        usual = written(self._usual_algorithm, "optimizer._target_")
+        return bool(written(self.config, "algorithm.optimizer._target_") == usual)
 
     def has_usual(self, name: str) -> bool:
-        """Return whether a setting or a whole part of a built-in algorithm is as in its file, and is not chosen."""
+        """Return whether a setting or a whole part of the algorithm is as in our file, and is not chosen."""
         key = f"algorithm.{name}"
         if self._usual_algorithm is None or any(f"{chosen}.".startswith(f"{key}.") for chosen in self._chosen):
             return False
         algorithm = OmegaConf.to_container(self.config.algorithm)
         return bool(written(algorithm, name) == written(self._usual_algorithm, name))
 
-    def differs(self, key: str) -> bool:
-        """Return whether a setting has another value than our file gives it, whoever has written it."""
-        return bool(written(self.config, key) != self._in_our_file(key))
+    def find_our_option(self, group: str) -> str | None:
+        """Return the option in conf/ that a group's choice is or extends; None if there is none."""
+        option = self.choices.get(group)
+        if (CONF / group / f"{option}.yaml").is_file():
+            return option
+        for file in reversed(self._merged_files):
+            folder, _, name = file.name.rpartition("/")
+            if file.is_ours and folder == group and file.package == group.replace("/", "."):
+                return name
+        return None
 
-    def replace_(self, key: str, value: Any, reason: str) -> None:
-        """Replace a setting in the configuration, by a value or an interpolation, and note the reason."""
+    def replace_(self, key: str, value: Any, reason: str) -> bool:
+        """Replace a setting by a value or an interpolation, and note the reason. Return whether its value changed."""
         before = OmegaConf.select(self.config, key)
+        default = self._replaced.setdefault(key, before)
         OmegaConf.update(self.config, key, value)
         now = OmegaConf.select(self.config, key)
         shown = f"{now:g}" if isinstance(now, float) else "null" if now is None else "false" if now is False else now
-        self.notes[key] = f"{key}={shown} replaces the default, since {reason}" if now != before else ""
+        self.notes[key] = f"{key}={shown} replaces the default, since {reason}" if now != default else ""
+        return bool(now != before)
 
     @cached_property
     def _usual_algorithm(self) -> object:
-        """The settings in our files of the run's algorithm, in plain types; None if the algorithm is a user's."""
-        file = CONF / "algorithm" / f"{self.choices.get('algorithm')}.yaml"
-        return OmegaConf.to_container(with_parts(file, "algorithm")) if file.is_file() else None
+        """The settings in our files of the run's algorithm, in plain types; None if it extends none of ours."""
+        option = self.find_our_option("algorithm")
+        if option is None:
+            return None
+        return OmegaConf.to_container(with_parts(CONF / "algorithm" / f"{option}.yaml", "algorithm"))
+
+    @cached_property
+    def _merged_files(self) -> list[MergedFile]:
+        return list_merged_files(self._invocation) if self.may_change else []
 
     @cached_property
     def _chosen(self) -> set[str]:
         typed = (each.partition("=")[0].lstrip("+~").replace("/", ".") for each in self._invocation.overrides)
-        return {*typed, *self._kept, *(find_written_settings(self._invocation) if self.may_change else ())}
+        return {*typed, *self._kept, *find_written_settings(self._merged_files)}
 
     @cached_property
     def may_change(self) -> bool:
@@ -94,12 +111,16 @@ class Defaults:
         """Return a setting as it is written in our file of the innermost option that holds it."""
         names = key.split(".")
         for depth in reversed(range(1, len(names))):
-            if (option := self.choices.get(group := "/".join(names[:depth]))) is None:
+            group = "/".join(names[:depth])
+            if self.choices.get(group) is None:
                 continue
-            if not (file := CONF / group / f"{option}.yaml").is_file():
+            option = self.find_our_option(group)
+            if option is None:
                 return ABSENT
-            own = written(plain(file), rest := ".".join(names[depth:]))
-            return written(with_parts(file, group), rest) if own is ABSENT else own
+            file = CONF / group / f"{option}.yaml"
+            name = ".".join(names[depth:])
+            value = written(plain(file), name)
+            return written(with_parts(file, group), name) if value is ABSENT else value
         return written(plain(CONF / "config.yaml"), key)
 
 

@@ -7,6 +7,7 @@ while every file that Hydra has looked for has the same bytes, or is still missi
 
 import copy
 import re
+from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from importlib import resources
 from pathlib import Path
@@ -48,6 +49,7 @@ class _Composition:
 
 _files: dict[Lookup, tuple[list[object], ConfigResult | None]] = {}
 _compositions: dict[tuple, _Composition] = {}
+_read: ContextVar[dict[Lookup, list[object]] | None] = ContextVar("the files of this composition", default=None)
 
 
 def cache_compositions() -> None:
@@ -55,6 +57,18 @@ def cache_compositions() -> None:
     patch(config_loader_impl, "CachingConfigRepository", _Repository)
     patch(config_loader_impl, "create_defaults_list", _defaults_list)
     patch(ConfigLoaderImpl, "_compose_config_from_defaults_list", _merged)
+
+
+def list_read_files(group: str) -> list[bytes]:
+    """Return the contents of a group's files that Hydra has read so far, while it follows the defaults lists; else [].
+
+    An option comes before those that it extends. A cached composition is used only while these files are unchanged.
+    """
+    found = []
+    for (_, config_path), contents in (_read.get() or {}).items():
+        if config_path.startswith(f"{group}/"):
+            found += [content for content in reversed(contents) if isinstance(content, bytes)]
+    return found
 
 
 class _Repository(CachingConfigRepository):
@@ -114,7 +128,11 @@ def _defaults_list(repo: _Repository, overrides_list: list[Override], **options:
     key = repo.search_path, choices, *options.items()
     found = _compositions.get(key)
     if found is None or any(_contents(*lookup) != then for lookup, then in found.contents.items()):
-        found = _Composition(create_defaults_list(repo, overrides_list=overrides_list, **options), repo.contents)
+        token = _read.set(repo.contents)
+        try:
+            found = _Composition(create_defaults_list(repo, overrides_list=overrides_list, **options), repo.contents)
+        finally:
+            _read.reset(token)
         lists = [each.defaults_list or () for each in repo.loaded.values() if each]
         if not any(_RESOLVER.search(str(entry)) for entries in (choices, *lists) for entry in entries):
             _keep(_compositions, key, found)

@@ -5,7 +5,7 @@ from typing import Any
 from omegaconf import OmegaConf
 
 from harness.errors import require
-from harness.settings.suited import problem_for
+from harness.settings.default_problem import problem_for
 from harness.settings.varied import job_folder
 
 

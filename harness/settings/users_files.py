@@ -1,6 +1,6 @@
 """Finds the settings that a user's files name, among all files that Hydra has merged for a run."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -48,10 +48,13 @@ class MergedFile:
         return self.name.partition("/")[0] in PRESETS
 
 
-def find_written_settings(invocation: Invocation) -> set[str]:
-    """Return the dotted keys of the values in presets and in files outside conf/, including inherited files."""
-    files = [each for each in list_merged_files(invocation) if each.is_preset or not each.is_ours]
-    return {key for file in files for key in (*file.values, *file.groups)}
+def find_written_settings(files: Sequence[MergedFile]) -> set[str]:
+    """Return the dotted keys of the values in presets and in files outside conf/."""
+    keys: set[str] = set()
+    for file in files:
+        if file.is_preset or not file.is_ours:
+            keys.update(file.values, file.groups)
+    return keys
 
 
 def list_merged_files(invocation: Invocation) -> list[MergedFile]:
@@ -81,20 +84,20 @@ def _describe_file(name: str, package: str, file: ConfigResult) -> MergedFile:
         name=name,
         place=shown(Path(folder, f"{name}.yaml")) if scheme == "file" else f"the option {name}",
         package=package,
-        values=dict(_list_values(content, package)),
+        values=dict(list_values(content, package)),
         top_names=[package.partition(".")[0] or str(key) for key in content],
         groups=[*_list_groups(file.defaults_list or (), package)],
         is_ours=Path(folder).resolve() == CONF.resolve(),
     )
 
 
-def _list_values(node: Any, key: str) -> Iterator[tuple[str, Any]]:
+def list_values(node: Any, key: str) -> Iterator[tuple[str, Any]]:
     """Yield each value below a node, after its dotted key."""
     if not isinstance(node, dict):
         yield key, node
         return
     for name, value in node.items():
-        yield from _list_values(value, f"{key}.{name}".lstrip("."))
+        yield from list_values(value, f"{key}.{name}".lstrip("."))
 
 
 def _list_groups(entries: Any, package: str) -> Iterator[str]:

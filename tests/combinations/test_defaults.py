@@ -22,7 +22,7 @@ RATE = "algorithm.learning_rate"
 BATCH = "algorithm.batch_size"
 EPOCHS = "budget.epochs"
 # These are the problem's words for the algorithm's rate and batch, and for their scaling.
-STATED = ("problem.learning_rate", "problem.minibatch_", "problem.recipe.")
+STATED = ("problem.learning_rate", "problem.minibatch_", "problem.recipe.", "problem.hints.")
 # These decide the global batch, or the stale updates that it is divided into.
 OF_GLOBAL_BATCH = ("batch_size", "num_workers", "num_clients", "participation", "buffer_size", "members")
 OF_GLOBAL_BATCH += ("linear_scaling", "queue_clients", "data", "tensor", "pipeline", "context")
@@ -125,6 +125,10 @@ def test_algorithms_with_the_same_steps_have_the_same_defaults(problem: str) -> 
     splitting = {"logistic_regression": (), "digits_mlp": ("pipeline", "tensor_parallel"), "mnist1d": ("pipeline",)}
     algorithms += [{"algorithm": name, BATCH: batch * num_workers} for name in splitting[problem]]
     common = {"hardware": "sim_numa2", "hardware.num_workers": num_workers} | shrink_data(problem)
+    if problem == "digits_mlp":  # a client cannot take a batch that is larger than its data
+        algorithms = [settings for settings in algorithms if settings["algorithm"] != "federated" or batch < 300]
+    else:
+        common["problem.samples" if problem == "mnist1d" else "problem.synthetic_samples"] = 10_000
     found = {}
     for settings in algorithms:
         built = build(common | settings)

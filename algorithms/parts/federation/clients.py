@@ -80,7 +80,11 @@ class WithClients(GradientAlgorithm, ABC):
 
     @override
     def count_batch_samples(self, problem: Problem) -> int:
-        return self.batch_size or -(-problem.num_samples // self.num_clients)  # of a client of the mean size
+        return self.batch_size or self.count_client_samples(problem)
+
+    def count_client_samples(self, problem: Problem) -> int:
+        """Return the samples of a client of the mean size, rounded up."""
+        return -(-problem.num_samples // self.num_clients)
 
     @override
     def count_stale_updates(self, num_workers: int) -> int:

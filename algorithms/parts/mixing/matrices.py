@@ -29,6 +29,9 @@ from harness.errors import UserError, require
 from harness.rules import Component
 
 ZERO = 1e-12  # smaller eigenvalues are rounding errors
+_GAMMA = 0.5  # a long ring then has about 4 effective neighbours, whose rate and epochs suit it on `mnist1d`
+_REMEMBERED_STEPS = 10  # older noise has decayed to a thousandth
+_FOLLOWED_WORKERS = 64  # the noise of at most this many workers is followed through the graph
 
 
 @dataclass(frozen=True)
@@ -90,6 +93,20 @@ class Mixing(Component, ABC):
         """Return whether the matrix is symmetric and the same at every step."""
         matrix, *others = self.matrices(num_workers)
         return not others and np.allclose(matrix, matrix.T)
+
+    def count_effective_neighbours(self, num_workers: int) -> float:
+        """Return the number of workers whose plain average has as little gradient noise as a worker's model.
+
+        This is n_W(gamma) of Vogels, Hendrikx and Jaggi (NeurIPS 2022), where gamma is the factor by which the variance
+        of a step's noise decays in each later step. It is 1 without edges, and `num_workers` on the complete graph.
+        """
+        matrices = self.matrices(num_workers)
+        product = np.eye(num_workers)[:, :: -(-num_workers // _FOLLOWED_WORKERS)]  # (workers, followed workers)
+        variances = []
+        for step in range(_REMEMBERED_STEPS):
+            product = matrices[step % len(matrices)] @ product
+            variances.append(np.square(product).sum(axis=0).mean())
+        return float(1 / np.average(variances, weights=_GAMMA ** np.arange(_REMEMBERED_STEPS)))
 
     def preflight(self, num_workers: int) -> Preflight:
         """Return a `Preflight` with the graph's spectral gap, warnings, edges and period."""

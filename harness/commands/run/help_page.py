@@ -17,10 +17,10 @@ from hydra.errors import MissingConfigException
 
 from harness.errors import UserError
 from harness.settings.commented_yaml import LOADER, settings
+from harness.settings.default_problem import problem_for
 from harness.settings.folders import CONF, CONFIG_DIR, GROUPS, found
 from harness.settings.nesting import ENDLESS_DEFAULTS, check_yaml
 from harness.settings.package_header import find_package
-from harness.settings.suited import problem_for
 from harness.terminal.commands import typed
 
 # the sections of config.yaml that have their own help page

@@ -28,9 +28,9 @@ from harness.records import stored_calibration
 from harness.runner.build import build_setup
 from harness.runner.building.folder_name import name_folder_
 from harness.runner.setup import Setup
+from harness.settings.default_problem import USUAL_PROBLEM
 from harness.settings.invocation import make_current, restored
 from harness.settings.mistakes import MISTAKES
-from harness.settings.suited import problem_for
 from harness.settings.varied import folder_name, label, num_values, parsed, settings_of
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
@@ -183,7 +183,7 @@ def _explain_problems(sweep: DictConfig, fitted: Sequence[Fitted[Mapping[str, st
     if len(algorithms) < 2 or {"problem", "experiment"} & {*sweep.hydra.callbacks.report.varies}:
         return []
     problems = ", and ".join(f"{problem} for {', '.join(names)}" for problem, names in algorithms.items())
-    common = next(problem for problem in algorithms if problem != problem_for("any"))
+    common = next(problem for problem in algorithms if problem != USUAL_PROBLEM)
     return [f"the default problem is {problems}, so they are ranked apart: add problem={common} to compare them all"]
 
 

@@ -15,9 +15,9 @@ from harness.records.canonical import digest, to_json
 from harness.records.jobs import AUTO, Command, jobs_of
 from harness.records.places import places_entry
 from harness.settings.arguments import FLAGS, is_override, of_hydra
+from harness.settings.defaults import SWEEP_FILE, SWEEP_MARK
 from harness.settings.folders import CONF, CONFIG_DIR, folders, shown
 from harness.settings.saved_command import SavedCommand
-from harness.settings.suited import SWEEP_FILE, SWEEP_MARK
 from harness.terminal.commands import typed
 
 FILE = SWEEP_FILE

@@ -6,16 +6,12 @@ instead.
 
 from dataclasses import dataclass
 
-import numpy as np
 import torch
 from torch.nn.functional import logsigmoid, softplus
 from typing_extensions import override
 
 from harness.kernels.sparse_linear import LOGISTIC
 from harness.problems.built_in.sparse_linear import SparseLinear
-
-CURVATURE_ROWS = 2048
-POWER_ITERATIONS = 10
 
 
 @dataclass(frozen=True)
@@ -30,18 +26,6 @@ class LogisticRegression(SparseLinear):
     def pointwise(self, margins: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
         """Return log(1 + exp(-ym)), shape (batch,)."""
         return softplus(-labels * margins)
-
-    def estimate_curvature(self) -> float:
-        """Return the largest eigenvalue of the Hessian at w = 0, where it is highest, from evenly spaced rows."""
-        samples = torch.arange(0, self.num_samples, -(-self.num_samples // CURVATURE_ROWS))
-        indices, values, offsets = (each.numpy() for each in self.rows.gather(samples))
-        rows = np.repeat(np.arange(len(samples)), np.diff(offsets, append=len(indices)))
-        features, columns = np.unique(indices, return_inverse=True)
-        vector = np.random.default_rng(0).random(len(features))
-        for _ in range(POWER_ITERATIONS):
-            margins = np.bincount(rows, values * vector[columns]) / (np.linalg.norm(vector) or 1.0)
-            vector = np.bincount(columns, values * margins[rows]) / len(samples)
-        return float(np.linalg.norm(vector)) / 4 + self.l2
 
     def together(self, margins: torch.Tensor) -> torch.Tensor:
         """Return the log-odds of the mean probability, shape (batch,)."""

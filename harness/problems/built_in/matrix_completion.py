@@ -31,11 +31,13 @@ from harness.kernels.sparse_linear import SQUARES
 from harness.problems.batch import Samples
 from harness.problems.built_in.generated import load_or_generate
 from harness.problems.built_in.synthetic import low_rank_ratings
+from harness.problems.hints import Suggestion
 from harness.problems.native_loss import NativeLoss, NativePass
 from harness.rules import BelowOne, Count, Natural, NonNegative, Several
 
 _Sets = tuple[int, int, tuple[torch.Tensor, torch.Tensor], tuple[torch.Tensor, torch.Tensor]]
 _START = 0.1  # standard deviation of the initial L_u . R_v: small, but not so small that learning takes long to begin
+_PRIOR = 9.0  # the default of l2 x training ratings for a file; measured on MovieLens 100K
 
 
 class FactorModel(nn.Module):
@@ -143,6 +145,13 @@ class MatrixCompletion(NativeLoss):
     @override
     def kernel(self) -> FactorizationKernel:
         return FactorizationKernel(self.rows, self.values, self.num_users + self.num_items, self.rank, self.l2)
+
+    @override
+    def suggest_defaults(self) -> list[Suggestion]:
+        if self.path is None:
+            return []
+        l2 = float(f"{_PRIOR / self.num_samples:.2g}")
+        return [Suggestion("problem.l2", l2, f"that keeps {self.num_samples:,} real ratings from being overfitted")]
 
     @override
     def model_size(self) -> tuple[int, str]:

@@ -12,10 +12,11 @@ from harness.budget import Budget
 from harness.core.checkpoints.attempt import Checkpointing
 from harness.core.checkpoints.faults import Faults
 from harness.records.outcome import Outcome
-from harness.runner.building.baseline_defaults import CONSTANT as CONSTANT
-from harness.runner.building.recipe import build_recipe_optimizer, count_recipe_epochs, get_recipe
 from harness.runner.checks.budget import why_length_matters
 from harness.runner.checks.schedule import schedule_by_samples
+from harness.runner.defaults.baseline import CONSTANT as CONSTANT
+from harness.runner.defaults.epochs import count_recipe_epochs
+from harness.runner.defaults.recipe import build_recipe_optimizer, get_recipe
 from harness.runner.program.evaluation_place import get_metric_schedule
 from harness.runner.setup import Setup
 
@@ -82,7 +83,10 @@ def _apply_recipe(sequential: SGD, setup: Setup) -> SGD:
     if recipe is None or (sequential.releases_gil(setup.problem) and setup.hardware.runs_kernels):
         return sequential
     optimizer = build_recipe_optimizer(setup)
-    if type(sequential.optimizer) is type(optimizer):
+    if sequential.optimizer == PlainSGD(0.0):
+        if sequential.schedule == CONSTANT:
+            sequential = replace(sequential, schedule=replace(CONSTANT, warmup_epochs=recipe.warmup_epochs))
+    elif type(sequential.optimizer) is type(optimizer):
         optimizer = sequential.optimizer  # with the run's weight decay
     elif type(sequential.optimizer) is not PlainSGD:
         return sequential

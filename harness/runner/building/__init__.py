@@ -1,1 +1,1 @@
-"""Step 1: makes the components of a run from its configuration, with defaults that suit its options."""
+"""Step 1: makes the components of a run from its configuration."""

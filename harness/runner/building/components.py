@@ -1,5 +1,6 @@
 """Makes the algorithm, the problem, the hardware and the other components that a configuration names."""
 
+import re
 import sys
 from collections.abc import Collection
 from dataclasses import replace
@@ -20,17 +21,15 @@ from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.records.tracking import Tracking
 from harness.records.users_tracker import as_tracking
-from harness.runner.building.baseline_defaults import add_baseline_defaults
 from harness.runner.building.checkpoint_weights import copy_weights
-from harness.runner.building.default_workers import suit_workers_
-from harness.runner.building.recipe import follow_recipe_
-from harness.runner.building.suiting import RATE, suit_clients_, suit_options_, suit_training_
+from harness.runner.defaults import apply_rules_
+from harness.runner.defaults.batch import find_layout
 from harness.runner.scaling import Measurements
 from harness.runner.settings import WORKERS, Settings, Weights
 from harness.runner.setup import Setup
 from harness.sampling.policies import DataPolicy
 from harness.settings.build import build, instantiate
-from harness.settings.defaults import Defaults
+from harness.settings.defaults import Defaults, written
 from harness.settings.fake_problem import built_large_problem, built_problem
 from harness.settings.folder_names import check_job_folder
 from harness.settings.from_environment import settings_from_environment, with_types
@@ -47,36 +46,51 @@ SECTIONS |= {"loader": Loader, "measured": Measurements}
 def build_unscaled_setup(config: DictConfig, kept: Collection[str] = ()) -> Setup:
     """Return the setup of a configuration without the effect of `measured.*`; see `build_setup`."""
     defaults = Defaults(config, Invocation.current(), kept)
-    suit_options_(defaults)
-    setup = build_components(config)
-    hardware = suit_workers_(defaults, setup.algorithm, setup.hardware, setup.num_servers - setup.num_colocated)
-    is_free = setup.algorithm.splits_model and not hardware.joins_world and defaults.has(WORKERS)
-    algorithm = suit_clients_(defaults, setup.algorithm, setup.problem)
-    setup = replace(setup, algorithm=algorithm, hardware=hardware, has_default_workers=is_free)
-    setup = _suit_training(follow_recipe_(defaults, setup), defaults)
+    setup = apply_rules_(defaults, build_components(config))
     check_job_folder(setup.invocation, defaults.notes)
-    return add_baseline_defaults(defaults, setup)
+    has_named_workers = _name_workers_(config, setup)
+    if not (has_named_workers or any(defaults.notes.values())):
+        return setup
+    # Other settings may refer to those that have given way, as the name of a run on W&B does.
+    is_problem_stale = re.search(r"\$\{(algorithm|hardware|budget)\.", str(OmegaConf.to_container(config.problem)))
+    return rebuild_components(config, setup, None if is_problem_stale else setup.problem)
 
 
-def _suit_training(setup: Setup, defaults: Defaults) -> Setup:
-    """Return the setup with the workers of its clients and the default learning rate of its optimizer."""
-    suit_training_(defaults, setup.algorithm, setup.hardware)
-    if WORKERS in defaults.notes:
-        setup = replace(setup, hardware=_build_component(defaults.config, "hardware", Hardware))
-    if RATE in defaults.notes:
-        setup = replace(
-            setup, algorithm=replace(setup.algorithm, learning_rate=defaults.config.algorithm.learning_rate)
-        )
-    return replace(setup, suited=defaults.notes)
+def rebuild_components(config: DictConfig, earlier: Setup, problem: Problem | None = None) -> Setup:
+    """Return the result of `build_components`, with what the rules for defaults have found earlier."""
+    return replace(
+        build_components(config, problem),
+        suited=earlier.suited,
+        has_default_workers=earlier.has_default_workers,
+        baseline_settings=earlier.baseline_settings,
+        budget_recipe=earlier.budget_recipe,
+    )
 
 
-def build_components(config: DictConfig) -> Setup:
-    """Return the setup with exactly the values of a configuration."""
+def _name_workers_(config: DictConfig, setup: Setup) -> bool:
+    """Write the number of workers that will run into the tracker's texts. Return whether any of them refers to it."""
+    reference = f"${{{WORKERS}}}"
+    keys = [f"tracking.{name!s}" for name in config.tracking]
+    keys = [key for key in keys if isinstance(written(config, key), str) and reference in written(config, key)]
+    for key in keys:
+        OmegaConf.update(config, key, written(config, key).replace(reference, str(find_layout(setup)[0])))
+    return bool(keys)
+
+
+def build_components(config: DictConfig, problem: Problem | None = None) -> Setup:
+    """Return the setup with exactly the values of a configuration.
+
+    Args:
+        problem: the configuration's problem, if it is built already and may have loaded its data.
+    """
     invocation = Invocation.current()
     sys.path += [folder for folder in invocation.config_dirs if folder not in sys.path]
     if is_calibrated(config.hardware):
         open_calibration(Progress(Terminal()))
-    components = {group: _build_component(config, group, base) for group, base in GROUPS.items()}
+    components: dict[str, Any] = {} if problem is None else {"problem": problem}
+    for group, base in GROUPS.items():
+        if group not in components:
+            components[group] = _build_component(config, group, base)
     top = {key: config[key] for key in ("seed", "baseline", "replay", "runs_dir")}
     # A user's copy of an earlier config.yaml may lack settings that were added later.
     top["evaluate_on"] = config.get("evaluate_on", "auto")

@@ -6,7 +6,7 @@ from typing import Any
 from omegaconf import DictConfig, OmegaConf
 
 from harness.runner.building.components import build_unscaled_setup
-from harness.runner.building.recipe import find_layout
+from harness.runner.defaults.batch import find_layout
 from harness.runner.settings import WORKERS
 from harness.settings.folder_names import fill_in_settings_, list_named_settings
 from harness.settings.invocation import make_current, restored

@@ -3,6 +3,8 @@
 from algorithms.parts.optimizers.built_in import Adam
 from harness.core.contract.preflight import WHOLE_STEP
 from harness.environment import torch_private, torch_versions
+from harness.problems.hints import get_hints
+from harness.problems.recipe import Recipe
 from harness.records.record import has_run
 from harness.runner.identity import find_changed_settings
 from harness.runner.program.eager_figures import describe_real_run, is_priced_as_fused
@@ -10,6 +12,7 @@ from harness.runner.setup import Setup
 from harness.settings.ignored import describe_ignored_settings
 
 LONG_FOR_ADAM = 0.02  # at least ten times the usual learning rate of Adam
+FAR_ABOVE = 10.0  # a rate also has to be this many times one that the problem's file has for Adam
 
 
 def warn_about_settings(setup: Setup) -> list[str]:
@@ -27,14 +30,23 @@ def warn_about_settings(setup: Setup) -> list[str]:
 def warn_about_learning_rate(setup: Setup) -> list[str]:
     """Return a warning if Adam has a learning rate meant for SGD: Adam moves every element by about that much."""
     optimizer = setup.algorithm.known_settings.optimizer
-    rate = setup.algorithm.learning_rate
-    unused = "learning_rate" in setup.preflight.unused
-    if unused or not isinstance(optimizer, Adam) or rate < LONG_FOR_ADAM:
+    if not isinstance(optimizer, Adam) or "learning_rate" in setup.preflight.unused:
         return []
-    return [
-        f"algorithm.learning_rate={rate:g} suits SGD, but is high for algorithm/optimizer=adam or adamw: try "
-        "algorithm.learning_rate=0.001"
-    ]
+    rate = setup.algorithm.learning_rate
+    known = _find_adams_rate(setup)
+    is_known_to_work = known is not None and ("algorithm.learning_rate" in setup.suited or rate < FAR_ABOVE * known)
+    if is_known_to_work or rate < LONG_FOR_ADAM:
+        return []
+    fix = f"try algorithm.learning_rate={known or 1e-3:g}"
+    return [f"algorithm.learning_rate={rate:g} suits SGD, but is high for algorithm/optimizer=adam or adamw: {fix}"]
+
+
+def _find_adams_rate(setup: Setup) -> float | None:
+    """Return the rate that the problem's file has for Adam, or None."""
+    recipe = setup.problem.recipe
+    if isinstance(recipe, Recipe) and recipe.optimizer in ("adam", "adamw"):
+        return recipe.learning_rate
+    return (get_hints(setup.problem).learning_rates or {}).get("Adam")
 
 
 def note_compiling(setup: Setup) -> list[str]:

@@ -30,8 +30,12 @@ ADAM = ["problem.recipe.optimizer=adam", "problem.recipe.learning_rate=0.01", "p
         ("algorithm=parameter_server algorithm.consistency=synchronous", 100, 0.2, 1.5),
         ("algorithm=parameter_server", 100, 0.0667, 1.5),
         ("algorithm=hogwild hardware=sim_numa2", 100, 0.0667, 1.5),
-        ("algorithm=federated", 100, 0.308, 3.3),
-        ("algorithm=fedbuff", 100, 0.308, 3.3),
+        ("algorithm=gossip hardware.num_workers=30", 100, 0.221, 13.6),  # a ring averages about 3.7 batches
+        ("algorithm=federated algorithm.num_clients=10 algorithm.participation=1", 100, 0.308, 3.3),
+        ("algorithm=federated", 100, 0.16, 1.3),  # ten clients have 20 samples each
+        ("algorithm=fedbuff", 100, 0.16, 1.3),
+        ("algorithm=all_reduce +problem.recipe.largest_batch=150", 50, 0.133, 1.2),
+        ("algorithm=all_reduce +problem.recipe.largest_batch=150 algorithm.batch_size=300", 300, 0.3, 3.0),
         ("algorithm=all_reduce algorithm.batch_size=300", 300, 0.3, 3.0),
         ("algorithm=all_reduce algorithm.linear_scaling=true", 100, 0.1, 1.5),
         ("algorithm=all_reduce algorithm.learning_rate=0.7 budget.epochs=4", 100, 0.7, 4.0),
@@ -61,6 +65,22 @@ def test_the_recipes_optimizer_replaces_plain_sgd_unless_that_is_chosen():
     chosen = typed_setup(*TINY, *ADAM, "algorithm=all_reduce", "algorithm/optimizer=sgd")
     assert (chosen.algorithm.optimizer, chosen.algorithm.learning_rate) == (PlainSGD(0.0), 0.2)
     assert isinstance(make_baseline(chosen).algorithm.optimizer, Adam)
+
+
+def test_a_rate_that_the_recipe_gives_to_adam_is_not_called_one_for_sgd():
+    command = [*TINY, *ADAM, "problem.recipe.learning_rate=0.02", "algorithm=all_reduce"]
+    assert not [note for note in checked(*command)[1] if "suits SGD" in note]
+    (note,) = (note for note in checked(*command, "algorithm.learning_rate=0.5")[1] if "suits SGD" in note)
+    assert note.endswith("try algorithm.learning_rate=0.02")
+
+
+def test_the_baseline_of_the_scaling_study_is_the_same_for_all_algorithms_and_workers():
+    small = ["experiment=scaling", "problem.samples=3000", "problem.test_samples=10"]
+    runs = [typed_setup(*small, *more.split()) for more in ("seed=0", "algorithm=gossip hardware.num_workers=4")]
+    runs += [typed_setup(*small, f"algorithm={name}") for name in ("diloco", "federated")]
+    assert [run.algorithm.batch_size for run in runs[:2]] == [32, 512]
+    (baseline,) = {repr(make_baseline(run).algorithm) for run in runs}
+    assert "batch_size=512" in baseline and "beta1=0.7" in baseline
 
 
 def test_a_target_of_other_data_says_where_it_comes_from(tmp_path):

@@ -3,11 +3,11 @@
 import json
 
 import pytest
-import torch
 from commands import command
 from hydra.core.hydra_config import HydraConfig
 from omegaconf import OmegaConf
 
+from algorithms.all_reduce import AllReduce
 from harness.commands.sweeps.resume import begin
 from harness.commands.tune.cases import rows_of
 from harness.compare.labels import settings
@@ -20,11 +20,12 @@ from harness.runner.check import check_setup
 from harness.runner.identity import describe_run
 from harness.runner.run import run_config
 from harness.settings.composing import composed
-from harness.settings.defaults import Defaults
+from harness.settings.defaults import SWEEP_FILE, SWEEP_MARK, Defaults
 from harness.settings.folders import CONF
 from harness.settings.invocation import Invocation, restored
+from harness.settings.options import plain, with_parts
 from harness.settings.outside_hydra import as_hydra_run
-from harness.settings.suited import SWEEP_FILE, SWEEP_MARK, table
+from twinclock import Suggestion
 
 SIMULATED, FEW = "hardware=sim_ethernet", "problem.synthetic_samples=2000"
 ADAMW, DIGITS = "algorithm/optimizer=adamw", "problem=digits_mlp"
@@ -121,22 +122,17 @@ def test_workers_that_the_hardware_would_refuse_give_way_unless_they_are_typed(a
         check_setup(typed(*chosen, f"hardware.num_workers={offered}")[0])
 
 
-def test_the_default_rate_of_logistic_regression_gives_way_to_the_curvature_of_other_data():
-    chosen = ["algorithm=all_reduce", "problem.synthetic_samples=600", "problem.synthetic_features=200"]
-    setup = typed(*chosen)[0]
-    rows = setup.problem.rows
-    dense = torch.zeros(len(rows), 200)
-    dense[torch.repeat_interleave(rows.indptr.diff()), rows.indices.long()] = rows.values
-    curvature = float(torch.linalg.eigvalsh(dense.T @ dense / len(rows) / 4)[-1])
-    assert 1 / curvature < setup.algorithm.learning_rate <= 2 / curvature < 128
-    assert typed(*chosen, "algorithm.learning_rate=128")[0].algorithm.learning_rate == 128
+def test_the_default_rate_falls_with_the_regulariser():
+    setups = [typed("algorithm=all_reduce", FEW, f"problem.l2={l2}")[0] for l2 in (1e-6, 2e-3, 0.1)]
+    rates = [run.algorithm.learning_rate for run in setups]
+    assert 1024 == rates[0] > rates[1] > rates[2]
+    assert all(run.algorithm.learning_rate < 2 / run.problem.l2 for run in setups)
 
 
-def test_the_default_rate_falls_steadily_with_the_regulariser():
-    setups = [typed("algorithm=all_reduce", FEW, f"problem.l2={l2}")[0] for l2 in (1e-6, 1.1e-6, 5e-6, 2e-4, 0.1)]
-    rates = [each.algorithm.learning_rate for each in setups]
-    assert 1024 == rates[0] == rates[1] > rates[2] > rates[3] > rates[4]
-    assert all(each.algorithm.learning_rate < 2 / each.problem.estimate_curvature() for each in setups[3:])
+def test_the_trackers_texts_have_the_values_that_the_run_uses():
+    name = "tracking.name='${algorithm.learning_rate} on ${hardware.num_workers}'"
+    setup, config = typed("algorithm=pipeline", ADAMW, name)
+    assert setup.tracking.name == config.tracking.name == "0.004 on 2"
 
 
 def test_a_typed_problem_is_kept_where_the_default_one_gives_way():
@@ -232,7 +228,7 @@ def test_a_run_from_before_defaults_gave_way_is_recognised_and_resumes_at_its_ra
 def test_a_run_is_recognised_whose_default_no_longer_gives_way(tmp_path, monkeypatch):
     chosen = ["algorithm=all_reduce", DIGITS, "hardware.num_workers=2", "budget.steps=1"]
     with monkeypatch.context() as earlier:
-        earlier.setitem(table()["problems"]["digits_mlp"], "algorithms", {"all_reduce": {"algorithm.batch_size": 32}})
+        earlier.setattr(AllReduce, "suggest_defaults", lambda *_: [Suggestion("algorithm.batch_size", 32, "it did")])
         first = run_in(tmp_path / "run", *chosen)
     assert first["config"]["algorithm"]["batch_size"] == 32
     assert run_in(tmp_path / "run", *chosen) == first
@@ -252,8 +248,9 @@ def test_the_remaining_jobs_of_a_sweep_have_the_defaults_that_it_began_with(is_e
     assert Record(job).manifest()["config"]["algorithm"]["learning_rate"] == rate
 
 
-def test_the_table_names_only_options_that_exist():
-    named = {*table()["problem"]} - {"any"}
-    named |= {name for clash in table()["clashes"] for name in clash["algorithms"]}
-    named |= {name for entry in table()["problems"].values() for name in entry.get("algorithms", ())}
-    assert named <= {path.stem for path in (CONF / "algorithm").glob("*.yaml")}
+def test_hints_name_only_options_and_settings_that_exist():
+    for file in (CONF / "problem").glob("*.yaml"):
+        hints = plain(file).get("hints") or {}
+        assert (hints.get("measured_on") or {}).keys() <= with_parts(file, "problem").keys()
+        for option, values in (hints.get("algorithms") or {}).items():
+            assert values.keys() <= with_parts(CONF / "algorithm" / f"{option}.yaml", "algorithm").keys()

@@ -95,3 +95,23 @@ def test_a_partition_of_ones_own_serves_clients_and_workers(table):
     assert np.array_equal(run.data.parts(run.problem, 2, seed=0)[0], range(0, 19, 2))
     with pytest.raises(UserError, match=r"InTurn\.split must return lists of integers from 0 to 18"):
         setup(*workers, *table, "+data.partition.first=-1")
+
+
+@pytest.fixture
+def many_users(tmp_path):
+    rows = "".join(f"user{index},{index % 7},{index % 2}\n" for index in range(17_000))
+    (tmp_path / "many.csv").write_text(f"writer,size,kind\n{rows}")
+    return [f"problem.path={tmp_path}/many.csv", "problem.user=writer"]
+
+
+def test_a_round_has_all_of_a_few_users_unless_the_participation_is_chosen(table):
+    assert setup(*CLIENTS, *table, "problem.user=writer").algorithm.sampled == len(SIZES)
+    assert setup(*CLIENTS, *table, "problem.user=writer", "algorithm.participation=0.5").algorithm.sampled == 2
+
+
+def test_a_round_has_a_hundred_of_many_users_and_a_refusal_names_the_participation(table, many_users):
+    command = [*CLIENTS, *table, *many_users, "problem.minibatch_learning_rate=0.01"]
+    run = setup(*command)
+    assert run.algorithm.sampled == run.num_workers == 100
+    with pytest.raises(UserError, match=r"algorithm\.participation .* algorithm\.queue_clients=true"):
+        setup(*command, "algorithm.participation=1")

@@ -118,3 +118,13 @@ def mixed(worker, mixing, start):
 
 def distance(models):
     return (models - models.mean(dim=0)).norm().item()
+
+
+@pytest.mark.parametrize("mixing", [Ring("metropolis"), Star("metropolis"), Complete("uniform")], ids=repr)
+def test_the_effective_neighbours_are_those_of_the_stationary_noise(mixing):
+    """Vogels et al. define them by x <- W (sqrt(gamma) x + noise), whose covariance solves a linear equation."""
+    (matrix,) = mixing.matrices(9)
+    squares = np.linalg.eigvalsh(matrix) ** 2
+    variance = np.mean(squares / (1 - 0.5 * squares))
+    # The sum leaves out a thousandth of the weights.
+    assert mixing.count_effective_neighbours(9) == pytest.approx(1 / (1 - 0.5) / variance, rel=2e-3)

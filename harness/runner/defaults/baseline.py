@@ -9,20 +9,19 @@ from typing import Any
 
 from algorithms.parts.optimizers.built_in import PlainSGD
 from algorithms.parts.optimizers.schedules import Constant
-from harness.runner.building.recipe import PROBLEMS_BATCH, find_any_recipe, find_sequential_rate
-from harness.runner.building.suiting import BATCH, BATCH_RATE, EPOCHS, RATE
+from harness.runner.defaults.keys import BATCH, BATCH_RATE, PROBLEMS_BATCH, RATE
+from harness.runner.defaults.rate import find_sequential_rate
 from harness.runner.setup import Setup
 from harness.settings.defaults import Defaults, written
 
 CONSTANT = Constant(warmup_epochs=0.0, warmup_start=0.1)  # the constant schedule, with the values of its YAML file
 
 
-def add_baseline_defaults(defaults: Defaults, setup: Setup) -> Setup:
+def choose_baseline_settings(defaults: Defaults, setup: Setup) -> Setup:
     """Return the setup with the defaults of its baseline. The run's own defaults must have given way before."""
-    if not defaults.may_change or setup.algorithm.compared_with != "sgd" or setup.problem.is_fake:
-        return setup
-    recipe = find_any_recipe(defaults, setup) if EPOCHS in defaults.notes else None
-    return replace(setup, baseline_settings=_choose_settings(defaults, setup), budget_recipe=recipe)
+    if setup.algorithm.compared_with != "sgd" or setup.problem.is_fake:
+        return replace(setup, budget_recipe=None)
+    return replace(setup, baseline_settings=_choose_settings(defaults, setup))
 
 
 def _choose_settings(defaults: Defaults, setup: Setup) -> dict[str, Any]:

@@ -1,0 +1,39 @@
+"""Replaces the defaults that do not suit a run's options. `RULES` is the only place that decides a default.
+
+A rule is a function of the `Defaults` and a `Setup`. It writes its values into the configuration, and returns the setup
+that the later rules get. It changes nothing that the user has typed or written.
+
+Rules go by what the problem's file says and by what the algorithm declares. So an option that is extended under another
+name gets the same values, and so do algorithms that compute the same steps.
+"""
+
+from collections.abc import Callable
+from dataclasses import replace
+
+from harness.runner.defaults import baseline, batch, epochs, optimizer, options, rate, workers
+from harness.runner.setup import Setup
+from harness.settings.defaults import Defaults
+
+RULES: tuple[Callable[[Defaults, Setup], Setup], ...] = (
+    options.follow_suggestions_,
+    options.follow_hints_,
+    workers.choose_clients_,
+    workers.choose_workers_,
+    workers.add_workers_for_clients_,
+    batch.choose_minibatch_,
+    batch.choose_layout_,
+    batch.limit_global_batch_,
+    optimizer.choose_optimizer_,
+    rate.choose_rate_,
+    epochs.choose_epochs_,
+    baseline.choose_baseline_settings,
+)
+
+
+def apply_rules_(defaults: Defaults, setup: Setup) -> Setup:
+    """Apply the rules in their order, and return the setup that has their values and notes."""
+    if not defaults.may_change:
+        return setup
+    for rule in RULES:
+        setup = rule(defaults, setup)
+    return replace(setup, suited=defaults.notes)

@@ -1,0 +1,124 @@
+"""Chooses the batch size and its micro-batches, and counts the global batch that the rate and the epochs follow."""
+
+from contextlib import suppress
+
+from algorithms.base import Preflight
+from algorithms.parts.federation.clients import WithClients
+from algorithms.parts.mixing.matrices import Mixing
+from algorithms.parts.optimizers.built_in import PlainSGD
+from algorithms.parts.replica.outer import OuterAlgorithm
+from harness.errors import UserError
+from harness.runner.checks import apply_checks
+from harness.runner.checks.hardware import check_devices_exist
+from harness.runner.checks.sizes import check_ranks
+from harness.runner.checks.workers import fit_workers_to_layers
+from harness.runner.defaults.keys import BATCH, PROBLEMS_BATCH, replace_setting_
+from harness.runner.defaults.recipe import find_batch_recipe, get_recipe
+from harness.runner.setup import Setup
+from harness.settings.defaults import ABSENT, Defaults, written
+
+MICRO_BATCHES = "algorithm.micro_batches"
+LOCAL_EPOCHS = "algorithm.local_epochs"
+SMALLEST_BLOCK = "algorithm.min_block_parameters"
+_MICRO_BATCHES_PER_WORKER = 2  # smaller micro-batches cost more than their shorter bubble saves
+_SMALLEST_BLOCK = 100_000  # FSDP's hooks take milliseconds for each block, and gathering such a one saves 0.4 MB
+
+
+def choose_minibatch_(defaults: Defaults, setup: Setup) -> Setup:
+    """Give minibatches to an algorithm whose file asks for single samples, if it has no native kernel for them."""
+    algorithm = setup.algorithm
+    has_single_samples = algorithm.takes == "rows" and algorithm.batch_size == 1 and defaults.has(BATCH)
+    if not has_single_samples or find_batch_recipe(defaults, setup) is None:
+        return setup
+    reason = "single samples have no native kernel here"
+    return replace_setting_(defaults, setup, BATCH, setup.problem.minibatch_size, reason)
+
+
+def choose_layout_(defaults: Defaults, setup: Setup) -> Setup:
+    """Choose what makes the steps of a tuned recipe fast: blocks, micro-batches and a batch that workers share."""
+    recipe = get_recipe(setup)
+    if recipe is None or find_batch_recipe(defaults, setup) is None:
+        return setup
+    if defaults.has(SMALLEST_BLOCK):
+        setup = replace_setting_(defaults, setup, SMALLEST_BLOCK, _SMALLEST_BLOCK, "smaller blocks are slow to gather")
+    if isinstance(setup.algorithm, WithClients) and defaults.has(LOCAL_EPOCHS):
+        setup = replace_setting_(defaults, setup, LOCAL_EPOCHS, 1, "the problem needs only a few epochs")
+    if not setup.algorithm.splits_model:
+        return setup
+    usual = setup.problem.minibatch_size
+    num_workers, preflight = find_layout(setup)
+    num_batches = preflight.batch_of(0, num_workers)[1]
+    sharing = num_workers // num_batches
+    has_stages = any(axis.name == "pipeline" and axis.size > 1 for axis in preflight.axes)
+    has_micro_batches = has_stages and written(defaults.config, MICRO_BATCHES) is not ABSENT
+    parts = _MICRO_BATCHES_PER_WORKER * sharing if has_micro_batches else 1
+    if sharing > 1 and _has_default_batch(defaults):
+        # Each micro-batch is a usual batch, while the global batch is at most twice the critical one.
+        count = max(sharing, min(parts, int(2 * recipe.critical_batch / usual / num_batches)))
+        setup = replace_setting_(defaults, setup, BATCH, usual * count, f"{sharing} workers share a batch")
+    if defaults.has(MICRO_BATCHES):
+        parts = min(parts, setup.algorithm.batch_size)
+        setup = replace_setting_(defaults, setup, MICRO_BATCHES, parts, "smaller micro-batches compute more slowly")
+    return setup
+
+
+def limit_global_batch_(defaults: Defaults, setup: Setup) -> Setup:
+    """Give many workers smaller batches, if the recipe has a `largest_batch`."""
+    recipe = find_batch_recipe(defaults, setup)
+    if recipe is None or recipe.largest_batch is None or not (_has_default_batch(defaults) or BATCH in defaults.notes):
+        return setup
+    global_batch = count_global_batch(setup)
+    if global_batch <= recipe.largest_batch:
+        return setup
+    size = max(setup.algorithm.least_batch, setup.algorithm.batch_size * recipe.largest_batch // global_batch)
+    reason = f"the problem's recipe limits the global batch to {recipe.largest_batch}"
+    return replace_setting_(defaults, setup, BATCH, size, reason)
+
+
+def _has_default_batch(defaults: Defaults) -> bool:
+    return defaults.has(BATCH) or written(defaults.config, BATCH) == PROBLEMS_BATCH
+
+
+def find_layout(setup: Setup) -> tuple[int, Preflight]:
+    """Return the number of workers that the checks will leave, and their axes. The checks report a failure."""
+    preflight = Preflight()
+    with suppress(UserError):
+        setup, _ = apply_checks(setup, [check_ranks, check_devices_exist, fit_workers_to_layers])
+        preflight = setup.preflight
+    return setup.num_workers, preflight
+
+
+def count_averaged_batch(setup: Setup, global_batch: int) -> int:
+    """Return the part of the global batch whose noise is averaged in a model. It decides how long a step can be.
+
+    Gossip averages only over the workers nearby. That matters for the rate of a tuned recipe, which is as high as the
+    noise allows, and for plain SGD, which does not limit the length of its steps itself.
+    """
+    algorithm = setup.algorithm
+    known = algorithm.known_settings
+    is_sgd = type(known.optimizer or PlainSGD(0.0)) is PlainSGD
+    if not (isinstance(known.mixing, Mixing) and is_sgd and get_recipe(setup)):
+        return global_batch
+    with suppress(UserError):  # the checks report a graph that does not fit
+        count = setup.num_workers
+        if isinstance(algorithm, OuterAlgorithm):
+            count = max(1, algorithm.num_replicas(count))
+        return round(global_batch * known.mixing.count_effective_neighbours(count) / count)
+    return global_batch
+
+
+def count_global_batch(setup: Setup) -> int:
+    """Return the samples that all workers together train one model on at a time. A split model takes a dry run."""
+    algorithm = setup.algorithm
+    batch_size = algorithm.count_batch_samples(setup.problem)
+    if isinstance(algorithm, WithClients):
+        return min(batch_size, algorithm.count_client_samples(setup.problem)) * algorithm.clients_per_update
+    if algorithm.takes == "own":
+        return batch_size
+    if algorithm.splits_model:
+        num_workers, preflight = find_layout(setup)
+        return batch_size * preflight.batch_of(0, num_workers)[1]
+    if isinstance(algorithm, OuterAlgorithm):
+        with suppress(UserError):
+            return max(1, algorithm.num_replicas(setup.num_workers)) * algorithm.step_samples(setup.num_workers)
+    return batch_size * setup.num_workers

@@ -1,0 +1,44 @@
+"""Chooses the budget from the problem's recipe. It grows with the global batch."""
+
+import math
+from dataclasses import replace
+
+from harness.problems.recipe import Recipe
+from harness.runner.defaults.batch import count_averaged_batch, count_global_batch
+from harness.runner.defaults.keys import EPOCHS
+from harness.runner.defaults.recipe import find_any_recipe, find_batch_recipe
+from harness.runner.setup import Setup
+from harness.settings.defaults import Defaults
+
+
+def choose_epochs_(defaults: Defaults, setup: Setup) -> Setup:
+    """Replace the default of `budget.epochs`, unless the budget has another limit."""
+    recipe = find_any_recipe(setup)
+    budget = setup.settings.budget
+    if recipe is None or not (budget.epochs and defaults.has(EPOCHS)):
+        return setup
+    usual_batch = setup.problem.minibatch_size
+    global_batch = count_global_batch(setup) if find_batch_recipe(defaults, setup) else usual_batch
+    averaged_batch = count_averaged_batch(setup, global_batch)
+    # The run needs the steps of the batch that it averages, and each step takes the global batch.
+    growth = _count_growth(recipe, averaged_batch, usual_batch) * global_batch / averaged_batch
+    # A lower rate needs more steps, but no more than one worker would get.
+    growth = max(growth, min(growth / setup.stable_fraction, global_batch / usual_batch))
+    epochs = _round_epochs(recipe.epochs * growth * len(setup.algorithm.seeds(0)))
+    defaults.replace_(EPOCHS, epochs, "the problem's recipe gives it")
+    return replace(setup, settings=replace(setup.settings, budget=replace(budget, epochs=epochs)), budget_recipe=recipe)
+
+
+def count_recipe_epochs(recipe: Recipe, batch_size: int, usual_batch: int) -> float:
+    """Return the default budget of sequential SGD with a batch size."""
+    return _round_epochs(recipe.epochs * _count_growth(recipe, batch_size, usual_batch))
+
+
+def _count_growth(recipe: Recipe, batch_size: int, usual_batch: int) -> float:
+    """Return how many times the recipe's epochs a batch needs. A smaller batch than the usual one gets no fewer."""
+    return max(1.0, batch_size / usual_batch / recipe.compare_steps(batch_size, usual_batch))
+
+
+def _round_epochs(epochs: float) -> float:
+    """Round up to a tenth of an epoch. A rounding error must not add one."""
+    return math.ceil(round(10 * epochs, 6)) / 10

@@ -1,0 +1,29 @@
+"""The settings that several rules read, and the function by which a rule replaces a setting."""
+
+from dataclasses import replace
+from typing import Any
+
+from harness.runner.setup import Setup
+from harness.settings.build import build
+from harness.settings.defaults import Defaults
+from harness.settings.fake_problem import built_problem
+
+RATE = "algorithm.learning_rate"
+BATCH = "algorithm.batch_size"
+OPTIMIZER = "algorithm.optimizer"
+EPOCHS = "budget.epochs"
+SGD_RATE = "problem.minibatch_learning_rate"
+# By these interpolations an algorithm's file asks for the problem's values.
+SAMPLE_RATE = "${problem.learning_rate}"
+BATCH_RATE = "${problem.minibatch_learning_rate}"
+PROBLEMS_BATCH = "${problem.minibatch_size}"
+
+
+def replace_setting_(defaults: Defaults, setup: Setup, key: str, value: Any, reason: str) -> Setup:
+    """Replace a setting of the algorithm or the problem in the configuration, and return the setup that has it."""
+    if not defaults.replace_(key, value, reason):
+        return setup
+    if key.startswith("algorithm."):
+        return replace(setup, algorithm=build(defaults.config.algorithm, "algorithm"))
+    problem = built_problem(defaults.config.problem).starting_from(setup.settings.weights.file)
+    return replace(setup, problem=problem.with_findings(setup.problem.findings()))

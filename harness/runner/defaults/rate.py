@@ -1,0 +1,144 @@
+"""Chooses the learning rate. No other module sets it.
+
+    1. The rate starts as the problem's own, for single samples or for minibatches.
+    2. A recipe scales it to the global batch, if the run has the recipe's optimizer or plain SGD.
+    3. On data that the problem's rates were not measured on, plain SGD gets a rate that is stable there.
+    4. Workers that each update one model with stale gradients share the rate.
+
+An optimizer for which the problem has no recipe gets the rate of `hints.learning_rates`, or else one that is usual for
+it. A number in the algorithm's file is meant for that algorithm, and gives way only to such a hint.
+"""
+
+import inspect
+from contextlib import suppress
+from dataclasses import replace
+
+import torch
+
+from algorithms.parts.optimizers.built_in import Optimizer, PlainSGD
+from algorithms.parts.optimizers.torch_optimizers import TorchOptimizer, optimizer_class
+from harness.errors import UserError
+from harness.problems.hints import get_hints
+from harness.problems.recipe import Recipe
+from harness.runner.defaults.batch import count_averaged_batch, count_global_batch
+from harness.runner.defaults.keys import BATCH_RATE, RATE, SAMPLE_RATE, SGD_RATE, replace_setting_
+from harness.runner.defaults.recipe import build_recipe_optimizer, find_any_recipe, find_batch_recipe
+from harness.runner.defaults.stable_rate import find_stable_rate, is_unmeasured
+from harness.runner.setup import Setup
+from harness.settings.defaults import Defaults, written
+
+# The highest default rates of optimizers that normalise their steps. A class of torch.optim has its own default.
+USUAL_RATES = {"Adam": 4e-3, "Muon": 1e-2, "SignSGD": 1e-3}
+
+
+def choose_rate_(defaults: Defaults, setup: Setup) -> Setup:
+    """Replace the default of `algorithm.learning_rate`."""
+    if setup.algorithm.compared_with == "nothing":
+        return setup
+    recipe = find_batch_recipe(defaults, setup)
+    if recipe and _needs_batch_rate(defaults, setup, recipe):
+        setup = replace_setting_(defaults, setup, RATE, BATCH_RATE, "that is the problem's rate for minibatches")
+
+    optimizer = setup.algorithm.known_settings.optimizer or PlainSGD(0.0)
+    is_problems_rate = written(defaults.config, RATE) == BATCH_RATE
+    has_recipes_optimizer = recipe is not None and type(optimizer) is type(build_recipe_optimizer(setup))
+    if is_problems_rate and (has_recipes_optimizer or type(optimizer) is PlainSGD):
+        return _scale_rate_(defaults, setup, recipe, has_recipes_optimizer)
+    if (is_problems_rate or defaults.has(RATE)) and not defaults.is_chosen(SGD_RATE):
+        rate = _find_optimizers_rate(defaults, setup, optimizer)
+        if rate is not None:
+            return replace_setting_(defaults, setup, RATE, rate, "that suits the optimizer")
+    return setup
+
+
+def find_sequential_rate(defaults: Defaults, setup: Setup, batch_size: int) -> float:
+    """Return the default learning rate of plain SGD on one worker."""
+    problem = setup.problem
+    if batch_size == 1:
+        return problem.learning_rate
+    rate = problem.minibatch_learning_rate
+    if recipe := find_any_recipe(setup):
+        exponent = recipe.exponent if type(build_recipe_optimizer(setup)) is PlainSGD else 1.0
+        rate *= recipe.compare_steps(batch_size, problem.minibatch_size) ** exponent
+    is_kernel_baseline = setup.hardware.runs_kernels and problem.kernel is not None  # it has the rate of samples
+    if not is_kernel_baseline and is_unmeasured(defaults, setup):
+        rate = find_stable_rate(setup, rate, batch_size)
+    return _round_rate(rate, problem.minibatch_learning_rate)
+
+
+def _needs_batch_rate(defaults: Defaults, setup: Setup, recipe: Recipe) -> bool:
+    """Return whether the algorithm's file asks for the rate of per-sample SGD, and the run takes other steps."""
+    is_per_sample_sgd = setup.algorithm.batch_size == 1 and recipe.optimizer == "sgd"
+    return setup.algorithm.takes == "rows" and not is_per_sample_sgd and written(defaults.config, RATE) == SAMPLE_RATE
+
+
+def _scale_rate_(defaults: Defaults, setup: Setup, recipe: Recipe | None, has_recipes_optimizer: bool) -> Setup:
+    """Replace the problem's rate by that of steps 2 to 4."""
+    algorithm = setup.algorithm
+    problem = setup.problem
+    rate = problem.minibatch_learning_rate
+    exponent = 1.0
+    if recipe and has_recipes_optimizer:
+        rate = recipe.learning_rate
+        exponent = recipe.exponent
+    is_sgd = type(algorithm.known_settings.optimizer or PlainSGD(0.0)) is PlainSGD
+    needs_trial = is_sgd and is_unmeasured(defaults, setup, algorithm)
+    if not needs_trial and recipe is None:
+        return setup
+    if not needs_trial and exponent == 0:  # this spares the dry run that counts the global batch of a split model
+        return replace_setting_(defaults, setup, RATE, rate, "the problem's recipe gives it")
+
+    global_batch = algorithm.batch_size if algorithm.known_settings.linear_scaling else count_global_batch(setup)
+    batch = count_averaged_batch(setup, global_batch)
+    updates = _count_stale_updates(setup)
+    if recipe:
+        rate *= recipe.compare_steps(batch, problem.minibatch_size) ** exponent
+    else:
+        rate *= updates  # without a recipe, each update has the problem's rate if their sum is stable
+    reason = f"the problem's recipe gives it for a global batch of {global_batch}"
+    if batch < global_batch:
+        reason += f", of which neighbours average about {batch}"
+    if needs_trial:
+        stable = find_stable_rate(setup, rate, batch, algorithm)
+        if stable < rate:
+            reason = "trial steps on these data were not stable with a higher rate"
+        setup = replace(setup, stable_fraction=stable / rate)
+        rate = stable
+    if updates > 1:
+        rate /= updates**exponent
+        reason += f", in {updates} stale updates"
+    return replace_setting_(defaults, setup, RATE, _round_rate(rate, algorithm.learning_rate), reason)
+
+
+def _count_stale_updates(setup: Setup) -> int:
+    with suppress(UserError):  # the checks report a layout that fails
+        return setup.algorithm.count_stale_updates(1 if setup.algorithm.takes == "own" else setup.num_workers)
+    return 1
+
+
+def _round_rate(rate: float, unscaled: float) -> float:
+    """Return a scaled learning rate with three digits, unless it is a whole number or has not changed."""
+    return rate if rate in (unscaled, round(rate)) else float(f"{rate:.3g}")
+
+
+def _find_optimizers_rate(defaults: Defaults, setup: Setup, optimizer: Optimizer) -> float | None:
+    """Return the rate for an optimizer without a recipe; None if the default suits it."""
+    name = type(optimizer).__name__
+    hinted = get_hints(setup.problem).learning_rates or {}
+    if name in hinted:
+        return hinted[name]
+    highest = _find_default_lr(optimizer) if isinstance(optimizer, TorchOptimizer) else USUAL_RATES.get(name)
+    is_too_high = highest is not None and setup.algorithm.learning_rate > highest
+    return highest if is_too_high and _has_our_sgd_rate(defaults) else None
+
+
+def _find_default_lr(optimizer: TorchOptimizer) -> float | None:
+    """Return the default of the argument `lr` of an optimizer's class; None for SGD, or if there is none."""
+    kind = optimizer_class(optimizer.name)
+    default = getattr(inspect.signature(kind).parameters.get("lr"), "default", None)
+    return default if isinstance(default, float) and not issubclass(kind, torch.optim.SGD | torch.optim.ASGD) else None
+
+
+def _has_our_sgd_rate(defaults: Defaults) -> bool:
+    """Return whether the algorithm takes the problem's rate for SGD, and that rate is from one of our files."""
+    return written(defaults.config, RATE) == BATCH_RATE and defaults.has(SGD_RATE)

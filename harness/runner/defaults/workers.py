@@ -1,0 +1,114 @@
+"""Chooses the number of workers, and the clients of a federation."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+
+from algorithms.parts.federation.clients import WithClients
+from hardware.base import Hardware
+from harness.core.contract import interleaving
+from harness.environment.sizes import SIMULATED_RANKS
+from harness.errors import UserError
+from harness.runner.defaults.keys import replace_setting_
+from harness.runner.settings import WORKERS
+from harness.runner.setup import Setup
+from harness.sampling.splits import ByUser
+from harness.settings.build import build
+from harness.settings.defaults import Defaults
+
+CLIENTS = "algorithm.num_clients"
+PARTICIPATION = "algorithm.participation"
+FEWEST_SAMPLED = 10  # the clients of a round in McMahan et al. (AISTATS 2017), and with our files' defaults
+MOST_SAMPLED = 100  # a simulated cluster gets a worker for each of them
+
+
+def choose_clients_(defaults: Defaults, setup: Setup) -> Setup:
+    """If the clients are the users of the data, take one for each user, and sample 10 to 100 of them in a round."""
+    algorithm = setup.algorithm
+    if not (isinstance(algorithm, WithClients) and isinstance(algorithm.partition, ByUser)):
+        return setup
+    num_clients = algorithm.num_clients
+    if defaults.has(CLIENTS) and setup.problem.user_of_sample is not None:  # the algorithm refuses data without users
+        num_clients = len(np.unique(setup.problem.user_of_sample))
+        setup = replace_setting_(defaults, setup, CLIENTS, num_clients, "the data have this number of users")
+    if not defaults.has(PARTICIPATION):
+        return setup
+    usual = round(defaults.config.algorithm.participation * num_clients)
+    sampled = min(max(usual, FEWEST_SAMPLED), MOST_SAMPLED, num_clients)
+    if sampled == usual:
+        return setup
+    reason = f"a round then has {sampled} of the {num_clients:,} clients"
+    return replace_setting_(defaults, setup, PARTICIPATION, float(f"{sampled / num_clients:.3g}"), reason)
+
+
+def choose_workers_(defaults: Defaults, setup: Setup) -> Setup:
+    """Lower the default number of workers of a simulated cluster, if the algorithm cannot run on all of them."""
+    if not defaults.has(WORKERS):
+        return setup
+    hardware = setup.hardware
+    # The checks leave out the workers among which a model cannot be split, since that takes dry runs.
+    setup = replace(setup, has_default_workers=setup.algorithm.splits_model and not hardware.joins_world)
+    offered = hardware.num_workers
+    if offered is None or hardware.known_settings.network is None:
+        return setup
+    if setup.algorithm.needs_shared_memory and not hardware.shares_memory and hardware.how_to_share_memory:
+        on_one_host = hardware.hosts.count(hardware.hosts[0])
+        return _replace_workers_(defaults, setup, on_one_host, "only the GPUs of one host share memory")
+    num_servers = setup.num_servers - setup.num_colocated
+    if 0 < num_servers < offered and not _can_connect(hardware, offered + num_servers):
+        reason = "the network has no further place for a server"
+        return _replace_workers_(defaults, setup, offered - num_servers, reason)
+    return setup
+
+
+def add_workers_for_clients_(defaults: Defaults, setup: Setup) -> Setup:
+    """Give each sampled client a worker of a simulated cluster, even if the user has chosen fewer.
+
+    A single worker is a sequential run, and a replay keeps its recorded ranks.
+
+    Raises:
+        UserError: if that many workers cannot be simulated.
+    """
+    algorithm = setup.algorithm
+    hardware = setup.hardware
+    if not (isinstance(algorithm, WithClients) and algorithm.wanted_workers and _is_simulated_cluster(hardware)):
+        return setup
+    sampled = algorithm.wanted_workers
+    offered = hardware.workers_offered
+    replay = setup.settings.replay
+    if not 1 < offered < sampled or (replay and len(interleaving.read(Path(replay, interleaving.FILE))) <= sampled):
+        return setup
+    if not setup.problem.is_fake:
+        cause = f"{PARTICIPATION} of {algorithm.num_clients:,} clients, with a worker for each sampled one,"
+        SIMULATED_RANKS.check(sampled + 1, cause, "lower it, or set algorithm.queue_clients=true")
+    try:
+        replace(hardware, num_workers=sampled + 1).check(num_servers=1)
+    except UserError:
+        defaults.notes[WORKERS] = f"{sampled} sampled clients queue for {offered} workers: the network is too small"
+        return setup
+    setup = _replace_workers_(defaults, setup, sampled, "")
+    choice = f"with algorithm.queue_clients=true they queue for {offered}"
+    defaults.notes[WORKERS] = f"{WORKERS}={sampled}, so that the sampled clients work side by side; {choice}"
+    return setup
+
+
+def _replace_workers_(defaults: Defaults, setup: Setup, num_workers: int, reason: str) -> Setup:
+    defaults.replace_(WORKERS, num_workers, reason)
+    return replace(setup, hardware=build(defaults.config.hardware, "hardware"))
+
+
+def _can_connect(hardware: Hardware, num_ranks: int) -> bool:
+    try:
+        hardware.known_settings.network.check(num_ranks)
+    except UserError:
+        return False
+    return True
+
+
+def _is_simulated_cluster(hardware: Hardware) -> bool:
+    """Return whether further workers would be further simulated devices, which take no cores from the others."""
+    if hardware.kind != "simulated":
+        return False
+    has_cores = (hardware.shares_memory and not hardware.has_gpus) or hardware.known_settings.cores is not None
+    return not has_cores
