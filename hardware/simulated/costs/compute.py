@@ -88,17 +88,18 @@ class Compute(Component, ABC):
 
 @dataclass(frozen=True)
 class Fixed(Compute):
-    """Every sample costs the same, and operators are free.
+    """Every sample costs the same, and so does every batch. Operators are free.
 
     A batch is charged when its worker next reads the time, which is before the messages that it sends after it got the
     batch. Communication that overlaps with computing, such as D-PSGD's averaging, needs a `Roofline`.
     """
 
     seconds_per_sample: Positive
+    seconds_per_batch: NonNegative = optional(0.0)
 
     @override
     def batch_s(self, num_samples: int) -> float:
-        return num_samples * self.seconds_per_sample
+        return self.seconds_per_batch + num_samples * self.seconds_per_sample
 
     @override
     def watch(

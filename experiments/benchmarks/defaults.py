@@ -1,0 +1,89 @@
+"""Measures whether the defaults reach the target of `mnist1d` on 2 to 64 workers, and what `experiment=scaling` gains.
+
+    python -m experiments.benchmarks.defaults [table] [scaling] [algorithms=gossip,fsdp] [workers=2,14,64] [seeds=0]
+
+`table` has one algorithm of each family that can take 64 workers, and local SGD. A figure is the fraction of the
+default budget after which the target was reached, or null if it was missed; with several seeds, the worst one. The runs
+are simulated with a fixed time per sample. One with 64 workers takes about five minutes.
+
+`scaling` gives the virtual speedups of `all_reduce` on 64 workers for the seeds 101 to 103, and their median. The
+recipe was not chosen with these seeds. docs/reference/measurements.md has the figures.
+"""
+
+import json
+import statistics
+import sys
+
+from experiments.benchmarks.speedups import train_setup
+from harness.runner.baselines.setups import make_baseline
+from harness.runner.build import build_setup
+from harness.runner.check import check_setup
+from harness.runner.setup import Setup
+from harness.settings.composing import composed
+
+USUAL = {
+    "algorithms": "all_reduce,local_sgd,hogwild,parameter_server,gossip,federated,fsdp",
+    "workers": "2,14,64",
+    "seeds": "0",
+}
+FRESH_SEEDS = (101, 102, 103)
+
+
+def set_up_run(*overrides: str) -> Setup:
+    """Return the checked setup of a run without a record."""
+    return check_setup(build_setup(composed(["tracking=none", "budget.observations=1", *overrides], as_hydra=True)))[0]
+
+
+def measure_budget_used(algorithm: str, num_workers: int, seeds: list[str]) -> float | None:
+    """Return the largest fraction of the default budget that a seed needs for the target; None if one misses it."""
+    hardware = "sim_epyc" if algorithm == "hogwild" else "sim_ethernet"
+    command = [f"algorithm={algorithm}", "problem=mnist1d", f"hardware={hardware}", "hardware/compute=fixed"]
+    command.append(f"hardware.num_workers={num_workers}")
+    epochs = set_up_run(*command).epochs
+    fractions = []
+    for seed in seeds:
+        # The learning rate is constant, so an early end changes no step.
+        setup = set_up_run(*command, f"seed={seed}", f"budget.epochs={epochs}", "budget.until_target=true")
+        summary = train_setup(setup)
+        if not summary["target/reached"]:
+            return None
+        fractions.append(summary["stat/epochs_to_target"] / epochs)
+    return round(max(fractions), 2)
+
+
+def measure_table(algorithms: list[str], workers: list[str], seeds: list[str]) -> dict[str, dict[str, float | None]]:
+    """Return the used fractions of the budget by algorithm and number of workers."""
+    table: dict[str, dict[str, float | None]] = {}
+    for algorithm in algorithms:
+        table[algorithm] = {}
+        for count in workers:
+            table[algorithm][count] = measure_budget_used(algorithm, int(count), seeds)
+            print(f"{algorithm} on {count} workers: {table[algorithm][count]}", file=sys.stderr)
+    return table
+
+
+def measure_scaling() -> dict[str, object]:
+    """Return the speedups to the target; 0 for a run that misses it."""
+    speedups = []
+    for seed in FRESH_SEEDS:
+        setup = set_up_run("experiment=scaling", "algorithm=all_reduce", "hardware.num_workers=64", f"seed={seed}")
+        baseline_s = train_setup(make_baseline(setup))["target/time_s"]
+        speedups.append(round(baseline_s / train_setup(setup).get("target/time_s", float("inf")), 1))
+    return {"speedups": speedups, "median": statistics.median(speedups)}
+
+
+def main() -> None:
+    """Print one JSON line."""
+    given = dict(argument.split("=") for argument in sys.argv[1:] if "=" in argument)
+    lists = {name: values.split(",") for name, values in (USUAL | given).items()}
+    parts = [argument for argument in sys.argv[1:] if "=" not in argument] or ["table", "scaling"]
+    result: dict[str, object] = {"benchmark": "defaults"}
+    if "table" in parts:
+        result["table"] = measure_table(**lists)
+    if "scaling" in parts:
+        result["scaling"] = measure_scaling()
+    print(json.dumps(result))
+
+
+if __name__ == "__main__":
+    main()
