@@ -20,7 +20,7 @@ problem:
     critical_batch: 1800
     epochs: 0.5
     largest_batch: 2048  # 64 workers take 32 samples each
-  hints:
+  training_hints:
     algorithms:
       parameter_server: {consistency: synchronous}  # with stale gradients, Adam misses the target from 16 workers on
 target:

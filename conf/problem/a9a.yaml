@@ -16,7 +16,7 @@ recipe:  # gives every algorithm its defaults, and the baseline its settings (do
   exponent: 1.0  # the rate is proportional to (1 + critical_batch / global batch) ^ -exponent
   critical_batch: 100  # the global batch that needs twice the samples of very small batches
   epochs: 3.0  # the budget for batches of minibatch_size; it grows with the global batch
-hints:  # further defaults for algorithms (docs/reference/options.md)
-  learning_rates: null  # those of logistic_regression suit its synthetic rows
-  algorithms: null  # so do its settings of algorithms
+training_hints:  # further defaults for algorithms (docs/reference/options.md)
+  learning_rates: null  # the rates of logistic_regression suit only its synthetic rows
+  algorithms: null  # the settings of logistic_regression suit only its synthetic rows
   measured_on: {path: a9a}  # the data that the rates suit; on others, trial steps find a stable rate

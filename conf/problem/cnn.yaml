@@ -12,5 +12,5 @@ learning_rate: 0.02  # learning rate of per-sample SGD
 minibatch_size: 32  # samples per worker and step
 minibatch_learning_rate: 0.2  # learning rate for batches of minibatch_size
 target_loss: 0.1  # train/loss; about 5 epochs of sequential SGD with minibatches on the digits
-hints:  # further defaults for algorithms (docs/reference/options.md)
+training_hints:  # further defaults for algorithms (docs/reference/options.md)
   measured_on: {path: null}  # the data that the rates suit; on others, trial steps find a stable rate

@@ -8,5 +8,5 @@ learning_rate: 0.1  # learning rate of per-sample SGD
 minibatch_size: 16  # samples per worker and step: few, so that 4 workers too take enough steps in 10 epochs
 minibatch_learning_rate: 0.15  # learning rate for batches of minibatch_size; 8 times as much still converges, as with linear scaling
 target_loss: 0.4  # train/loss; about 2 epochs of sequential SGD with minibatches, less than 1 with single samples
-hints:  # further defaults for algorithms (docs/reference/options.md)
+training_hints:  # further defaults for algorithms (docs/reference/options.md)
   scaling: {exponent: 0.0, critical_batch: 64, epochs: 10.0}  # how the rate and the budget follow the global batch, as in a recipe

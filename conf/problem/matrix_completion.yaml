@@ -19,6 +19,6 @@ learning_rate: 0.03  # learning rate of per-sample SGD
 minibatch_size: 4096  # samples per worker and step, for algorithms that take batches
 minibatch_learning_rate: 120.0  # learning rate for batches of minibatch_size
 target_loss: 0.1  # train/loss; about 3.5 epochs of sequential SGD on the synthetic ratings, with such minibatches too
-hints:  # further defaults for algorithms (docs/reference/options.md)
+training_hints:  # further defaults for algorithms (docs/reference/options.md)
   scaling: {exponent: 1.0, critical_batch: 32768, epochs: 10.0}  # how the rate and the budget follow the global batch, as in a recipe
   measured_on: {path: null, synthetic_users: 6040, synthetic_items: 3706}  # the data that the rates suit; on others, trial steps find a stable rate

@@ -18,5 +18,5 @@ recipe:  # gives every algorithm its defaults, and the baseline its settings (do
   exponent: 0.5  # the rate is proportional to (1 + critical_batch / global batch) ^ -exponent
   critical_batch: 50  # the global batch that needs twice the samples of very small batches
   epochs: 0.6  # the budget for batches of minibatch_size; it grows with the global batch
-hints:  # further defaults for algorithms (docs/reference/options.md)
+training_hints:  # further defaults for algorithms (docs/reference/options.md)
   measured_on: {path: tinyshakespeare.txt}  # the data that the rates suit; on others, trial steps find a stable rate

@@ -18,5 +18,5 @@ learning_rate: 0.07  # learning rate of per-sample SGD on rows of norm 1
 minibatch_size: 512  # samples per worker and step, for algorithms that take batches
 minibatch_learning_rate: 36.0  # learning rate for batches of minibatch_size
 target_loss: 0.36  # train/loss; about 3 epochs of sequential SGD on the synthetic rows, 1 on a9a
-hints:  # further defaults for algorithms (docs/reference/options.md)
+training_hints:  # further defaults for algorithms (docs/reference/options.md)
   measured_on: {path: null, synthetic_features: 47236, synthetic_nonzeros_per_sample: 75.0}  # the data that the rates suit; on others, trial steps find a stable rate

@@ -20,5 +20,5 @@ learning_rate: 0.005  # learning rate for algorithms that take one sample at a t
 minibatch_size: 16  # samples per worker and step
 minibatch_learning_rate: 0.05  # learning rate for batches of minibatch_size
 target_loss: null  # the train/loss to reach; null for none
-hints:  # further defaults for algorithms (docs/reference/options.md)
+training_hints:  # further defaults for algorithms (docs/reference/options.md)
   measured_on: {path: null}  # the data that the rates suit; on others, trial steps find a stable rate

@@ -23,5 +23,5 @@ learning_rate: 0.1  # learning rate of per-sample SGD
 minibatch_size: 16  # samples per worker and step
 minibatch_learning_rate: 0.3  # learning rate for batches of minibatch_size
 target_loss: 0.6  # train/loss; about 3 epochs of sequential SGD with minibatches on the synthetic text
-hints:  # further defaults for algorithms (docs/reference/options.md)
+training_hints:  # further defaults for algorithms (docs/reference/options.md)
   measured_on: {path: null}  # the data that the rates suit; on others, trial steps find a stable rate

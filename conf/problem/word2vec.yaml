@@ -27,5 +27,5 @@ recipe:  # gives every algorithm its defaults, and the baseline its settings (do
   exponent: 1.0  # the rate is proportional to (1 + critical_batch / global batch) ^ -exponent
   critical_batch: 4000  # the global batch that needs twice the samples of very small batches
   epochs: 1.2  # the budget for batches of minibatch_size; it grows with the global batch
-hints:  # further defaults for algorithms (docs/reference/options.md)
+training_hints:  # further defaults for algorithms (docs/reference/options.md)
   measured_on: {path: null, synthetic_tokens: 800000, synthetic_words: 20000, subsample: 1.0e-3}  # the data that the rates suit; on others, trial steps find a stable rate

@@ -79,7 +79,7 @@ class Problem(Component, ABC):
         minibatch_learning_rate: a good learning rate of sequential SGD with such minibatches.
         target_loss: the default of `target.loss`.
         recipe: how all algorithms get their defaults; None if they take the values above as they are.
-        hints: further defaults for algorithms; None for none.
+        training_hints: further defaults for algorithms; None for none.
     """
 
     loss_reads: ClassVar[tuple[str, ...]] = ()  # names of the cached tensors that `loss` reads; `to` moves them
@@ -99,7 +99,7 @@ class Problem(Component, ABC):
     target_loss: float | None
     _: KW_ONLY
     recipe: Recipe | None = optional(None)
-    hints: Hints | None = advisory()
+    training_hints: Hints | None = advisory()
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)

@@ -6,7 +6,8 @@ Hints are no part of the problem. A run records the values that they have given 
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from harness.rules import Component, NonNegative, Positive
+from harness.errors import require
+from harness.rules import Component, Positive, UpToOne
 
 
 class Suggestion(NamedTuple):
@@ -26,14 +27,14 @@ class Suggestion(NamedTuple):
 class BatchScaling(Component):
     """How the problem's own rate and budget follow the global batch. The settings are those of a `SharpRecipe`."""
 
-    exponent: NonNegative
+    exponent: UpToOne
     critical_batch: Positive
     epochs: Positive
 
 
 @dataclass(frozen=True)
 class Hints(Component):
-    """What a problem's file knows about its training, apart from a tuned recipe.
+    """A problem's defaults for training, other than a tuned recipe.
 
     Args:
         scaling: for a problem without a recipe. It gives no baseline, since faster settings exist.
@@ -48,12 +49,25 @@ class Hints(Component):
     algorithms: dict[str, dict[str, Any]] | None = None
     measured_on: dict[str, Any] | None = None
 
+    def find_rate(self, optimizer: str) -> float | None:
+        """Return the rate for the name of an optimizer's class, in any case; None if there is none."""
+        rates = {name.lower(): rate for name, rate in (self.learning_rates or {}).items()}
+        return rates.get(optimizer.lower())
+
     def has_other_data(self, problem: object) -> bool:
-        """Return whether a problem's settings differ from `measured_on`."""
+        """Return whether a problem's settings differ from `measured_on`.
+
+        Raises:
+            UserError: if that names a setting which the problem lacks, or has a list that is no range of its values.
+        """
         for name, measured in (self.measured_on or {}).items():
-            value = getattr(problem, name, None)
-            if isinstance(measured, list) and value is not None:
-                if not min(measured) <= value <= max(measured):
+            field = f"problem.training_hints.measured_on.{name}"
+            require(hasattr(problem, name), field, "must name a setting of the problem", measured)
+            value = getattr(problem, name)
+            if isinstance(measured, list):
+                is_range = len(measured) == 2 and all(isinstance(number, int | float) for number in (*measured, value))
+                require(is_range, field, "must be one value, or [lowest, highest] for a number", measured)
+                if not measured[0] <= value <= measured[1]:
                     return True
             elif value != measured:
                 return True
@@ -61,5 +75,5 @@ class Hints(Component):
 
 
 def get_hints(problem: Any) -> Hints:
-    """Return the hints of a problem. A user's problem may have another setting of that name."""
-    return problem.hints if isinstance(problem.hints, Hints) else Hints()
+    """Return the hints of a problem, which are empty if it has none."""
+    return problem.training_hints or Hints()

@@ -5,7 +5,6 @@ from contextlib import suppress
 from dataclasses import MISSING, Field, fields, is_dataclass
 from typing import Any, cast
 
-from harness.problems.hints import Hints
 from harness.records.canonical import digest, plain
 from harness.records.manifest import RunInfo, new_run_id, pair_id, run_name
 from harness.runner.setup import Setup, describe_component
@@ -34,7 +33,7 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
     own, machine, more = _name_details(setup, varied)
     timed = [] if setup.timed_as is None else [f"timed_as={choices['timed_as']}"]
     details = own, machine, [*dict.fromkeys([*more, *timed])]
-    recorded = recorded_config(_drop_hints(config, setup), setup.from_environment)
+    recorded = recorded_config(_drop_hints(config), setup.from_environment)
     return RunInfo(
         id=new_run_id(),
         name=run_name(kind, choices["algorithm"], choices["hardware"], setup.num_workers, seed, *details),
@@ -54,12 +53,12 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
     )
 
 
-def _drop_hints(config: dict[str, Any], setup: Setup) -> dict[str, Any]:
+def _drop_hints(config: dict[str, Any]) -> dict[str, Any]:
     """Return a configuration without the problems' hints, which must not tell runs of one problem apart."""
     config = dict(config)
-    for group, problem in (("problem", setup.problem), ("timed_as", setup.timed_as)):
-        if problem is not None and isinstance(problem.hints, Hints | None) and config.get(group):
-            config[group] = {key: value for key, value in config[group].items() if key != "hints"}
+    for group in ("problem", "timed_as"):
+        if config.get(group):
+            config[group] = {key: value for key, value in config[group].items() if key != "training_hints"}
     return config
 
 

@@ -22,7 +22,7 @@ RATE = "algorithm.learning_rate"
 BATCH = "algorithm.batch_size"
 EPOCHS = "budget.epochs"
 # These are the problem's words for the algorithm's rate and batch, and for their scaling.
-STATED = ("problem.learning_rate", "problem.minibatch_", "problem.recipe.", "problem.hints.")
+STATED = ("problem.learning_rate", "problem.minibatch_", "problem.recipe.", "problem.training_hints.")
 # These decide the global batch, or the stale updates that it is divided into.
 OF_GLOBAL_BATCH = ("batch_size", "num_workers", "num_clients", "participation", "buffer_size", "members")
 OF_GLOBAL_BATCH += ("linear_scaling", "queue_clients", "data", "tensor", "pipeline", "context")

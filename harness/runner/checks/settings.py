@@ -46,7 +46,7 @@ def _find_adams_rate(setup: Setup) -> float | None:
     recipe = setup.problem.recipe
     if isinstance(recipe, Recipe) and recipe.optimizer in ("adam", "adamw"):
         return recipe.learning_rate
-    return (get_hints(setup.problem).learning_rates or {}).get("Adam")
+    return get_hints(setup.problem).find_rate("Adam")
 
 
 def note_compiling(setup: Setup) -> list[str]:

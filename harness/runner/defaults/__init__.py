@@ -32,8 +32,7 @@ RULES: tuple[Callable[[Defaults, Setup], Setup], ...] = (
 
 def apply_rules_(defaults: Defaults, setup: Setup) -> Setup:
     """Apply the rules in their order, and return the setup that has their values and notes."""
-    if not defaults.may_change:
-        return setup
-    for rule in RULES:
+    # If the user's choices are not known, every setting counts as chosen. Clients get their workers all the same.
+    for rule in RULES if defaults.may_change else [workers.add_workers_for_clients_]:
         setup = rule(defaults, setup)
     return replace(setup, suited=defaults.notes)

@@ -23,9 +23,11 @@ def choose_epochs_(defaults: Defaults, setup: Setup) -> Setup:
     # The run needs the steps of the batch that it averages, and each step takes the global batch.
     growth = _count_growth(recipe, averaged_batch, usual_batch) * global_batch / averaged_batch
     # A lower rate needs more steps, but no more than one worker would get.
-    growth = max(growth, min(growth / setup.stable_fraction, global_batch / usual_batch))
+    more = min(growth / setup.stable_fraction, global_batch / usual_batch)
+    reason = "the lower rate needs more steps" if more > growth else "the problem's recipe gives it"
+    growth = max(growth, more)
     epochs = _round_epochs(recipe.epochs * growth * len(setup.algorithm.seeds(0)))
-    defaults.replace_(EPOCHS, epochs, "the problem's recipe gives it")
+    defaults.replace_(EPOCHS, epochs, reason)
     return replace(setup, settings=replace(setup.settings, budget=replace(budget, epochs=epochs)), budget_recipe=recipe)
 
 

@@ -16,22 +16,36 @@ WARMUP = "algorithm.schedule.warmup_epochs"
 
 
 def choose_optimizer_(defaults: Defaults, setup: Setup) -> Setup:
-    """Replace plain SGD, unless the user has chosen it, or there is no place for an optimizer's state."""
-    algorithm = setup.algorithm
+    """Give the recipe's settings to a run that has the recipe's optimizer, or whose default of SGD gives way to it."""
     recipe = find_batch_recipe(defaults, setup)
-    if recipe is None or not defaults.has(f"{OPTIMIZER}._target_"):
+    if recipe is None:
         return setup
-    if type(algorithm.known_settings.optimizer) is not PlainSGD:
+    if _may_replace_optimizer(defaults, setup) and build_recipe_optimizer(setup) != PlainSGD(0.0):
+        setup = _replace_optimizer_(defaults, setup, recipe.optimizer)
+    elif defaults.find_our_option("algorithm/optimizer") != recipe.optimizer:
         return setup
-    if isinstance(algorithm, WithClients) or (algorithm.needs_shared_memory and setup.hardware.has_gpus):
-        return setup
-    if recipe.warmup_epochs and defaults.has(WARMUP):
-        setup = replace_setting_(defaults, setup, WARMUP, recipe.warmup_epochs, "the problem's recipe gives it")
-    if build_recipe_optimizer(setup) == PlainSGD(0.0):
-        return setup
+    values = {f"{OPTIMIZER}.{name}": value for name, value in (recipe.optimizer_settings or {}).items()}
+    if recipe.warmup_epochs:
+        values[WARMUP] = recipe.warmup_epochs
+    for key, value in values.items():
+        if defaults.has(key):
+            setup = replace_setting_(defaults, setup, key, value, "the problem's recipe gives it")
+    return setup
+
+
+def _may_replace_optimizer(defaults: Defaults, setup: Setup) -> bool:
+    """Return whether the run has plain SGD by default, and a place for the state of another optimizer."""
+    algorithm = setup.algorithm
+    if type(algorithm.known_settings.optimizer) is not PlainSGD or not defaults.has(f"{OPTIMIZER}._target_"):
+        return False
+    return not (isinstance(algorithm, WithClients) or (algorithm.needs_shared_memory and setup.hardware.has_gpus))
+
+
+def _replace_optimizer_(defaults: Defaults, setup: Setup, option: str) -> Setup:
+    """Replace the optimizer by the recipe's. Settings that the user has chosen, such as weight decay, stay."""
     settings = defaults.config.algorithm
     chosen = {key: settings.optimizer[key] for key in settings.optimizer if not defaults.has(f"{OPTIMIZER}.{key}")}
     with open_dict(defaults.config):
         settings.optimizer = OmegaConf.merge(read_recipe_optimizer(setup), chosen)
-    defaults.notes[OPTIMIZER] = f"algorithm/optimizer={recipe.optimizer} is that of the problem's recipe"
+    defaults.notes[OPTIMIZER] = f"algorithm/optimizer={option} is that of the problem's recipe"
     return replace(setup, algorithm=build(settings, "algorithm"))

@@ -17,6 +17,7 @@ def follow_hints_(defaults: Defaults, setup: Setup) -> Setup:
     """Give the algorithm the settings that the problem's file has for its option, or for the option that it extends."""
     by_option = get_hints(setup.problem).algorithms or {}
     settings = by_option.get(defaults.find_our_option("algorithm") or "", {})
+    settings = settings | by_option.get(defaults.choices["algorithm"], {})
     suggestions = []
     for key, value in list_values(settings, "algorithm"):
         # The rates were measured with the algorithm's usual optimizer.

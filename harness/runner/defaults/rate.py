@@ -1,12 +1,12 @@
-"""Chooses the learning rate. No other module sets it.
+"""Chooses the learning rate.
 
     1. The rate starts as the problem's own, for single samples or for minibatches.
     2. A recipe scales it to the global batch, if the run has the recipe's optimizer or plain SGD.
     3. On data that the problem's rates were not measured on, plain SGD gets a rate that is stable there.
     4. Workers that each update one model with stale gradients share the rate.
 
-An optimizer for which the problem has no recipe gets the rate of `hints.learning_rates`, or else one that is usual for
-it. A number in the algorithm's file is meant for that algorithm, and gives way only to such a hint.
+An optimizer for which the problem has no recipe gets the rate of `training_hints.learning_rates`, or else one that is
+usual for it. A number in the algorithm's file is meant for that algorithm, and gives way only to such a hint.
 """
 
 import inspect
@@ -61,8 +61,8 @@ def find_sequential_rate(defaults: Defaults, setup: Setup, batch_size: int) -> f
         exponent = recipe.exponent if type(build_recipe_optimizer(setup)) is PlainSGD else 1.0
         rate *= recipe.compare_steps(batch_size, problem.minibatch_size) ** exponent
     is_kernel_baseline = setup.hardware.runs_kernels and problem.kernel is not None  # it has the rate of samples
-    if not is_kernel_baseline and is_unmeasured(defaults, setup):
-        rate = find_stable_rate(setup, rate, batch_size)
+    if not is_kernel_baseline and is_unmeasured(setup):
+        rate = find_stable_rate(defaults, setup, rate, batch_size)
     return _round_rate(rate, problem.minibatch_learning_rate)
 
 
@@ -73,7 +73,7 @@ def _needs_batch_rate(defaults: Defaults, setup: Setup, recipe: Recipe) -> bool:
 
 
 def _scale_rate_(defaults: Defaults, setup: Setup, recipe: Recipe | None, has_recipes_optimizer: bool) -> Setup:
-    """Replace the problem's rate by that of steps 2 to 4."""
+    """Scale the problem's rate to the batch, limit it by trials, and divide it among stale updates."""
     algorithm = setup.algorithm
     problem = setup.problem
     rate = problem.minibatch_learning_rate
@@ -82,7 +82,7 @@ def _scale_rate_(defaults: Defaults, setup: Setup, recipe: Recipe | None, has_re
         rate = recipe.learning_rate
         exponent = recipe.exponent
     is_sgd = type(algorithm.known_settings.optimizer or PlainSGD(0.0)) is PlainSGD
-    needs_trial = is_sgd and is_unmeasured(defaults, setup, algorithm)
+    needs_trial = is_sgd and is_unmeasured(setup, algorithm)
     if not needs_trial and recipe is None:
         return setup
     if not needs_trial and exponent == 0:  # this spares the dry run that counts the global batch of a split model
@@ -99,7 +99,7 @@ def _scale_rate_(defaults: Defaults, setup: Setup, recipe: Recipe | None, has_re
     if batch < global_batch:
         reason += f", of which neighbours average about {batch}"
     if needs_trial:
-        stable = find_stable_rate(setup, rate, batch, algorithm)
+        stable = find_stable_rate(defaults, setup, rate, batch, algorithm)
         if stable < rate:
             reason = "trial steps on these data were not stable with a higher rate"
         setup = replace(setup, stable_fraction=stable / rate)
@@ -124,9 +124,8 @@ def _round_rate(rate: float, unscaled: float) -> float:
 def _find_optimizers_rate(defaults: Defaults, setup: Setup, optimizer: Optimizer) -> float | None:
     """Return the rate for an optimizer without a recipe; None if the default suits it."""
     name = type(optimizer).__name__
-    hinted = get_hints(setup.problem).learning_rates or {}
-    if name in hinted:
-        return hinted[name]
+    if hinted := get_hints(setup.problem).find_rate(name):
+        return hinted
     highest = _find_default_lr(optimizer) if isinstance(optimizer, TorchOptimizer) else USUAL_RATES.get(name)
     is_too_high = highest is not None and setup.algorithm.learning_rate > highest
     return highest if is_too_high and _has_our_sgd_rate(defaults) else None

@@ -24,7 +24,7 @@ def get_recipe(setup: Setup) -> Recipe | None:
 
 
 def find_any_recipe(setup: Setup) -> Recipe | None:
-    """Return the problem's tuned recipe, or else one that scales its own rate by `hints.scaling`, or None."""
+    """Return the problem's tuned recipe, or else one that scales its own rate by `training_hints.scaling`, or None."""
     if setup.algorithm.compared_with == "nothing":
         return None
     tuned = get_recipe(setup)

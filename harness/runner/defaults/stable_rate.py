@@ -2,8 +2,8 @@
 
     while steps at twice the rate end with a higher loss than steps at the rate:  lower the rate
 
-The factor of two is a margin, since a trial is far shorter than a run. The curvature of the initial model would not
-tell: that of word vectors and of matrix factors starts at almost 0, and grows with them. Trials do not depend on the
+The factor of two is a margin, since a trial is far shorter than a run. The initial model's curvature cannot predict
+stability, since it is almost 0 for word vectors and matrix factors, and grows with them. Trials do not depend on the
 run's seed, and their results are kept in the user's cache.
 """
 
@@ -33,7 +33,7 @@ from harness.records.canonical import digest
 from harness.runner.checks.memory import check_room
 from harness.runner.checks.sizes import check_ranks
 from harness.runner.defaults.keys import SGD_RATE
-from harness.runner.defaults.recipe import find_any_recipe
+from harness.runner.defaults.recipe import find_any_recipe, get_recipe
 from harness.runner.setup import Setup, describe_component
 from harness.sampling.splits import ByUser
 from harness.settings.defaults import Defaults
@@ -45,12 +45,11 @@ MOST_HALVINGS = 40
 TRIAL_CLIENTS = 8  # a trial has few clients, so that it returns to each of them as a long run does
 
 
-def is_unmeasured(defaults: Defaults, setup: Setup, algorithm: Algorithm | None = None) -> bool:
-    """Return whether the problem has our rates, and the data or an algorithm's clients are not those they suit."""
+def is_unmeasured(setup: Setup, algorithm: Algorithm | None = None) -> bool:
+    """Return whether the problem's rates were measured on other data, or on other batches than clients have."""
     problem = setup.problem
     hints = get_hints(problem)
-    has_our_rates = defaults.has(SGD_RATE) and not defaults.is_chosen("problem.recipe.learning_rate")
-    if not (hints.measured_on and has_our_rates) or problem.is_fake:
+    if not hints.measured_on or problem.is_fake:
         return False
     if isinstance(algorithm, WithClients):
         has_small_clients = algorithm.count_client_samples(problem) < problem.minibatch_size
@@ -59,13 +58,20 @@ def is_unmeasured(defaults: Defaults, setup: Setup, algorithm: Algorithm | None 
     return hints.has_other_data(problem)
 
 
-def find_stable_rate(setup: Setup, highest: float, global_batch: int, algorithm: Algorithm | None = None) -> float:
+def find_stable_rate(
+    defaults: Defaults, setup: Setup, highest: float, global_batch: int, algorithm: Algorithm | None = None
+) -> float:
     """Return `highest` if it is stable, or else the problem's rate times the highest power of two that is.
+
+    A rate that the user has given the problem is trusted, so that only its growth with the batch is tried.
 
     Args:
         algorithm: the run's algorithm, whose clients take the steps if it has any; None for sequential SGD.
     """
     problem = setup.problem
+    trusted = _find_chosen_rate(defaults, setup)
+    if highest <= trusted:
+        return highest
     try:
         check_ranks(setup)
         check_room(setup)
@@ -81,11 +87,21 @@ def find_stable_rate(setup: Setup, highest: float, global_batch: int, algorithm:
     lower = [problem.minibatch_learning_rate * 2.0 ** (power - count) for count in range(1, MOST_HALVINGS)]
     with report_phase("trying learning rates", is_long=True) as report:
         for number, rate in enumerate([highest, *lower], 1):
+            if rate <= trusted:
+                return trusted
             doubled = trials.find_loss(2 * rate)
             if doubled < math.inf and doubled <= trials.find_loss(rate) + NOISE:
                 return rate
             report(number / (number + 2))  # the number of trials is not known, and is mostly small
     return highest  # the rate is not the cause
+
+
+def _find_chosen_rate(defaults: Defaults, setup: Setup) -> float:
+    """Return the rate of SGD on minibatches that the user has given the problem; 0 if it has ours."""
+    recipe = get_recipe(setup)
+    if recipe and recipe.optimizer == "sgd" and defaults.is_chosen("problem.recipe.learning_rate"):
+        return recipe.learning_rate
+    return 0.0 if defaults.has(SGD_RATE) else setup.problem.minibatch_learning_rate
 
 
 def _draw_batches(setup: Setup, global_batch: int, algorithm: Algorithm | None) -> list[np.ndarray]:

@@ -80,7 +80,7 @@ def test_a_value_that_the_extending_file_states_stays(tmp_path):
 
 def test_hints_do_not_tell_runs_of_one_problem_apart():
     identities = []
-    for hints in ([], ["problem.hints=null"]):
+    for hints in ([], ["problem.training_hints=null"]):
         with restored():
             config = composed(["algorithm=sgd", "hardware=sim_cpu", *FEW_ROWS, *hints], as_hydra=True)
             info = describe_run(build_setup(config), OmegaConf.to_container(config), None)

@@ -7,6 +7,7 @@ import pytest
 import torch
 from composed import setup, unchecked
 
+from harness.errors import UserError
 from harness.runner.defaults import stable_rate
 
 RATE = "algorithm.learning_rate"
@@ -84,6 +85,18 @@ def test_stale_updates_share_the_stable_rate(ratings):
 def test_a_chosen_rate_needs_no_trial(chosen, ratings, monkeypatch):
     monkeypatch.delattr(stable_rate, "_Trials")
     assert unchecked(*CLUSTER, *ratings, "hardware.num_workers=1", chosen).algorithm.learning_rate == 99
+
+
+def test_a_rate_that_the_user_gives_the_problem_is_kept_and_grows_only_while_it_is_stable(ratings):
+    chosen = [*CLUSTER, *ratings, "hardware.num_workers=8"]
+    assert unchecked(*chosen, "problem.minibatch_learning_rate=99").algorithm.learning_rate == 99
+    assert unchecked(*chosen, "problem.minibatch_learning_rate=0.125").algorithm.learning_rate == 1
+
+
+@pytest.mark.parametrize("hint", ["l2=[]", "l2=[a,b]", "l2=[0,null]", "nothing=1"])
+def test_a_mistake_in_the_hints_is_refused(hint):
+    with pytest.raises(UserError, match=r"problem\.training_hints\.measured_on\."):
+        unchecked(*CLUSTER, f"++problem.training_hints.measured_on.{hint}")
 
 
 def test_trials_are_kept_until_the_data_change(ratings, tmp_path, monkeypatch):

@@ -184,6 +184,9 @@ def test_a_configuration_of_hydra_compose_keeps_its_values(monkeypatch):
     config = composed([SIMULATED, "algorithm=diloco", "algorithm.learning_rate=0.004"])
     with as_hydra_run(config):
         assert build_setup(config).algorithm.learning_rate == 4e-3
+    config = composed([SIMULATED, "algorithm=federated", DIGITS])
+    with as_hydra_run(config):
+        assert build_setup(config).num_workers == 10  # each sampled client has a worker
 
 
 def test_the_rows_of_a_tuning_have_the_batch_size_of_their_trials():
@@ -250,7 +253,7 @@ def test_the_remaining_jobs_of_a_sweep_have_the_defaults_that_it_began_with(is_e
 
 def test_hints_name_only_options_and_settings_that_exist():
     for file in (CONF / "problem").glob("*.yaml"):
-        hints = plain(file).get("hints") or {}
+        hints = plain(file).get("training_hints") or {}
         assert (hints.get("measured_on") or {}).keys() <= with_parts(file, "problem").keys()
         for option, values in (hints.get("algorithms") or {}).items():
             assert values.keys() <= with_parts(CONF / "algorithm" / f"{option}.yaml", "algorithm").keys()
