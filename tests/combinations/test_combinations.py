@@ -18,8 +18,10 @@ from tests.combinations.rules import RULES
 from tests.combinations.running import Case
 
 SEED, COUNT = map(int, os.environ.get("COMBINATIONS", f"0:{len(list_options('algorithm'))}").split(":"))
+QUICK = range(0, COUNT, 1 if "COMBINATIONS" in os.environ else 3)  # a draw takes about 10 s
 
 
+@pytest.mark.slow(except_for=[f"{SEED}-{number}" for number in QUICK], all_cases=True)
 @pytest.mark.parametrize(("seed", "number"), [(SEED, number) for number in range(COUNT)])
 def test_draw(seed: int, number: int, tmp_path: Path, record_property: Callable[[str, str], None]) -> None:
     case = Case(draw_run(seed, number), tmp_path)

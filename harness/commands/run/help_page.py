@@ -127,6 +127,8 @@ def _settings(group: str, name: str, place: str) -> Rows:
             replaced = f"{place}.{part.split()[-1].rpartition('@')[2]}."
             parts = {key: row for key, row in parts.items() if not key.startswith(replaced)}
         parts |= _part(group, part, chosen, place) if part else _settings(group, str(chosen), place)
+    emptied = tuple(f"{key}." for key, (value, _) in own.items() if value == "null")
+    parts = {key: row for key, row in parts.items() if not key.startswith(emptied)}
     return own | parts | own  # the option's own settings come first, and their values override the parts' values
 
 

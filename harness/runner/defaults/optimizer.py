@@ -6,6 +6,7 @@ from omegaconf import OmegaConf, open_dict
 
 from algorithms.parts.federation.clients import WithClients
 from algorithms.parts.optimizers.built_in import PlainSGD
+from harness.problems.recipe import Recipe
 from harness.runner.defaults.keys import OPTIMIZER, replace_setting_
 from harness.runner.defaults.recipe import build_recipe_optimizer, find_batch_recipe, read_recipe_optimizer
 from harness.runner.setup import Setup
@@ -21,7 +22,7 @@ def choose_optimizer_(defaults: Defaults, setup: Setup) -> Setup:
     if recipe is None:
         return setup
     if _may_replace_optimizer(defaults, setup) and build_recipe_optimizer(setup) != PlainSGD(0.0):
-        setup = _replace_optimizer_(defaults, setup, recipe.optimizer)
+        setup = _replace_optimizer_(defaults, setup, recipe)
     elif defaults.find_our_option("algorithm/optimizer") != recipe.optimizer:
         return setup
     values = {f"{OPTIMIZER}.{name}": value for name, value in (recipe.optimizer_settings or {}).items()}
@@ -41,11 +42,13 @@ def _may_replace_optimizer(defaults: Defaults, setup: Setup) -> bool:
     return not (isinstance(algorithm, WithClients) or (algorithm.needs_shared_memory and setup.hardware.has_gpus))
 
 
-def _replace_optimizer_(defaults: Defaults, setup: Setup, option: str) -> Setup:
+def _replace_optimizer_(defaults: Defaults, setup: Setup, recipe: Recipe) -> Setup:
     """Replace the optimizer by the recipe's. Settings that the user has chosen, such as weight decay, stay."""
     settings = defaults.config.algorithm
     chosen = {key: settings.optimizer[key] for key in settings.optimizer if not defaults.has(f"{OPTIMIZER}.{key}")}
     with open_dict(defaults.config):
         settings.optimizer = OmegaConf.merge(read_recipe_optimizer(setup), chosen)
-    defaults.notes[OPTIMIZER] = f"algorithm/optimizer={option} is that of the problem's recipe"
+    defaults.notes[OPTIMIZER] = f"algorithm/optimizer={recipe.optimizer} is that of the problem's recipe"
+    for name in sorted((recipe.optimizer_settings or {}).keys() - chosen.keys()):
+        defaults.notes[f"{OPTIMIZER}.{name}"] = ""  # the run's name leaves out what the user has not chosen
     return replace(setup, algorithm=build(settings, "algorithm"))

@@ -93,7 +93,7 @@ WAYS = [(name, locking) for name in MADE for locking in LOCKING]
 WAYS = [way for way in WAYS if way not in (("int8", "atomic"), ("bfloat16", "atomic"))]  # cores add only floats so
 
 
-LIKE_OTHERS = ("bfloat16", "hot blocks")  # int8, and blocks or hot coordinates alone: each compiles for seconds
+LIKE_OTHERS = ("bfloat16", "hot blocks", "full gradient")  # each compiles for seconds, and CI runs a similar way
 
 
 @pytest.mark.parametrize(

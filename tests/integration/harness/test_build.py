@@ -13,6 +13,7 @@ from hardware.simulated.network.base import GroupedNetwork
 from harness.commands.run import hydra_main
 from harness.commands.run.help_page import help_page
 from harness.errors import UserError, require
+from harness.problems.recipe import Recipe
 from harness.settings import composing
 from harness.settings.build import build, group_with, instantiate, setting_names, target_class, unknown_key
 from harness.settings.options import PROBLEM_HINTS, with_parts
@@ -58,7 +59,10 @@ def assert_names_every_field(part, name):
     named = set(part) | FROM_MEASUREMENTS.get(cls.__name__, set())
     if issubclass(cls, GroupedNetwork):
         named.add("first_server")  # the run sets it
-    assert named - {"_target_", "recipe"} == set(setting_names(cls)) - {"recipe"}, name  # few problems have a recipe
+    rare = {"recipe", "training_hints"}  # few problems have these
+    if issubclass(cls, Recipe):
+        rare = {"optimizer_settings", "warmup_epochs", "largest_batch"}
+    assert named - {"_target_", *rare} == set(setting_names(cls)) - rare, name
 
 
 def nodes(node, name):

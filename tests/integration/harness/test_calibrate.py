@@ -21,6 +21,7 @@ def quick(monkeypatch):
     measure_here(monkeypatch)
 
 
+@pytest.mark.slow
 @needs_two_cores
 def test_device_files_are_written_and_used(quick, tmp_path, capsys):
     assert main(["memory", "--output", str(tmp_path), "--name", "mine"]) == 0

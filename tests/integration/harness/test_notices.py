@@ -14,7 +14,7 @@ RING, APART = ["algorithm.merge=ring"], "algorithm.sharing=replica_per_worker"
     ("algorithm", "problem", "noted"),
     [
         ("svrg", "matrix_completion", True),
-        ("sgld", "matrix_completion", True),
+        ("sgld", "matrix_completion", False),  # it gets minibatches
         ("hogwild", "cnn", True),
         ("hogwild", "matrix_completion", False),
         ("svrg", "logistic_regression", False),
@@ -140,7 +140,7 @@ def test_events_beyond_the_budget_are_noted(chosen, named):
     options = ["problem=digits_mlp", "hardware=sim_ethernet", "hardware.num_workers=4", "budget.epochs=1"]
     options += ["problem.minibatch_size=32"]
     _, notices = checked(f"algorithm={algorithm}", *options, *(f"algorithm.{each}" for each in settings))
-    noted = [each for each in notices if not each.startswith("algorithm=sgd uses 1")]
+    noted = [each for each in notices if not each.startswith(("algorithm=sgd uses 1", "algorithm.learning_rate="))]
     assert [lacks(each, *named) for each in noted] == [[]] * (named is not None)
 
 

@@ -88,6 +88,7 @@ def test_the_baseline_of_the_scaling_study_is_the_same_for_all_algorithms_and_wo
 def test_a_target_of_other_data_says_where_it_comes_from(tmp_path):
     (tmp_path / "prose.txt").write_text("Some words. " * 200)
     chosen = ["algorithm=all_reduce", "problem=transformer", "hardware=sim_cpu", f"problem.path={tmp_path}/prose.txt"]
+    chosen.insert(0, "algorithm.learning_rate=0.1")  # this needs no trials
     (note,) = (each for each in checked(*chosen)[1] if "target.loss" in each)
     assert note.startswith("target.loss=0.6 was chosen for the synthetic data of problem=transformer, not for ")
     for others in (chosen[:-1], [*chosen, "target.loss=2"], [*TINY, "algorithm=sgd"]):

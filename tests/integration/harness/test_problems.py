@@ -83,7 +83,7 @@ def order(p, epochs):
 def test_a_problems_yaml_lists_and_describes_every_field(name):
     text = (CONF / "problem" / f"{name}.yaml").read_text()
     node = OmegaConf.create(text)
-    assert {*node, "recipe"} == {"_target_"} | {f.name for f in fields(problem(name))}
+    assert {*node, "recipe", "training_hints"} == {"_target_"} | {f.name for f in fields(problem(name))}
     first, target, *rest = text.splitlines()
     assert first.startswith("# ") and target.startswith("_target_: ")
     assert all("  # " in line or "_target_" in line for line in rest)
@@ -200,7 +200,7 @@ def test_data_are_passed_to_workers_through_shared_memory(name):
         travelling = ForkingPickler.dumps(p)
     finally:
         resource_sharer.stop(PATIENCE_S)
-    assert len(pickle.dumps(p)) > 5_000 > 2 * len(travelling)
+    assert len(pickle.dumps(p)) > 6_000 > 2 * len(travelling)
 
 
 @pytest.mark.parametrize("name", NATIVE)

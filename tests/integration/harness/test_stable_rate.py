@@ -53,6 +53,7 @@ def compare_losses(run, rate):
     return final / initial if math.isfinite(final) else math.inf
 
 
+@pytest.mark.slow(except_for=["ratings"], all_cases=True)
 @pytest.mark.parametrize("data", ["ratings", "text"])
 def test_the_default_rate_trains_where_the_problems_own_blows_up(data, request):
     run = setup(*CLUSTER, *request.getfixturevalue(data))

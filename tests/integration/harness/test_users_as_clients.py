@@ -65,7 +65,7 @@ def test_a_function_of_the_sample_names_the_clients():
 
 def test_the_speakers_of_a_play_are_its_users(tmp_path):
     (tmp_path / "play").write_text(f"ROMEO:\n{'Ay. ' * 62}\n\nFirst Lady:\nHe said:\n{'No. ' * 100}\n")
-    run = setup(*CLIENTS, "problem=transformer", f"problem.path={tmp_path}/play")
+    run = setup(*CLIENTS, "problem=transformer", f"problem.path={tmp_path}/play", "algorithm.learning_rate=0.1")
     assert run.problem.user_of_sample.tolist() == ["ROMEO"] * 8 + ["First Lady"] * 11
 
 

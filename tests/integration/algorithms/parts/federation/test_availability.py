@@ -102,7 +102,7 @@ def test_only_available_clients_are_sampled(algorithm, num_workers, tasks, tmp_p
         assert (time_s - client) % 8 < 1.5 + 1e-2  # it has been told since
 
 
-@pytest.mark.slow(except_for=["algorithm1"])
+@pytest.mark.slow(all_cases=True)
 @pytest.mark.parametrize("algorithm", [ROUNDS, BUFFERED])
 def test_a_real_run_with_availability_is_replayed_in_virtual_time(algorithm):
     """What the server read from its clock is part of the record."""
