@@ -19,4 +19,5 @@ recipe:  # gives every algorithm its defaults, and the baseline its settings (do
 training_hints:  # further defaults for algorithms (docs/reference/options.md)
   learning_rates: null  # the rates of logistic_regression suit only its synthetic rows
   algorithms: null  # the settings of logistic_regression suit only its synthetic rows
-  measured_on: {path: a9a}  # the data that the rates suit; on others, trial steps find a stable rate
+  measured_on:  # the data that the rates suit; on others, trial steps find a stable rate
+    path: a9a  # the training set

@@ -26,4 +26,8 @@ training_hints:  # further defaults for algorithms (docs/reference/options.md)
     hyperparameter_search: {trials: 4, space: {learning_rate: 'log_uniform(128, 1024)', batch_size: 'one_of(1024, 2048)'}}  # a few trials near the best settings
     sgld: {temperature: 0.1}  # at 1 the loss stays above the target
     sparseloco: {outer_learning_rate: 0.5}  # learning rate of the outer optimizer
-  measured_on: {path: null, synthetic_features: 47236, synthetic_nonzeros_per_sample: 75.0, l2: [0.0, 1.0e-6]}  # the data that the rates suit; on others, trial steps find a stable rate
+  measured_on:  # the data that the rates suit; on others, trial steps find a stable rate
+    path: null  # the synthetic rows
+    synthetic_features: 47236  # their default
+    synthetic_nonzeros_per_sample: 75.0  # their default
+    l2: [0.0, 1.0e-6]  # the lowest and the highest value

@@ -4,7 +4,7 @@
 
 `table` has one algorithm of each family that can take 64 workers, and local SGD. A figure is the fraction of the
 default budget after which the target was reached, or null if it was missed; with several seeds, the worst one. The runs
-are simulated with a fixed time per sample. One with 64 workers takes about five minutes.
+are simulated. One with 64 workers takes about five minutes.
 
 `scaling` gives the virtual speedups of `all_reduce` on 64 workers for the seeds 101 to 103, and their median. The
 recipe was not chosen with these seeds. docs/reference/measurements.md has the figures.
@@ -36,9 +36,9 @@ def set_up_run(*overrides: str) -> Setup:
 
 def measure_budget_used(algorithm: str, num_workers: int, seeds: list[str]) -> float | None:
     """Return the largest fraction of the default budget that a seed needs for the target; None if one misses it."""
-    hardware = "sim_epyc" if algorithm == "hogwild" else "sim_ethernet"
-    command = [f"algorithm={algorithm}", "problem=mnist1d", f"hardware={hardware}", "hardware/compute=fixed"]
-    command.append(f"hardware.num_workers={num_workers}")
+    command = [f"algorithm={algorithm}", "problem=mnist1d", f"hardware.num_workers={num_workers}"]
+    # With a fixed time per sample, Hogwild's gradients would not be stale.
+    command += ["hardware=sim_epyc"] if algorithm == "hogwild" else ["hardware=sim_ethernet", "hardware/compute=fixed"]
     epochs = set_up_run(*command).epochs
     fractions = []
     for seed in seeds:

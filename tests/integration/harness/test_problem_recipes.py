@@ -9,6 +9,7 @@ from composed import checked, execution, setup, typed_setup
 from algorithms.parts.optimizers.built_in import Adam, PlainSGD
 from harness.runner.baselines.setups import make_baseline
 from harness.runner.build import build_setup
+from harness.runner.identity import describe_run
 from harness.settings.composing import composed
 from twinclock import GradientAlgorithm, SharedModelAlgorithm
 
@@ -83,6 +84,12 @@ def test_the_baseline_of_the_scaling_study_is_the_same_for_all_algorithms_and_wo
     assert [run.algorithm.batch_size for run in runs[:2]] == [32, 512]
     (baseline,) = {repr(make_baseline(run).algorithm) for run in runs}
     assert "batch_size=512" in baseline and "beta1=0.7" in baseline
+
+
+def test_the_name_of_a_run_says_that_the_scaling_study_has_made_its_server_synchronous():
+    small = ["experiment=scaling", "problem.samples=3000", "problem.test_samples=10"]
+    name = describe_run(typed_setup(*small, "algorithm=parameter_server"), {}, None).name
+    assert name.startswith("sim-parameter_server(consistency=synchronous)-")
 
 
 def test_a_target_of_other_data_says_where_it_comes_from(tmp_path):
