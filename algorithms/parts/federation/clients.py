@@ -42,6 +42,17 @@ _ORDER = 9_107_483
 _NOISE = 2_750_159
 
 
+class _LastDivision:
+    """The clients' samples, which a problem keeps, since they take a second to find for 100,000 clients."""
+
+    def __init__(self) -> None:
+        self.arguments: tuple = ()
+        self.parts: list[np.ndarray] = []
+
+    def __reduce__(self) -> tuple:
+        return type(self), ()  # another process finds them itself
+
+
 @dataclass(frozen=True)
 class WithClients(GradientAlgorithm, ABC):
     """An algorithm whose workers train the clients of one server.
@@ -117,11 +128,20 @@ class WithClients(GradientAlgorithm, ABC):
         """Return the mean number of samples that a client processes each time it is sampled."""
         return self.local_epochs * problem.num_samples / self.count_owners(problem)
 
+    def divide_samples(self, problem: Problem, seed: int) -> list[np.ndarray]:
+        """Return the samples of each client. Simulated workers share the result, so do not change it."""
+        last = vars(problem).setdefault("_last_division", _LastDivision())
+        arguments = (self.partition, self.num_clients, seed)
+        if last.arguments != arguments:
+            last.parts = self.partition.make_parts(problem, self.num_clients, seed)
+            last.arguments = arguments
+        return last.parts
+
     def count_owners(self, problem: Problem) -> int:
         """Return about how many clients have samples. Only these are sampled; their number may depend on the seed."""
         if problem.is_fake or problem.training_stream is not None:
             return self.num_clients
-        return sum(len(part) > 0 for part in self.partition.make_parts(problem, self.num_clients, seed=0))
+        return sum(len(part) > 0 for part in self.divide_samples(problem, seed=0))
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
@@ -146,7 +166,7 @@ class Clients:
         self._algorithm = algorithm
         self._worker = worker
         self._problem = problem
-        self._parts = algorithm.partition.make_parts(problem, algorithm.num_clients, worker.seed)
+        self._parts = algorithm.divide_samples(problem, worker.seed)
         self.sizes = np.array([len(part) for part in self._parts])
         self.owners = np.flatnonzero(self.sizes)
         self.timetable = algorithm.availability.timetable(algorithm.num_clients, worker.seed)

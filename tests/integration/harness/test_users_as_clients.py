@@ -115,3 +115,16 @@ def test_a_round_has_a_hundred_of_many_users_and_a_refusal_names_the_participati
     assert run.algorithm.sampled == run.num_workers == 100
     with pytest.raises(UserError, match=r"algorithm\.participation .* algorithm\.queue_clients=true"):
         setup(*command, "algorithm.participation=1")
+
+
+def test_simulated_workers_do_not_each_divide_the_samples(table, monkeypatch):
+    seeds = []
+    split = InTurn.split
+    monkeypatch.setattr(InTurn, "split", lambda *arguments: seeds.append(arguments[-1]) or split(*arguments))
+    clients = [
+        f"algorithm.partition._target_={__name__}.InTurn",
+        "algorithm.num_clients=8",
+        "algorithm.participation=1",
+    ]
+    assert execution(*CLIENTS, *table, *clients, "budget.rounds=1", "seed=3").failure is None
+    assert seeds.count(3) == 1
