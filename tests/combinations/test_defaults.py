@@ -126,6 +126,7 @@ def test_algorithms_with_the_same_steps_have_the_same_defaults(problem: str) -> 
     algorithms += [{"algorithm": name, BATCH: batch * num_workers} for name in splitting[problem]]
     common = {"hardware": "sim_numa2", "hardware.num_workers": num_workers} | shrink_data(problem)
     if problem == "digits_mlp":  # a client cannot take a batch that is larger than its data
+        common["problem.test_fraction"] = 0.2
         algorithms = [settings for settings in algorithms if settings["algorithm"] != "federated" or batch < 300]
     else:
         common["problem.samples" if problem == "mnist1d" else "problem.synthetic_samples"] = 10_000

@@ -56,7 +56,7 @@ def choose_workers_(defaults: Defaults, setup: Setup) -> Setup:
         on_one_host = hardware.hosts.count(hardware.hosts[0])
         return _replace_workers_(defaults, setup, on_one_host, "only the GPUs of one host share memory")
     num_servers = setup.num_servers - setup.num_colocated
-    if 0 < num_servers < offered and not _can_connect(hardware, offered + num_servers):
+    if hardware.kind == "simulated" and 0 < num_servers < offered and not _can_connect(hardware, offered + num_servers):
         reason = "the network has no further place for a server"
         return _replace_workers_(defaults, setup, offered - num_servers, reason)
     return setup

@@ -32,7 +32,7 @@ COMMANDS = {
 USUAL = [["algorithm=federated", "hardware=sim_ethernet", *FEW_ROWS]]
 CALIBRATED = ("sim_here", "here")  # these measure the machine
 QUICK = ["algorithm=hogwild", "algorithm=pipeline", "algorithm/compression=top_k"]
-QUICK += ["hardware=sim_edges", "problem=logistic_regression", "experiment=scaling"]
+QUICK += ["hardware=sim_edges", "hardware=netns4", "problem=logistic_regression", "experiment=scaling"]
 
 
 def list_choices():
