@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from contextlib import redirect_stdout
 from typing import Any
 
-from harness.compare.statistics import spread
+from harness.compare.grouping.statistics import spread
 from harness.runner.baselines.setups import make_baseline
 from harness.runner.build import build_setup
 from harness.runner.check import check_setup

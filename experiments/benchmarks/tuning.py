@@ -24,7 +24,7 @@ import torch
 
 from harness.commands.tune.cases import Row, rows_of
 from harness.commands.tune.executing import run_trial
-from harness.compare.statistics import CONFIDENCE, student
+from harness.compare.grouping.statistics import CONFIDENCE, student
 from harness.tuning.critical_batch import fitted
 from harness.tuning.learning_rate import point_of, rate_at
 from harness.tuning.settings import Tuned, tuned

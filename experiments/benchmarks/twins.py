@@ -24,7 +24,7 @@ from typing import Any
 from harness.commands.fidelity.errors import EPOCH
 from harness.commands.fidelity.measuring import Runs
 from harness.commands.fidelity.suites import Case
-from harness.compare.statistics import spread
+from harness.compare.grouping.statistics import spread
 from harness.records.accuracy import TWIN
 from harness.runner.scaling import Scaling
 

@@ -13,10 +13,10 @@ import numpy as np
 import plotly.graph_objects as go
 
 from experiments.lectures.lecture import Lecture, Row, by, clock, where
+from harness.compare.grouping.statistics import CONFIDENCE, student
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import side_by_side
 from harness.compare.plots.style import BLUE, GREY, ORANGE, Axis
-from harness.compare.statistics import CONFIDENCE, student
 from harness.tuning.critical_batch import FEWEST_BATCHES, CriticalBatch, fitted
 
 SIZE, RATE = "algorithm.batch_size", "algorithm.learning_rate"

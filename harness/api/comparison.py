@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING
 
 from rich.console import Console
 
-from harness.compare.answer import KINDS, answer
-from harness.compare.ranking import tables
-from harness.compare.records import records, require_known
-from harness.compare.runs import Run, Skipped, read_runs, with_readable_rows
-from harness.compare.table import show, title
-from harness.compare.targets import Wanted, with_target
-from harness.compare.undecided import undecided
+from harness.compare.ranking.rows import tables
+from harness.compare.reading.runs import Run, Skipped, read_runs, with_readable_rows
+from harness.compare.reading.targets import Wanted, with_target
+from harness.compare.reports.records import records, require_known
+from harness.compare.text.answer import KINDS, answer
+from harness.compare.text.table import show, title
+from harness.compare.verdict.undecided import undecided
 from harness.errors import UserError, require
 
 if TYPE_CHECKING:

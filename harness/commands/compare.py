@@ -7,11 +7,11 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from pathlib import Path
 
-from harness.compare.assertions import departures, unequal
-from harness.compare.records import read_records, records, require_known, write_csv, write_json
-from harness.compare.runs import Run, Skipped, read_runs, with_readable_rows
-from harness.compare.table import show
-from harness.compare.targets import with_target
+from harness.compare.reading.runs import Run, Skipped, read_runs, with_readable_rows
+from harness.compare.reading.targets import with_target
+from harness.compare.reports.assertions import departures, unequal
+from harness.compare.reports.records import read_records, records, require_known, write_csv, write_json
+from harness.compare.text.table import show
 from harness.errors import UserError, require
 from harness.terminal.commands import typed
 from harness.terminal.console import Terminal, status_of
@@ -27,7 +27,7 @@ EXAMPLES = """examples:
 
 def write_timeline(runs: Sequence[Run], path: Path) -> None:
     """Write the timelines of two runs into one file, and print where their steps differ."""
-    from harness.compare import timelines  # noqa: PLC0415 - imports numpy, which the table must not wait for
+    from harness.compare.reports import timelines  # noqa: PLC0415 - imports numpy, which the table must not wait for
 
     timelines.write(runs, path, Terminal())
 

@@ -9,8 +9,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from harness.compare.runs import MANIFEST, Run, Skipped, read_runs, with_readable_rows
-from harness.compare.sentences import counted
+from harness.compare.reading.runs import MANIFEST, Run, Skipped, read_runs, with_readable_rows
+from harness.compare.text.sentences import counted
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError, unwritable
 from harness.records.canonical import digest

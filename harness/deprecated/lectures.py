@@ -8,11 +8,11 @@ from experiments.lectures.bubbles import COUNT
 from experiments.lectures.gossip import LATENCY
 from experiments.lectures.lecture import Row, by, clock, where
 from experiments.lectures.superlinear import speedups
-from harness.compare.laws import Law, amdahl
 from harness.compare.plots.bars import bars
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import side_by_side
 from harness.compare.plots.style import BLUE, COLOURS, GREY, Axis, seconds
+from harness.compare.ranking.laws import Law, amdahl
 
 
 def fitted(rows: Sequence[Row]) -> Law | None:

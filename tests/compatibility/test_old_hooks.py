@@ -9,7 +9,7 @@ import pytest
 
 from algorithms.all_reduce import AllReduce
 from algorithms.ddp import DDP
-from harness.compare.labels import settings
+from harness.compare.reading.settings import settings
 from harness.core.contract.memory_use import MemoryUse, Saving
 from harness.records.canonical import normalize_manifest
 from harness.runner.program.making import make_program

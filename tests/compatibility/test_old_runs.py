@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from harness.compare.ranking import tables
-from harness.compare.runs import read_runs
+from harness.compare.ranking.rows import tables
+from harness.compare.reading.runs import read_runs
 
 OLD = Path(__file__).parent / "runs_of_version_0.1"
 

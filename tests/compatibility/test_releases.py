@@ -21,8 +21,8 @@ from omegaconf import OmegaConf
 from release_runs import CASES, HARDWARE, STORED, is_at_least, list_arguments
 
 from algorithms.all_reduce import AllReduce
-from harness.compare.ranking import tables
-from harness.compare.runs import read_runs
+from harness.compare.ranking.rows import tables
+from harness.compare.reading.runs import read_runs
 from harness.records.canonical import plain
 from harness.records.manifest import host, manifest
 from harness.runner.build import build_setup

@@ -12,8 +12,8 @@ from patience import PATIENCE_S
 
 from hardware.launcher.common import memory_guard
 from hardware.launcher.common.steps import Steps, Stopped
-from harness.compare.ranking import tables
-from harness.compare.runs import read_runs
+from harness.compare.ranking.rows import tables
+from harness.compare.reading.runs import read_runs
 from harness.records.index import RunIndex
 
 WANDB = """

@@ -9,7 +9,7 @@ from zlib import crc32
 import numpy as np
 from run_folders import write_run
 
-from harness.compare.laws import Law
+from harness.compare.ranking.laws import Law
 
 LAWS = {"all_reduce": Law(1, 0.06, 0.004), "local_sgd": Law(1, 0.02, 0.0005), "hogwild": Law(1, 0.1, 0.02)}
 KINDS = ("real", "simulated")

@@ -36,7 +36,8 @@ def _check_gpus(settings: Sequence[str], suite: str, timeout_s: float) -> int:
 
 def _run(suite: Suite, begin_s: float) -> None:
     from harness.commands.fidelity import errors, measuring  # noqa: PLC0415 - imports torch, unlike --help
-    from harness.compare import runs, table  # noqa: PLC0415
+    from harness.compare.reading import runs  # noqa: PLC0415
+    from harness.compare.text import table  # noqa: PLC0415
     from harness.records import accuracy  # noqa: PLC0415 - these import torch, which --help must not wait for
     from harness.terminal.progress import Progress  # noqa: PLC0415
 

@@ -20,8 +20,8 @@ from hardware.simulated.machine import Simulated
 from harness.commands.launch import metrics
 from harness.commands.launch.setup import ScriptSetup, resized, set_up
 from harness.commands.launch.summary import show, show_curve
-from harness.compare import table
-from harness.compare.runs import read_runs
+from harness.compare.reading.runs import read_runs
+from harness.compare.text import table
 from harness.errors import TwinclockError, UserError, find_remedy
 from harness.records.canonical import digest
 from harness.records.file_system import check_file_system

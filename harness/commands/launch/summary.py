@@ -7,7 +7,7 @@ from rich.table import Table
 from rich.text import Text
 
 from harness.commands.launch.step_time import MEAN_OF, PERIOD, STEP
-from harness.compare.sentences import counted
+from harness.compare.text.sentences import counted
 from harness.records.metrics import Summary
 from harness.terminal.numbers import BYTE_UNITS, format_quantity
 from harness.terminal.summary import is_disturbed, seconds, show_lines, time_fractions, written

@@ -11,7 +11,7 @@ from harness.commands.plan.question import AXES, Question
 from harness.commands.plan.search import MOST_GPUS, Found
 from harness.commands.plan.simulation import KINDS, Prediction, describe_eager_step
 from harness.commands.plan.weights import experts_of
-from harness.compare.sentences import counted
+from harness.compare.text.sentences import counted
 from harness.core.contract.memory_use import GIB
 from harness.problems.outline import shapes_of
 from harness.terminal.guesses import describe_missing_tests

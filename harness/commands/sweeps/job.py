@@ -15,7 +15,7 @@ from harness.commands.sweeps.journal import Ended, Status
 from harness.commands.sweeps.lines import print_job
 from harness.commands.sweeps.log import LOG, redirect_output, terminal
 from harness.commands.sweeps.objective import DEFAULT, get_worst_objective, read_objective
-from harness.compare.quantities import step_samples
+from harness.compare.grouping.quantities import step_samples
 from harness.environment.claims import are_claims_shared
 from harness.environment.hidden import scrubbed
 from harness.environment.user_signals import as_sigterm

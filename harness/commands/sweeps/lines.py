@@ -8,8 +8,8 @@ from itertools import groupby
 from pathlib import Path
 
 from harness.commands.sweeps.journal import Ended
-from harness.compare.runs import Run
-from harness.compare.sentences import blank_details
+from harness.compare.reading.runs import Run
+from harness.compare.text.sentences import blank_details
 from harness.terminal.console import Terminal
 
 WARNINGS = ("run/warning", "data/advice")  # the keys of a summary that cast doubt on the run's results

@@ -10,10 +10,10 @@ from contextlib import suppress
 
 from harness.commands.dashboard import update_runs
 from harness.commands.sweeps.log import LOG
-from harness.compare.baselines import TUNED, is_speedup
-from harness.compare.ranking import tables
-from harness.compare.references import ID
-from harness.compare.runs import Run
+from harness.compare.ranking.baselines import TUNED, is_speedup
+from harness.compare.ranking.references import ID
+from harness.compare.ranking.rows import tables
+from harness.compare.reading.runs import Run
 from harness.errors import UserError
 from harness.records.metrics import TIMING_FACTOR
 from harness.records.record import Record

@@ -23,7 +23,7 @@ from typing import Any
 
 from harness.commands.tune.executing import as_overrides
 from harness.commands.tune.study import Winner
-from harness.compare.statistics import Interval, geometric_mean, ratio, unpaired_ratio
+from harness.compare.grouping.statistics import Interval, geometric_mean, ratio, unpaired_ratio
 from harness.records.judging import judge_crossing
 from harness.records.metrics import Summary, compare
 from harness.records.record import Record
@@ -80,7 +80,7 @@ class Measured:
         return self.batch_size * (1 if self.winner.row.case.is_sequential else batches)
 
     def samples(self, key: str) -> list[list[float]]:
-        """Return `key` of each run that reached the target, nested as `harness.compare.statistics` expects."""
+        """Return `key` of each run that reached the target, nested as `harness.compare.grouping.statistics` expects."""
         return [[summary[key]] for summary in self.summaries.values()]
 
     def mean(self, key: str = "target/time_s") -> Interval:

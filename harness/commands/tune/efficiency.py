@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from harness.commands.tune.answer import Contest, Measured
-from harness.compare.sentences import counted
+from harness.compare.text.sentences import counted
 from harness.runner.baselines.setups import make_matching_baseline
 
 WELL_ABOVE = 1.2  # a statistical efficiency from this value on is explained; seeds alone often move it by 10%

@@ -15,14 +15,14 @@ from harness.commands.tune.answer import Contest
 from harness.commands.tune.panels import draw_panels, rank_winners
 from harness.commands.tune.scaling import Scaling
 from harness.commands.tune.study import grouped
-from harness.compare.answer import headlines
+from harness.compare.grouping.statistics import Interval, geometric_mean
 from harness.compare.plots.lines import Line, Stroke, lines
 from harness.compare.plots.looks import PALETTE, SHAPES
 from harness.compare.plots.style import INK, Axis, mark_timed, pale
-from harness.compare.ranking import Table
+from harness.compare.ranking.rows import Table
 from harness.compare.reports import report
 from harness.compare.reports.export import Captioned, write_drawn
-from harness.compare.statistics import Interval, geometric_mean
+from harness.compare.text.answer import headlines
 
 READING = {
     "speedup_over_workers": "Runs with fresh seeds, and their 95% intervals. Hollow marks are predictions.",

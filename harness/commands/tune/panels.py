@@ -4,13 +4,14 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from harness.commands.tune.answer import Contest, Measured
-from harness.compare.baselines import Baseline, against
-from harness.compare.cells import Cell
+from harness.compare.grouping.cells import Cell
 from harness.compare.plots.catalogue import draw_plots, list_plots
-from harness.compare.ranking import SPEEDUPS, Table, rank_against
+from harness.compare.ranking.baselines import Baseline, against
+from harness.compare.ranking.lines import SPEEDUPS
+from harness.compare.ranking.rows import Table, rank_against
+from harness.compare.ranking.sweeps import WORKERS
+from harness.compare.reading.runs import Run, read_run, with_readable_rows
 from harness.compare.reports.export import Captioned, name_figures
-from harness.compare.runs import Run, read_run, with_readable_rows
-from harness.compare.swept import WORKERS
 
 
 def rank_winners(contests: Sequence[Contest]) -> Table | None:

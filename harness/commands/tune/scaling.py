@@ -12,7 +12,7 @@ from functools import partial
 from harness.commands.tune.answer import Contest, Entry, Measured
 from harness.commands.tune.efficiency import has_same_optimizer
 from harness.commands.tune.study import grouped
-from harness.compare.statistics import CONFIDENCE, student
+from harness.compare.grouping.statistics import CONFIDENCE, student
 from harness.tuning.critical_batch import CriticalBatch, fitted
 from harness.tuning.learning_rate import SEEDS
 from harness.tuning.trials import RATE, Search, Trial, together

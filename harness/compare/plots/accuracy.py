@@ -4,20 +4,20 @@ from collections.abc import Sequence
 
 import plotly.graph_objects as go
 
-from harness.compare.errors import TOLERANCE, predicted
-from harness.compare.machines import ANOTHER
+from harness.compare.grouping.machines import ANOTHER
 from harness.compare.plots.lines import Line, agreement, lines
 from harness.compare.plots.looks import Look, series, twins, workers_axis
 from harness.compare.plots.selection import Selection
 from harness.compare.plots.style import GREY, Axis, unit
-from harness.compare.ranking import Table
+from harness.compare.ranking.errors import TOLERANCE, predicted
+from harness.compare.ranking.rows import Table
 
 QUANTITY = "time_per_epoch"  # runs of scripts use their time per step instead
 
 
 def predicted_and_measured(table: Table) -> go.Figure | None:
     """Plot the simulated time per epoch against the real one. They are equal on the diagonal."""
-    known = [look for look in twins(table) if _epoch_s(look) and predicted(look.row.lines[-1].cell).runs]
+    known = [look for look in twins(table) if _epoch_s(look) and predicted(look.row.last_cell).runs]
     if not known:
         return None
     times = {id(look): _epoch_s(look) for look in known}
@@ -66,7 +66,7 @@ def error_over_workers(table: Table) -> go.Figure | None:
 
 
 def _quantity(look: Look) -> str:
-    return "time_per_step" if look.cell.runs[0].is_script else QUANTITY
+    return "time_per_step" if look.cell.first_run.is_script else QUANTITY
 
 
 def _label(look: Look, known: Sequence[Look]) -> str:
@@ -79,8 +79,8 @@ def _selection(table: Table, known: Sequence[Look]) -> Selection:
     shown = {id(cell) for look in known for cell in look.row.twins.cells}
     chosen = Selection(table).keep(lambda look: len(look.row.lines) == 2, "there is no twin")
     chosen.keep(lambda look: id(look.cell) in shown or not look.row.is_another_machine, f"the model is of {ANOTHER}")
-    chosen.keep(lambda look: id(look.cell) in shown or not look.row.lines[0].cell.is_disturbed, "runs were disturbed")
-    chosen.keep(lambda look: bool(predicted(look.row.lines[-1].cell).runs), "the twin is no sound prediction")
+    chosen.keep(lambda look: id(look.cell) in shown or not look.row.first_cell.is_disturbed, "runs were disturbed")
+    chosen.keep(lambda look: bool(predicted(look.row.last_cell).runs), "the twin is no sound prediction")
     return chosen.keep(lambda look: id(look.cell) in shown, "no times were recorded")
 
 

@@ -10,10 +10,11 @@ import plotly.graph_objects as go
 from harness.compare.plots import accuracy, causes, curves, measures, scaling, timelines, tradeoffs, varied
 from harness.compare.plots.panels import in_two_columns
 from harness.compare.plots.style import mark_timed
-from harness.compare.ranking import TARGET, Table
-from harness.compare.sentences import describe_earlier_rule, rough_sentence
-from harness.compare.swept import WORKERS, Sweep, find_sweeps
-from harness.compare.undecided import undecided
+from harness.compare.ranking.lines import TARGET
+from harness.compare.ranking.rows import Table
+from harness.compare.ranking.sweeps import WORKERS, Sweep, find_sweeps
+from harness.compare.text.sentences import describe_earlier_rule, rough_sentence
+from harness.compare.verdict.undecided import undecided
 
 
 class Plot(NamedTuple):
@@ -150,7 +151,7 @@ def draw_plots(table: Table, plots: Sequence[Plot]) -> Iterator[tuple[Plot, go.F
     doubts = _doubts(table)
     for plot in plots:
         if figure := plot.draw(table):
-            if large := table.lines[0].cell.runs[0].timed_as:
+            if large := table.first_run.timed_as:
                 mark_timed(figure, large)
             is_affected = (plot.setting and plot.quantity in ("result", "speedup")) or plot.draw in AT_TARGET
             yield (

@@ -7,14 +7,14 @@ from typing import Literal
 import numpy as np
 import plotly.graph_objects as go
 
-from harness.compare.cells import Cell
+from harness.compare.grouping.cells import Cell
+from harness.compare.grouping.quantities import SHARES
 from harness.compare.plots.bars import bars, stacked
 from harness.compare.plots.lines import Line, Numbers, lines
 from harness.compare.plots.looks import COMMUNICATING, COMPUTING, LOADING, OTHER, WAITING, Look, clock
 from harness.compare.plots.selection import Selection
 from harness.compare.plots.style import BYTES, Axis, seconds, unit
-from harness.compare.quantities import SHARES
-from harness.compare.ranking import Table
+from harness.compare.ranking.rows import Table
 
 MOST = 16  # the most bars of a figure; more are unreadable
 POINTS = 250  # the most points of a distribution's curve

@@ -9,13 +9,13 @@ from typing import NamedTuple
 import numpy as np
 import plotly.graph_objects as go
 
-from harness.compare.cells import Cell
+from harness.compare.grouping.cells import Cell
 from harness.compare.plots.lines import Line, Stroke, lines
 from harness.compare.plots.looks import clock, legend_group, legend_keys, looks
 from harness.compare.plots.selection import Selection
 from harness.compare.plots.style import GREY, INK, Axis, unit
-from harness.compare.ranking import Table
-from harness.compare.runs import Run, with_readable_rows
+from harness.compare.ranking.rows import Table
+from harness.compare.reading.runs import Run, with_readable_rows
 from harness.target import LOSS, Target
 
 POINTS = 250  # the most points of a curve, which is enough for a column of a paper
@@ -71,7 +71,7 @@ def curve(cell: Cell, over: str, key: str = LOSS) -> Curve | None:
     Args:
         over, key: the columns of `history.jsonl` for the x axis and the y axis.
     """
-    names = ("progress/update" if cell.runs[0].is_script else "progress/epoch", over, key)
+    names = ("progress/update" if cell.first_run.is_script else "progress/epoch", over, key)
     runs = [np.array([row for row in _columns(run, names) if None not in row], float) for run in cell.runs]
     if min(map(len, runs)) < 2:
         return None
@@ -87,7 +87,7 @@ def curve(cell: Cell, over: str, key: str = LOSS) -> Curve | None:
 
 
 def _ended_at_target(run: Run) -> bool:
-    budget = run.manifest["config"].get("budget", {})
+    budget = run.config.get("budget", {})
     return bool(budget.get("until_target") and run.summary.get("target/reached") and not run.is_retargeted)
 
 

@@ -12,12 +12,13 @@ from colorsys import hls_to_rgb
 from dataclasses import dataclass
 from typing import Any, Literal
 
-from harness.compare import ranking
-from harness.compare.cells import Cell
-from harness.compare.labels import shorten_labels
-from harness.compare.machines import ANOTHER
+from harness.compare.grouping.cells import Cell
+from harness.compare.grouping.machines import ANOTHER
 from harness.compare.plots.lines import Line
 from harness.compare.plots.style import BLUE, GREEN, GREY, ORANGE, PURPLE, RED, Axis, pale
+from harness.compare.ranking import lines as results
+from harness.compare.ranking.rows import Row, Table
+from harness.compare.reading.labels import shorten_labels
 
 # Sky blue is left out, since it looks like a pale shade of blue.
 PALETTE = BLUE, ORANGE, GREEN, RED, PURPLE, "#442299", "#99992B", "#881144", "#00BBCC", "#664411"
@@ -46,8 +47,8 @@ class Look:
         symbol: the shape of the pair's marks.
     """
 
-    row: ranking.Row
-    line: ranking.Line
+    row: Row
+    line: results.Line
     pair: str
     series: str
     name: str
@@ -85,7 +86,7 @@ class Look:
         return self.line is self.row.simulated and self.row.is_another_machine
 
 
-def looks(table: ranking.Table) -> list[Look]:
+def looks(table: Table) -> list[Look]:
     """Return the `Look` of each cell in table order. A cell with several twins appears once."""
     found: dict[int, Look] = {}
     for look in _looks(table):
@@ -93,12 +94,12 @@ def looks(table: ranking.Table) -> list[Look]:
     return list(found.values())
 
 
-def twins(table: ranking.Table) -> list[Look]:
+def twins(table: Table) -> list[Look]:
     """Return the `Look` of each simulated cell that has a real twin, once for each such twin."""
     return [look for look in _looks(table) if look.row.real and look.line is look.row.simulated]
 
 
-def _looks(table: ranking.Table) -> list[Look]:
+def _looks(table: Table) -> list[Look]:
     of_row = colours(table)
     cells = [line.cell for line in table.lines]
     own = [of_row[id(row)] for row in table.rows]
@@ -106,7 +107,7 @@ def _looks(table: ranking.Table) -> list[Look]:
     shades = paler(own, range(len(own)))
     order = {pair: place for place, pair in enumerate(dict.fromkeys(_pairs(table.rows)))}
     symbols = [SHAPES[order[pair] % len(SHAPES)] for pair in _pairs(table.rows)]
-    names = _name_cells(cells, {row.lines[-1].cell.hardware for row in table.rows if row.is_another_machine})
+    names = _name_cells(cells, {row.last_cell.hardware for row in table.rows if row.is_another_machine})
     return [
         Look(row, line, *names[id(line.cell)], colour, shade, tint, symbol)
         for row, colour, shade, tint, symbol in zip(table.rows, own, shades, tints, symbols, strict=True)
@@ -176,21 +177,21 @@ def legend_group(look: Look, found: Sequence[Look], by_workers: bool = False) ->
 
 def _clock_name(look: Look) -> str:
     if look.is_another_machine:
-        return f"{look.cell.runs[0].manifest['tags'][1]} ({ANOTHER})"
+        return f"{look.cell.first_run.manifest['tags'][1]} ({ANOTHER})"
     return look.cell.kind
 
 
-def colours(table: ranking.Table) -> dict[int, str]:
+def colours(table: Table) -> dict[int, str]:
     """Return the colour of each row of a table and of the other tables of its comparison, by the row's id."""
     numbers: dict[str, int] = {}
-    options = {id(row): row.lines[-1].cell.option for row in table.all_rows or table.rows}
+    options = {id(row): row.last_cell.option for row in table.all_rows or table.rows}
     return {row: _colour(numbers.setdefault(option, len(numbers))) for row, option in options.items()}
 
 
-def _pairs(rows: Sequence[ranking.Row]) -> list[tuple[str, str]]:
+def _pairs(rows: Sequence[Row]) -> list[tuple[str, str]]:
     """Return each row's algorithm and machine. A real machine takes the name of its simulated twin from any row."""
     twin = {row.real.cell.hardware: row.simulated.cell.hardware for row in rows[::-1] if row.real and row.simulated}
-    machines = (row.lines[-1].cell.hardware for row in rows)
+    machines = (row.last_cell.hardware for row in rows)
     return [(row.alias or row.name, twin.get(each, each)) for row, each in zip(rows, machines, strict=True)]
 
 
@@ -248,7 +249,7 @@ def clock(found: Sequence[Look], unit: str) -> str:
     >>> clock([], "ms")
     'ms'
     """
-    kinds = {look.cell.runs[0].clock for look in found}
+    kinds = {look.cell.clock for look in found}
     if kinds == {"virtual"}:
         return f"virtual {unit}"
     return f"{unit}; simulated: virtual {unit}" if "virtual" in kinds else unit

@@ -6,9 +6,9 @@ from functools import partial
 from statistics import fmean
 from typing import NamedTuple
 
+from harness.compare.grouping.quantities import QUANTITIES, quantity, tokens_per_s, value
 from harness.compare.plots.style import BYTES, Axis, unit
-from harness.compare.quantities import QUANTITIES, quantity, tokens_per_s, value
-from harness.compare.ranking import COMMON, RANKED_BY, SPEEDUPS, TARGET, Line
+from harness.compare.ranking.lines import COMMON, RANKED_BY, SPEEDUPS, TARGET, Line
 
 VARIES = 1.1  # memory or staleness gets a panel if its values differ by this factor
 VARIES_PERCENT = 5  # the same for a share of time, as a difference
@@ -55,7 +55,7 @@ def measure_throughput(lines: Sequence[Line]) -> Measure | None:
     """Return the throughput relative to the baseline or, without one, per second."""
     if any("throughput" in line.speedups for line in lines):
         axis = Axis("speedup in throughput", log=True, suffix="x")
-        scales = not lines[0].cell.runs[0].is_script  # a script's baseline may have several workers
+        scales = not lines[0].cell.first_run.is_script  # a script's baseline may have several workers
         return Measure("Throughput", axis, partial(_read_speedup, name="throughput"), baseline=1.0, scales=scales)
     second = f"{_name_clock(lines)}second"
     if all(quantity(line.cell, tokens_per_s) for line in lines):
@@ -81,11 +81,11 @@ def measure_result(lines: Sequence[Line]) -> Measure:
     """Return the time by which cells are ranked or, if none has reached the target, the target's final metric."""
     key = lines[0].key
     if key == TARGET and not any(line.time for line in lines):
-        metric = lines[0].cell.runs[0].target.metric
+        metric = lines[0].cell.first_run.target.metric
         return Measure(f"{metric} at the end", Axis(f"{metric} at the end"), partial(_read_mean, key=metric))
     times = [line.time.value for line in lines if line.time]
     name, size = unit(times)
-    clocks = {line.cell.runs[0].clock for line in lines}
+    clocks = {line.cell.clock for line in lines}
     name = f"{name}; simulated: virtual {name}" if len(clocks) > 1 else _name_clock(lines) + name
     axis = Axis(f"{RANKED_BY[key]} ({name})", log=min(times, default=0) > 0)
     return Measure(RANKED_BY[key].capitalize(), axis, partial(_read_held, key=key, size=size))
@@ -123,7 +123,7 @@ def measure_staleness(lines: Sequence[Line]) -> Measure | None:
 
 def _name_clock(lines: Sequence[Line]) -> str:
     """Return the word that stands before a unit of time: "virtual " for simulated runs."""
-    clocks = {line.cell.runs[0].clock for line in lines}
+    clocks = {line.cell.clock for line in lines}
     return "virtual " if clocks == {"virtual"} else "real or virtual " if "virtual" in clocks else ""
 
 

@@ -6,12 +6,13 @@ from dataclasses import replace
 import numpy as np
 import plotly.graph_objects as go
 
-from harness.compare.laws import Law, amdahl, universal
 from harness.compare.plots.lines import Line, Stroke, lines
 from harness.compare.plots.looks import Look, series, workers_axis
 from harness.compare.plots.selection import Selection
 from harness.compare.plots.style import GREY, INK, Axis
-from harness.compare.ranking import SPEEDUPS, Table
+from harness.compare.ranking.laws import Law, amdahl, universal
+from harness.compare.ranking.lines import SPEEDUPS
+from harness.compare.ranking.rows import Table
 
 LAWS: tuple[tuple[Callable[..., Law | None], str, Stroke], ...] = (
     (amdahl, "Amdahl's law", "dot"),
@@ -62,7 +63,7 @@ def _speedups(table: Table, name: str, title: str) -> go.Figure | None:
 
 def _baseline_workers(look: Look) -> int:
     """Return the number of workers of a cell's baseline: one, or the fewest that a script ran with."""
-    return look.cell.runs[0].summary.get("speedup/baseline_num_workers", 1)
+    return look.cell.first_run.summary.get("speedup/baseline_num_workers", 1)
 
 
 def _groups(chosen: Selection) -> list[list[Look]]:

@@ -6,7 +6,7 @@ from typing import Self
 import plotly.graph_objects as go
 
 from harness.compare.plots.looks import Look, foremost, looks, with_speedup
-from harness.compare.ranking import Table
+from harness.compare.ranking.rows import Table
 
 MISSED = "the target was missed in at least one run"
 

@@ -7,13 +7,13 @@ from typing import Any, NamedTuple
 
 import plotly.graph_objects as go
 
-from harness.compare.cells import Cell
-from harness.compare.machines import ANOTHER
+from harness.compare.grouping.cells import Cell
+from harness.compare.grouping.machines import ANOTHER
 from harness.compare.plots.bars import lanes
 from harness.compare.plots.looks import WAITING, Look, clock, counted
 from harness.compare.plots.selection import Selection
 from harness.compare.plots.style import Axis, unit
-from harness.compare.ranking import Table
+from harness.compare.ranking.rows import Table
 
 FILE = "timeline.pt.trace.json.gz"
 # In drawing order, so that computing covers the communication that it overlaps.
@@ -64,7 +64,7 @@ def _timelines(found: Sequence[Look]) -> list[tuple[Look, list[Slice]]]:
 
 def _slices(cell: Cell) -> list[Slice]:
     """Return the first slices of a cell's first run, sorted by start time; empty if the run has no timeline."""
-    path = cell.runs[0].directory / FILE
+    path = cell.first_run.directory / FILE
     try:
         events = json.loads(gzip.decompress(path.read_bytes()))["traceEvents"]
     except (

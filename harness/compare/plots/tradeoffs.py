@@ -6,13 +6,14 @@ from statistics import fmean
 
 import plotly.graph_objects as go
 
-from harness.compare.cells import Cell
+from harness.compare.grouping.cells import Cell
+from harness.compare.grouping.quantities import SENT, average_bytes_to_target
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.looks import Look, clock, series
 from harness.compare.plots.selection import MISSED, Selection
 from harness.compare.plots.style import BYTES, GREY, Axis, unit
-from harness.compare.quantities import SENT, average_bytes_to_target
-from harness.compare.ranking import TARGET, Table
+from harness.compare.ranking.lines import TARGET
+from harness.compare.ranking.rows import Table
 
 MOST = 24  # the most points of a figure
 ROOM = 1.3  # the margin around the outermost points, as a factor
@@ -44,7 +45,7 @@ def time_and_bytes(table: Table) -> go.Figure | None:
     places = [(look.line.reach.time_s / size, one / bytes_each) for one, look in zip(sent, known, strict=True)]
     drawn = _paths(known, places)
     for clock_name in ("wall", "virtual"):
-        own = [place for place, look in zip(places, known, strict=True) if look.cell.runs[0].clock == clock_name]
+        own = [place for place, look in zip(places, known, strict=True) if look.cell.clock == clock_name]
         drawn += _frontier(own)
     x = Axis(f"time to the target ({clock(known, name)})", log=True)
     is_estimated = any(average_bytes_to_target(look.cell) is None for look in known)

@@ -7,16 +7,17 @@ from typing import Any
 import numpy as np
 import plotly.graph_objects as go
 
-from harness.compare import ranking
-from harness.compare.laws import amdahl
 from harness.compare.plots.bars import Bar, paired
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.looks import SHAPES, colours, paler
 from harness.compare.plots.measures import Measure, Reading, measure_result
 from harness.compare.plots.selection import note_left_out
 from harness.compare.plots.style import FONT_SIZE, GREY, INK, Axis
-from harness.compare.ranking import TARGET, Table
-from harness.compare.swept import WORKERS, Series, Sweep, find_sweeps
+from harness.compare.ranking import lines as results
+from harness.compare.ranking.laws import amdahl
+from harness.compare.ranking.lines import TARGET
+from harness.compare.ranking.rows import Table
+from harness.compare.ranking.sweeps import WORKERS, Series, Sweep, find_sweeps
 from harness.terminal.numbers import format_ratio
 
 SPAN = 4  # an axis is logarithmic if its largest value is at least this many times its smallest
@@ -26,7 +27,7 @@ BARS = 16  # the most names in a figure of bars
 FITS = 1.5  # Amdahl's law is drawn if it is within this factor of all values; it cannot describe values that fall
 BELOW = 1.5  # a cell without a value is marked this factor beyond the worst value
 
-Choose = Callable[[Sequence[ranking.Line]], Measure | None]  # a function of `measures`
+Choose = Callable[[Sequence[results.Line]], Measure | None]  # a function of `measures`
 
 
 def numbers(table: Table) -> list[str]:
@@ -169,7 +170,7 @@ def _find_edge(measure: Measure, readings: Sequence[Reading]) -> float:
     return min(lowest, measure.baseline or lowest) / BELOW if measure.axis.log else 0.0
 
 
-def _describe_failure(line: ranking.Line) -> str:
+def _describe_failure(line: results.Line) -> str:
     """Return why a cell has no value, if its training is the reason; else ""."""
     if line.cell.has_blown_up:
         return "blew up"

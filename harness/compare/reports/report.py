@@ -16,16 +16,16 @@ import plotly.graph_objects as go
 from rich.table import Table as Grid
 from rich.text import Text
 
-from harness.compare.answer import caveats, headlines, list_warnings
-from harness.compare.partners import versions
 from harness.compare.plots.catalogue import Plot, drawn
 from harness.compare.plots.selection import left_out, omission
-from harness.compare.ranking import Table, tables
-from harness.compare.repeating import list_sweep_commands
+from harness.compare.ranking.rows import Table, tables
+from harness.compare.reading.runs import Run, Skipped
 from harness.compare.reports.export import Captioned, name_figures
-from harness.compare.runs import Run, Skipped
-from harness.compare.sentences import counted
-from harness.compare.table import conclusions, parts, title
+from harness.compare.text.answer import caveats, headlines, list_warnings
+from harness.compare.text.partners import versions
+from harness.compare.text.sentences import counted
+from harness.compare.text.table import conclusions, parts, title
+from harness.compare.verdict.repeating import list_sweep_commands
 
 OPEN_LINES = 16  # a ranking with more lines is collapsed
 ILLUSTRATED = 4  # the most tables of one problem that get figures; the first one shows the sweep over all of them

@@ -4,11 +4,11 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from harness.compare.answer import headlines
 from harness.compare.plots.catalogue import drawn
-from harness.compare.ranking import tables
-from harness.compare.records import Record, records
-from harness.compare.runs import Run
+from harness.compare.ranking.rows import tables
+from harness.compare.reading.runs import Run
+from harness.compare.reports.records import Record, records
+from harness.compare.text.answer import headlines
 from harness.records.tracking import WandB
 from harness.records.wandb_comparison import ComparisonRun
 from harness.records.wandb_content import shorten_name

@@ -5,7 +5,7 @@ samples over which the throughput counts. It evaluates and records nothing, so t
 
 A user's algorithm repeats its whole budget. Searches, ensembles, large models and runs under a launcher are timed once,
 as are runs with checkpoints, faults, `replay` or a named baseline. A comparison aligns the recorded times with these
-timings (`harness/compare/timings.py`), unless it has another target.
+timings (`harness/compare/ranking/timings.py`), unless it has another target.
 """
 
 import math

@@ -17,8 +17,9 @@ from worlds import clean_environment, parameters
 
 from hardware.real import delay_line
 from hardware.real.namespaces import Links, _inside, address, connected
-from harness.compare.cells import cells, twins
-from harness.compare.runs import read_runs
+from harness.compare.grouping.cells import cells
+from harness.compare.grouping.twins import twins
+from harness.compare.reading.runs import read_runs
 from harness.errors import UserError
 
 pytestmark = [

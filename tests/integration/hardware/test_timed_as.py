@@ -9,10 +9,10 @@ import torch.distributed as dist
 from commands import command
 from composed import checked, execution, setup
 
-from harness.compare.answer import answer
 from harness.compare.plots.catalogue import drawn
-from harness.compare.ranking import tables
-from harness.compare.runs import read_runs
+from harness.compare.ranking.rows import tables
+from harness.compare.reading.runs import read_runs
+from harness.compare.text.answer import answer
 from harness.core.checkpoints.attempt import Attempt
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError

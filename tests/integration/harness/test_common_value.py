@@ -6,8 +6,8 @@ import pytest
 from composed import setup
 from rich.console import Console
 
-from harness.compare.baselines import shared
-from harness.compare.runs import read_runs
+from harness.compare.ranking.baselines import shared
+from harness.compare.reading.runs import read_runs
 from harness.records.metrics import compare_at_common_value
 from harness.runner.baselines.references import Reference
 from harness.runner.identity import describe_run

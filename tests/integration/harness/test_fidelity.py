@@ -14,7 +14,7 @@ from harness.commands.fidelity import errors as fidelity
 from harness.commands.fidelity.__main__ import main
 from harness.commands.fidelity.errors import EPOCH, Result
 from harness.commands.fidelity.suites import SUITES, Case
-from harness.compare.runs import read_runs
+from harness.compare.reading.runs import read_runs
 from harness.errors import UserError
 from harness.records import accuracy, stored_calibration
 

@@ -14,10 +14,10 @@ from rich.console import Console
 from hardware.real.cores import cuda
 from hardware.real.gpus import Gpus
 from hardware.real.workers.crew import as_failure
-from harness.compare.answer import answer
-from harness.compare.baselines import shared
-from harness.compare.ranking import tables
-from harness.compare.runs import read_runs
+from harness.compare.ranking.baselines import shared
+from harness.compare.ranking.rows import tables
+from harness.compare.reading.runs import read_runs
+from harness.compare.text.answer import answer
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import WorkerFailed
 from harness.records.outcome import Outcome

@@ -10,8 +10,8 @@ from composed import setup
 from omegaconf import OmegaConf
 from rich.console import Console
 
-from harness.compare import table
-from harness.compare.runs import read_runs
+from harness.compare.reading.runs import read_runs
+from harness.compare.text import table
 from harness.errors import WorkerFailed
 from harness.records import stored_calibration
 from harness.records.own_steps import share_steps

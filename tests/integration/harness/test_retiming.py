@@ -7,8 +7,8 @@ import pytest
 from composed import setup
 from rich.console import Console
 
-from harness.compare.baselines import shared
-from harness.compare.runs import read_runs
+from harness.compare.ranking.baselines import shared
+from harness.compare.reading.runs import read_runs
 from harness.errors import WorkerFailed
 from harness.records.record import Record
 from harness.runner.baselines import comparison, retiming

@@ -22,7 +22,8 @@ from hardware.simulated.costs.compute import Roofline
 from harness.calibration import everything, files, on_demand, other_programs, parts, storing, twins
 from harness.calibration import in_use as calibrating
 from harness.calibration.constant import Constant
-from harness.compare.labels import differing, settings
+from harness.compare.reading.labels import differing
+from harness.compare.reading.settings import settings
 from harness.environment.system import allowed_cpus
 from harness.errors import UserError
 from harness.records import stored_calibration

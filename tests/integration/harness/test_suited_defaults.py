@@ -10,7 +10,7 @@ from omegaconf import OmegaConf
 from algorithms.all_reduce import AllReduce
 from harness.commands.sweeps.resume import begin
 from harness.commands.tune.cases import rows_of
-from harness.compare.labels import settings
+from harness.compare.reading.settings import settings
 from harness.errors import UserError
 from harness.records.manifest import manifest
 from harness.records.record import Record

@@ -7,8 +7,9 @@ import pytest
 from commands import command
 from composed import unchecked
 
-from harness.compare.cells import cells, twins
-from harness.compare.runs import read_runs
+from harness.compare.grouping.cells import cells
+from harness.compare.grouping.twins import twins
+from harness.compare.reading.runs import read_runs
 from harness.runner.advice.twin_command import summarize_twin
 from harness.runner.build import build_setup
 from harness.settings.composing import composed

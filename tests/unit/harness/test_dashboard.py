@@ -13,11 +13,11 @@ from wandb_files import read_offline
 
 from harness.commands.dashboard import dashboard, end_with_workspace
 from harness.commands.sweeps.ending import conclude
-from harness.compare.answer import headlines
 from harness.compare.plots.catalogue import drawn
-from harness.compare.ranking import tables
-from harness.compare.records import records
-from harness.compare.runs import read_runs
+from harness.compare.ranking.rows import tables
+from harness.compare.reading.runs import read_runs
+from harness.compare.reports.records import records
+from harness.compare.text.answer import headlines
 from harness.errors import UserError
 from harness.records import wandb_log
 from harness.records.record import Record

@@ -8,7 +8,7 @@ from omegaconf import OmegaConf
 from trained_runs import curve, files, write_baseline, write_trained
 
 import twinclock
-from harness.compare.runs import read_runs
+from harness.compare.reading.runs import read_runs
 from harness.deprecated.manifests import upgrade
 from harness.records.judging import judge_evaluations
 from harness.records.record import Record

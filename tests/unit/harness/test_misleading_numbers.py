@@ -9,8 +9,8 @@ from trained_runs import curve, write_baseline, write_trained
 
 import twinclock
 from harness.commands.sweeps.objective import read_objective
-from harness.compare.baselines import shared
-from harness.compare.runs import read_runs
+from harness.compare.ranking.baselines import shared
+from harness.compare.reading.runs import read_runs
 from harness.records.metrics import compare_at_common_value
 from harness.runner.advice.fixed_rate import warn_about_fixed_rate
 from harness.runner.advice.remedies import merge_overrides, suggest_remedy

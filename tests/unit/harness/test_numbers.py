@@ -7,9 +7,9 @@ import pytest
 from hardware.simulated.network import measured
 from harness.commands.plan import answer
 from harness.commands.tune import lines
-from harness.compare import table
 from harness.compare.plots import style, varied
-from harness.compare.sentences import factor
+from harness.compare.text import table
+from harness.compare.text.sentences import factor
 from harness.records.accuracy import signed
 from harness.runner.evaluation.missed_target import format_epochs
 from harness.terminal.numbers import BYTE_UNITS, format_quantity, seconds, written

@@ -11,8 +11,8 @@ from trained_runs import curve, files, write_baseline, write_sweep, write_traine
 from wandb_server import environment, serving, streamed, summary_on
 
 from harness.commands.sweeps.rebasing import rebase
-from harness.compare.records import records
-from harness.compare.runs import read_runs
+from harness.compare.reading.runs import read_runs
+from harness.compare.reports.records import records
 from harness.records.record import Record
 
 STALE = {"speedup__cause": "slow", "speedup__command": "run", "speedup__advice": "wait"}

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from run_folders import write_run
 
-from tests.unit.harness.compare.test_assertions import reached
+from tests.unit.harness.compare.reports.test_assertions import reached
 
 
 def test_the_output_file_is_written_even_if_nobody_reads_the_printed_table(tmp_path):

@@ -9,8 +9,8 @@ from studies import write_study
 
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.style import Axis
+from harness.compare.reading.runs import read_runs
 from harness.compare.reports.export import save, write_figures
-from harness.compare.runs import read_runs
 from harness.errors import UserError
 
 

@@ -9,10 +9,10 @@ from patience import wait_for
 from run_folders import write_run
 from studies import write_planted, write_study
 
-from harness.compare.ranking import tables
+from harness.compare.ranking.rows import tables
+from harness.compare.reading.runs import read_runs
 from harness.compare.reports.report import html
-from harness.compare.runs import read_runs
-from harness.compare.table import parts
+from harness.compare.text.table import parts
 
 TYPED = "x<b>bold</b>&lt;'\"</script><img src=x onerror=crash>"
 DRAWN = "document.querySelectorAll('.figures .js-plotly-plot .xaxislayer-above').length"

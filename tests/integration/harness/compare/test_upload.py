@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from run_folders import write_run
 
+from harness.compare.reading.runs import read_runs
 from harness.compare.reports.upload import upload
-from harness.compare.runs import read_runs
 
 TIMES = {"real": (1.0, 1.1, 1.2), "simulated": (0.9, 1.0, 1.1)}
 

@@ -8,7 +8,7 @@ from statistics import geometric_mean
 
 import pytest
 
-from harness.compare.statistics import CONFIDENCE, student
+from harness.compare.grouping.statistics import CONFIDENCE, student
 from harness.tuning.critical_batch import fitted
 from harness.tuning.learning_rate import SEEDS, rate_at
 from harness.tuning.settings import Question, tuned

@@ -5,13 +5,13 @@ import pytest
 from run_folders import write_run
 from studies import LAWS, write_planted, write_study
 
-from harness.compare.cells import Cell
+from harness.compare.grouping.cells import Cell
 from harness.compare.plots import accuracy, causes, curves, scaling, timelines, tradeoffs
 from harness.compare.plots.catalogue import PLOTS, drawn
 from harness.compare.plots.looks import looks
 from harness.compare.plots.selection import MISSED, left_out
-from harness.compare.ranking import tables
-from harness.compare.runs import read_runs
+from harness.compare.ranking.rows import tables
+from harness.compare.reading.runs import read_runs
 
 
 def table_of(folder):

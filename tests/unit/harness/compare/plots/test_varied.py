@@ -5,8 +5,8 @@ from trained_runs import curve, write_trained
 
 import twinclock
 from harness.compare.plots.looks import looks
-from harness.compare.ranking import tables
-from harness.compare.runs import read_runs
+from harness.compare.ranking.rows import tables
+from harness.compare.reading.runs import read_runs
 from harness.records.record import Record
 from harness.target import Target
 

@@ -1,0 +1,114 @@
+"""The quantities that are compared, each a number from a run's `summary.json`, or None if it does not apply."""
+
+import math
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from statistics import fmean
+from typing import Any
+
+from harness.compare.grouping.cells import Cell
+from harness.compare.grouping.statistics import Interval, geometric_mean
+from harness.compare.reading.runs import Run
+
+Summary = Mapping[str, Any]
+Measure = Callable[[Summary], float | None]
+
+SHARES = ("compute", "comm", "idle", "other", "data")  # perf/*_frac: fractions of workers x run time, which sum to 1
+# A process's own peak is left out, since it is mostly Python.
+PEAKS = ("mem/device_peak_bytes_max", "predicted/peak_memory_bytes_max")
+SENT = "target/sent_bytes"
+HELD = ("parameter", "gradient", "optimizer", "activation")  # the kinds of memory in the keys mem/*_bytes_max
+
+
+def value(summary: Summary, key: str) -> float | None:
+    """Return a number from the summary; None if it is missing or 0, which has no logarithm and no ratio."""
+    return summary.get(key) or None
+
+
+def throughput(summary: Summary, over: str) -> float | None:
+    """Return the throughput speedup if it was measured over `over`, "target" or "run"; None for a baseline."""
+    is_baseline = summary.get("speedup/baseline_id") == summary.get("run/id")
+    return None if is_baseline or summary.get("speedup/throughput_over") != over else summary["speedup/throughput"]
+
+
+def held(summary: Summary) -> float | None:
+    """Return the bytes of the tensors that a worker holds during a step, if the algorithm records them."""
+    parts = [summary.get(f"mem/{part}_bytes_max") for part in HELD]
+    return sum(part for part in parts if part) if None not in parts else None
+
+
+def sent(summary: Summary) -> float | None:
+    """Return the bytes that a run sent; for a script, per step, since twins may stop after different steps."""
+    return value(summary, "comm/bytes_per_update" if "perf/step_s" in summary else "comm/bytes_total")
+
+
+def average_bytes_to_target(cell: Cell) -> float | None:
+    """Return the mean bytes until the target, of the runs that reached it; None if one of them did not record these."""
+    sizes = cell.values(SENT)
+    return fmean(sizes) if sizes and len(sizes) == len(cell.values("target/time_s")) else None
+
+
+def global_batch(run: Run) -> int | None:
+    """Return the number of samples per model update, over all workers; None if the run does not count samples."""
+    samples, updates = (run.summary.get(f"progress/{name}") for name in ("sample", "update"))
+    if not samples or not updates:
+        return None
+    size = run.config.get("algorithm", {}).get("batch_size") or 1
+    whole = size * math.ceil(samples / updates / size)
+    return whole if (updates - 1) * whole < samples else round(samples / updates)  # the last batch may be smaller
+
+
+def step_samples(summary: Summary) -> float | None:
+    """Return the number of samples that all workers together process in the time of a step; None if unknown."""
+    if "predicted/step_samples" in summary:  # earlier versions did not record this key
+        return summary["predicted/step_samples"]
+    samples, updates = (summary.get(f"progress/{name}") for name in ("sample", "update"))
+    if not samples or not updates:
+        return None
+    # Each asynchronous worker makes an update in a step. `predicted/steps` does not count the first step.
+    return samples / min(updates, summary.get("predicted/steps", updates) + 1)
+
+
+def tokens_per_s(summary: Summary) -> float | None:
+    """Return the predicted tokens per second of all workers; None if unknown, or if workers step independently."""
+    each = summary.get("predicted/tokens_per_s_per_device")
+    is_together = summary.get("progress/update", 0) <= summary.get("predicted/steps", 0) + 1
+    return each * summary["run/num_workers"] if each and (is_together or "predicted/period" in summary) else None
+
+
+def period(cell: Cell) -> str:
+    """Return the unit of work by which a cell's throughput is timed: "step" for a script, else "epoch"."""
+    return "step" if cell.first_run.is_script else "epoch"
+
+
+QUANTITIES: dict[str, Sequence[Measure]] = {  # the first measure that both twins have is used
+    "time_per_epoch": [partial(value, key="perf/time_per_epoch_s")],
+    "time_per_step": [partial(value, key="perf/step_s")],
+    "time_to_target": [partial(value, key="target/time_s")],
+    "throughput_speedup": [partial(throughput, over="target"), partial(throughput, over="run")],
+    "bytes": [sent],
+    "staleness": [partial(value, key="async/staleness_mean")],
+    "memory": [*(partial(value, key=key) for key in PEAKS), held],
+}
+
+
+def by_seed(cell: Cell, measure: Measure) -> dict[int, list[float]]:
+    """Return the values of a cell's runs, by seed; runs to which the measure does not apply are left out."""
+    found: dict[int, list[float]] = {}
+    for run in cell.runs:
+        if (number := measure(run.summary)) is not None:
+            found.setdefault(run.seed, []).append(number)
+    return found
+
+
+def quantity(cell: Cell, measure: Measure) -> Interval | None:
+    """Return the geometric mean of a cell's runs with its interval; None where no run has this quantity."""
+    found = by_seed(cell, measure)
+    return geometric_mean(list(found.values())) if found else None
+
+
+def shares(cell: Cell) -> dict[str, float]:
+    """Return each activity's mean fraction of workers x run time, omitting activities that no run has."""
+    timed = [run.summary for run in cell.runs if "perf/compute_frac" in run.summary]
+    known = [name for name in SHARES if any(f"perf/{name}_frac" in each for each in timed)]
+    return {name: fmean(each.get(f"perf/{name}_frac", 0.0) for each in timed) for name in known}

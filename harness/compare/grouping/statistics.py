@@ -1,0 +1,189 @@
+"""Statistics of a few runs: means with intervals, how many runs are missing, and rank correlation.
+
+Three to five seeds are usual. A bootstrap of so few gives intervals that are far too narrow: with 3 runs, only 75 of
+100 intervals of the percentile bootstrap hold the true value, instead of 95. Intervals by Student's t on logarithms do
+hold it 95 times, as long as the logarithms are roughly normal, which is true of times that vary by factors;
+`tests/unit/harness/compare/grouping/test_statistics.py` measures both.
+
+The few functions here are written out because importing SciPy takes longer than a whole comparison.
+"""
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cache
+from itertools import combinations
+from statistics import fmean, stdev
+
+CONFIDENCE = 0.95
+WIDEST = 4.0  # an interval says little if the ratio of its ends is above this
+MANY = 100  # the cap on the estimated number of missing runs
+
+
+@dataclass(frozen=True)
+class Interval:
+    """A geometric mean, and the interval that holds the true one with a probability of 95%.
+
+    Args:
+        value: the mean.
+        low, high: the ends of the interval; 0 and infinity for a single run, which does not show how much runs vary.
+        size: the number of independent samples: seeds, or repetitions of the only seed.
+    """
+
+    value: float
+    low: float
+    high: float
+    size: int
+
+    @property
+    def is_known(self) -> bool:
+        """Whether there were enough runs for an interval."""
+        return math.isfinite(self.high)
+
+    @property
+    def is_informative(self) -> bool:
+        """Whether the interval is narrow enough to say much. With two runs it often spans a factor of 100."""
+        return self.high <= WIDEST * self.low
+
+
+@dataclass(frozen=True)
+class Reach:
+    """A run's time to its target, or a lower bound on that time if the run missed the target.
+
+    Args:
+        time_s: the time to the target, or the length of the run that missed it.
+        reached: False if the time is only a lower bound.
+    """
+
+    time_s: float
+    reached: bool
+
+
+def geometric_mean(samples: Sequence[Sequence[float]]) -> Interval:
+    """Return the geometric mean of numbers with its interval. The mean is 0 if any number is 0.
+
+    Args:
+        samples: the repetitions of each seed. Repetitions of a seed are not independent if seeds matter, so they are
+            averaged first. If there is only one seed, its repetitions are the sample, and the result holds for that
+            seed.
+
+    >>> geometric_mean([[2.0], [8.0]]).value
+    4.0
+    """
+    if not all(map(all, samples)) or (len(samples), len(samples[0])) == (1, 1):
+        return Interval(min(map(min, samples)), 0.0, math.inf, size=1)
+    logarithms = [[math.log(value) for value in each] for each in samples]
+    return _exponential(logarithms[0] if len(logarithms) == 1 else [fmean(each) for each in logarithms])
+
+
+def ratio(of: Sequence[Sequence[float]], to: Sequence[Sequence[float]]) -> Interval:
+    """Return the geometric mean of the ratios of paired samples, with its interval.
+
+    Args:
+        of, to: the repetitions of the same seeds, in the same order. With a single seed, its repetitions are paired one
+            by one; a simulation, whose repetitions are identical, is paired with every repetition of its real twin.
+    """
+    if len(of) == 1:
+        repeated = list(of[0]) * (len(to[0]) if len(set(of[0])) == 1 else 1)
+        return _exponential([math.log(one / other) for one, other in zip(repeated, to[0], strict=False)])
+    logarithms = [[fmean(map(math.log, each)) for each in samples] for samples in (of, to)]
+    return _exponential([one - other for one, other in zip(*logarithms, strict=True)])
+
+
+def unpaired_ratio(of: Sequence[Sequence[float]], to: Sequence[Sequence[float]]) -> Interval:
+    """Return the ratio of two geometric means over different seeds, with an interval that combines both intervals."""
+    one = geometric_mean(of)
+    other = geometric_mean(to)
+    value = one.value / other.value
+    half = math.hypot(*(math.log(each.high / each.value) for each in (one, other)))
+    return Interval(value, value / _exp(half), value * _exp(half), min(one.size, other.size))
+
+
+def spread(values: Sequence[float]) -> float | None:
+    """Return the relative spread of runs: the standard deviation of their logarithms; None for one run."""
+    return math.expm1(stdev(map(math.log, values))) if len(values) > 1 else None
+
+
+def missing_runs(interval: Interval, low: float, high: float) -> int:
+    """Return how many more runs would show whether the true value lies within two bounds; 0 if already known.
+
+    The further runs are assumed to have the mean and the spread of the existing runs.
+
+    Returns:
+        at most `MANY`, which means "that many or more".
+    """
+    if interval.size < 2:
+        return 2  # it takes three runs to estimate how much runs vary
+    if interval.high < low or interval.low > high or (low <= interval.low and interval.high <= high):
+        return 0
+    distance = min(abs(math.log(interval.value / bound)) for bound in (low, high))
+    deviation = math.log(interval.high / interval.value) / _reach(interval.size)
+    return next((more for more in range(1, MANY) if deviation * _reach(interval.size + more) < distance), MANY)
+
+
+def kendall(pairs: Sequence[tuple[Reach, Reach]]) -> float | None:
+    """Return Kendall's tau: the fraction of concordant pairs minus the fraction of discordant pairs.
+
+    Only pairs whose order is known in both lists count, which excludes two runs that both missed their targets. The
+    result is None if no pair counts.
+
+    >>> times = [(1, 10), (2, 30), (3, 20)]
+    >>> kendall([(Reach(first, True), Reach(second, True)) for first, second in times])
+    0.3333333333333333
+    """
+    orders = [_order(a[0], b[0]) * _order(a[1], b[1]) for a, b in combinations(pairs, 2)]
+    known = [order for order in orders if order]
+    return fmean(known) if known else None
+
+
+def student(probability: float, freedom: int) -> float:
+    """Return the t for which a variable of Student's distribution lies within -t and t with this probability.
+
+    >>> round(student(0.95, freedom=2), 3)
+    4.303
+    """
+    low = 0.0
+    high = math.pi / 2
+    for _ in range(60):
+        middle = (low + high) / 2
+        low, high = (middle, high) if _within(middle, freedom) < probability else (low, middle)
+    return math.sqrt(freedom) * math.tan(low)
+
+
+def _within(angle: float, freedom: int) -> float:
+    """Return the probability of lying within -t and t = sqrt(freedom) tan(angle).
+
+    Abramowitz and Stegun, Handbook of Mathematical Functions, 26.7.3 and 26.7.4.
+    """
+    term = math.cos(angle) if freedom % 2 else 1.0
+    total = 0.0
+    for power in range(2 + freedom % 2, freedom + 1, 2):
+        total += term
+        term *= math.cos(angle) ** 2 * (power - 1) / power
+    if freedom % 2:
+        return 2 / math.pi * (angle + math.sin(angle) * total)
+    return math.sin(angle) * total
+
+
+@cache
+def _reach(size: int) -> float:
+    """Return half the width of an interval, in standard deviations of a sample."""
+    return student(CONFIDENCE, size - 1) / math.sqrt(size)
+
+
+def _exponential(logarithms: Sequence[float]) -> Interval:
+    mean = fmean(logarithms)
+    size = len(logarithms)
+    half = stdev(logarithms) * _reach(size) if size > 1 else math.inf
+    return Interval(math.exp(mean), math.exp(mean - half), _exp(mean + half), size)
+
+
+def _exp(power: float) -> float:
+    return math.exp(power) if power < 700 else math.inf
+
+
+def _order(first: Reach, second: Reach) -> int:
+    """Return -1 if the first was faster, 1 if the second was, 0 if they were equally fast or it is unknown."""
+    if first.reached and first.time_s < second.time_s:
+        return -1
+    return int(second.reached and second.time_s < first.time_s)

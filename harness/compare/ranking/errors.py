@@ -1,0 +1,150 @@
+"""Computes the signed errors of a simulated cell against its real twin, and their causes."""
+
+import math
+from dataclasses import dataclass, replace
+
+from harness.compare.grouping.cells import Cell
+from harness.compare.grouping.quantities import QUANTITIES, SHARES, Measure, by_seed, period, shares
+from harness.compare.grouping.statistics import MANY, Interval, geometric_mean, missing_runs, ratio, spread
+from harness.compare.grouping.twins import Twins
+from harness.compare.ranking.baselines import against
+from harness.compare.reading.runs import Run
+from harness.records.accuracy import AGREES
+
+TOLERANCE = 0.05
+COUNTED = ("bytes", "memory")  # quantities that do not depend on timing
+WHOLLY_MEASURED = "measured/is_whole_run"  # a twin with one worker has timed all that it simulates
+BADLY_MEASURED = "measured/warning"
+SAME_LENGTH = 0.01  # asynchronous runs with one budget may differ by a few batches
+
+
+@dataclass(frozen=True)
+class Error:
+    """The difference between a simulated and a measured quantity.
+
+    Args:
+        ratio: simulated / real, with its interval.
+        spread: the relative spread of the real runs, beyond what their seeds explain; None for one run.
+        is_exact: whether the quantity is counted, not timed, so that one run is enough.
+    """
+
+    ratio: Interval
+    spread: float | None
+    is_exact: bool = False
+
+    @property
+    def signed(self) -> float:
+        """The signed error: 0.1 if the simulator predicts 10% more than was measured."""
+        return self.ratio.value - 1
+
+    @property
+    def is_within_noise(self) -> bool:
+        """Whether the error is no larger than the spread of the real runs, of which that takes three to estimate."""
+        return not self.is_exact and self.ratio.size >= 3 and abs(self.signed) <= (self.spread or -1.0)
+
+    @property
+    def missing_runs(self) -> int:
+        """The number of further runs needed to decide whether the error is within the tolerance."""
+        return 0 if self.is_exact or self.is_within_noise else missing_runs(self.ratio, 1 - TOLERANCE, 1 + TOLERANCE)
+
+    @property
+    def verdict(self) -> str:
+        """Return "agrees within the noise", "within 5%", "off", or "too few runs" with how many are missing, if known.
+
+        >>> [Error(Interval(1.02, 1.0, 1.04, size=5), spread).verdict for spread in (0.03, 0.01)]
+        ['agrees within the noise', 'within 5%']
+        >>> Error(Interval(1.01, 0.0, math.inf, size=1), spread=None).verdict
+        'too few runs'
+        """
+        if self.is_within_noise:
+            return AGREES
+        if self.missing_runs and self.ratio.size < 3:
+            return "too few runs"
+        if more := self.missing_runs:
+            return f"too few runs: {more} more" if more < MANY else f"too few runs: {MANY} or more"
+        return f"within {TOLERANCE:.0%}" if abs(self.signed) <= TOLERANCE else "off"
+
+
+def errors(twins: Twins) -> dict[str, Error]:
+    """Return the errors of all quantities that both twins have, by the names in `QUANTITIES`."""
+    if twins.real is None or twins.simulated is None:
+        return {}
+    found = {name: _error_of(twins.real, twins.simulated, name) for name in QUANTITIES}
+    return {name: error for name, error in found.items() if error is not None}
+
+
+def error(real: Cell, simulated: Cell, measure: Measure) -> Error | None:
+    """Return the error of one quantity, over the seeds in which both cells have it; None if there is no such seed."""
+    measured = by_seed(real, measure)
+    modelled = by_seed(simulated, measure)
+    seeds = sorted(measured.keys() & modelled.keys())
+    if not seeds:
+        return None
+    compared = [measured[seed] for seed in seeds]
+    runs = [number for each in compared for number in each]
+    relative = [number / geometric_mean([modelled[seed]]).value for seed in seeds for number in measured[seed]]
+    noise = spread(runs) and min(spread(runs) or 0.0, spread(relative) or 0.0)  # seeds change both clocks alike
+    return Error(ratio([modelled[seed] for seed in seeds], compared), noise)
+
+
+def undisturbed(cell: Cell, baselines_too: bool = False) -> Cell:
+    """Return the undisturbed runs of a cell, by which the simulator can be judged. There may be none."""
+    return Cell([run for run in cell.runs if not (run.is_disturbed or (baselines_too and run.has_disturbed_baseline))])
+
+
+def predicted(cell: Cell) -> Cell:
+    """Return the runs of a simulated cell whose times are predictions from sound measurements. There may be none."""
+    return Cell([run for run in cell.runs if not run.summary.keys() & {WHOLLY_MEASURED, BADLY_MEASURED}])
+
+
+def _error_of(real: Cell, simulated: Cell, name: str) -> Error | None:
+    if name == "throughput_speedup":
+        real = _against_own_baselines(real)
+        simulated = _against_own_baselines(simulated)
+    if name == "bytes" and period(real) == "epoch":
+        real = _as_long_as(simulated, real)
+    if name not in COUNTED:
+        real = undisturbed(real, baselines_too=name == "throughput_speedup")
+        simulated = predicted(simulated)
+    first = next((found for measure in QUANTITIES[name] if (found := error(real, simulated, measure))), None)
+    if first and name in COUNTED and (first.ratio.size == 1 or first.ratio.low == first.ratio.high):
+        return replace(first, is_exact=True)
+    return first
+
+
+def _as_long_as(simulated: Cell, real: Cell) -> Cell:
+    """Return the real runs that processed as many samples as the simulated ones of their seed.
+
+    Runs that end at a time or at the target differ in length. Their bytes per sample would differ too, since each may
+    end at another point between two exchanges.
+    """
+    samples = {run.seed: run.summary.get("progress/sample", 0) for run in simulated.runs}
+
+    def is_as_long(run: Run) -> bool:
+        return math.isclose(run.summary.get("progress/sample", 0), samples.get(run.seed, 0), rel_tol=SAME_LENGTH)
+
+    return Cell([*filter(is_as_long, real.runs)])
+
+
+def _against_own_baselines(cell: Cell) -> Cell:
+    """Return the cell with each run's original baseline, since the two clocks' best baselines need not be twins."""
+    return Cell([against(run, run.own_baseline) for run in cell.runs if run.own_baseline or not run.baseline])
+
+
+def causes(twins: Twins) -> dict[str, float]:
+    """Return the error of the time per epoch, split by activity (`SHARES`); empty if it is unknown.
+
+    Each part is the difference between the simulated and the real time of this activity, over the real time per epoch.
+    The parts sum to the error.
+    """
+    if twins.real is None or twins.simulated is None:
+        return {}
+    whole = errors(twins).get(f"time_per_{period(twins.real)}")
+    real = shares(undisturbed(twins.real))
+    simulated = shares(twins.simulated)
+    if whole is None or not real or not simulated:
+        return {}
+    known = [name for name in SHARES if name in real or name in simulated]
+    parts = {name: simulated.get(name, 0.0) * whole.ratio.value - real.get(name, 0.0) for name in known}
+    assert math.isclose(sum(parts.values()), whole.signed, abs_tol=1e-9), (parts, whole)
+    return parts

@@ -1,0 +1,195 @@
+"""Writes the timelines of two runs into one file for ui.perfetto.dev, and prints where their steps differ.
+
+The runs are aligned where worker 0 begins its first steady step. That is the first step after step 0 that takes at most
+1.5 times the median step in both runs. The printed times are means over workers, and over the steps that both runs have
+from there on. Servers take no steps, so they are only in the file.
+
+A real process counts as computing whenever it waits for nothing, even while it has no core. In a `pause` the model is
+copied and the run's clock stands still. Its `host_us` says how long that took.
+"""
+
+import gzip
+import json
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import count
+from pathlib import Path
+
+import numpy as np
+from rich.console import Console
+from rich.table import Table as Grid
+
+from hardware.timeline import FILE, Event, microseconds, save
+from harness.compare.reading.runs import Run
+from harness.compare.reports.steps import WHOLE, Difference, Kind, Steps, differences, first_steady
+from harness.errors import UserError
+from harness.terminal.numbers import BYTE_UNITS, TIME_UNITS, choose_unit, format_quantity
+from harness.terminal.summary import written
+
+MOST_SHARE = 5  # if a part differs this many times as much as the whole step, parts cancel and shares mean nothing
+TOP = 10  # the number of differences to show
+
+
+@dataclass(frozen=True)
+class Timeline:
+    """The timeline of a run, with times in microseconds."""
+
+    run: Run
+    events: Sequence[Event]
+
+    @cached_property
+    def steps(self) -> Steps:
+        """The activities of the run's workers in each step."""
+        return Steps(self.events)
+
+    @property
+    def clock(self) -> str:
+        """The timeline's clock: "virtual time" or "wall time"."""
+        return f"{self.run.clock} time"
+
+
+@dataclass(frozen=True)
+class Pair:
+    """Two timelines, one above the other; a simulated one is above a real one.
+
+    Args:
+        step: the first step that is steady in both timelines, at which they are aligned.
+    """
+
+    upper: Timeline
+    lower: Timeline
+    step: int
+
+    @classmethod
+    def of(cls, runs: Sequence[Run]) -> "Pair":
+        """Read the timelines of two runs.
+
+        Raises:
+            UserError: if there are not exactly two runs, or one has no timeline with steps.
+        """
+        if len(runs) != 2:
+            raise UserError(f"--timeline lays two runs over each other, got {len(runs)}: name two folders of runs")
+        upper, lower = (read(run) for run in sorted(runs, key=lambda run: run.kind != "simulated"))
+        return cls(upper, lower, first_steady([upper.steps, lower.steps]))
+
+    def events(self) -> Iterator[Event]:
+        """Yield the events of both timelines, aligned, and with ids that do not collide."""
+        begins = [next(iter(each.steps.begins_us.values()))[self.step] for each in (self.upper, self.lower)]
+        processes = [max(event["pid"] for event in each.events) for each in (self.upper, self.lower)]
+        shift = 10 ** len(str(processes[0]))  # so that worker 3 is process 3 above, and 13 below
+        lanes = count(shift + processes[1] + 1)
+        arrows = 1 + max((event.get("bind_id", 0) for event in self.upper.events), default=0)
+        yield from _moved(self.upper, max(begins) - begins[0], 0, lanes, 0)
+        yield from _moved(self.lower, max(begins) - begins[1], shift, lanes, arrows)
+
+
+def write(runs: Sequence[Run], path: Path, console: Console) -> None:
+    """Write the timelines of two runs to one file, and print where their steps differ most.
+
+    Raises:
+        UserError: if there are not two runs with timelines, or the file cannot be written.
+    """
+    pair = Pair.of(runs)
+    try:
+        save(path, [*pair.events()])
+    except OSError as error:
+        raise UserError(f"--timeline {path} cannot be written ({error.strerror}): choose another file") from error
+    upper, lower = (f"{each.run.name} ({each.clock})" for each in (pair.upper, pair.lower))
+    where = f"aligned where worker 0 begins step {pair.step}"
+    sentence = f"\n{path}: {upper} above {lower}, {where}; open it in ui.perfetto.dev"
+    console.print(sentence, highlight=False, markup=False, soft_wrap=True)
+    console.print(grid(pair))
+
+
+def _moved(timeline: Timeline, later_us: float, shift: int, lanes: Iterator[int], arrows: int) -> Iterator[Event]:
+    """Yield the events of a timeline, shifted and renumbered; the names of processes show their run and clock.
+
+    Args:
+        shift: the offset for process ids, which also decide the order of processes.
+        lanes: yields unused thread ids.
+        arrows: the offset for the ids of flow arrows.
+    """
+    numbers: dict[int, int] = {}
+    for event in timeline.events:
+        moved = event | {"pid": event["pid"] + shift}
+        if "tid" in event:
+            moved["tid"] = numbers.setdefault(event["tid"], next(lanes))
+        if "ts" in event:
+            moved["ts"] = microseconds(round((event["ts"] + later_us) * 1000))
+        if "bind_id" in event:
+            moved["bind_id"] = event["bind_id"] + arrows
+        if event["name"] == "process_name":
+            moved["args"] = {"name": f"{timeline.clock}: {event['args']['name']}, {timeline.run.name}"}
+        if event["name"].endswith("sort_index"):
+            moved["args"] = {"sort_index": moved.get("tid", moved["pid"])}
+        if event["ph"] == "i":
+            moved["name"] = f"{timeline.run.name}: {event['name']}"
+        yield moved
+
+
+def read(run: Run) -> Timeline:
+    """Read the timeline of a run.
+
+    Raises:
+        UserError: if the run has no timeline, or one with fewer than two steps.
+    """
+    path = run.directory / FILE
+    if not path.exists():
+        why = "failed real runs and runs of early versions have none"
+        raise UserError(f"{run.directory} has no timeline ({why}): choose another run, or run it again")
+    try:
+        events = json.loads(gzip.decompress(path.read_bytes()))["traceEvents"]
+        timeline = Timeline(run, events)
+        complete = timeline.steps.complete
+    except (OSError, EOFError, ValueError, KeyError, TypeError) as error:
+        why = "an earlier version wrote it, or it is damaged"
+        raise UserError(f"{path} cannot be compared ({why}): run it again") from error
+    if complete < 1:
+        raise UserError(f"{path} has fewer than two steps, at which it could be aligned: raise budget.epochs")
+    return timeline
+
+
+def largest(pair: Pair) -> list[tuple[str, Difference]]:
+    """Return the largest differences by name. Together with "everything else" they sum to the last entry."""
+    whole, kinds = differences(pair.upper.steps, pair.lower.steps, pair.step)
+    shown = kinds[:TOP]
+    named_s = np.sum([(each.first_s, each.second_s) for each in shown], axis=0)
+    rest = Difference(WHOLE, *(np.array([whole.first_s, whole.second_s]) - named_s).tolist())
+    return [*((_described(each.kind), each) for each in shown), ("everything else", rest), ("the whole step", whole)]
+
+
+def grid(pair: Pair) -> Grid:
+    """Return the largest differences as a table."""
+    rows = largest(pair)
+    whole = rows[-1][1]
+    unit, unit_s = choose_unit(min(whole.first_s, whole.second_s), TIME_UNITS)
+    found = Grid(box=None, padding=(0, 2, 0, 0), pad_edge=False, header_style="dim")
+    found.add_column("mean time in a step")
+    for timeline, label in zip((pair.upper, pair.lower), _labels(pair.upper.run, pair.lower.run), strict=True):
+        found.add_column(f"{label}\n{'virtual ' if timeline.run.clock == 'virtual' else ''}{unit}", justify="right")
+    found.add_column("difference", justify="right")
+    found.add_column("share of it", justify="right")
+    has_shares = all(abs(each.seconds) < MOST_SHARE * abs(whole.seconds) for _, each in rows)
+    for name, each in rows:
+        share = f"{100 * each.seconds / whole.seconds:.0f}%" if has_shares else ""
+        times = (_number(seconds / unit_s) for seconds in (each.first_s, each.second_s, each.seconds))
+        found.add_row(name, *times, share)
+    return found
+
+
+def _labels(upper: Run, lower: Run) -> tuple[str, str]:
+    """Return a short label for each of two runs, from what distinguishes them."""
+    labels = ((upper.hardware, lower.hardware), (upper.algorithm, lower.algorithm), (upper.name, lower.name))
+    return next((pair for pair in labels if pair[0] != pair[1]), ("above", "below"))
+
+
+def _number(value: float) -> str:
+    """Format a number with three digits; a rounding error becomes 0."""
+    return ("-" if value < 0 else "") + written(abs(value)) if abs(value) > 1e-6 else "0"
+
+
+def _described(kind: Kind) -> str:
+    """Return an activity in words, such as "all_reduce, 19.2 kB"."""
+    name, size_bytes = kind
+    return f"{name}, {format_quantity(size_bytes, BYTE_UNITS)}" if size_bytes else name

@@ -1,0 +1,156 @@
+"""The conclusions of a comparison, in sentences."""
+
+import re
+from collections.abc import Iterator, Sequence
+
+from harness.compare.grouping.quantities import quantity, tokens_per_s
+from harness.compare.ranking.lines import Line
+from harness.compare.ranking.rows import Row, Table
+from harness.compare.text.partners import described, workers
+from harness.compare.verdict.decisions import Choice, Winner
+from harness.compare.verdict.undecided import Undecided
+from harness.records.accuracy import signed
+from harness.target import NOISE
+from harness.terminal.numbers import format_ratio
+from harness.terminal.summary import seconds, written
+
+_TIMED_STEP = "timed_as/predicted_step_s"
+_WORST = "predicted/step_error_frac_max"
+
+
+def factor(value: float) -> str:
+    """Return a ratio, such as "1.25x"."""
+    return f"{format_ratio(value)}x"
+
+
+def counted(number: int, noun: str) -> str:
+    """Return a number with its noun, such as "2 runs"."""
+    return f"{number} {noun}{'s' if number != 1 else ''}"
+
+
+def blank_details(warning: str) -> str:
+    """Return a warning without its numbers and its command, so that the same warning of other runs equals it.
+
+    >>> blank_details("the loss rose to 22.5; try twinclock run seed=1")
+    'the loss rose to #; try #'
+    """
+    return re.sub(r"(?<![\w.])\d[\d,]*(\.\d+)?(e[+-]?\d+)?|\b(twinclock|python) .*", "#", warning)
+
+
+def describe_time(line: Line) -> str:
+    """Return the time by which a cell is ranked, with its clock."""
+    assert line.time is not None
+    return ("about " if line.is_rough else "") + seconds(line.time.value, dict(line.cell.first_run.summary))
+
+
+def describe_rate(line: Line, unit: str) -> str:
+    """Return a cell's tokens or `unit` per second, with its clock."""
+    tokens = quantity(line.cell, tokens_per_s)
+    rate = f"{written(tokens.value)} tokens" if tokens else f"{written(line.rate or 0.0)} {unit}"
+    second = "virtual second" if line.cell.clock == "virtual" else "second"
+    condition = " if each rank adds a batch to a step (--scaling weak)" if unit == "batches" else ""
+    return f"{rate} a {second}{condition}"
+
+
+def winner_sentence(won: Winner) -> str:
+    """Return which cell was fastest, and whether that is certain."""
+    return f"fastest {won.first.cell.kind}: {described(won.first.cell)}, {lead_phrase(won)}"
+
+
+def lead_phrase(won: Winner) -> str:
+    """Return how far the winner is ahead of the next cell, and whether that is certain."""
+    first = won.first.cell
+    second = won.second.cell
+    lead = won.lead
+    is_same_machine = (first.hardware, first.num_workers) == (second.hardware, second.num_workers)
+    behind = second.algorithm if is_same_machine else described(second)
+    behind = f"the disturbed {behind}" if second.is_disturbed else behind
+    if lead is None:
+        return f"no seed in common with the next, {behind}"
+    interval = f"95% interval {factor(lead.low)} to {factor(lead.high)}"
+    basis = interval if lead.is_known else f"from {counted(lead.size, 'run')} each"
+    doubt = ", so it may be the slower one" if lead.is_known and lead.low < 1 else ""
+    return f"{factor(lead.value)} as fast as {behind} ({basis}{doubt}){_doubt_predictions(won, lead.value)}"
+
+
+def _doubt_predictions(won: Winner, lead: float) -> str:
+    """Return a clause that says so if the errors of predicted steps could undo a lead; else ""."""
+    first = won.first.cell.first_run.summary
+    second = won.second.cell.first_run.summary
+    if "predicted/error_basis" not in first and "predicted/error_basis" not in second:
+        return ""
+    is_same_step = _TIMED_STEP in first and first[_TIMED_STEP] == second.get(_TIMED_STEP)  # it includes all exchanges
+    if is_same_step and won.first.cell.hardware == won.second.cell.hardware:  # one error scales both times
+        return ""
+    if _WORST not in first or _WORST not in second:
+        return ", but the error of these predictions is unknown"
+    too_fast = first.get("predicted/step_error_frac_low", -first[_WORST])
+    too_slow = second.get("predicted/step_error_frac_high", second[_WORST])
+    is_safe = lead * (1 + too_fast) > 1 + too_slow
+    return "" if is_safe else ", but that is within the error of these predictions, so the order is unreliable"
+
+
+def deciding_sentence(race: Undecided) -> str:
+    """Return a sentence on how to find out whether a cell that stopped early beats the leader.
+
+    The sentence ends with a command to copy.
+    """
+    if command := race.command:
+        return f"run this, and compare its folder too: {command}"
+    return f"repeat {described(race.line.cell)} with {' '.join(race.settings)}"
+
+
+def rough_sentence(table: Table) -> str:
+    """Return which times to the target are known only roughly; "" if none are."""
+    rough = [line for line in table.lines if line.is_rough]
+    baselines = [line for line in table.lines if line.has_rough_speedup and not line.is_rough]
+    if not rough and not baselines:
+        return ""
+    runs = [each for line in (*rough, *baselines) for run in line.cell.runs for each in (run, run.baseline) if each]
+    width = max(run.summary.get("target/uncertainty_frac", 0.0) - run.summary.get(NOISE, 0.0) for run in runs)
+    whose = counted(len(rough), "row") if rough else "the baseline"
+    return (
+        f"the time to the target of {whose} (~) is interpolated between evaluations that are up to {width:.0%} of it "
+        "apart, so smaller differences mean little: new runs with this target locate it by target.resolution"
+    )
+
+
+def describe_doubts(table: Table) -> str:
+    """Return which row's speedup cannot be believed, why, and what to do; "" if all can be believed."""
+    doubted = [line for line in table.lines if line.doubt]
+    if not doubted:
+        return ""
+    first = doubted[0]
+    return f"{counted(len(doubted), 'speedup')} (?) cannot be believed; for {described(first.cell)}, {first.doubt}"
+
+
+def describe_earlier_rule(table: Table) -> str:
+    """Return what the mark of a time means that today's rule cannot judge; "" if the table has none."""
+    if not any(line.has_ended_too_soon for line in table.lines):
+        return ""
+    why = "a run with ^, or its baseline, ended too soon after its target for the fit to decide"
+    return f"{why}, so a larger budget may move its time; an older run has the time that its release recorded"
+
+
+def choice_sentence(choice: Choice) -> str:
+    """Return whether the simulator orders algorithms as the real machine does, and the regret of its choice."""
+    real, simulated = (line.cell for line in choice.rows[0].lines)
+    over = f"{len(choice.rows)} algorithms with {workers(real)}, {simulated.hardware} against {real.hardware}"
+    order = f"Kendall's tau of their orders is {choice.correlation:.2g}; " if choice.correlation is not None else ""
+    if choice.regret is None:
+        cost = f"which misses its target on {real.hardware}"
+    elif choice.chosen is choice.best:
+        cost = f"which is the fastest on {real.hardware} too (regret 0%)"
+    else:
+        cost = f"which takes longer on {real.hardware} than {choice.best.name} (regret {signed(choice.regret)})"
+    return f"{over}: {order}the simulator would choose {choice.chosen.name}, {cost}"
+
+
+def coverage_sentence(rows: Sequence[Row]) -> Iterator[str]:
+    """Yield an explanation of the word "outside", if the table shows it."""
+    near = next((row.nearest for row in rows if row.nearest and not row.nearest.is_inside), None)
+    if near is not None:
+        yield (
+            "outside: no measured case is near enough to tell the simulator's error; the nearest one "
+            f"is {described(near.twins.cells[-1])}, with an error of {signed(near.error.signed)}"
+        )

@@ -1,0 +1,101 @@
+"""Finds the runs that stopped before the leader reached the target. They have not lost: a longer run has to decide.
+
+The deciding command repeats all seeds until the target, for at most 1.2 times the longest time to the target of the
+leader's seeds and their own. A run that must know its length, as with a cosine schedule, gets the epochs that take as
+long. A run that blew up or was given up has lost.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from decimal import ROUND_CEILING, Context
+
+from harness.compare.ranking.baselines import is_its_own_measure
+from harness.compare.ranking.lines import EPOCH, TARGET, Line
+from harness.compare.reading.runs import Run
+from harness.compare.reading.settings import depends_on_length, training
+from harness.compare.verdict.repeating import command
+from harness.target import GIVEN_UP
+
+MARGIN = 1.2  # the deciding run's budget as a multiple of the leader's time, since real times vary
+LIMITS = ("epochs", "steps", "tokens", "rounds", "seconds")  # a run ends at the first of these limits that it reaches
+
+
+@dataclass(frozen=True)
+class Undecided:
+    """A cell that may be faster than the leader.
+
+    Args:
+        stopped_s: the length of the cell's shortest run that stopped too early.
+    """
+
+    line: Line
+    leader: Line
+    stopped_s: float
+
+    @property
+    def settings(self) -> list[str]:
+        """The settings with which the cell's runs last until the target, or longer than any run of the leader."""
+        cell = self.line.cell
+        config = self.line.cell.first_run.config
+        budget_s = MARGIN * max(*self.leader.cell.values(TARGET), *cell.values(TARGET), self.stopped_s)
+        if _can_end_early(cell.first_run):
+            budget = {"seconds": _rounded_up(budget_s), "until_target": "true"}
+        else:
+            budget = {"epochs": _rounded_up(budget_s / min(cell.values(EPOCH)))}
+        lifted = (name for name in LIMITS if name not in budget and config.get("budget", {}).get(name) is not None)
+        target = ("metric", "value", "mode") if cell.first_run.is_retargeted else ()
+        found = [f"target.{name}={config['target'][name]}" for name in target]
+        return found + [f"budget.{name}={value}" for name, value in (dict.fromkeys(lifted, "null") | budget).items()]
+
+    @property
+    def command(self) -> str:
+        """The command that repeats all seeds of the cell with `settings`; "" if its command was not recorded."""
+        return command(self.line.cell, self.settings)
+
+
+def undecided(lines: Sequence[Line]) -> list[Undecided]:
+    """Return the cells that may yet beat the fastest of some lines on one clock, in the order of their ranks.
+
+    A run that blew up has lost. A short run does not count if the same training also ran with a budget that is long
+    enough to decide.
+    """
+    if not lines:
+        return []
+    leader, *others = sorted(lines, key=lambda line: line.rank)
+    if leader.key != TARGET or leader.time is None or leader.failed_share == 1:
+        return []
+    leader_s = leader.time.value
+    runs = [run for line in lines for run in line.cell.runs]
+    if not (short := {run.directory for run in runs if _is_short(run, leader_s)}):
+        return []
+    decided = {_training(run) for run in runs if run.directory not in short}
+    found = []
+    for line in (each for each in others if not each.cell.has_blown_up):
+        if open_runs := [run for run in line.cell.runs if run.directory in short and _training(run) not in decided]:
+            found.append(Undecided(line, leader, min(run.summary["time/run_s"] for run in open_runs)))
+    return found
+
+
+def _is_short(run: Run, leader_s: float) -> bool:
+    has_missed = TARGET not in run.summary and GIVEN_UP not in run.summary and not run.has_blown_up
+    return has_missed and run.summary.get("time/run_s", leader_s) < leader_s
+
+
+def _training(run: Run) -> tuple:
+    return run.settings_id, run.machine, training(run.manifest)
+
+
+def _can_end_early(run: Run) -> bool:
+    """Return False for the runs that are known to refuse an open budget (harness/runner/checks/budget.py)."""
+    config = run.config
+    return EPOCH not in run.summary or not (
+        depends_on_length(config)
+        or is_its_own_measure(run)
+        or config["target"]["resolution"] is None
+        or config.get("data", {}).get("order") == "permuted"
+        or config.get("hardware", {}).get("deaths")
+    )
+
+
+def _rounded_up(number: float) -> str:
+    return f"{float(Context(2, ROUND_CEILING).create_decimal(f'{number:.6g}')):g}"

@@ -1,0 +1,184 @@
+"""A table's times divide to its speedups, also with repeated timings, and it says which rows it cannot believe."""
+
+import math
+import shutil
+
+import pytest
+from rich.console import Console
+from trained_runs import curve, write_baseline, write_trained
+
+from harness.commands.sweeps import rebasing
+from harness.compare.plots.curves import curve as mean_curve
+from harness.compare.ranking.lines import TARGET, Line
+from harness.compare.ranking.rows import tables
+from harness.compare.reading.runs import read_runs
+from harness.compare.reports.records import records
+from harness.compare.reports.report import html
+from harness.compare.text import table as printing
+from harness.compare.text.answer import answer
+from harness.records.record import Record
+from harness.target import Target
+
+ADAM = {"algorithm": {"optimizer": {"_target_": "torch.optim.Adam"}}}
+PLAIN = {"algorithm": {"optimizer": {"_target_": "torch.optim.SGD"}}}
+
+
+def write_sequential(runs, time_s, algorithm="sgd", **more):
+    return write_baseline(runs, algorithm, curve(1, time_s), kind="real", **more)
+
+
+def write_timed(folder, time_s, baseline, speedup, **more):
+    """Write a real run whose repeated timings gave a speedup that its recorded time does not give."""
+    other = Record(baseline).summary()
+    factor = speedup * time_s / other["perf/time_per_epoch_s"]
+    timings = {"speedup__baseline_id": other["run/id"], "speedup__timing_factor": factor, "speedup__timings": 3}
+    return write_trained(folder, "ddp", curve(1, time_s), baseline, kind="real", **timings, **more)
+
+
+def read_table(folder):
+    (table,) = tables(read_runs([folder])[0])
+    return table
+
+
+def print_table(folder):
+    console = Console(record=True, width=300)
+    printing.show(*read_runs([folder]), console)
+    return console.export_text()
+
+
+def list_speedups(table):
+    """Return the speedups in the order of the ranking, after checking that the times divide to them."""
+    (baseline,) = table.baselines
+    baseline_s = Line(baseline.cell, table.key).time.value
+    speedups = [line.speedups["time_to_target" if table.key == TARGET else "throughput"].value for line in table.lines]
+    assert [baseline_s / line.time.value for line in table.lines] == pytest.approx(speedups)
+    return speedups
+
+
+@pytest.mark.parametrize(
+    ("target", "keeps_baseline"),
+    [(Target(0.5), True), (Target(0.5), False), (Target(None), True)],
+    ids=["target", "baseline is gone", "no target"],
+)
+def test_times_divide_to_the_medians_of_repeated_timings_and_rank_alike(tmp_path, target, keeps_baseline):
+    baseline = write_sequential(tmp_path, 0.125, target=target)
+    write_timed(tmp_path / "two", 0.180, baseline, 0.95, workers=2, target=target)
+    write_timed(tmp_path / "three", 0.162, baseline, 0.90, workers=3, target=target)
+    if not keeps_baseline:
+        shutil.rmtree(baseline)
+    table = read_table(tmp_path)
+    assert list_speedups(table) == pytest.approx([0.95, 0.90])
+    assert math.prod(line.time.value for line in table.lines) == pytest.approx(0.180 * 0.162)
+    assert "repeated timings" in dict(answer(table))["timed again"]
+
+
+def test_curves_and_records_have_the_times_of_the_table(tmp_path):
+    baseline = write_sequential(tmp_path, 0.125)
+    write_timed(tmp_path / "two", 0.180, baseline, 0.95, workers=2)
+    write_timed(tmp_path / "three", 0.162, baseline, 0.90, workers=3)
+    for line, record in zip(read_table(tmp_path).lines, records(read_runs([tmp_path])[0]), strict=True):
+        drawn = mean_curve(line.cell, "time/run_s")
+        assert drawn.x[drawn.y <= 0.5][0] == pytest.approx(line.time.value) == record["real_time_s"]
+
+
+def test_times_divide_over_seeds_and_over_baselines_that_were_measured_again(tmp_path):
+    for seed, (first_s, second_s) in enumerate([(0.1, 0.2), (0.3, 0.25)]):
+        first = write_sequential(tmp_path, first_s, seed=seed)
+        second = write_sequential(tmp_path, second_s, seed=seed)
+        write_timed(tmp_path / f"two {seed}", 0.1, first, 1 + seed, workers=2, seed=seed)
+        write_timed(tmp_path / f"three {seed}", 0.3, second, 2 + seed, workers=3, seed=seed)
+        write_trained(tmp_path / f"once {seed}", "ddp", curve(1, 9), first, kind="real", workers=4, seed=seed)
+    table = read_table(tmp_path)
+    assert list_speedups(table)[:2] == pytest.approx([math.sqrt(6), math.sqrt(2)])
+    assert table.lines[2].time.value == pytest.approx(9) and "other seeds" not in dict(answer(table))
+    shutil.rmtree(tmp_path / "once 1")
+    assert "1 row" in dict(answer(read_table(tmp_path)))["other seeds"]
+
+
+def test_a_disturbed_run_does_not_move_the_times_of_the_others(tmp_path):
+    baseline = write_sequential(tmp_path, 0.1)
+    write_timed(tmp_path / "calm", 0.1, baseline, 1.5, workers=2)
+    write_timed(tmp_path / "disturbed", 0.9, baseline, 1.0, workers=3, perf__disturbed_frac=0.6)
+    assert [line.time.value for line in read_table(tmp_path).lines] == pytest.approx([0.1, 0.15])
+
+
+def test_a_sweep_has_the_same_table_after_its_jobs_got_the_best_baseline(tmp_path, monkeypatch):
+    monkeypatch.setattr(rebasing, "update_runs", lambda folders: [])
+    slow = write_sequential(tmp_path, 0.1, "sgd(learning_rate=1)")  # only its recorded time is the shorter one
+    fast = write_sequential(tmp_path, 0.2)
+    write_timed(tmp_path / "two", 0.2, slow, 2.0, workers=2)
+    write_timed(tmp_path / "three", 0.1, slow, 2.5, workers=3)
+    write_timed(tmp_path / "four", 0.1, fast, 1.5, workers=4)
+    before = read_table(tmp_path)
+    assert before.baselines[0].cell.algorithm == "sgd"
+    assert [*rebasing.rebase(read_runs([tmp_path])[0])] == []
+    assert list_speedups(read_table(tmp_path)) == pytest.approx(list_speedups(before))
+    summary = Record(tmp_path / "two").summary()
+    assert summary["speedup/baseline_id"] == fast.name and summary[TARGET] == pytest.approx(0.2)
+    assert summary["speedup/baseline_s"] / summary[TARGET] == pytest.approx(summary["speedup/time_to_target"])
+
+
+def test_a_twin_keeps_the_baseline_that_was_timed_with_it(tmp_path):
+    for workers, baseline_s in ((2, 1.0), (3, 2.0)):
+        baseline = write_baseline(tmp_path, "sgd", curve(1, baseline_s))
+        rows = curve(1, baseline_s / workers)
+        write_trained(tmp_path / str(workers), "ddp", rows, baseline, workers=workers, measured__step_s=0.1)
+    assert [line.speedups["throughput"].value for line in read_table(tmp_path).lines] == pytest.approx([2, 3])
+
+
+@pytest.mark.parametrize(
+    ("speedup", "more", "words"),
+    [
+        (2.22, {}, "2.22x throughput is more than 2 workers can give"),
+        (2.22, {"config": {"algorithm": {"batch_size": 10}}}, "more than 2 workers"),
+        (1.3, {"workers": 1, "comm__bytes_total": 8}, "more than 1 worker can"),
+        (1.5, {"speedup__throughput_min": 0.8, "speedup__throughput_max": 1.9}, "0.8x to 1.9x"),
+        (2.05, {}, ""),
+        (2.22, {"config": {"algorithm": {"batch_size": 20}}}, ""),
+        (2.22, {"config": {"hardware": {"intra_op_threads": 2}}}, ""),
+        (2.22, {"config": PLAIN}, ""),
+    ],
+    ids=str,
+)
+def test_a_table_says_which_row_it_cannot_believe(tmp_path, speedup, more, words):
+    write_timed(tmp_path / "run", 0.1, write_sequential(tmp_path, 0.1, config=ADAM), speedup, **more)
+    doubt = dict(answer(read_table(tmp_path))).get("doubt", "")
+    assert words in doubt and ("baseline=fresh" in doubt) == bool(words)
+    assert (" ?" in print_table(tmp_path)) == bool(words)
+
+
+def test_the_report_has_the_doubt_too(tmp_path):
+    write_timed(tmp_path / "run", 0.1, write_sequential(tmp_path, 0.1), 2.22)
+    assert "more than 2 workers can give" in html(*read_runs([tmp_path]))
+
+
+@pytest.mark.parametrize(("more", "is_doubted"), [({}, False), ({"measured__step_s": 0.1}, True)])
+def test_of_simulations_only_a_twins_measurement_is_doubted(tmp_path, more, is_doubted):
+    write_trained(tmp_path / "run", "ddp", curve(1, 0.4), write_baseline(tmp_path, "sgd", curve(1)), **more)
+    assert ("doubt" in dict(answer(read_table(tmp_path)))) == is_doubted
+
+
+@pytest.mark.parametrize(
+    ("needs", "sent_bytes", "shown"), [(1, 2e6, "2 MB"), (1, 0, "0 B"), (1, None, "9 MB in all"), (99, None, "in all")]
+)
+def test_the_table_shows_the_bytes_to_the_target_and_marks_those_of_a_whole_run(tmp_path, needs, sent_bytes, shown):
+    write_trained(tmp_path / "run", "ddp", curve(needs), comm__bytes_total=9e6, target__sent_bytes=sent_bytes)
+    text = print_table(tmp_path)
+    assert shown in text and ("in all" in text) == (sent_bytes is None)
+    (record,) = records(read_runs([tmp_path])[0])
+    assert record.get("simulated_bytes_to_target") == sent_bytes and record["simulated_bytes"] == 9e6
+
+
+def test_a_time_by_an_earlier_rule_has_a_mark_and_a_sentence(tmp_path):
+    write_trained(tmp_path / "new", "ddp", curve(2))
+    assert "^" not in print_table(tmp_path)
+    write_trained(tmp_path / "old", "gossip", curve(3), target__earlier_rule=True)
+    text = print_table(tmp_path)
+    assert "^3" in text and "^2" not in text and "the time that its release recorded" in text
+
+
+def test_a_noisy_crossing_that_is_not_decided_has_that_mark_too(tmp_path):
+    write_trained(tmp_path / "smooth", "ddp", curve(2), target__decided=False)
+    write_trained(tmp_path / "noisy", "gossip", curve(3), target__decided=False, target__noise_frac=0.05)
+    text = print_table(tmp_path)
+    assert "^3" in text and "^2" not in text

@@ -1,0 +1,119 @@
+"""A report begins with its command, its result and its panels, which show all runs."""
+
+import json
+import math
+import re
+from html import unescape
+
+import pytest
+from trained_runs import curve, write_baseline, write_trained
+
+import twinclock
+from harness.compare.reading.runs import read_runs
+from harness.compare.reports.export import write_figures
+
+PANELS = ["Speedup", "Throughput", "Statistical efficiency", "Loss over run time", "Simulated against real time"]
+NEEDS = {"a": 2, "b": 3, "c": 4, "d": 5, "e": 8, "missed": 20}  # epochs to the target; the budget has 10
+
+
+@pytest.fixture(scope="module")
+def sweep(tmp_path_factory):
+    """Six algorithms on both clocks with two workers. Their epochs take half as long as those of the baseline."""
+    runs = tmp_path_factory.mktemp("runs")
+    for kind in ("real", "simulated"):
+        baseline = write_baseline(runs, "sgd", curve(2, rows=20), kind=kind)
+        for name, needs in NEEDS.items():
+            write_trained(runs / f"{kind}-{name}", name, curve(needs, epoch_s=0.5, rows=20), baseline, kind=kind)
+    return runs
+
+
+@pytest.fixture(scope="module")
+def comparison(sweep):
+    return twinclock.compare(sweep)
+
+
+def with_points(figure):
+    return {line.name: line for line in figure.data if line.x != (None,)}
+
+
+def test_the_report_has_five_lines_then_its_panels_and_folds_the_rest_away(comparison):
+    unfolded, _, rest = comparison.to_html().partition("<details")
+    assert len(re.findall("<dt>", unfolded)) == 5
+    assert re.findall("<h3>(.*?)</h3>", unfolded) == PANELS
+    assert rest.count("<figure>") >= 3 and "<details open" not in rest
+
+
+def test_without_a_baseline_the_panels_show_times_and_none_is_empty(tmp_path):
+    comparison = twinclock.compare(write_trained(tmp_path / "run", "ddp", curve(2)))
+    unfolded = comparison.to_html().partition("<details")[0]
+    titles = ["Time to target", "Throughput", "Epochs to the target", "Loss over run time"]
+    assert re.findall("<h3>(.*?)</h3>", unfolded) == titles
+    assert comparison.figures["speedup_over_workers"].layout.xaxis.title.text == "time to target (virtual s)"
+
+
+def test_the_report_begins_with_the_command_of_its_sweep_as_text(tmp_path):
+    write_trained(tmp_path / "sweep" / "0", "ddp", curve(2))
+    (tmp_path / "sweep/sweep.json").write_text(json.dumps({"arguments": ["-m", "seed=0,1", "problem.path=<b>"]}))
+    page = twinclock.compare(tmp_path).to_html().partition("<h2>")[0]
+    assert unescape(re.search("<pre>(.*)</pre>", page)[1]) == "twinclock run -m seed=0,1 'problem.path=<b>'"
+    assert "<b>" not in page
+
+
+@pytest.mark.parametrize(("name", "factor"), [("speedup", 2), ("statistical_efficiency", 1)])
+def test_algorithms_alone_give_bars_with_real_beside_simulated_and_a_miss_is_marked(comparison, name, factor):
+    figure = comparison.figures[f"{name}_over_workers"]
+    real, simulated = (bars for bars in figure.data if bars.type == "bar" and not bars.showlegend)
+    assert figure.layout.yaxis.ticktext == (*NEEDS,)
+    for bars in (real, simulated):  # rows are interpolated
+        assert bars.x == pytest.approx([factor * 2 / each for each in NEEDS.values()], rel=0.03)
+    assert all(0 < below - above < 0.5 for above, below in zip(real.y, simulated.y, strict=True))
+    assert [round(note.y) for note in figure.layout.annotations if "*" in note.text] == [5, 5]
+
+
+def test_algorithms_give_bars_also_if_a_server_takes_a_workers_core(tmp_path):
+    baseline = write_baseline(tmp_path, "sgd", curve(2))
+    for name, workers in {"a": 2, "b": 2, "served": 1}.items():
+        write_trained(tmp_path / name, name, curve(2), baseline, workers=workers)
+    figure = twinclock.compare(tmp_path).figures["statistical_efficiency_over_workers"]
+    assert sorted(figure.layout.yaxis.ticktext) == ["a, 2 workers", "b, 2 workers", "served, 1 worker"]
+
+
+def test_the_table_marks_the_speedup_at_the_common_value_and_shows_that_value(comparison):
+    assert len(re.findall(r"\*0\.20 = 2\.00 x 0\.10 +0\.667", repr(comparison))) == 2
+    assert "a speedup with * is taken at the best train/loss" in repr(comparison)
+    row = comparison.to_dataframe().iloc[-1]
+    assert (row["real_time_to_common_value_speedup"], row["real_common_value"]) == pytest.approx((0.2, 2 / 3))
+
+
+def test_all_curves_and_the_baselines_are_drawn_and_differ_in_grey(comparison):
+    lines = with_points(comparison.figures["loss_over_time"])
+    del lines["target"]
+    assert len(lines) == 14 and all(line.visible is True for line in lines.values())
+    assert len({(line.marker.symbol, line.line.dash) for line in lines.values()}) == 14
+
+
+def test_a_loser_that_runs_long_and_explodes_does_not_fill_the_plot(tmp_path):
+    write_trained(tmp_path / "winner", "winner", curve(2))
+    rows = [row | {"train/loss": 1 + 100 * row["progress/epoch"]} for row in curve(2, epochs=1000, rows=1000)]
+    write_trained(tmp_path / "loser", "loser", rows)
+    layout = twinclock.compare(tmp_path).figures["loss_over_time"].layout
+    assert 2 < layout.xaxis.range[1] < 10 and layout.yaxis.range[1] < math.log10(2)
+
+
+def test_legends_leave_out_the_settings_that_all_runs_of_an_algorithm_share(tmp_path):
+    for size in (4, 8):
+        write_trained(tmp_path / f"{size}", f"ddp(optimizer=adamw,batch_size={size})", curve(2), workers=size)
+    write_trained(tmp_path / "other", "diloco(learning_rate=0.01,period=100)", curve(3))
+    names = {line.name.partition(",")[0] for line in twinclock.compare(tmp_path).figures["loss_over_time"].data}
+    assert names == {"ddp(batch_size=4)", "ddp(batch_size=8)", "diloco", "target"}
+
+
+def test_the_first_panels_are_exported_as_one_figure_with_one_legend(sweep, monkeypatch, tmp_path):
+    asked = {}
+    monkeypatch.setattr("harness.compare.reports.export.save", asked.update)
+    write_figures(read_runs([sweep])[0], tmp_path)
+    figure = asked[tmp_path / "logistic_regression-overview.svg"]
+    assert [note.text for note in figure.layout.annotations if note.xref == "paper"] == PANELS[:4]
+    assert {line.xaxis for line in figure.data} == {"x", "x2", "x3", "x4"}
+    legend = [line.name for line in figure.data if line.showlegend]
+    assert len(legend) == len({*legend}) and {*NEEDS, "real", "simulated", "baseline"} <= {*legend}

@@ -1,0 +1,56 @@
+"""Runs without a partner are named, and the setting that keeps twins apart."""
+
+import json
+
+import pytest
+from run_folders import write_run
+
+from harness.compare.grouping.cells import cells
+from harness.compare.grouping.twins import twins
+from harness.compare.reading.runs import read_runs
+from harness.compare.text.partners import alone, versions
+
+
+def sentences(folder):
+    return list(alone(twins(cells(read_runs([folder])[0]))))
+
+
+@pytest.mark.parametrize(
+    ("group", "key"),
+    [("algorithm", "batch_size"), ("budget", "epochs"), ("problem", "seed"), ("hardware", "latency_s")],
+    ids=str,
+)
+def test_the_setting_that_differs_is_named(tmp_path, group, key):
+    write_run(tmp_path / "real", config={group: {key: 7}})
+    write_run(tmp_path / "simulated", "simulated", config={group: {key: 8}})
+    (sentence,) = sentences(tmp_path)
+    assert f"{group}.{key}" in sentence and "7" in sentence and "8" in sentence
+
+
+def test_seeds_without_a_twin_are_named(tmp_path):
+    for seed in (0, 5):
+        write_run(tmp_path / f"real {seed}", seed=seed)
+    write_run(tmp_path / "simulated", "simulated")
+    (sentence,) = sentences(tmp_path)
+    assert "seed 5" in sentence
+
+
+def test_an_algorithm_that_was_never_simulated_is_named(tmp_path):
+    write_run(tmp_path / "real", algorithm="svrg")
+    write_run(tmp_path / "simulated", "simulated")
+    (sentence,) = sentences(tmp_path)
+    assert "svrg" in sentence
+
+
+def test_runs_that_are_all_real_or_all_simulated_need_no_twin(tmp_path):
+    write_run(tmp_path / "real")
+    assert not sentences(tmp_path)
+
+
+def test_versions_that_differ_are_named_but_builds_are_not(tmp_path):
+    for name, version in (("a", "2.13.0+cpu"), ("b", "2.13.0+cu126"), ("c", "2.14.0")):
+        run = write_run(tmp_path / name)
+        manifest = json.loads((run / "manifest.json").read_text()) | {"versions": {"torch": version, "numpy": "2"}}
+        (run / "manifest.json").write_text(json.dumps(manifest))
+    assert versions(read_runs([tmp_path / "a", tmp_path / "b"])[0]) == ""
+    assert versions(read_runs([tmp_path])[0]) == "torch 2.13.0 and 2.14.0"
