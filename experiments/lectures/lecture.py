@@ -15,7 +15,8 @@ from hydra.core.override_parser.overrides_parser import OverridesParser
 from harness.compare.plots.catalogue import draw_plots, list_plots, overview
 from harness.compare.ranking.lines import TARGET
 from harness.compare.ranking.rows import Table, tables
-from harness.compare.reading.runs import Run, read_runs
+from harness.compare.reading.run import Run
+from harness.compare.reading.runs import read_runs
 from harness.compare.text.answer import headlines
 from harness.environment.system import allowed_cpus
 from harness.errors import UserError

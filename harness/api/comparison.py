@@ -4,20 +4,26 @@ from __future__ import annotations
 
 import io
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from rich.console import Console
 
-from harness.compare.ranking.rows import tables
-from harness.compare.reading.runs import Run, Skipped, read_runs, with_readable_rows
+from harness.compare.ranking.rows import Table, tables
+from harness.compare.reading.frames import make_frame, tabulate_evaluations, tabulate_runs
+from harness.compare.reading.naming import distinguished
+from harness.compare.reading.roles import change_roles
+from harness.compare.reading.run import Run
+from harness.compare.reading.runs import Skipped, read_runs, with_readable_rows
 from harness.compare.reading.targets import Wanted, with_target
+from harness.compare.reports.frames import list_ranked_runs, tabulate_winners
+from harness.compare.reports.paper import write_latex, write_markdown
 from harness.compare.reports.records import records, require_known
-from harness.compare.text.answer import KINDS, answer
+from harness.compare.text.answer import answer
 from harness.compare.text.table import show, title
-from harness.compare.verdict.undecided import undecided
+from harness.compare.verdict.contests import KINDS, list_races
 from harness.errors import UserError, require
 
 if TYPE_CHECKING:
@@ -27,16 +33,23 @@ if TYPE_CHECKING:
 Folder = str | os.PathLike
 
 
-def compare(*runs: Folder | Iterable[Folder], metrics: Sequence[str] = (), target: Wanted | None = None) -> Comparison:
+def compare(
+    *runs: Folder | Iterable[Folder],
+    metrics: Sequence[str] = (),
+    target: Wanted | None = None,
+    roles: Mapping[str, str] | None = None,
+) -> Comparison:
     """Compare runs.
 
     Args:
         runs: results, folders of runs or sweeps, patterns, or lists of these; by default the folder "runs".
         metrics: further keys of the summary to show, such as "eval/accuracy".
         target: another target to rank by, such as "eval/accuracy>=0.9", or a value of the runs' own metric.
+        roles: "method", "condition" or "repetition" for settings whose default role does not suit the study, such as
+            {"algorithm.learning_rate": "condition"}.
 
     Raises:
-        UserError: if there is no run to compare, no run has a metric, or the target cannot be read.
+        UserError: if there is no run to compare, no run has a metric, or the target or a role cannot be used.
     """
     given = [
         each for run in runs for each in (run if isinstance(run, Iterable) and not isinstance(run, str) else [run])
@@ -48,6 +61,9 @@ def compare(*runs: Folder | Iterable[Folder], metrics: Sequence[str] = (), targe
     if not found:
         reasons = "; ".join(f"{each.directory}: {each.reason}" for each in (*skipped, *broken)[:3])
         raise UserError(f"there is no run to compare ({reasons or 'the list is empty'})")
+    if roles is not None:
+        require(isinstance(roles, Mapping), "roles=", 'must be a dictionary such as {"data": "method"}', roles)
+        found = distinguished(change_roles(found, roles, "roles: "))
     if target is not None:
         found, lacking = with_target(found, target, "target=")
         broken += lacking
@@ -68,29 +84,62 @@ class Comparison:
         self._kept_alive = keeps_alive
 
     @cached_property
+    def runs(self) -> pd.DataFrame:
+        """A row for each run: its settings that vary, its seed, and its summary with the comparison's speedups."""
+        return tabulate_runs(list_ranked_runs(self._tables))
+
+    @cached_property
+    def evaluations(self) -> pd.DataFrame:
+        """A row for each evaluation of each run: the run's settings that vary, and the row of its history."""
+        return tabulate_evaluations(list_ranked_runs(self._tables))
+
+    @cached_property
+    def winners(self) -> pd.DataFrame:
+        """A row for each condition under which methods compete, with the `winner` and its `lead`."""
+        return tabulate_winners(self._tables)
+
+    @property
+    def roles(self) -> dict[str, str]:
+        """The role of each setting that varies: "method", "condition" or "repetition"."""
+        return dict(self._runs[0].roles) | {"seed": "repetition"}
+
+    @cached_property
     def figures(self) -> dict[str, go.Figure]:
         """Plotly figures by name, such as "loss_over_time". With several tables the names end in "_2" and so on."""
         from harness.compare.plots.catalogue import drawn  # noqa: PLC0415 - imports Plotly
 
-        found = enumerate(tables(self._runs, self._metrics), start=1)
-        return {plot.name + (f"_{i}" if i > 1 else ""): figure for i, table in found for plot, figure in drawn(table)}
+        figures = {}
+        for number, table in enumerate(self._tables, start=1):
+            suffix = f"_{number}" if number > 1 else ""
+            for plot, figure in drawn(table):
+                figures[plot.name + suffix] = figure
+        return figures
 
     @cached_property
     def answers(self) -> dict[str, list[tuple[str, str]]]:
         """The conclusions at the top of each table, as (label, sentence) pairs, keyed by the table's title."""
-        return {title(table): list(answer(table)) for table in tables(self._runs)}
+        return {title(table): list(answer(table)) for table in self._tables}
 
     @cached_property
     def undecided(self) -> list[str]:
         """For each row that stopped too early to be ranked, the command or settings of a run that would rank it."""
-        races = (race for table in tables(self._runs) for kind in KINDS for race in undecided(table.on(kind)))
-        return [race.command or " ".join(race.settings) for race in races]
+        commands = []
+        for table in self._tables:
+            for kind in KINDS:
+                commands += [race.command or " ".join(race.settings) for race in list_races(table, kind)]
+        return commands
 
     def to_dataframe(self) -> pd.DataFrame:
-        """Return a row for each algorithm and number of workers, with the columns of `twinclock compare --csv`."""
-        import pandas as pd  # noqa: PLC0415 - takes half a second
+        """Return a row for each method under each condition, with the columns of `twinclock compare --csv`."""
+        return make_frame(records(self._runs, self._metrics))
 
-        return pd.DataFrame(records(self._runs, self._metrics))
+    def to_latex(self) -> str:
+        """Return the means and standard deviations over seeds as LaTeX tables, which need no package."""
+        return write_latex(self._tables)
+
+    def to_markdown(self) -> str:
+        """Return the means and standard deviations over seeds as Markdown tables."""
+        return write_markdown(self._tables)
 
     def to_html(self) -> str:
         """Return the report of `twinclock compare --html`, one page that works offline."""
@@ -103,6 +152,10 @@ class Comparison:
         for name, figure in self.figures.items():
             if name.startswith(prefix):
                 figure.show()
+
+    @cached_property
+    def _tables(self) -> list[Table]:
+        return tables(self._runs, self._metrics)
 
     def __repr__(self) -> str:
         text = io.StringIO()

@@ -7,9 +7,13 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from pathlib import Path
 
-from harness.compare.reading.runs import Run, Skipped, read_runs, with_readable_rows
+from harness.compare.reading.naming import distinguished
+from harness.compare.reading.roles import change_roles
+from harness.compare.reading.run import Run
+from harness.compare.reading.runs import Skipped, read_runs, with_readable_rows
 from harness.compare.reading.targets import with_target
 from harness.compare.reports.assertions import departures, unequal
+from harness.compare.reports.frames import write_tables
 from harness.compare.reports.records import read_records, records, require_known, write_csv, write_json
 from harness.compare.text.table import show
 from harness.errors import UserError, require
@@ -21,6 +25,7 @@ EXAMPLES = """examples:
   {command} runs/sweeps/2026-01-31_12-00-00-000000
   {command} runs/2026-01-31/*hogwild* runs/2026-01-31/*sgd* --html report.html
   {command} runs --target 'eval/accuracy>=0.9'
+  {command} runs --metric eval/accuracy --role algorithm.learning_rate=condition --figures paper --tables paper
   {command} --assert-equal runs/before runs/after
 """
 
@@ -63,13 +68,26 @@ def parser() -> ArgumentParser:
         "--html", type=Path, metavar="FILE", help="write tables and figures as one page, to read offline"
     )
     found.add_argument("--figures", type=Path, metavar="FOLDER", help="write each figure as PDF, SVG and PNG")
+    found.add_argument(
+        "--tables",
+        type=Path,
+        metavar="FOLDER",
+        help="write runs, evaluations and winners as CSV, and the means over seeds as LaTeX and Markdown",
+    )
     found.add_argument("--wandb", action="store_true", help="make the comparison a run on Weights & Biases")
     found.add_argument(
         "--metric",
         action="append",
         default=[],
         metavar="KEY",
-        help="also show this key of summary.json, such as eval/accuracy; may be repeated",
+        help="also show and plot this metric, such as eval/accuracy; may be repeated",
+    )
+    found.add_argument(
+        "--role",
+        action="append",
+        default=[],
+        metavar="SETTING=ROLE",
+        help="treat a setting that varies as a method, a condition or a repetition; may be repeated",
     )
     found.add_argument(
         "--target",
@@ -110,13 +128,17 @@ def compare(arguments: Namespace) -> int:
         require(arguments.target is None, "--target", rule, arguments.target)
         return _assert_equal(*arguments.assert_equal)
     runs, skipped = read_runs(arguments.runs or ["runs"])
+    roles = getattr(arguments, "role", None)  # a caller's own Namespace may lack the newer options
+    if roles:
+        runs = distinguished(change_roles(runs, dict(text.partition("=")[::2] for text in roles), "--role "))
     if arguments.target is not None:
         runs, lacking = with_target(runs, arguments.target, "--target ")
         skipped += lacking
     if arguments.assert_within:
         return _assert_within(runs, *arguments.assert_within)
     require_known(arguments.metric, runs, "--metric ")
-    if arguments.html or arguments.figures or arguments.wandb:  # curves need the rows; the table does not
+    needs_rows = arguments.html or arguments.figures or arguments.wandb or getattr(arguments, "tables", None)
+    if needs_rows:  # the printed table does not
         runs, broken = with_readable_rows(runs)
         skipped += broken
     show(runs, skipped, Terminal(), arguments.metric)
@@ -125,10 +147,11 @@ def compare(arguments: Namespace) -> int:
         "csv": partial(write_csv, metrics=arguments.metric),
         "json": partial(write_json, metrics=arguments.metric),
         "figures": partial(write_figures, metrics=arguments.metric),
+        "tables": partial(write_tables, metrics=arguments.metric),
         "timeline": write_timeline,
     }
     for option, write in outputs.items():
-        if runs and (path := getattr(arguments, option)) is not None:
+        if runs and (path := getattr(arguments, option, None)) is not None:
             _write(write, runs, path)
             if option != "timeline":  # `write_timeline` prints a longer line itself
                 print(f"wrote {path}")

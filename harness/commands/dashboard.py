@@ -9,7 +9,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from harness.compare.reading.runs import MANIFEST, Run, Skipped, read_runs, with_readable_rows
+from harness.compare.reading.run import Run
+from harness.compare.reading.runs import MANIFEST, Skipped, read_runs, with_readable_rows
 from harness.compare.text.sentences import counted
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError, unwritable

@@ -64,10 +64,17 @@ class Dependencies:
         self._collect()
 
     def write(self, record: Record) -> None:
-        """Write the dependencies into a run's record. One that has changed since its first use is marked unknown."""
+        """Write the dependencies into a run's record. One that has changed since its first use is marked unknown.
+
+        The hash of a Python file follows that mark, since the run has used the code that it loaded first.
+        """
         self._collect()
-        stamps = {entry: first if first == self._stamp(entry) else UNKNOWN for entry, first in self._first.items()}
-        stamps = {scrubbed(entry): scrubbed(stamp) for entry, stamp in stamps.items()}
+        stamps = {}
+        for entry, first in self._first.items():
+            stamp = first
+            if first != self._stamp(entry):
+                stamp = UNKNOWN + first if is_code(entry) else UNKNOWN
+            stamps[scrubbed(entry)] = scrubbed(stamp)
         if stamps or self.has_user_code:
             record.attach(FILE, lambda path: path.write_bytes(gzip.compress(json.dumps(stamps).encode())))
 
@@ -77,13 +84,16 @@ class Dependencies:
         Args:
             in_doubt: whether a dependency with an unknown stamp counts as changed.
         """
-        try:
-            stamps = dict(json.loads(gzip.decompress((record.directory / FILE).read_bytes())))
-            stamps = {unscrubbed(entry): unscrubbed(stamp) for entry, stamp in stamps.items()}
-        except (OSError, EOFError, TypeError, ValueError, zlib.error):
+        stamps = read_stamps(record.directory)
+        if stamps is None:
             return [str(record.directory / FILE)] if in_doubt and (self._first or self.has_user_code) else []
-        found = (key for key, then in stamps.items() if (in_doubt if then == UNKNOWN else self._differs(key, then)))
-        return sorted({entry.partition(":")[2] for entry in found})
+        names = set()
+        for stored_entry, stamp in stamps.items():
+            entry = unscrubbed(stored_entry)
+            has_changed = in_doubt if stamp.startswith(UNKNOWN) else self._differs(entry, unscrubbed(stamp))
+            if has_changed:
+                names.add(entry.partition(":")[2])
+        return sorted(names)
 
     def _differs(self, entry: str, then: str) -> bool:
         now = self._stamp(entry)
@@ -115,6 +125,20 @@ class Dependencies:
         if kind == "variable":
             return joined([os.environ[name]]) if name in os.environ else ""
         return {"module": _place_of, "list": listing_stamp}.get(kind, file_stamp)(name)
+
+
+def read_stamps(directory: Path) -> dict[str, str] | None:
+    """Return the stamps in a run's folder by "kind:name"; None if the run has recorded none, or the file is damaged."""
+    try:
+        stamps = dict(json.loads(gzip.decompress((directory / FILE).read_bytes())))
+    except (OSError, EOFError, TypeError, ValueError, zlib.error):
+        return None
+    return {str(entry): str(stamp) for entry, stamp in stamps.items()}
+
+
+def is_code(entry: str) -> bool:
+    """Return whether a dependency is a Python file, whose stamp is a hash of its content."""
+    return entry.startswith("file:") and entry.endswith(".py")
 
 
 @cache

@@ -8,7 +8,8 @@ from harness.commands.dashboard import end_with_workspace
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.lines import list_warnings
 from harness.commands.sweeps.rebasing import rebase
-from harness.compare.reading.runs import Run, Skipped, read_runs, with_readable_rows
+from harness.compare.reading.run import Run
+from harness.compare.reading.runs import Skipped, read_runs, with_readable_rows
 from harness.compare.text.table import show
 from harness.environment.hidden import scrubbed
 from harness.settings.folders import shown

@@ -8,7 +8,7 @@ from itertools import groupby
 from pathlib import Path
 
 from harness.commands.sweeps.journal import Ended
-from harness.compare.reading.runs import Run
+from harness.compare.reading.run import Run
 from harness.compare.text.sentences import blank_details
 from harness.terminal.console import Terminal
 

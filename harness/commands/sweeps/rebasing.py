@@ -13,7 +13,7 @@ from harness.commands.sweeps.log import LOG
 from harness.compare.ranking.baselines import TUNED, is_speedup
 from harness.compare.ranking.references import ID
 from harness.compare.ranking.rows import tables
-from harness.compare.reading.runs import Run
+from harness.compare.reading.run import Run
 from harness.errors import UserError
 from harness.records.metrics import TIMING_FACTOR
 from harness.records.record import Record

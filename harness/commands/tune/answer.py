@@ -7,7 +7,7 @@
     time_to_target_s, epochs_to_target, steps_to_target        geometric means; `_low` and `_high` end a 95% interval
     speedup, throughput_speedup, statistical_efficiency        against `baseline`, which has its own settings and times
     loses_to_baseline            whether the baseline is faster, or holds the target with more seeds
-    ties_with_best               whether the interval of the ratio to the first row, paired by seed, contains 1
+    ties_with_best               whether the first row does not beat it, by the rule of compare/verdict/judge.py
     rough, disturbed             the marks of a comparison
     seeds, seeds_reached, runs   the fresh seeds, how many of them reached the target, and their folders
     command, error               the command that repeats the first run, and why the row has no time
@@ -24,6 +24,7 @@ from typing import Any
 from harness.commands.tune.executing import as_overrides
 from harness.commands.tune.study import Winner
 from harness.compare.grouping.statistics import Interval, geometric_mean, ratio, unpaired_ratio
+from harness.compare.verdict.judge import Times, judge
 from harness.records.judging import judge_crossing
 from harness.records.metrics import Summary, compare
 from harness.records.record import Record
@@ -79,6 +80,13 @@ class Measured:
         batches = setup.step_samples // (setup.algorithm.batch_size or setup.problem.num_samples)
         return self.batch_size * (1 if self.winner.row.case.is_sequential else batches)
 
+    @property
+    def times(self) -> Times:
+        """The times to the target, as the judge takes them."""
+        by_seed = {seed: [summary["target/time_s"]] for seed, summary in self.summaries.items()}
+        widths = [summary["target/uncertainty_frac"] for summary in self.summaries.values() if is_rough(summary)]
+        return Times(by_seed, uncertainty=max(widths, default=0.0))
+
     def samples(self, key: str) -> list[list[float]]:
         """Return `key` of each run that reached the target, nested as `harness.compare.grouping.statistics` expects."""
         return [[summary[key]] for summary in self.summaries.values()]
@@ -120,8 +128,10 @@ class Contest:
         return self.baseline.order() < row.order() or self.baseline.over(row).value < 1
 
     def is_tie(self, one: Measured, other: Measured) -> bool:
-        """Return whether the 95% interval of the ratio of two times contains 1."""
-        return one.is_whole and other.is_whole and (found := one.over(other)).low <= 1 <= found.high
+        """Return whether two rows hold the target with all seeds, and neither beats the other."""
+        if not (one.is_whole and other.is_whole):
+            return False
+        return not judge(one.times, other.times).wins and not judge(other.times, one.times).wins
 
     def entry(self, row: Measured) -> Entry:
         """Return a row as the dictionary that --json writes. Missing values are None."""

@@ -38,9 +38,11 @@ def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[s
         yield "scaled by", contest.setup.scaling.note
     if best.summaries or baseline:
         yield "fastest", _describe_fastest(contest)
+    ties = [str(row.winner.row) for row in contest.rows[1:] if contest.is_tie(row, best)]
     if len(best.winner.runs) == 1:
-        yield "ties", "unknown: one seed does not show how much runs vary; use --seeds 5"
-    elif ties := [str(row.winner.row) for row in contest.rows[1:] if contest.is_tie(row, best)]:
+        close = f"{'; '.join(ties)}: too close to row 1 for single runs" if ties else "unknown"
+        yield "ties", f"{close}: one seed does not show how much runs vary; use --seeds 5"
+    elif ties:
         yield "ties", f"{'; '.join(ties)}: these seeds do not distinguish them from row 1"
     if baseline is None:
         yield "baseline", f"none, so there is no speedup: {why_not(contest.sequential)}"
@@ -89,7 +91,7 @@ def table(contest: Contest) -> list[Cells]:
     rows = []
     for rank, row in enumerate(contest.rows, 1):
         entry = contest.entry(row)
-        cells = {"#": "=" if rank > 1 and entry["ties_with_best"] and len(entry["seeds"]) > 1 else str(rank)}
+        cells = {"#": "=" if rank > 1 and entry["ties_with_best"] else str(rank)}
         cells |= {"algorithm": " ".join([entry["algorithm"], *entry["varied"]]), "hardware": entry["hardware"]}
         cells |= {"workers": str(row.num_workers), "global batch": f"{row.global_batch:,}"}
         cells["learning rate"] = f"{entry['learning_rate']:g}" if row.winner.runs else ""
@@ -155,7 +157,7 @@ def _verdict(contest: Contest) -> str:
     assert baseline is not None
     if not baseline.is_whole:
         return f"; only {len(baseline.summaries)} of {len(baseline.winner.runs)} seeds held the target"
-    if not best.summaries or len(best.winner.runs) == 1:
+    if not best.summaries:
         return ""
     return "; these seeds do not distinguish it from row 1" if contest.is_tie(best, baseline) else ""
 

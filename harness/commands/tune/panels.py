@@ -9,8 +9,9 @@ from harness.compare.plots.catalogue import draw_plots, list_plots
 from harness.compare.ranking.baselines import Baseline, against
 from harness.compare.ranking.lines import SPEEDUPS
 from harness.compare.ranking.rows import Table, rank_against
-from harness.compare.ranking.sweeps import WORKERS
-from harness.compare.reading.runs import Run, read_run, with_readable_rows
+from harness.compare.reading.run import Run
+from harness.compare.reading.runs import read_run, with_readable_rows
+from harness.compare.reading.settings import WORKERS
 from harness.compare.reports.export import Captioned, name_figures
 
 

@@ -1,10 +1,17 @@
-"""Groups runs: a cell holds runs that differ only in seed or repetition; twins are a real and a simulated cell."""
+"""Groups the runs that differ only in their repetition into cells."""
+
+from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
 
-from harness.compare.reading.runs import Run
-from harness.compare.reading.settings import COLUMNS, settings
+from harness.compare.reading.frames import RUN, SEED, group_rows, tabulate_evaluations, tabulate_settings
+from harness.compare.reading.run import REPETITION, Run
+
+if TYPE_CHECKING:
+    import pandas as pd
 
 
 @dataclass(frozen=True)
@@ -46,32 +53,37 @@ class Cell:
     @property
     def kind(self) -> str:
         """The clock of the runs: "real" or "simulated"."""
-        return self.runs[0].kind
+        return self.first_run.kind
 
     @property
     def problem(self) -> str:
         """The problem of all runs."""
-        return self.runs[0].problem
+        return self.first_run.problem
 
     @property
     def algorithm(self) -> str:
         """The algorithm of all runs, with its non-default settings."""
-        return self.runs[0].algorithm
+        return self.first_run.algorithm
 
     @property
     def option(self) -> str:
         """The algorithm of all runs without its settings, such as `hogwild`."""
-        return self.runs[0].manifest["tags"][0]
+        return self.first_run.option
 
     @property
     def hardware(self) -> str:
         """The hardware of all runs, with the settings that vary in the comparison."""
-        return self.runs[0].hardware
+        return self.first_run.hardware
 
     @property
     def num_workers(self) -> int:
         """The number of workers of each run."""
-        return self.runs[0].num_workers
+        return self.first_run.num_workers
+
+    @cached_property
+    def evaluations(self) -> pd.DataFrame:
+        """The table of evaluations of the runs, one run after the other."""
+        return tabulate_evaluations(self.runs)
 
     def values(self, key: str) -> list[float]:
         """Return the values of a key of `summary.json`, from the runs that have the key."""
@@ -80,21 +92,32 @@ class Cell:
 
 def cells(runs: Sequence[Run]) -> list[Cell]:
     """Group runs that differ only in seed or repetition, in order of first appearance."""
-    found: dict[tuple, list[Run]] = {}
-    for run in runs:
-        # Labels hide the algorithm's defaults, but another release may have given it others.
-        hidden = [key for key in run.manifest.get("suited", ()) if not key.startswith("algorithm.")]
-        same = [frozenset(settings({**run.manifest, "suited": hidden}, column).items()) for column in COLUMNS]
-        same.append(frozenset(run.manifest.get("changes", ())))
-        found.setdefault((run.kind, *run.manifest["tags"][:3], run.num_workers, *same), []).append(run)
-    return [least_disturbed(each) for each in found.values()]
+    if not runs:
+        return []
+    frame = tabulate_settings(runs)
+    roles = runs[0].roles
+    columns = [name for name in frame.columns if name not in (RUN, SEED) and roles.get(name) != REPETITION]
+    groups = []
+    for places in group_rows(frame, columns):
+        groups.append(least_disturbed([runs[place] for place in places]))
+    return groups
 
 
 def least_disturbed(runs: Sequence[Run]) -> Cell:
     """Return a cell of the least disturbed repetitions of each seed."""
-    marks = [(run.is_disturbed, run.has_disturbed_baseline) for run in runs]
-    least: dict[int, tuple[bool, bool]] = {}
-    for run, mark in zip(runs, marks, strict=True):
-        least[run.seed] = min(mark, least.get(run.seed, mark))
-    kept = tuple(run for run, mark in zip(runs, marks, strict=True) if mark == least[run.seed])
-    return Cell(kept, tuple(run for run, mark in zip(runs, marks, strict=True) if mark != least[run.seed]))
+    least: dict[Any, tuple[bool, bool]] = {}
+    for run in runs:
+        disturbance = _rate_disturbance(run)
+        least[run.repetition] = min(disturbance, least.get(run.repetition, disturbance))
+    kept = []
+    replaced = []
+    for run in runs:
+        if _rate_disturbance(run) == least[run.repetition]:
+            kept.append(run)
+        else:
+            replaced.append(run)
+    return Cell(tuple(kept), tuple(replaced))
+
+
+def _rate_disturbance(run: Run) -> tuple[bool, bool]:
+    return run.is_disturbed, run.has_disturbed_baseline

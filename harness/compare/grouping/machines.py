@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from functools import cache
 from typing import Any
 
-from harness.compare.reading.runs import Run
+from harness.compare.reading.run import Run
 from harness.settings.folders import CONF
 
 ANOTHER = "another machine"

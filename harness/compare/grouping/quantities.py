@@ -3,12 +3,12 @@
 import math
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from statistics import fmean
-from typing import Any
+from statistics import fmean, stdev
+from typing import Any, NamedTuple
 
 from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.statistics import Interval, geometric_mean
-from harness.compare.reading.runs import Run
+from harness.compare.reading.run import Run
 
 Summary = Mapping[str, Any]
 Measure = Callable[[Summary], float | None]
@@ -92,19 +92,38 @@ QUANTITIES: dict[str, Sequence[Measure]] = {  # the first measure that both twin
 }
 
 
-def by_seed(cell: Cell, measure: Measure) -> dict[int, list[float]]:
-    """Return the values of a cell's runs, by seed; runs to which the measure does not apply are left out."""
-    found: dict[int, list[float]] = {}
+def by_seed(cell: Cell, measure: Measure) -> dict[Any, list[float]]:
+    """Return the values of a cell's runs by `Run.repetition`. Runs to which the measure does not apply are left out."""
+    values: dict[Any, list[float]] = {}
     for run in cell.runs:
-        if (number := measure(run.summary)) is not None:
-            found.setdefault(run.seed, []).append(number)
-    return found
+        number = measure(run.summary)
+        if number is not None:
+            values.setdefault(run.repetition, []).append(number)
+    return values
 
 
 def quantity(cell: Cell, measure: Measure) -> Interval | None:
     """Return the geometric mean of a cell's runs with its interval; None where no run has this quantity."""
     found = by_seed(cell, measure)
     return geometric_mean(list(found.values())) if found else None
+
+
+class Spread(NamedTuple):
+    """The arithmetic mean and the sample standard deviation over seeds; None where there are too few seeds."""
+
+    mean: float | None
+    deviation: float | None
+    size: int
+
+
+def measure_spread(cell: Cell, key: str) -> Spread:
+    """Return the spread of a key of `summary.json`. As for intervals, the repetitions of a seed are averaged first."""
+    samples = list(by_seed(cell, lambda summary: summary.get(key)).values())
+    values = samples[0] if len(samples) == 1 else list(map(fmean, samples))
+    if not values or not all(map(math.isfinite, values)):
+        return Spread(None, None, 0)
+    is_one_run = len(values) == 1 or (len(samples) == 1 and len(set(values)) == 1)  # a simulation repeats exactly
+    return Spread(values[0], None, 1) if is_one_run else Spread(fmean(values), stdev(values), len(values))
 
 
 def shares(cell: Cell) -> dict[str, float]:

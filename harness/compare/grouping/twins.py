@@ -7,8 +7,8 @@ from typing import Any
 
 from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.machines import is_another_machine
-from harness.compare.reading.runs import Run
-from harness.compare.reading.settings import extent, goal, schedule, settings
+from harness.compare.reading.run import Run
+from harness.compare.reading.settings import VERSIONS, extent, goal, schedule, settings
 
 
 @dataclass(frozen=True)
@@ -84,7 +84,10 @@ def _identities(cell: Cell) -> set[tuple]:
     The twins of a script may stop after different steps.
     """
     config = cell.first_run.config
-    same = frozenset((goal(config) | schedule(config) | ({} if cell.first_run.is_script else extent(config))).items())
+    values = goal(config) | schedule(config) | cell.first_run.manifest.get(VERSIONS, {})
+    if not cell.first_run.is_script:
+        values |= extent(config)
+    same = frozenset(values.items())
     return {(key, same) for run in cell.runs for key in (run.pair_id, run.settings_id)}
 
 

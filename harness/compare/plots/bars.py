@@ -75,7 +75,9 @@ class Bar(NamedTuple):
 
 
 def paired(drawn: Sequence[Bar], x: Axis, title: str = "", baseline: float | None = None) -> go.Figure:
-    """Return a bar chart in which the real and the simulated bar of a name stand together. The latter is hatched.
+    """Return a bar chart in which the real and the simulated bar of a name stand together.
+
+    Beside real bars, simulated ones are hatched.
 
     Args:
         baseline: the value at which a line crosses all bars.
@@ -88,7 +90,7 @@ def paired(drawn: Sequence[Bar], x: Axis, title: str = "", baseline: float | Non
     for number, kind in enumerate(kinds):
         own = [bar for bar in drawn if bar.kind == kind]
         places = [rows[bar.name] + width * (number - (len(kinds) - 1) / 2) for bar in own]
-        pattern = {"shape": "" if kind == "real" else "/", "bgcolor": "white", "size": 6, "solidity": 0.7}
+        pattern = {"shape": "/" if kind != kinds[0] else "", "bgcolor": "white", "size": 6, "solidity": 0.7}
         style: dict[str, Any] = {"width": width, "legendgroup": kind, "name": kind}
         if any(bar.low < bar.high for bar in own):
             reach = {"array": [bar.high - bar.value for bar in own], "arrayminus": [bar.value - bar.low for bar in own]}

@@ -7,14 +7,15 @@ from typing import NamedTuple
 
 import plotly.graph_objects as go
 
-from harness.compare.plots import accuracy, causes, curves, measures, scaling, timelines, tradeoffs, varied
-from harness.compare.plots.panels import in_two_columns
+from harness.compare.plots import accuracy, causes, curves, measures, scaling, timelines, tradeoffs, varied, winners
+from harness.compare.plots.panels import has_panels, in_two_columns
 from harness.compare.plots.style import mark_timed
 from harness.compare.ranking.lines import TARGET
 from harness.compare.ranking.rows import Table
-from harness.compare.ranking.sweeps import WORKERS, Sweep, find_sweeps
+from harness.compare.ranking.sweeps import Sweep, find_sweeps
+from harness.compare.reading.settings import WORKERS
 from harness.compare.text.sentences import describe_earlier_rule, rough_sentence
-from harness.compare.verdict.undecided import undecided
+from harness.compare.verdict.contests import KINDS, list_races
 
 
 class Plot(NamedTuple):
@@ -27,6 +28,7 @@ class Plot(NamedTuple):
         setting: the setting against which the figure plots, if any.
         quantity: what it plots against that setting.
         is_panel: whether the report begins with the figure. It folds the others away.
+        over: the x axis of the curve of `key`, one of `curves.OVER`.
     """
 
     draw: Callable[[Table], go.Figure | None]
@@ -35,13 +37,16 @@ class Plot(NamedTuple):
     setting: str = ""
     quantity: str = "result"
     is_panel: bool = False
+    over: str = "epochs"
 
     @property
     def name(self) -> str:
         """The stem of the figure's file names, such as "loss_over_time"."""
         if self.setting:
-            return f"{self.quantity}_over_" + re.sub(r"\W+", "_", self.setting)
-        return re.sub(r"\W+", "_", self.key) + "_over_epochs" if self.key else self.draw.__name__
+            return re.sub(r"\W+", "_", f"{self.quantity}_over_{self.setting}")
+        if self.key:
+            return re.sub(r"\W+", "_", f"{self.key}_over_{self.over}")
+        return self.draw.__name__
 
 
 SPREAD = " Error bars reach from the lowest to the highest seed."
@@ -75,8 +80,7 @@ MARKS = {
 PLOTS = (
     Plot(
         curves.loss_over_time,
-        "Means over seeds, each on its own clock; bands reach from the lowest to the highest seed. "
-        "Later parts may be cut off.",
+        "Means over seeds, each on its own clock; bands reach from the lowest to the highest seed.",
         is_panel=True,
     ),
     Plot(
@@ -113,7 +117,20 @@ MEANS = "Means over seeds after the same number of samples; bands reach from the
 OVER_SETTING = (
     "A line joins runs that differ in this setting alone; if its best point is at an end, try further values."
 )
-AT_TARGET = (curves.loss_over_time, scaling.time_speedup, tradeoffs.efficiency_plane, tradeoffs.time_and_bytes)
+FINAL = "Means over seeds of the value at the end of a run." + SPREAD
+WINNERS = Plot(
+    winners.winners,
+    "The factor is the next method's time / the winner's. In a tie, the runs do not show which method is faster.",
+    is_panel=True,
+)
+OVER_BYTES = Plot(curves.loss_over_bytes, "A curve that improves sooner learns more from the same traffic.")
+AT_TARGET = (
+    winners.winners,
+    curves.loss_over_time,
+    scaling.time_speedup,
+    tradeoffs.efficiency_plane,
+    tradeoffs.time_and_bytes,
+)
 OVERVIEW = 4  # the most panels of the figure for a paper
 
 
@@ -125,39 +142,71 @@ def drawn(table: Table) -> Iterator[tuple[Plot, go.Figure]]:
 
 def list_plots(table: Table) -> list[Plot]:
     """Return the plots that a table may have data for, the panels first."""
-    first, *others = sweeps = find_sweeps(table)
-    found = [_plan_plot(first, name)._replace(is_panel=True) for name in QUANTITIES]
-    found += [_plan_plot(sweep, name) for sweep in others for name in OVER_OTHERS]
-    for sweep in (each for each in sweeps if each.is_varied):
-        draw = partial(varied.draw_sweep, sweep=sweep, choose=measures.measure_result)
-        found.append(Plot(draw, OVER_SETTING, setting=sweep.setting))
-    found += [*PLOTS, *(Plot(partial(curves.metric_over_epochs, key=key), MEANS, key) for key in table.metrics)]
-    return sorted(found, key=lambda plot: not plot.is_panel)
+    sweeps = find_sweeps(table)
+    plots = [_plan_plot(sweeps[0], quantity)._replace(is_panel=True) for quantity in QUANTITIES]
+    plots.append(WINNERS)
+    for sweep in sweeps[1:]:
+        plots += [_plan_plot(sweep, quantity) for quantity in OVER_OTHERS]
+    for sweep in sweeps:
+        if sweep.is_varied:
+            draw = partial(varied.draw_sweep, sweep=sweep, choose=measures.measure_result)
+            plots.append(Plot(draw, OVER_SETTING, setting=sweep.setting))
+    plots += [*PLOTS, OVER_BYTES]
+    for key in table.metrics:
+        plots += _plan_metric(table, sweeps, key)
+    return sorted(plots, key=lambda plot: not plot.is_panel)
 
 
 def _plan_plot(sweep: Sweep, quantity: str) -> Plot:
     choose, reading = QUANTITIES[quantity]
-    setting = "workers" if sweep.setting == WORKERS else sweep.setting
-    return Plot(partial(varied.draw_sweep, sweep=sweep, choose=choose), reading, setting=setting, quantity=quantity)
+    draw = partial(varied.draw_sweep, sweep=sweep, choose=choose)
+    return Plot(draw, reading, setting=_name_setting(sweep), quantity=quantity)
+
+
+def _plan_metric(table: Table, sweeps: Sequence[Sweep], key: str) -> list[Plot]:
+    """Return the plots of a metric that the user has asked for: its curves, and its final value over each sweep."""
+    plots = [Plot(partial(curves.metric_over_epochs, key=key), MEANS, key, is_panel=True)]
+    axes = ["time", "bytes"]
+    if table.period != "step":  # a script's first curve is over its steps already
+        axes.append("rounds" if curves.has_rounds(table) else "updates")
+    for over in axes:
+        plots.append(Plot(partial(curves.draw_curves, over=over, key=key), MEANS, key, is_panel=True, over=over))
+    for sweep in sweeps:
+        if sweep.is_varied or sweep is sweeps[0]:
+            draw = partial(varied.draw_sweep, sweep=sweep, choose=partial(measures.measure_final_value, key=key))
+            plots.append(Plot(draw, FINAL, key, _name_setting(sweep), quantity=f"final_{key}", is_panel=True))
+    return plots
+
+
+def _name_setting(sweep: Sweep) -> str:
+    return "workers" if sweep.setting == WORKERS else sweep.setting
 
 
 def overview(figures: Mapping[str, go.Figure]) -> go.Figure:
-    """Return the first panels as one figure, given a table's figures by name in the order of `drawn`."""
-    return in_two_columns(*[*figures.values()][:OVERVIEW])
+    """Return the first panels as one figure, given a table's figures by name in the order of `drawn`.
+
+    If the first figure has panels of its own, it is the overview.
+    """
+    first, *others = figures.values()
+    if has_panels(first):
+        return first
+    fitting = [figure for figure in others if not has_panels(figure) and figure.layout.width is None]
+    return in_two_columns(first, *fitting[: OVERVIEW - 1])
 
 
 def draw_plots(table: Table, plots: Sequence[Plot]) -> Iterator[tuple[Plot, go.Figure]]:
     """Draw those of some plots for which a table has data, with the table's caveats in their readings."""
     doubts = _doubts(table)
     for plot in plots:
-        if figure := plot.draw(table):
-            if large := table.first_run.timed_as:
-                mark_timed(figure, large)
-            is_affected = (plot.setting and plot.quantity in ("result", "speedup")) or plot.draw in AT_TARGET
-            yield (
-                plot._replace(reading=plot.reading + _explain_marks(figure) + doubts * bool(is_affected)),
-                figure,
-            )
+        figure = plot.draw(table)
+        if figure is None:
+            continue
+        if table.first_run.timed_as:
+            mark_timed(figure, table.first_run.timed_as)
+        reading = plot.reading + _explain_marks(figure)
+        if (plot.setting and plot.quantity in ("result", "speedup")) or plot.draw in AT_TARGET:
+            reading += doubts
+        yield plot._replace(reading=reading), figure
 
 
 def _explain_marks(figure: go.Figure) -> str:
@@ -170,7 +219,7 @@ def _explain_marks(figure: go.Figure) -> str:
 def _doubts(table: Table) -> str:
     """Return a caption's caveats about times to the target, since a figure may be printed without its table."""
     found = ""
-    if table.key == TARGET and any(undecided(table.on(kind)) for kind in ("real", "simulated")):
+    if table.key == TARGET and any(list_races(table, kind) for kind in KINDS):
         found += " The winner is undecided: some runs stopped before the leader reached the target."
     if rough := rough_sentence(table):
         found += f" Rough: {rough.partition(':')[0]}."

@@ -1,188 +1,256 @@
-"""Learning curves with a band over seeds: the target's metric over epochs, run time and updates, and other metrics."""
+"""Learning curves with a band over seeds: any metric over epochs, run time, updates, rounds or bytes.
 
-import math
+Where methods compete under several conditions, each condition gets a panel. Curves are drawn to their ends. Only a loss
+that blew up may leave the plot, since it would flatten all others.
+"""
+
 from collections.abc import Sequence
-from dataclasses import replace
-from statistics import median_low
-from typing import NamedTuple
+from dataclasses import dataclass, replace
 
-import numpy as np
 import plotly.graph_objects as go
 
-from harness.compare.grouping.cells import Cell
-from harness.compare.plots.lines import Line, Stroke, lines
-from harness.compare.plots.looks import clock, legend_group, legend_keys, looks
+from harness.compare.plots import facets
+from harness.compare.plots.averaging import Curve, curve, smooth_if_noisy
+from harness.compare.plots.lines import Line, lines
+from harness.compare.plots.looks import Look, choose_shape, clock, foremost, legend_group, legend_keys, list_clock_keys
+from harness.compare.plots.panels import join_facets
 from harness.compare.plots.selection import Selection
-from harness.compare.plots.style import GREY, INK, Axis, unit
+from harness.compare.plots.style import BYTES, GREY, INK, Axis, pale, unit
 from harness.compare.ranking.rows import Table
-from harness.compare.reading.runs import Run, with_readable_rows
+from harness.compare.reading.runs import with_readable_rows
+from harness.compare.verdict.contests import KINDS, list_map_contests
 from harness.target import LOSS, Target
 
-POINTS = 250  # the most points of a curve, which is enough for a column of a paper
-MOST = 12  # the most curves of a figure; the legend of more would fill it
+MOST = 12  # the most curves of a panel; the legend of more would fill it
 SHOWN = 6  # the most curves that get a band; more bands would hide each other
-WIDE = 8  # the time axis is logarithmic if it is this many times as long as the time of the fastest curve
-BEYOND = 1.5  # an axis ends this factor after the last curve has reached the target, and above the initial loss
-MARGIN = 1.1  # the room at the ends of a logarithmic axis of time, as a factor
-DEEPER = 3  # a logarithmic axis ends this factor below the target
+WIDE = 8  # an axis of times or bytes is logarithmic if the longest curve is this many times as long as the shortest
+BEYOND = 1.5  # if a loss blew up, the axis ends this factor above the initial loss
+PALE = 0.65  # the fraction of white in the line of a noisy curve's own values
+SENT = "progress/sent_bytes"
+OVER = {  # the key of `history.jsonl` for each x axis
+    "epochs": "progress/epoch",
+    "time": "time/run_s",
+    "updates": "progress/update",
+    "rounds": "progress/update",
+    "bytes": SENT,
+}
 
 
-class Curve(NamedTuple):
-    """The mean curve of a cell's runs at common epochs, and the edges of a band that contains all runs."""
+@dataclass(frozen=True)
+class _Axes:
+    """What a figure plots.
 
-    x: np.ndarray
-    y: np.ndarray
-    low: tuple[np.ndarray, np.ndarray]
-    high: tuple[np.ndarray, np.ndarray]
+    Args:
+        key, over: the columns of the table of evaluations for the y axis and the x axis.
+        size: the size of the x axis's unit.
+        target: the target, if it is a value of `key`.
+    """
+
+    key: str
+    over: str
+    x: Axis
+    size: float
+    title: str
+    target: Target | None
 
 
 def loss_over_epochs(table: Table) -> go.Figure | None:
     """Plot the target's metric of each cell against epochs."""
-    return _figure(table, "progress/epoch", Axis("epochs"), "epochs")
+    return draw_curves(table, "epochs")
 
 
 def loss_over_updates(table: Table) -> go.Figure | None:
-    """Plot the target's metric of each cell against the number of updates."""
-    return _figure(table, "progress/update", Axis("updates of the model"), "updates")
+    """Plot the target's metric of each cell against the number of updates, which are rounds in federated training."""
+    return draw_curves(table, "rounds" if has_rounds(table) else "updates")
 
 
 def loss_over_time(table: Table) -> go.Figure | None:
     """Plot the target's metric of each cell against run time, on the cell's own clock."""
-    found = looks(table)
-    ends = [run.rows[-1]["time/run_s"] for look in found for run in look.cell.runs if run.rows]
-    name, size = unit(ends)
-    return _figure(table, "time/run_s", Axis(f"run time ({clock(found, name)})"), "run time", size)
+    return draw_curves(table, "time")
+
+
+def loss_over_bytes(table: Table) -> go.Figure | None:
+    """Plot the target's metric of each cell against the bytes that all workers have sent."""
+    return draw_curves(table, "bytes")
 
 
 def metric_over_epochs(table: Table, key: str) -> go.Figure | None:
-    """Plot any column of `history.jsonl` against epochs; None if no cell has the column."""
-    if table.period == "step":
-        return _figure(table, "progress/update", Axis("steps"), "steps", key=key)
-    return _figure(table, "progress/epoch", Axis("epochs"), "epochs", key=key)
+    """Plot any column of `history.jsonl` against epochs, or a script's against steps; None if no cell has it."""
+    return draw_curves(table, "updates" if table.period == "step" else "epochs", key)
 
 
-def curve(cell: Cell, over: str, key: str = LOSS) -> Curve | None:
-    """Average a cell's runs up to the end of the shortest one; None if a run has fewer than two values.
-
-    Runs are compared after the same number of epochs, so that a slow seed moves the mean to the right without bending
-    it. Runs that all ended at their target are compared after the same fraction of their epochs, so that the mean gets
-    there too. Between evaluation points, values are interpolated linearly.
-
-    Args:
-        over, key: the columns of `history.jsonl` for the x axis and the y axis.
-    """
-    names = ("progress/update" if cell.first_run.is_script else "progress/epoch", over, key)
-    runs = [np.array([row for row in _columns(run, names) if None not in row], float) for run in cell.runs]
-    if min(map(len, runs)) < 2:
-        return None
-    if all(map(_ended_at_target, cell.runs)):
-        runs = [run / [run[-1, 0] or 1, 1, 1] for run in runs]
-    epochs = min(runs, key=lambda run: run[-1, 0])[:, 0]
-    epochs = epochs[epochs >= max(run[0, 0] for run in runs)]  # a script may log its first value late
-    if len(epochs) < 2:
-        return None
-    epochs = epochs[np.linspace(0, len(epochs) - 1, min(POINTS, len(epochs))).round().astype(int)]
-    x, y = (np.stack([np.interp(epochs, run[:, 0], run[:, column]) for run in runs]) for column in (1, 2))
-    return _with_band(np.maximum.accumulate(x, axis=1), y)  # rows of asynchronous runs may be out of order
+def has_rounds(table: Table) -> bool:
+    """Return whether all cells train clients, so that each update of the model is a round."""
+    return all("num_clients" in line.cell.first_run.config.get("algorithm", {}) for line in table.lines)
 
 
-def _ended_at_target(run: Run) -> bool:
-    budget = run.config.get("budget", {})
-    return bool(budget.get("until_target") and run.summary.get("target/reached") and not run.is_retargeted)
-
-
-def _with_band(x: np.ndarray, y: np.ndarray) -> Curve:
-    """Return the mean of curves of shape (runs, points), and their range at each x that all of them cover."""
-    mean_x = x.mean(axis=0)
-    mean_y = y.mean(axis=0)
-    grid = np.unique(np.clip(mean_x, x[:, 0].max(), x[:, -1].min()))
-    values = np.stack([np.interp(grid, *each) for each in (*zip(x, y, strict=True), (mean_x, mean_y))])
-    return Curve(mean_x, mean_y, (grid, values.min(axis=0)), (grid, values.max(axis=0)))
-
-
-def _columns(run: Run, names: Sequence[str]) -> list[tuple[float | None, ...]]:
-    return [tuple(row.get(name) for name in names) for row in run.evaluations]
-
-
-def _figure(table: Table, over: str, x: Axis, words: str, size: float = 1, key: str = "") -> go.Figure | None:
-    """Plot a metric (by default the target's) against the column `over`, in the unit `words` of size `size`."""
+def draw_curves(table: Table, over: str, key: str = "") -> go.Figure | None:
+    """Plot a metric, by default the target's, against one of `OVER`; None if no cell has both."""
     chosen = Selection(table)
-    target = table.target
-    title = f"{key or ('Loss' if target.metric == LOSS else target.metric)} over {words}"
-    key = key or target.metric
-    curves = {id(look): curve(look.cell, over, key) for look in chosen.limit(MOST, "curves").kept}
-    found = chosen.keep(lambda look: curves[id(look)], f"a run has fewer than two finite values of {key}").kept
-    found.sort(key=lambda look: (look.cell.kind, look.line.rank))
-    if not found:
+    axes = _plan_axes(table, chosen.kept, over, key)
+    panels = _split_into_panels(table, chosen)
+    shown = {id(look) for panel in panels.values() for look in foremost(panel, MOST)}
+    chosen.keep(lambda look: id(look) in shown, f"only {MOST} curves fit")
+    if over == "bytes":
+        chosen.keep(lambda look: any(look.cell.values(SENT)), "nothing was sent")
+    curves = {id(look.cell): curve(look.cell, axes.over, axes.key) for look in chosen.kept}
+    chosen.keep(lambda look: curves[id(look.cell)], f"a run has fewer than two finite values of {axes.key}")
+    if not chosen.kept:
         return None
-    drawn = []
-    for look in found:
-        if each := curves[id(look)]:
-            group = legend_group(look, found, by_workers=True)
-            line = Line(each.x / size, each.y, look.name, look.shade, width=1.5, group=group, sparse=True, **look.style)
-            if len(found) <= SHOWN and len(look.cell.runs) > 1:
-                low_x, low = each.low
-                high_x, high = each.high
-                line = replace(line, low=low, high=high, band_x=(low_x / size, high_x / size))
-            drawn.append(line)
-    baselines = _baselines(table, over, key, size)
-    drawn += baselines
-    level = target.level if key == target.metric else None
-    x = _across(x, drawn, target if level is not None else None, may_be_log=over == "time/run_s")
-    falls = key == LOSS or (key == target.metric and not target.rises)
-    y = Axis("training loss" if key == LOSS else key, log=falls and min(min(line.y) for line in drawn) > 0)
-    if y.log:
-        y = replace(y, limits=_loss_limits(drawn, x, level))
-    if level is not None:
-        places = [value for line in drawn for value in line.x if value > 0 or not x.log]
-        ends = [x.limits[1] or max(places), 1.01 * (x.limits[0] or min(places))]  # curves leave room on the left
-        drawn.append(Line(ends, [level] * 2, "target", GREY, "dot", width=1, is_guide=True))
-    keys = legend_keys(found, by_workers=True)
-    if len(baselines) > 1:
-        keys.append(Line((), (), "baseline", INK, width=1.5, group="baseline"))
-    return chosen.noted(lines(drawn, x, y, title, keys=keys))
+
+    baselines = _draw_baselines(table, axes)
+    methods = list(dict.fromkeys(table.design.name_method(look.cell) for look in chosen.kept))
+    drawn: dict[str, tuple[list[Line], list[Line]]] = {}
+    for heading, panel in panels.items():
+        kept = sorted(
+            filter(lambda look: curves.get(id(look.cell)), panel), key=lambda look: (look.cell.kind, look.line.rank)
+        )
+        if kept:
+            groups, keys = _group_by_method(table, kept, methods) if heading else _group_by_cell(kept)
+            panel_lines = []
+            for look, group in groups:
+                panel_lines += _draw_curve(look, curves[id(look.cell)], group, axes, has_band=len(kept) <= SHOWN)
+            drawn[heading] = [*panel_lines, *baselines], keys
+    y = _make_y_axis(axes, [line for panel_lines, _ in drawn.values() for line in panel_lines], chosen.kept)
+    figures = []
+    for heading, (panel_lines, keys) in drawn.items():
+        figures.append(_draw_panel(panel_lines, keys, axes, y, heading or axes.title))
+    if len(panels) == 1:
+        return chosen.noted(figures[0])
+    return chosen.noted(join_facets(figures, min(len(figures), facets.count_columns(len(figures))), axes.title))
 
 
-def _baselines(table: Table, over: str, key: str, size: float) -> list[Line]:
+def _plan_axes(table: Table, all_looks: Sequence[Look], over: str, key: str) -> _Axes:
+    target = table.target
+    name = key or ("Loss" if target.metric == LOSS else target.metric)
+    key = key or target.metric
+    words = over
+    x = Axis(over)
+    size = 1.0
+    if over == "time":
+        unit_name, size = unit([run.rows[-1][OVER[over]] for run in table.runs if run.rows])
+        words = "run time"
+        x = Axis(f"run time ({clock(all_looks, unit_name)})")
+    elif over == "bytes":
+        unit_name, size = unit([run.summary.get(SENT, 0) for run in table.runs], BYTES)
+        x = Axis(f"sent by all workers ({unit_name})")
+    elif over == "updates" and table.period == "step":
+        words = "steps"
+        x = Axis(words)
+    elif over == "updates":
+        x = Axis("updates of the model")
+    has_level = key == target.metric and target.level is not None
+    return _Axes(key, OVER[over], x, size, f"{name} over {words}", target if has_level else None)
+
+
+def _split_into_panels(table: Table, chosen: Selection) -> dict[str, list[Look]]:
+    """Return the cells of each panel by its title. A single panel has the title ""."""
+    if not any(list_map_contests(table, kind) for kind in KINDS):
+        return {"": chosen.kept}
+    look_by_cell = {id(look.cell): look for look in chosen.kept}
+    panels = {}
+    for facet in facets.split_rows(table.rows, table.design, table.design.condition_factors)[: facets.MOST]:
+        cells = dict.fromkeys(id(line.cell) for row in facet.rows for line in row.lines)
+        panels[facet.title] = [look_by_cell[cell] for cell in cells]
+    shown = {id(look) for panel in panels.values() for look in panel}
+    chosen.keep(lambda look: id(look) in shown, f"only {facets.MOST} panels fit")
+    return panels
+
+
+def _group_by_cell(shown: Sequence[Look]) -> tuple[list[tuple[Look, str]], list[Line]]:
+    """Return each look with its entry of the legend, and the entries that no curve stands for."""
+    groups = [(look, legend_group(look, shown, by_workers=True)) for look in shown]
+    return groups, legend_keys(shown, by_workers=True)
+
+
+def _group_by_method(
+    table: Table, shown: Sequence[Look], methods: Sequence[str]
+) -> tuple[list[tuple[Look, str]], list[Line]]:
+    """Return the same as `_group_by_cell` for a panel of one condition. A method looks alike in all panels."""
+    groups = []
+    keys: dict[str, Line] = {}
+    for look in shown:
+        method = table.design.name_method(look.cell)
+        symbol = choose_shape(methods.index(method))
+        groups.append((replace(look, shade=look.colour, symbol=symbol), method))
+        keys.setdefault(method, Line((), (), method, look.colour, marks="filled", symbol=symbol, group=method))
+    return groups, [*keys.values(), *list_clock_keys(shown)]
+
+
+def _draw_curve(look: Look, mean: Curve | None, group: str, axes: _Axes, has_band: bool) -> list[Line]:
+    """Return the line of a cell. A noisy one is a running mean, which is drawn over a pale line of the values."""
+    assert mean is not None
+    line = Line(mean.x / axes.size, mean.y, look.name, look.shade, width=1.5, group=group, sparse=True, **look.style)
+    smoothed = None if look.cell.has_blown_up else smooth_if_noisy(mean.y)
+    if has_band and len(look.cell.runs) > 1:
+        low_x, low = mean.low
+        high_x, high = mean.high
+        line = replace(line, low=low, high=high, band_x=(low_x / axes.size, high_x / axes.size))
+    if smoothed is None:
+        return [line]
+    return [replace(line, y=smoothed), Line(line.x, line.y, colour=pale(look.shade, PALE), width=0.7, group=group)]
+
+
+def _draw_baselines(table: Table, axes: _Axes) -> list[Line]:
     """Return the curve of each clock's sequential baseline, unless its history is gone or damaged."""
     drawn = []
-    for cell in (each.cell for each in table.baselines):
-        if not with_readable_rows(cell.runs)[1] and (found := curve(cell, over, key)):
-            stroke: Stroke = "solid" if cell.kind == "real" else "dash"
+    has_real = any(row.real for row in table.rows)
+    for baseline in table.baselines if axes.over != SENT else ():
+        cell = baseline.cell
+        _, damaged = with_readable_rows(cell.runs)
+        mean = None if damaged else curve(cell, axes.over, axes.key)
+        if mean:
             name = f"baseline, {cell.kind}" if len(table.baselines) > 1 else "baseline"
-            drawn.append(Line(found.x / size, found.y, name, INK, stroke, width=1.5, group="baseline"))
+            smoothed = smooth_if_noisy(mean.y)
+            line = Line(mean.x / axes.size, mean.y if smoothed is None else smoothed, name, INK, width=1.5)
+            drawn.append(
+                replace(line, group="baseline", stroke="dash" if has_real and cell.kind != "real" else "solid")
+            )
     return drawn
 
 
-def _across(x: Axis, drawn: Sequence[Line], target: Target | None, may_be_log: bool) -> Axis:
-    """Return the x axis of curves. It ends soon after the last one has reached the target, however long losers ran.
+def _draw_panel(drawn: Sequence[Line], keys: Sequence[Line], axes: _Axes, y: Axis, title: str) -> go.Figure:
+    x = _make_x_axis(axes, drawn)
+    keys = list(keys)
+    if sum(line.group == "baseline" for line in drawn) > 1:
+        keys.append(Line((), (), "baseline", INK, width=1.5, group="baseline"))
+    guides = []
+    if not all(line.name for line in drawn):
+        guides.append(Line((), (), "before smoothing", pale(GREY, PALE), width=0.7))
+    if axes.target and axes.target.level is not None:
+        places = [value for line in drawn for value in line.x if value > 0 or not x.log]
+        ends = [max(places), min(places)]  # the name stands at the last point, and curves leave room on the left
+        guides.append(Line(ends, [axes.target.level] * 2, "target", GREY, "dot", width=1, is_guide=True))
+    ordered = sorted(drawn, key=lambda line: bool(line.name))  # pale lines lie below the others
+    return lines([*ordered, *guides], x, y, title, keys=keys)
 
-    It is at least as long as the median curve, and has the first evaluation of each.
-    """
-    arrivals = [_arrival(line, target) if target else None for line in drawn]
-    lengths = [arrival or line.x[-1] for arrival, line in zip(arrivals, drawn, strict=True)]
-    end = BEYOND * max(median_low(lengths), *filter(None, arrivals), *(line.x[1] for line in drawn))
-    longest = max(line.x[-1] for line in drawn)
-    is_log = may_be_log and min(end, longest) > WIDE * min(lengths) > 0
-    if is_log:
-        begin = max(min(lengths) / WIDE, min(value for line in drawn for value in line.x if value > 0))
-        return replace(x, log=True, limits=(begin / MARGIN, min(end, MARGIN * longest)))
-    return replace(x, limits=(0, end)) if end < longest else x
+
+def _make_x_axis(axes: _Axes, drawn: Sequence[Line]) -> Axis:
+    """Return the x axis. It is logarithmic if the fastest curve would otherwise be squeezed against the y axis."""
+    lengths = [_find_arrival(line, axes.target) or line.x[-1] for line in drawn]
+    is_wide = max(line.x[-1] for line in drawn) > WIDE * min(lengths) > 0
+    return replace(axes.x, log=is_wide and axes.over in (OVER["time"], SENT))
 
 
-def _arrival(line: Line, target: Target) -> float | None:
+def _find_arrival(line: Line, target: Target | None) -> float | None:
     """Return the x of a curve's first point that meets the target; None if there is none."""
-    return next((x for x, y in zip(line.x, line.y, strict=True) if target.gap({target.metric: y}) <= 0), None)
+    for x, y in zip(line.x, line.y, strict=True):
+        if target and target.gap({target.metric: y}) <= 0:
+            return x
+    return None
 
 
-def _loss_limits(drawn: Sequence[Line], x: Axis, level: float | None) -> tuple[float, float]:
-    """Return the limits of a logarithmic axis of losses, without a loss that explodes or falls far below the target."""
-    end = x.limits[1] or math.inf
-    values = [y for line in drawn for place, y in zip(line.x, line.y, strict=True) if place <= end]
-    low = min(values)
-    high = min(max(values), BEYOND * max(line.y[0] for line in drawn))
-    if level is not None and level > 0:
-        low = min(max(low, level / DEEPER), level)
-        high = max(high, level)
-    margin = max(high / low, 1.01) ** 0.05
-    return low / margin, high * margin
+def _make_y_axis(axes: _Axes, drawn: Sequence[Line], shown: Sequence[Look]) -> Axis:
+    """Return a y axis that holds the target and all curves, except where a loss blew up."""
+    falls = axes.key == LOSS or (axes.target is not None and not axes.target.rises)
+    level = [axes.target.level] if axes.target and axes.target.level is not None else []
+    is_positive = all(min(line.y) > 0 for line in drawn) and all(value > 0 for value in level)
+    axis = Axis("training loss" if axes.key == LOSS else axes.key, log=falls and is_positive)
+    blown_up = {look.name for look in shown if look.cell.has_blown_up}
+    fitted = [Line(level, level)]
+    for line in drawn:
+        if line.name in blown_up and axes.key.endswith("loss"):
+            fitted.append(Line(line.x, [min(value, BEYOND * line.y[0]) for value in line.y]))
+        else:
+            fitted.append(line)
+    return facets.share_axis(axis, fitted)

@@ -20,6 +20,7 @@ from harness.compare.plots.style import (
     legend_height,
     text,
     titled,
+    wrap_name,
 )
 
 Numbers = Sequence[float] | np.ndarray
@@ -38,7 +39,7 @@ class Line:
         x, y: the points, in the order in which they are joined.
         name: plain text for the legend or for a label at the last point; a line without a name gets neither.
         colour: a colour such as those in `style.COLOURS`.
-        stroke: how points are joined; "" draws no line. Measured lines are solid, simulated ones dashed.
+        stroke: how points are joined; "" draws no line. Simulated lines are dashed beside real ones.
         marks: the mark at each point; "ring" goes around a mark of another line.
         steps: values stay until the next point ("after"), or change midway between two ("middle").
         low, high: the edges of a band, such as the interval over seeds.
@@ -91,14 +92,14 @@ def lines(
         keys: lines without points, which only appear in the legend. A key stands for the lines of its group.
     """
     if x.log:
-        drawn = [line for line in map(_above_zero, drawn) if len(line.x)]
-    listed = [*keys, *drawn]
-    groups = [line.group or f"{number}" for number, line in enumerate(listed)]
-    traces = [
-        trace
-        for number, (line, group) in enumerate(zip(listed, groups, strict=True))
-        for trace in _traces(line, group, in_legend=names == "legend" and groups.index(group) == number)
-    ]
+        drawn = [_above_zero(line) for line in drawn if not len(line.x) or max(line.x) > 0]
+    traces = []
+    named_groups = set()
+    for number, line in enumerate([*keys, *drawn]):
+        group = line.group or f"{number}"
+        traces += _traces(line, group, in_legend=names == "legend" and group not in named_groups)
+        if line.name:
+            named_groups.add(group)
     layout: dict[str, Any] = {"template": TEMPLATE, "height": HEIGHT, **titled(title)}
     layout["xaxis"] = x.settings([value for line in drawn for value in line.x])
     bar_ends = [value for line in drawn if line.bars for value in (*line.low, *line.high)]
@@ -146,7 +147,7 @@ def _above_zero(line: Line) -> Line:
 
 def _traces(line: Line, group: str, in_legend: bool) -> list[dict[str, Any]]:
     common: dict[str, Any] = {"type": "scatter", "legendgroup": group, "visible": True if line.shown else "legendonly"}
-    common |= {"name": text(line.name), "x": _short(line.x) or NO_POINT}
+    common |= {"name": text(wrap_name(line.name)), "x": _short(line.x) or NO_POINT}
     parts = {"lines": line.stroke, "markers": line.marks, "text": line.labels}
     main = common | {
         "y": _short(line.y) or NO_POINT,

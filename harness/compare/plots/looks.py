@@ -1,24 +1,25 @@
 """The name and the colour of each cell of a table, which are the same in all figures.
 
-An algorithm has one colour, whatever its settings and machine. The algorithm's fastest row has the full colour, slower
-ones are paler, and twins look alike. Each algorithm, with its settings and machine, also has marks of its own shape, so
-that a figure can be printed in grey. Real runs are solid lines and filled marks, simulated ones dashed lines and hollow
-marks. No colour is used for two algorithms in a comparison, the baseline is black, and whatever else is grey.
+Each method has a colour of its own in all tables of a comparison, so the variants of one algorithm differ in hue. A
+method is paler under the conditions in which it is slower. If there is only one method, each condition gets a colour
+instead. Twins look alike, and marks differ in shape, so that a figure can be printed in grey. Beside real runs,
+simulated ones have dashed lines and hollow marks. The baseline is black, and whatever else is grey.
 """
 
 from collections import Counter
 from collections.abc import Hashable, Iterable, Sequence
 from colorsys import hls_to_rgb
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from harness.compare.grouping.cells import Cell
+from harness.compare.grouping.design import count_workers
 from harness.compare.grouping.machines import ANOTHER
 from harness.compare.plots.lines import Line
 from harness.compare.plots.style import BLUE, GREEN, GREY, ORANGE, PURPLE, RED, Axis, pale
 from harness.compare.ranking import lines as results
 from harness.compare.ranking.rows import Row, Table
-from harness.compare.reading.labels import shorten_labels
+from harness.compare.reading.labels import format_label, shorten_labels
 
 # Sky blue is left out, since it looks like a pale shade of blue.
 PALETTE = BLUE, ORANGE, GREEN, RED, PURPLE, "#442299", "#99992B", "#881144", "#00BBCC", "#664411"
@@ -41,10 +42,11 @@ class Look:
         pair: the name without the clock and the number of workers, such as "hogwild".
         series: the name without the number of workers, such as "hogwild, simulated".
         name: the name of this cell alone, such as "hogwild, 2 workers, simulated".
-        colour: the colour of the algorithm.
+        colour: the colour of the method.
         shade: the colour of this cell, in figures that distinguish numbers of workers.
         tint: the colour of the pair, in figures that join numbers of workers; by default `colour`.
         symbol: the shape of the pair's marks.
+        is_beside_real: whether the table has real runs, from which simulated ones must be told apart.
     """
 
     row: Row
@@ -56,6 +58,7 @@ class Look:
     shade: str
     tint: str = ""
     symbol: str = "circle"
+    is_beside_real: bool = field(default=True, kw_only=True)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "tint", self.tint or self.colour)
@@ -68,12 +71,12 @@ class Look:
     @property
     def stroke(self) -> Literal["solid", "dash"]:
         """The stroke of the cell's lines."""
-        return "solid" if self.cell.kind == "real" else "dash"
+        return "dash" if self.is_beside_real and self.cell.kind != "real" else "solid"
 
     @property
     def marks(self) -> Literal["filled", "hollow"]:
         """The style of the cell's points."""
-        return "filled" if self.cell.kind == "real" else "hollow"
+        return "hollow" if self.stroke == "dash" else "filled"
 
     @property
     def style(self) -> dict[str, Any]:
@@ -88,31 +91,37 @@ class Look:
 
 def looks(table: Table) -> list[Look]:
     """Return the `Look` of each cell in table order. A cell with several twins appears once."""
-    found: dict[int, Look] = {}
-    for look in _looks(table):
-        found.setdefault(id(look.cell), look)
-    return list(found.values())
+    by_cell: dict[int, Look] = {}
+    for look in _list_looks(table):
+        by_cell.setdefault(id(look.cell), look)
+    return list(by_cell.values())
 
 
 def twins(table: Table) -> list[Look]:
     """Return the `Look` of each simulated cell that has a real twin, once for each such twin."""
-    return [look for look in _looks(table) if look.row.real and look.line is look.row.simulated]
+    return [look for look in _list_looks(table) if look.row.real and look.line is look.row.simulated]
 
 
-def _looks(table: Table) -> list[Look]:
-    of_row = colours(table)
-    cells = [line.cell for line in table.lines]
-    own = [of_row[id(row)] for row in table.rows]
-    tints = paler(own, _pairs(table.rows))
-    shades = paler(own, range(len(own)))
-    order = {pair: place for place, pair in enumerate(dict.fromkeys(_pairs(table.rows)))}
-    symbols = [SHAPES[order[pair] % len(SHAPES)] for pair in _pairs(table.rows)]
-    names = _name_cells(cells, {row.last_cell.hardware for row in table.rows if row.is_another_machine})
-    return [
-        Look(row, line, *names[id(line.cell)], colour, shade, tint, symbol)
-        for row, colour, shade, tint, symbol in zip(table.rows, own, shades, tints, symbols, strict=True)
-        for line in row.lines
-    ]
+def _list_looks(table: Table) -> list[Look]:
+    colour_by_row = colours(table)
+    method_colours = [colour_by_row[id(row)] for row in table.rows]
+    pairs = _identify_pairs(table.rows)
+    pair_numbers = {pair: number for number, pair in enumerate(dict.fromkeys(pairs))}
+    if len(set(colour_by_row.values())) == 1:
+        tints = [choose_colour(pair_numbers[pair]) for pair in pairs]
+        shades = list(map(choose_colour, range(len(pairs))))
+    else:
+        tints = paler(method_colours, pairs)
+        shades = paler(method_colours, range(len(pairs)))
+    names = _name_cells(table)
+    has_real = any(row.real for row in table.rows)
+    listed = []
+    for place, row in enumerate(table.rows):
+        symbol = choose_shape(pair_numbers[pairs[place]])
+        appearance = method_colours[place], shades[place], tints[place], symbol
+        for line in row.lines:
+            listed.append(Look(row, line, *names[id(line.cell)], *appearance, is_beside_real=has_real))
+    return listed
 
 
 def paler(colours: Sequence[str], keys: Iterable[Hashable]) -> list[str]:
@@ -121,30 +130,40 @@ def paler(colours: Sequence[str], keys: Iterable[Hashable]) -> list[str]:
     >>> paler(["#000000", "#000000", "#0072B2", "#000000"], "abca")
     ['#000000', '#505050', '#0072B2', '#000000']
     """
-    known: dict[str, dict[Hashable, int]] = {colour: {} for colour in colours}
-    places = [known[colour].setdefault(key, len(known[colour])) for colour, key in zip(colours, keys, strict=True)]
-    whites = (PALEST * (1 - 0.6**place) for place in places)
-    return [pale(colour, white) if white else colour for colour, white in zip(colours, whites, strict=True)]
+    keys_by_colour: dict[str, dict[Hashable, int]] = {}
+    shades = []
+    for colour, key in zip(colours, keys, strict=True):
+        places = keys_by_colour.setdefault(colour, {})
+        place = places.setdefault(key, len(places))
+        shades.append(pale(colour, PALEST * (1 - 0.6**place)) if place else colour)
+    return shades
 
 
-def _name_cells(cells: Sequence[Cell], others: set[str]) -> dict[int, tuple[str, str, str]]:
-    """Return each look's `pair`, `series` and `name` by its cell's id, with only the parts that tell cells apart.
-
-    Args:
-        others: the simulated machines that are not those of their real partners.
-    """
+def _name_cells(table: Table) -> dict[int, tuple[str, str, str]]:
+    """Return each look's `pair`, `series` and `name` by its cell's id, with only the parts that tell cells apart."""
+    cells = [line.cell for line in table.lines]
+    other_machines = {row.last_cell.hardware for row in table.rows if row.is_another_machine}
     labels = shorten_labels(cell.algorithm for cell in cells)
     num_kinds = len({cell.kind for cell in cells})
     has_workers = len({cell.num_workers for cell in cells}) > 1
     has_machines = len({(cell.kind, cell.hardware) for cell in cells}) > num_kinds
-    found = {}
+    is_one_machine = len({cell.machine for cell in cells}) == 1
+    names = {}
     for cell in cells:
-        name = labels[cell.algorithm] + (f" on {cell.hardware}" if has_machines else "")
-        workers = f", {counted(cell.num_workers)}" if has_workers else ""
+        pair = format_label(labels[cell.algorithm])
+        hardware = format_label(cell.hardware)
+        if has_machines and is_one_machine and hardware != cell.machine:
+            pair += f", {hardware.removeprefix(cell.machine)[1:-1]}"
+        elif has_machines:
+            pair += f" on {hardware}"
         kind = f", {cell.kind}" if num_kinds > 1 and not has_machines else ""
-        kind += f" ({ANOTHER})" if cell.hardware in others else ""
-        found[id(cell)] = name, f"{name}{kind}", f"{name}{workers}{kind}" + " (disturbed)" * cell.is_disturbed
-    return found
+        if cell.hardware in other_machines:
+            kind += f" ({ANOTHER})"
+        name = f"{pair}, {counted(cell.num_workers)}{kind}" if has_workers else pair + kind
+        if cell.is_disturbed:
+            name += " (disturbed)"
+        names[id(cell)] = pair, pair + kind, name
+    return names
 
 
 def legend_keys(found: Sequence[Look], by_workers: bool = False) -> list[Line]:
@@ -156,46 +175,78 @@ def legend_keys(found: Sequence[Look], by_workers: bool = False) -> list[Line]:
     Args:
         by_workers: whether each number of workers has an entry of its own.
     """
-    clocks = {_clock_name(look): look.style | {"symbol": "circle"} for look in found}
-    if len(clocks) < 2:
+    clock_keys = list_clock_keys(found)
+    if not clock_keys:
         return []
     keys: dict[str, Line] = {}
     pairs = [look.pair for look in found]
     for look in sorted(found, key=lambda look: (pairs.index(look.pair), look.cell.num_workers, look.cell.kind)):
         name = legend_group(look, found, by_workers)
         keys.setdefault(name, Line((), (), name, look.shade if by_workers else look.tint, group=name, **look.style))
-    return [*keys.values(), *(Line((), (), name, GREY, **clocks[name]) for name in sorted(clocks))]
+    return [*keys.values(), *clock_keys]
+
+
+def list_clock_keys(shown: Sequence[Look]) -> list[Line]:
+    """Return an entry of the legend for each clock; nothing if there is only one."""
+    styles = {_name_clock(look): look.style | {"symbol": "circle"} for look in shown}
+    if len(styles) < 2:
+        return []
+    return [Line((), (), name, GREY, **styles[name]) for name in sorted(styles)]
 
 
 def legend_group(look: Look, found: Sequence[Look], by_workers: bool = False) -> str:
     """Return the name of the entry of `legend_keys` that stands for a cell."""
-    if len({_clock_name(each) for each in found}) < 2:
+    if len(set(map(_name_clock, found))) < 2:
         return look.name if by_workers else look.series
-    differ = by_workers and any(each.cell.num_workers != look.cell.num_workers for each in found)
-    return f"{look.pair}, {counted(look.cell.num_workers)}" if differ else look.pair
+    if by_workers and any(other.cell.num_workers != look.cell.num_workers for other in found):
+        return f"{look.pair}, {counted(look.cell.num_workers)}"
+    return look.pair
 
 
-def _clock_name(look: Look) -> str:
+def _name_clock(look: Look) -> str:
     if look.is_another_machine:
-        return f"{look.cell.first_run.manifest['tags'][1]} ({ANOTHER})"
+        return f"{look.cell.machine} ({ANOTHER})"
     return look.cell.kind
 
 
 def colours(table: Table) -> dict[int, str]:
-    """Return the colour of each row of a table and of the other tables of its comparison, by the row's id."""
-    numbers: dict[str, int] = {}
-    options = {id(row): row.last_cell.option for row in table.all_rows or table.rows}
-    return {row: _colour(numbers.setdefault(option, len(numbers))) for row, option in options.items()}
+    """Return the colour of the method of each row of a table and of the other tables, by the row's id.
+
+    The best variant of each algorithm gets its colour first, since it also stands for the algorithm's whole line.
+    """
+    design = table.overall_design or table.design
+    rows = table.all_rows if table.overall_design else table.rows
+    turns: dict[tuple, int] = {}
+    variants: Counter[str] = Counter()
+    for row in rows:
+        method = design.identify_method(row.last_cell)
+        if method not in turns:
+            turns[method] = variants[row.last_cell.option]
+            variants[row.last_cell.option] += 1
+    ordered = sorted(turns, key=lambda method: turns[method] > 0)
+    by_method = {method: choose_colour(number) for number, method in enumerate(ordered)}
+    return {id(row): by_method[design.identify_method(row.last_cell)] for row in rows}
 
 
-def _pairs(rows: Sequence[Row]) -> list[tuple[str, str]]:
+def _identify_pairs(rows: Sequence[Row]) -> list[tuple[str, str]]:
     """Return each row's algorithm and machine. A real machine takes the name of its simulated twin from any row."""
-    twin = {row.real.cell.hardware: row.simulated.cell.hardware for row in rows[::-1] if row.real and row.simulated}
-    machines = (row.last_cell.hardware for row in rows)
-    return [(row.alias or row.name, twin.get(each, each)) for row, each in zip(rows, machines, strict=True)]
+    twin_machines: dict[str, str] = {}
+    for row in rows:
+        if row.real and row.simulated:
+            twin_machines.setdefault(row.first_cell.hardware, row.last_cell.hardware)
+    pairs = []
+    for row in rows:
+        hardware = row.last_cell.hardware
+        pairs.append((row.alias or row.name, twin_machines.get(hardware, hardware)))
+    return pairs
 
 
-def _colour(number: int) -> str:
+def choose_shape(number: int) -> str:
+    """Return one of `SHAPES`, which repeat."""
+    return SHAPES[number % len(SHAPES)]
+
+
+def choose_colour(number: int) -> str:
     """Return a colour of the palette or, once it is exhausted, hues that are a golden angle apart."""
     if number < len(PALETTE):
         return PALETTE[number]
@@ -225,7 +276,7 @@ def foremost(found: Sequence[Look], most: int) -> list[Look]:
     seen: Counter[Hashable] = Counter()
     places = []
     for look in found:
-        algorithm = look.colour, look.cell.kind
+        algorithm = look.cell.option, look.cell.kind
         places.append((-1, 0) if look.line.rank == 1 else (seen[look.series], seen[algorithm]))
         seen.update((look.series, algorithm))
     order = sorted(range(len(found)), key=places.__getitem__)
@@ -234,7 +285,7 @@ def foremost(found: Sequence[Look], most: int) -> list[Look]:
 
 def counted(num_workers: int) -> str:
     """Return a number of workers in words, such as "1 worker"."""
-    return f"{num_workers} worker{'s' if num_workers > 1 else ''}"
+    return count_workers(num_workers)
 
 
 def workers_axis(found: Sequence[Look], beyond: bool = False) -> Axis:

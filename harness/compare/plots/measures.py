@@ -46,7 +46,7 @@ class Measure:
 def measure_speedup(lines: Sequence[Line]) -> Measure | None:
     """Return the speedup to the target or, without a baseline, the time to it. The latter needs a target."""
     if any(line.common_speedups or "time_to_target" in line.speedups for line in lines):
-        axis = Axis("speedup", log=True, suffix="x")
+        axis = Axis(f"speedup{_mark_simulated(lines)}", log=True, suffix="x")
         return Measure("Speedup", axis, partial(_read_speedup, name="time_to_target"), baseline=1.0, scales=True)
     return measure_result(lines) if lines[0].key == TARGET else None
 
@@ -54,7 +54,7 @@ def measure_speedup(lines: Sequence[Line]) -> Measure | None:
 def measure_throughput(lines: Sequence[Line]) -> Measure | None:
     """Return the throughput relative to the baseline or, without one, per second."""
     if any("throughput" in line.speedups for line in lines):
-        axis = Axis("speedup in throughput", log=True, suffix="x")
+        axis = Axis(f"speedup in throughput{_mark_simulated(lines)}", log=True, suffix="x")
         scales = not lines[0].cell.first_run.is_script  # a script's baseline may have several workers
         return Measure("Throughput", axis, partial(_read_speedup, name="throughput"), baseline=1.0, scales=scales)
     second = f"{_name_clock(lines)}second"
@@ -81,14 +81,19 @@ def measure_result(lines: Sequence[Line]) -> Measure:
     """Return the time by which cells are ranked or, if none has reached the target, the target's final metric."""
     key = lines[0].key
     if key == TARGET and not any(line.time for line in lines):
-        metric = lines[0].cell.first_run.target.metric
-        return Measure(f"{metric} at the end", Axis(f"{metric} at the end"), partial(_read_mean, key=metric))
+        return measure_final_value(lines, lines[0].cell.first_run.target.metric)
     times = [line.time.value for line in lines if line.time]
     name, size = unit(times)
     clocks = {line.cell.clock for line in lines}
     name = f"{name}; simulated: virtual {name}" if len(clocks) > 1 else _name_clock(lines) + name
     axis = Axis(f"{RANKED_BY[key]} ({name})", log=min(times, default=0) > 0)
     return Measure(RANKED_BY[key].capitalize(), axis, partial(_read_held, key=key, size=size))
+
+
+def measure_final_value(lines: Sequence[Line], key: str) -> Measure:
+    """Return any number of `summary.json`, which for a metric is its value at the end of a run."""
+    title = f"{key} at the end"
+    return Measure(title, Axis(title), partial(_read_mean, key=key))
 
 
 def measure_memory(lines: Sequence[Line]) -> Measure | None:
@@ -119,6 +124,11 @@ def measure_staleness(lines: Sequence[Line]) -> Measure | None:
     means = [found.mean for line in lines if (found := read(line))]
     axis = Axis("mean staleness (updates)", limits=(0, None))
     return Measure("Staleness", axis, read) if means and max(means) > VARIES * min(means) else None
+
+
+def _mark_simulated(lines: Sequence[Line]) -> str:
+    """Return the words that follow a ratio of times if all are virtual, since no dashed line says so then."""
+    return "" if any(line.cell.kind == "real" for line in lines) else " (simulated)"
 
 
 def _name_clock(lines: Sequence[Line]) -> str:

@@ -1,16 +1,21 @@
-"""Figures side by side or in two columns, as one figure for a paper."""
+"""Figures side by side or in a grid, as one figure for a paper."""
 
 import math
 import re
+import textwrap
+from collections.abc import Sequence
+from html import unescape
 from typing import Any
 
 import plotly.graph_objects as go
 
-from harness.compare.plots.style import CHARACTER, FONT_SIZE, SLANTED, TEMPLATE, WIDTH
+from harness.compare.plots.style import CHARACTER, FONT_SIZE, SLANTED, TEMPLATE, WIDTH, text
 
 MARGIN = TEMPLATE["layout"]["margin"]
 TITLE = {"xref": "paper", "yref": "paper", "xanchor": "left", "yanchor": "bottom", "y": 1, "yshift": 8}
 PLOT, ABOVE, BELOW = 220, 34, 50  # the heights in pixels of a plot, its title and its axis
+FACET_WIDTH = 320  # the width in pixels of a facet, three of which fill the width of a paper's page
+LINE = 1.6 * FONT_SIZE  # the height in pixels of a line of text
 
 
 def side_by_side(*figures: go.Figure) -> go.Figure:
@@ -47,35 +52,78 @@ def in_two_columns(*figures: go.Figure) -> go.Figure:
     it toggles the lines of all panels.
     """
     per_row = len(figures) if len(figures) <= 3 else 2
-    parts = [figure.to_plotly_json() for figure in figures]
-    traces = _share_legend([part["data"] for part in parts])
-    names = [trace["name"] for trace in traces if trace["showlegend"]]
-    columns = max(1, int(per_row * WIDTH // (48 + CHARACTER * max(map(len, names), default=0))))
-    rows = [parts[first : first + per_row] for first in range(0, len(parts), per_row)]
-    heights = [
-        ABOVE + PLOT + BELOW + SLANTED * any("tickangle" in part["layout"]["xaxis"] for part in row) for row in rows
-    ]
-    legend = 1.6 * FONT_SIZE * (math.ceil(len(names) / columns) + 0.7)
-    height = sum(heights) + legend
-    layout: dict[str, Any] = {"template": TEMPLATE, "width": per_row * WIDTH, "height": height, "annotations": []}
+    return _lay_out_grid(figures, per_row, WIDTH)
+
+
+def join_facets(figures: Sequence[go.Figure], per_row: int, title: str) -> go.Figure:
+    """Return figures that show the same under different conditions as narrow panels, below one title."""
+    has_bars = any(trace.type == "bar" for figure in figures for trace in figure.data)
+    if has_bars:  # their names need room
+        figure = _lay_out_grid(figures, min(per_row, 2), WIDTH)
+    else:
+        figure = _lay_out_grid(figures, per_row, WIDTH if per_row == 1 else FACET_WIDTH)
+    return figure.update_layout(title_text=text(title), margin_t=ABOVE, height=figure.layout.height + ABOVE)
+
+
+def has_panels(figure: go.Figure) -> bool:
+    """Return whether a figure consists of several panels."""
+    return "xaxis2" in figure.layout
+
+
+def _lay_out_grid(figures: Sequence[go.Figure], per_row: int, width: float) -> go.Figure:
+    """Return figures as panels of this width, row by row, above one legend."""
+    panels = [figure.to_plotly_json() for figure in figures]
+    traces = _share_legend([panel["data"] for panel in panels])
+    titles = [_wrap_title(panel["layout"]["title"]["text"], width) for panel in panels]
+    above = ABOVE + LINE * max(title.count("<br>") for title in titles)
+    below = BELOW + SLANTED * any("tickangle" in panel["layout"]["xaxis"] for panel in panels)
+    plot = max(_measure_plot(panel["layout"]) for panel in panels)
+    legend = _measure_legend([trace["name"] for trace in traces if trace["showlegend"]], per_row * width)
+    pitch = above + plot + below
+    height = pitch * math.ceil(len(panels) / per_row) + legend
+    layout: dict[str, Any] = {"template": TEMPLATE, "width": per_row * width, "height": height, "annotations": []}
     layout["margin"] = {"l": 0, "r": 0, "t": 0, "b": 0}
     layout["legend"] = {"xref": "paper", "yref": "paper", "y": legend / height, "yanchor": "top", "maxheight": legend}
-    for number, part in enumerate(parts):
+    fixed = {"automargin": False}
+    for number, panel in enumerate(panels):
         row, column = divmod(number, per_row)
         suffix = _suffix(number)
-        own = part["layout"]
-        left = (MARGIN | own.get("margin", {}))["l"] + 10  # the names of bars need more room than numbers
-        across = [(column + left / WIDTH) / per_row, (column + 1 - MARGIN["r"] / WIDTH) / per_row]
-        top = 1 - (sum(heights[:row]) + ABOVE) / height
-        fixed = {"automargin": False}
-        layout[f"xaxis{suffix}"] = own["xaxis"] | fixed | {"domain": across, "anchor": f"y{suffix}"}
-        layout[f"yaxis{suffix}"] = own["yaxis"] | fixed | {"domain": [top - PLOT / height, top], "anchor": f"x{suffix}"}
-        refs = {"xref": f"x{suffix}", "yref": f"y{suffix}"}
-        layout["annotations"] += [note | refs for note in own.get("annotations", ())]
-        layout["barmode"] = own.get("barmode", layout.get("barmode"))
-        title = {"text": own["title"]["text"], "font": TEMPLATE["layout"]["title"]["font"], "showarrow": False}
-        layout["annotations"].append(TITLE | title | {"x": across[0], "y": top, "yshift": 4})
+        part = panel["layout"]
+        margin = MARGIN | part.get("margin", {})
+        left = min(margin["l"] + 10, width / 2)  # the names of bars need more room than numbers
+        across = [(column + left / width) / per_row, (column + 1 - margin["r"] / width) / per_row]
+        top = 1 - (row * pitch + above) / height
+        layout[f"xaxis{suffix}"] = part["xaxis"] | fixed | {"domain": across, "anchor": f"y{suffix}"}
+        layout[f"yaxis{suffix}"] = (
+            part["yaxis"] | fixed | {"domain": [top - plot / height, top], "anchor": f"x{suffix}"}
+        )
+        references = {"xref": f"x{suffix}", "yref": f"y{suffix}"}
+        layout["annotations"] += [note | references for note in part.get("annotations", ())]
+        layout["barmode"] = part.get("barmode", layout.get("barmode"))
+        title = {"text": titles[number], "font": TEMPLATE["layout"]["title"]["font"], "align": "left"}
+        begin = (column + (MARGIN["l"] + 10) / width) / per_row
+        layout["annotations"].append(TITLE | title | {"x": begin, "y": top, "yshift": 4, "showarrow": False})
     return go.Figure(traces, layout)
+
+
+def _wrap_title(title: str, width: float) -> str:
+    plain = unescape(title.replace("<br>", " "))
+    return text("\n".join(textwrap.wrap(plain, int((width - MARGIN["l"]) / (1.1 * CHARACTER)))))
+
+
+def _measure_plot(layout: dict[str, Any]) -> float:
+    """Return the height in pixels that a panel's plot needs. The names of bars must not overlap."""
+    names = layout["yaxis"].get("ticktext", ()) if "barmode" in layout else ()
+    lines = max((name.count("<br>") + 1 for name in names), default=0)
+    return max(PLOT, len(names) * (lines * 1.3 * FONT_SIZE + 8))
+
+
+def _measure_legend(names: Sequence[str], width: float) -> float:
+    """Return the height in pixels of a legend whose entries stand in columns of equal width."""
+    lines = [name.split("<br>") for name in names]
+    widest = max((len(line) for name in lines for line in name), default=0)
+    columns = max(1, int(width // (48 + CHARACTER * widest)))
+    return LINE * (math.ceil(len(names) / columns) * max(map(len, lines), default=1) + 0.7)
 
 
 def _share_legend(panels: list[list[dict[str, Any]]]) -> list[dict[str, Any]]:

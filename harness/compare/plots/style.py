@@ -6,6 +6,7 @@ and `text` escapes it; a line break is "\n".
 
 import html
 import math
+import re
 import textwrap
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -21,7 +22,8 @@ INK = "#222222"
 WIDTH, HEIGHT = 460, 340  # a figure's size in pixels for a paper's column; a web page may make it wider
 FONT_SIZE = 12
 SLANTED = 36  # the further height in pixels of an axis with slanted labels
-LEGEND = 140  # the largest height of a legend in pixels; a longer one scrolls
+LEGEND = 1000  # the largest height of a legend in pixels; a longer one would scroll, and be cut off in print
+LEGEND_LINE = 54  # the most characters in a line of a legend's entry
 CHARACTER = 0.56 * FONT_SIZE  # the mean width of a character in pixels
 TIMES = {"s": 1.0, "ms": 1e-3, "µs": 1e-6}
 BYTES = {"GB": 1e9, "MB": 1e6, "kB": 1e3, "bytes": 1.0}
@@ -212,9 +214,23 @@ def mark_timed(figure: Any, large: str) -> None:
 
 def legend_height(names: Sequence[str], margins: float = 70) -> float:
     """Return the height in pixels that a legend needs beyond its first row, in a column with these margins."""
-    widest = 44 + CHARACTER * max((len(name) for name in names), default=0)
+    lines = [name.split("<br>") for name in names]
+    widest = 44 + CHARACTER * max((len(line) for name in lines for line in name), default=0)
     columns = max(1, int((WIDTH - margins) // widest))
-    return min(LEGEND, 1.6 * FONT_SIZE * max(0, math.ceil(len(names) / columns) - 1))
+    rows = math.ceil(len(names) / columns) if columns > 1 else sum(map(len, lines))
+    return min(LEGEND, 1.6 * FONT_SIZE * max(0, rows - 1))
+
+
+def wrap_name(name: str) -> str:
+    """Break a name into lines that fit the legend of a paper's column, after commas where possible."""
+    lines = [""]
+    for part in re.split(r"(?<=,)", name):
+        if lines[-1] and len(lines[-1]) + len(part) > LEGEND_LINE:
+            lines.append("")
+        lines[-1] += part
+        while len(lines[-1]) > LEGEND_LINE:
+            lines[-1:] = lines[-1][:LEGEND_LINE], lines[-1][LEGEND_LINE:]
+    return "\n".join(lines)
 
 
 def unit(values: Sequence[float], units: Mapping[str, float] = TIMES) -> tuple[str, float]:

@@ -1,4 +1,8 @@
-"""Draws a quantity over the setting that a sweep varies: as lines over a number, or as bars if no number varies."""
+"""Draws a quantity over the setting that a sweep varies: as lines over a number, or as bars if no number varies.
+
+Methods are compared only within a panel. So each value of the other conditions gets a panel, and so does each value of
+a further setting if the lines would be too many.
+"""
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
@@ -7,27 +11,32 @@ from typing import Any
 import numpy as np
 import plotly.graph_objects as go
 
+from harness.compare.plots import facets
 from harness.compare.plots.bars import Bar, paired
 from harness.compare.plots.lines import Line, lines
-from harness.compare.plots.looks import SHAPES, colours, paler
+from harness.compare.plots.looks import PALETTE, choose_colour, choose_shape, looks
 from harness.compare.plots.measures import Measure, Reading, measure_result
+from harness.compare.plots.panels import join_facets
 from harness.compare.plots.selection import note_left_out
 from harness.compare.plots.style import FONT_SIZE, GREY, INK, Axis
 from harness.compare.ranking import lines as results
 from harness.compare.ranking.laws import amdahl
 from harness.compare.ranking.lines import TARGET
 from harness.compare.ranking.rows import Table
-from harness.compare.ranking.sweeps import WORKERS, Series, Sweep, find_sweeps
+from harness.compare.ranking.sweeps import Series, Sweep, find_sweeps
+from harness.compare.reading.labels import drop_unit, format_value
+from harness.compare.reading.settings import WORKERS
 from harness.terminal.numbers import format_ratio
 
 SPAN = 4  # an axis is logarithmic if its largest value is at least this many times its smallest
 TICKS = 8  # an axis has a tick at each value, up to this many
-SHOWN = 8  # the most lines of one clock in a figure
-BARS = 16  # the most names in a figure of bars
+SHOWN = 8  # the most lines of one clock in a panel
+BARS = 16  # the most names in a panel of bars
 FITS = 1.5  # Amdahl's law is drawn if it is within this factor of all values; it cannot describe values that fall
 BELOW = 1.5  # a cell without a value is marked this factor beyond the worst value
 
 Choose = Callable[[Sequence[results.Line]], Measure | None]  # a function of `measures`
+Styles = dict[str, dict[str, Any]]  # the colour and the symbol of each pair of series, by its name
 
 
 def numbers(table: Table) -> list[str]:
@@ -37,105 +46,183 @@ def numbers(table: Table) -> list[str]:
 
 def result_over(table: Table, name: str) -> go.Figure | None:
     """Plot the ranked time against one of `numbers`; if no run reached the target, plot the target's final metric."""
-    sweep = next((each for each in find_sweeps(table) if each.setting == name), None)
-    return draw_sweep(table, sweep, measure_result) if sweep else None
+    for sweep in find_sweeps(table):
+        if sweep.setting == name:
+            return draw_sweep(table, sweep, measure_result)
+    return None
 
 
 def draw_sweep(table: Table, sweep: Sweep, choose: Choose) -> go.Figure | None:
     """Plot a quantity over a sweep of a table; None if no cell has the quantity."""
-    measure = choose([point.line for point in sweep.points])
-    if measure is None or not any(measure.read(point.line) for point in sweep.points):
+    measure = choose(sweep.lines)
+    if measure is None or not any(map(measure.read, sweep.lines)):
         return None
     most = SHOWN if sweep.is_varied else BARS
-    of_row = colours(table)
-    pairs = _choose_pairs(sweep.series, most)
-    shown = [each for each in sweep.series if each.pair in pairs]
-    tints = paler([of_row[id(each.first.row)] for each in shown], [each.pair for each in shown])
-    looks = [
-        {"colour": tint, "symbol": SHAPES[pairs.index(each.pair) % len(SHAPES)]}
-        for each, tint in zip(shown, tints, strict=True)
-    ]
-    draw = _draw_lines if sweep.is_varied else _draw_bars
-    omitted = [each.name for each in sweep.series if each.pair not in pairs]
-    return note_left_out(
-        draw(Sweep(sweep.setting, shown), measure, looks), {f"only {most} fit": omitted} if omitted else {}
-    )
+    panels = _split_sweep(sweep, most)
+    left_out = {}
+    if len(panels) > facets.MOST:
+        left_out[f"only {facets.MOST} panels fit"] = list(panels)[facets.MOST :]
+    shown: dict[str, list[Series]] = {}
+    for heading, part in list(panels.items())[: facets.MOST]:
+        pairs = _choose_pairs(part.series, most)
+        shown[heading] = [series for series in part.series if series.pair in pairs]
+        for series in part.series:
+            if series.pair not in pairs:
+                left_out.setdefault(f"only {most} fit", []).append(", ".join(filter(None, (series.name, heading))))
+    styles = _choose_styles(table, [series for panel in shown.values() for series in panel])
+    if sweep.is_varied:
+        title = f"{measure.title} over {sweep.word}"
+        figures = _draw_lines(sweep, shown, measure, styles, title)
+    else:
+        title = measure.title
+        figures = [_draw_bars(panel, measure, styles, heading or title) for heading, panel in shown.items()]
+    figure = figures[0] if len(figures) == 1 else join_facets(figures, facets.count_columns(len(figures)), title)
+    return note_left_out(figure, left_out)
 
 
-def _choose_pairs(series: Sequence[Series], most: int) -> list[str]:
-    """Return the names to show, in the order of their ranks: the best of each algorithm, then the second, and so on."""
-    pairs: dict[str, list[str]] = {}
-    for each in series:
-        pairs.setdefault(each.first.options[0], []).append(each.pair)
-    turns = {pair: turn for own in pairs.values() for turn, pair in enumerate(dict.fromkeys(own))}
-    ranked = list(dict.fromkeys(each.pair for each in series))
-    chosen = set(sorted(ranked, key=turns.__getitem__)[:most])
-    return [pair for pair in ranked if pair in chosen]
+def _split_sweep(sweep: Sweep, most: int) -> dict[str, Sweep]:
+    """Return the panels by their titles. A single panel has the title ""."""
+    design = sweep.design
+    axis = [sweep.setting] if sweep.is_varied else []
+    conditions = [factor for factor in design.condition_factors if factor not in axis]
+    methods = {design.name_method(line.cell, without=axis) for line in sweep.lines}
+    fixed = []
+    if len(methods) > 1 and _count_pairs(sweep) >= len(methods) + 2:  # otherwise hardly a method has two conditions
+        fixed = conditions
+    further = [factor for factor in design.factors if factor not in (*axis, *fixed, "algorithm")]
+    further.sort(key=lambda factor: design.frame[factor].nunique())
+    while True:
+        panels = {}
+        for facet in facets.split_rows(sweep.rows, design, fixed):
+            panels[facet.title] = replace(sweep, rows=facet.rows, fixed=fixed, is_along_setting=sweep.is_varied)
+        if max(map(_count_pairs, panels.values())) <= most or not further or _has_single_cells(panels):
+            return panels if len(panels) > 1 else {"": sweep}
+        fixed = [*fixed, further.pop(0)]
 
 
-def _draw_bars(sweep: Sweep, measure: Measure, looks: Sequence[dict[str, Any]]) -> go.Figure:
-    found = []
-    for series, look in zip(sweep.series, looks, strict=True):
-        line = series.first.line
-        if reading := measure.read(line):
+def _has_single_cells(panels: dict[str, Sweep]) -> bool:
+    """Return whether no line joins two cells, as with a sweeper's trials, so that panels would have one point each."""
+    return all(panel.is_varied and len(panel.series) == len(panel.lines) for panel in panels.values())
+
+
+def _count_pairs(sweep: Sweep) -> int:
+    return len({series.pair for series in sweep.series})
+
+
+def _choose_pairs(series: Sequence[Series], most: int) -> set[str]:
+    """Return the names to show: the best of each algorithm, then the second of each, and so on."""
+    pairs_by_option: dict[str, list[str]] = {}
+    turns: dict[str, int] = {}
+    for one in series:
+        earlier = pairs_by_option.setdefault(one.best.cell.option, [])
+        if one.pair not in turns:
+            turns[one.pair] = len(earlier)
+            earlier.append(one.pair)
+    return set(sorted(turns, key=turns.__getitem__)[:most])
+
+
+def _choose_styles(table: Table, shown: Sequence[Series]) -> Styles:
+    """Give each pair the colour of its best cell. Among many methods, it gets the next colour of the palette."""
+    look_by_cell = {id(look.cell): look for look in looks(table.family or table)}
+    is_crowded = len({look.colour for look in look_by_cell.values()}) > len(PALETTE)
+    styles: Styles = {}
+    for series in shown:
+        if series.pair in styles:
+            continue
+        look = look_by_cell[id(series.best.cell)]
+        colour = choose_colour(len(styles)) if is_crowded else look.colour
+        if any(style["colour"] == colour for style in styles.values()):
+            colour = look.shade
+        styles[series.pair] = {"colour": colour, "symbol": choose_shape(len(styles))}
+    return styles
+
+
+def _draw_bars(shown: Sequence[Series], measure: Measure, styles: Styles, title: str) -> go.Figure:
+    bars = []
+    for series in shown:
+        colour = styles[series.pair]["colour"]
+        reading = measure.read(series.best)
+        if reading:
             label = f"{_format_number(reading.mean)}{measure.axis.suffix}{reading.marks}"
-            found.append(Bar(series.pair, series.kind, *reading[:3], look["colour"], label))
+            bars.append(Bar(series.pair, series.kind, reading.mean, reading.low, reading.high, colour, label))
         else:
-            found.append(Bar(series.pair, series.kind, 0, 0, 0, look["colour"], _describe_failure(line)))
-    return paired(found, replace(measure.axis, log=False), measure.title, measure.baseline)
+            bars.append(Bar(series.pair, series.kind, 0, 0, 0, colour, _describe_failure(series.best)))
+    return paired(bars, replace(measure.axis, log=False), title, measure.baseline)
 
 
-def _draw_lines(sweep: Sweep, measure: Measure, looks: Sequence[dict[str, Any]]) -> go.Figure:
+def _draw_lines(
+    sweep: Sweep, panels: dict[str, list[Series]], measure: Measure, styles: Styles, title: str
+) -> list[go.Figure]:
+    """Return a figure for each panel. All have the same axes."""
+    readings = list(filter(None, map(measure.read, sweep.lines)))
+    edge = _find_edge(measure, readings)
+    drawn = {heading: _list_lines(sweep, shown, measure, styles, edge) for heading, shown in panels.items()}
+    y = measure.axis
+    if len(panels) > 1:
+        y = facets.share_axis(y, [line for panel in drawn.values() for line in panel])
+    missed = "* target missed" if sweep.lines[0].key == TARGET else "* no target"
+    keys = []
+    for meaning in (missed, "! disturbed", "? doubtful"):
+        if any(meaning[0] in reading.marks for reading in readings):
+            keys.append(Line((), (), meaning, "#FFFFFF"))
+    figures = []
+    for heading, panel in drawn.items():
+        figure = lines([*panel, *keys], _make_axis(sweep), y, heading or title)
+        figures.append(figure.update_traces(textfont_size=FONT_SIZE + 2, selector={"mode": "lines+markers+text"}))
+    return figures
+
+
+def _make_axis(sweep: Sweep) -> Axis:
+    """Return the axis of the swept setting. Times, sizes and bandwidths have their units at the ticks."""
     values = sweep.values
     is_wide = values[0] > 0 and (values[-1] >= SPAN * values[0] or sweep.setting == WORKERS)
-    x = Axis(sweep.word, log=is_wide, ticks=values if len(values) <= TICKS else ())
-    readings = {point: found for point in sweep.points if (found := measure.read(point.line))}
-    edge = _find_edge(measure, [*readings.values()])
-    ends = [values[0], values[-1]]
-    guides = [Line(ends, [measure.baseline] * 2, "baseline", INK, width=1)] if measure.baseline else []
+    if drop_unit(sweep.setting) == sweep.setting:
+        return Axis(sweep.word, log=is_wide, ticks=values if len(values) <= TICKS else ())
+    ticks = {value: format_value(sweep.setting, value) for value in values[:: 1 + len(values) // (TICKS + 1)]}
+    return Axis(sweep.word, log=is_wide, ticks=ticks, slanted=len(ticks) > 2)
+
+
+def _list_lines(sweep: Sweep, shown: Sequence[Series], measure: Measure, styles: Styles, edge: float) -> list[Line]:
+    """Return the lines of a panel: the series, crosses at the height `edge` for cells that failed, and guides."""
+    ends = [sweep.values[0], sweep.values[-1]]
+    has_real = any(line.cell.kind == "real" for line in sweep.lines)
     drawn: list[Line] = []
-    for number, (series, look) in enumerate(zip(sweep.series, looks, strict=True)):
-        known = {place: readings[point] for place, point in series.points.items() if point in readings}
-        if measure.scales and sweep.setting == WORKERS and number == 0:
-            guides += _draw_laws(known, measure, ends, look["colour"])
-        guides += _draw_formula(series, measure, look["colour"])
-        drawn += _draw_series(series, known, ends, look)
-        failures = {place: _describe_failure(each.line) for place, each in series.points.items() if place not in known}
-        if failed := {place: words for place, words in failures.items() if words and place is not None}:
-            crosses = Line([*failed], [edge] * len(failed), series.name, look["colour"], "", "cross", group=series.name)
-            labels = [*failed.values()]
-            drawn.append(replace(crosses, hover=labels, labels=labels if len(values) <= TICKS else ()))
-    marks = "".join(reading.marks for reading in readings.values())
-    meanings = {"*": "* target missed" if sweep.points[0].line.key == TARGET else "* no target", "!": "! disturbed"}
-    meanings["?"] = "? doubtful"
-    keys = [Line((), (), meaning, "#FFFFFF") for mark, meaning in meanings.items() if mark in marks]
-    figure = lines([*drawn, *guides, *keys], x, measure.axis, f"{measure.title} over {sweep.word}")
-    return figure.update_traces(textfont_size=FONT_SIZE + 2, selector={"mode": "lines+markers+text"})
+    guides = [Line(ends, [measure.baseline] * 2, "baseline", INK, width=1)] if measure.baseline else []
+    for series in shown:
+        style = styles[series.pair]
+        readings = {}
+        failures = {}
+        for place, line in series.lines.items():
+            reading = measure.read(line)
+            if reading:
+                readings[place] = reading
+            elif place is not None and _describe_failure(line):
+                failures[place] = _describe_failure(line)
+        if measure.scales and sweep.setting == WORKERS and series is shown[0]:
+            guides += _draw_laws(readings, measure, ends, style["colour"])
+        guides += _draw_formula(series, measure, style["colour"])
+        if readings:
+            drawn.append(_draw_series(series, readings, ends, style, is_dashed=has_real and series.kind != "real"))
+        if failures:
+            words = list(failures.values())
+            crosses = Line(list(failures), [edge] * len(words), series.name, style["colour"], "", "cross", hover=words)
+            drawn.append(replace(crosses, group=series.name, labels=words if len(sweep.values) <= TICKS else ()))
+    return [*drawn, *guides]
 
 
 def _draw_series(
-    series: Series, known: dict[Any, Reading], ends: Sequence[float], look: dict[str, Any]
-) -> Iterator[Line]:
-    """Yield the line of a series, with bars from its lowest to its highest runs; nothing if it has no value."""
-    if not known:
-        return
-    is_real = series.kind == "real"
+    series: Series, readings: dict[Any, Reading], ends: Sequence[float], style: dict[str, Any], is_dashed: bool
+) -> Line:
+    """Return the line of a series, with bars from its lowest to its highest runs."""
     if series.is_constant:
-        known = dict.fromkeys(ends, known[None])
-    means, low, high, marks = zip(*known.values(), strict=True)
-    yield Line(
-        [*known],
-        means,
-        series.name,
-        stroke="solid" if is_real else "dash",
-        marks="" if series.is_constant else "filled" if is_real else "hollow",
-        low=low if low != high else (),
-        high=high if low != high else (),
-        bars=not series.is_constant,
-        labels=marks if any(marks) else (),
-        group=series.name,
-        **look,
-    )
+        readings = dict.fromkeys(ends, readings[None])
+    means, low, high, marks = zip(*readings.values(), strict=True)
+    line = Line(list(readings), means, series.name, group=series.name, labels=marks if any(marks) else (), **style)
+    if low != high:
+        line = replace(line, low=low, high=high)
+    if not series.is_constant:
+        line = replace(line, marks="hollow" if is_dashed else "filled", bars=True)
+    return replace(line, stroke="dash") if is_dashed else line
 
 
 def _draw_laws(known: dict[Any, Reading], measure: Measure, ends: Sequence[float], colour: str) -> Iterator[Line]:
@@ -157,16 +244,17 @@ def _draw_formula(series: Series, measure: Measure, colour: str) -> Iterator[Lin
     """Yield the line of the values that a closed form gives for a series, if there is one."""
     read = measure.read_formula
     if read and not series.is_constant:
-        known = {place: found.mean for place, point in series.points.items() if (found := read(point.line))}
-        if known:
-            yield Line([*known], [*known.values()], "closed form", colour, "dot", width=1, group="closed form")
+        readings = {place: read(line) for place, line in series.lines.items()}
+        means = {place: reading.mean for place, reading in readings.items() if reading}
+        if means:
+            yield Line(list(means), list(means.values()), "closed form", colour, "dot", width=1, group="closed form")
 
 
 def _find_edge(measure: Measure, readings: Sequence[Reading]) -> float:
     """Return the height of the crosses for cells without a value, which is beyond the worst value."""
     if measure.baseline is None and not measure.scales:  # less is better
-        return BELOW * max((each.high for each in readings), default=1.0)
-    lowest = min((each.low for each in readings), default=1.0)
+        return BELOW * max((reading.high for reading in readings), default=1.0)
+    lowest = min((reading.low for reading in readings), default=1.0)
     return min(lowest, measure.baseline or lowest) / BELOW if measure.axis.log else 0.0
 
 

@@ -16,7 +16,7 @@ recorded target.
 import math
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from statistics import fmean
 from typing import Any
@@ -26,8 +26,10 @@ from harness.compare.grouping.quantities import quantity, value
 from harness.compare.ranking.references import ID, OWN_ID, own_id, references
 from harness.compare.ranking.timings import align_times
 from harness.compare.reading.labels import in_brackets
-from harness.compare.reading.runs import Run, complete_runs
+from harness.compare.reading.run import Run
+from harness.compare.reading.runs import complete_runs
 from harness.compare.reading.settings import depends_on_length, training
+from harness.compare.reading.versions import number_versions
 from harness.errors import UserError
 from harness.records.canonical import find_class_name
 from harness.records.metrics import COMMON_KEYS, TIMING_FACTOR, compare, compare_at_common_value
@@ -64,6 +66,14 @@ class Baseline:
         runs = [run for run in self.cell.runs if run.seed == seed] or self.cell.runs
         runs = [run for run in runs if _TIME in run.summary] or _take_longest(runs)
         return sorted(runs, key=lambda run: _order(Cell([run])))[len(runs) // 2]
+
+    def find_partner(self, run: Run) -> Run | None:
+        """Return the baseline's run for a run: `of_seed` among those on the same variant of the problem, if any."""
+        partners = []
+        for candidate in self.cell.runs:
+            if all(candidate.settings.get(name) == value for name, value in run.problem_variant.items()):
+                partners.append(candidate)
+        return replace(self, cell=Cell(partners)).of_seed(run.seed) if partners else None
 
     def is_that_of(self, run: Run) -> bool:
         """Return whether a run's speedups are measured against this baseline."""
@@ -126,8 +136,10 @@ def _list_repetitions(runs: Sequence[Run], known: Mapping[str, Run]) -> list[lis
     ids = {run.id for run in runs}
     baselines = [run for key, run in known.items() if key not in ids and run.kind == "real" and _is_sequential(run)]
     groups: dict[tuple, list[Run]] = {}
-    for baseline in complete_runs(baselines):
-        groups.setdefault((_setting(baseline), baseline.seed, _TIME in baseline.summary), []).append(baseline)
+    for baseline in number_versions(complete_runs(baselines)):
+        key = _setting(baseline), baseline.seed, _TIME in baseline.summary
+        problem = [baseline.settings.get(name) for name in runs[0].problem_variant]
+        groups.setdefault((*key, *problem), []).append(baseline)
     return [*groups.values()]
 
 
@@ -149,7 +161,7 @@ def _compared(run: Run, best: Baseline | None) -> Run:
     # A twin's step was timed in turns with that of its own baseline too.
     is_timed_beside = TIMING_FACTOR in run.summary or "measured/step_s" in run.summary
     keeps_own = is_timed_beside and any(baseline.id == own_id(run) for baseline in best.cell.runs)
-    found = against(run, run.own_baseline if keeps_own else best.of_seed(run.seed))
+    found = against(run, run.own_baseline if keeps_own else best.find_partner(run) or run.own_baseline)
     if found.baseline is None:
         return found
     if _TIME not in found.baseline.summary:
@@ -181,7 +193,7 @@ def _best(runs: Sequence[Run], known: Mapping[str, Run]) -> Baseline | None:
     ids = dict.fromkeys([*(run.id for run in runs), *map(own_id, runs), *(run.summary.get(ID) for run in runs)])
     found: dict[tuple, list[Run]] = {}
     sequential = [known[key] for key in filter(None, ids) if key in known and _is_sequential(known[key])]
-    for run in complete_runs(sequential):
+    for run in number_versions(complete_runs(sequential)):
         found.setdefault(_setting(run), []).append(run)
     cells = [cell for cell in map(_cell, found.values()) if not cell.has_blown_up or cell.values(_TIME)]
     if not cells:
@@ -206,8 +218,8 @@ def _setting(run: Run) -> tuple:
 def _cell(runs: Sequence[Run]) -> Cell:
     """Return a setting's runs as a cell. Of each seed, it has the runs that tell most about the time to the target."""
     marks = [(_TIME in run.summary, not is_rough(run.summary)) for run in runs]
-    best = {run.seed: mark for mark, run in sorted(zip(marks, runs, strict=True), key=lambda pair: pair[0])}
-    return least_disturbed([run for run, mark in zip(runs, marks, strict=True) if mark == best[run.seed]])
+    best = {run.repetition: mark for mark, run in sorted(zip(marks, runs, strict=True), key=lambda pair: pair[0])}
+    return least_disturbed([run for run, mark in zip(runs, marks, strict=True) if mark == best[run.repetition]])
 
 
 def _measure_gap(cell: Cell, time_s: float) -> float:

@@ -8,7 +8,7 @@ from harness.compare.grouping.quantities import QUANTITIES, SHARES, Measure, by_
 from harness.compare.grouping.statistics import MANY, Interval, geometric_mean, missing_runs, ratio, spread
 from harness.compare.grouping.twins import Twins
 from harness.compare.ranking.baselines import against
-from harness.compare.reading.runs import Run
+from harness.compare.reading.run import Run
 from harness.records.accuracy import AGREES
 
 TOLERANCE = 0.05

@@ -9,7 +9,7 @@ from statistics import fmean
 from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.quantities import QUANTITIES, quantity, shares, value
 from harness.compare.grouping.statistics import Interval, Reach
-from harness.compare.reading.runs import Run
+from harness.compare.reading.run import Run
 from harness.target import DECIDED, EARLIER_RULE, NOISE, ROUGH, is_rough
 from harness.terminal.doubts import describe_doubt
 

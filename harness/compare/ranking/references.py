@@ -5,7 +5,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from harness.compare.reading.runs import Run, read_run
+from harness.compare.reading.run import Run
+from harness.compare.reading.runs import read_run
 from harness.compare.reading.targets import retargeted
 from harness.errors import UserError
 from harness.records.index import RunIndex
@@ -41,7 +42,7 @@ def _read(wanted: str, run: Run, indexes: dict[Path, dict[str, str]]) -> Run | N
     for folder in _folders(wanted, run, indexes):
         if isinstance(found := read_run(folder), Run) and found.id == wanted:
             with suppress(UserError):
-                return retargeted(found, run.target)
+                return retargeted(found.changed(roles=run.roles), run.target)
     return None
 
 

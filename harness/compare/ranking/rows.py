@@ -7,19 +7,21 @@ not hold its target counts as a miss. Steps that do different amounts of work ar
 
 import math
 import re
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from statistics import fmean
 
 from harness.compare.grouping.cells import Cell, cells
+from harness.compare.grouping.design import Design
 from harness.compare.grouping.quantities import period, step_samples, value
 from harness.compare.grouping.twins import Twins, twins
 from harness.compare.ranking.baselines import Baseline, shared
 from harness.compare.ranking.coverage import Nearest, nearest
 from harness.compare.ranking.errors import Error, causes, error, errors, predicted, undisturbed
 from harness.compare.ranking.lines import EPOCH, RUN, SCRIPT_STEP, STEP, TARGET, Line
-from harness.compare.reading.runs import Run
+from harness.compare.reading.run import Run
 from harness.compare.reading.targets import with_uncertainty
 from harness.target import Target
 
@@ -97,6 +99,7 @@ class Table:
         all_rows: the rows of all tables of the comparison, which share their colours.
         baselines: the sequential settings that rows are compared with, at most one for each clock.
         unit: "samples" or "batches" if rows are ranked by how many of these they take per second; else "".
+        overall_design: the design of the cells of `all_rows`.
     """
 
     problem: str
@@ -106,6 +109,30 @@ class Table:
     all_rows: Sequence[Row] = ()
     baselines: Sequence[Baseline] = ()
     unit: str = ""
+    overall_design: Design | None = field(default=None, kw_only=True, repr=False, compare=False)
+
+    @cached_property
+    def design(self) -> Design:
+        """The methods and the conditions of the cells."""
+        if self.overall_design and len(self.all_rows) == len(self.rows):
+            return self.overall_design
+        return Design([line.cell for line in self.lines])
+
+    @cached_property
+    def family(self) -> "Table | None":
+        """The rows of all tables that differ from this one only in a setting of the problem or in the target's level.
+
+        Only the first of these tables has a family, and stands for all in figures and conclusions over that setting.
+        """
+        rows = [row for row in self.all_rows if _identify_family(row) == _identify_family(self.rows[0])]
+        if len(rows) <= len(self.rows) or rows[0] is not self.rows[0]:
+            return None
+        return replace(self, rows=rows)
+
+    @property
+    def runs(self) -> list[Run]:
+        """The runs of all cells, with their speedups against the table's baselines."""
+        return [run for line in self.lines for run in line.cell.runs]
 
     @property
     def first_run(self) -> Run:
@@ -115,17 +142,17 @@ class Table:
     @property
     def target(self) -> Target:
         """The target of all rows; its `level` is None if they have none."""
-        return self.rows[0].lines[0].cell.first_run.target
+        return self.first_run.target
 
     @property
     def period(self) -> str:
         """The unit of work by which throughput is timed: "epoch", or "step" for scripts."""
-        return period(self.rows[0].lines[0].cell)
+        return period(self.rows[0].first_cell)
 
-    @property
+    @cached_property
     def lines(self) -> list[Line]:
         """One line for each cell, even if the cell has several twins."""
-        return list({id(line.cell): line for row in self.rows for line in row.lines}.values())
+        return _list_lines(self.rows)
 
     def on(self, kind: str) -> list[Line]:
         """Return the lines of one clock, "real" or "simulated", the fastest first."""
@@ -137,46 +164,73 @@ def tables(runs: Sequence[Run], metrics: Sequence[str] = ()) -> list[Table]:
 
     The speedups in a table are recomputed against its `baselines`, whatever the runs' files say.
     """
-    found: dict[tuple[str, str], list[Run]] = {}
+    runs_by_table: dict[tuple[str, str], list[Run]] = {}
     for run in runs:
-        key = _ranked_by(run)
-        found.setdefault((run.problem if key else "communication", key), []).append(with_uncertainty(run))
-    ranked = [_table(problem, key, each) for (problem, key), each in found.items()]
-    all_rows = [row for table in ranked if table.key for row in table.rows]
-    return [replace(table, metrics=metrics, all_rows=all_rows) for table in ranked]
-
-
-def _table(problem: str, key: str, runs: Sequence[Run]) -> Table:
-    runs, baselines = shared(runs) if key in (TARGET, EPOCH) else (runs, [])
-    unit = _unit(runs) if key in (STEP, SCRIPT_STEP) else ""
-    return Table(problem, key, _rows(twins(cells(runs)), key, unit), baselines=baselines, unit=unit)
+        key = _choose_ranked_time(run)
+        problem = run.problem if key else "communication"
+        runs_by_table.setdefault((problem, key), []).append(with_uncertainty(run))
+    ranked = []
+    all_rows: list[Row] = []
+    for (problem, key), table_runs in runs_by_table.items():
+        ranked.append(_rank_problem(problem, key, table_runs))
+        if key:
+            all_rows += ranked[-1].rows
+    design = Design([line.cell for line in _list_lines(all_rows)])
+    for place, table in enumerate(ranked):
+        ranked[place] = replace(table, metrics=metrics, all_rows=all_rows, overall_design=design if table.key else None)
+    return ranked
 
 
 def rank_against(runs: Sequence[Run], baselines: Sequence[Baseline]) -> Table:
     """Rank one problem's runs by their time to the target. Their speedups must already be against `baselines`."""
-    return Table(runs[0].problem, TARGET, _rows(twins(cells(runs)), TARGET, ""), baselines=baselines)
+    return Table(runs[0].problem, TARGET, _make_rows(runs, TARGET, ""), baselines=baselines)
 
 
-def _unit(runs: Sequence[Run]) -> str:
+def _rank_problem(problem: str, key: str, runs: Sequence[Run]) -> Table:
+    baselines: Sequence[Baseline] = []
+    unit = ""
+    if key in (TARGET, EPOCH):
+        runs, baselines = shared(runs)
+    elif key in (STEP, SCRIPT_STEP):
+        unit = _choose_unit_of_work(runs)
+    return Table(problem, key, _make_rows(runs, key, unit), baselines=baselines, unit=unit)
+
+
+def _list_lines(rows: Sequence[Row]) -> list[Line]:
+    lines = {}
+    for row in rows:
+        for line in row.lines:
+            lines[id(line.cell)] = line
+    return list(lines.values())
+
+
+def _identify_family(row: Row) -> tuple:
+    run = row.first_cell.first_run
+    return run.problem_option, row.first_line.key, run.target.metric
+
+
+def _choose_unit_of_work(runs: Sequence[Run]) -> str:
     """Return the unit in which the work of all these runs' steps is known: "samples", "batches" or "".
 
     One script with `--scaling weak` takes a batch for each rank, however many samples that is.
     """
     if all(step_samples(run.summary) for run in runs):
         return "samples"
-    configs = [run.config for run in runs]
-    is_weak = all(config.get("script", {}).get("scaling") == "weak" for config in configs)
-    is_one_script = all(config.get("algorithm") == configs[0].get("algorithm") for config in configs)
-    return "batches" if is_weak and is_one_script and len({run.num_workers for run in runs}) > 1 else ""
+    is_weak = all(run.config.get("script", {}).get("scaling") == "weak" for run in runs)
+    is_one_script = all(run.config.get("algorithm") == runs[0].config.get("algorithm") for run in runs)
+    if is_weak and is_one_script and len({run.num_workers for run in runs}) > 1:
+        return "batches"
+    return ""
 
 
-def _work(cell: Cell, unit: str) -> float:
+def _count_work(cell: Cell, unit: str) -> float:
     if unit == "samples":
         return fmean(step_samples(run.summary) or 0.0 for run in cell.runs)
     return cell.num_workers if unit else 1.0
 
 
-def _ranked_by(run: Run) -> str:
+def _choose_ranked_time(run: Run) -> str:
+    """Return the key of `summary.json` by which a run is ranked; "" if the run times communication primitives."""
     if any(key.startswith("primitives/") for key in run.summary):
         return ""
     if run.is_script:
@@ -186,57 +240,61 @@ def _ranked_by(run: Run) -> str:
     return TARGET if "target/value" in run.summary else EPOCH
 
 
-def _rows(pairs: Sequence[Twins], key: str, unit: str) -> list[Row]:
-    rows = [_row(pair, pair.cells[0].algorithm, key, unit) for pair in pairs] if key else [*_primitives(pairs)]
+def _make_rows(runs: Sequence[Run], key: str, unit: str) -> list[Row]:
+    pairs = twins(cells(runs))
+    if key:
+        rows = [_make_row(pair, pair.cells[0].algorithm, key, unit) for pair in pairs]
+    else:
+        rows = list(_make_rows_of_primitives(pairs))
     measured = [(row.twins, row.error) for row in rows if row.error is not None and not row.is_another_machine]
-    rows = [row if row.real else replace(row, nearest=nearest(row.twins.cells[0], measured)) for row in rows]
-    return _ranked(rows) if key else rows
+    for place, row in enumerate(rows):
+        if row.real is None:
+            rows[place] = replace(row, nearest=nearest(row.first_cell, measured))
+    return _rank_rows(rows) if key else rows
 
 
-def _row(pair: Twins, name: str, key: str, unit: str = "") -> Row:
-    real, simulated = (
-        Line(cell, key, work=_work(cell, unit)) if cell else None for cell in (pair.real, pair.simulated)
-    )
-    measure = partial(value, key=key)
-    both = error(undisturbed(pair.real), predicted(pair.simulated), measure) if pair.real and pair.simulated else None
-    return Row(name, pair, real, simulated, None if key == RUN else both)  # a real script's time includes its imports
+def _make_row(pair: Twins, name: str, key: str, unit: str = "") -> Row:
+    lines = {cell.kind: Line(cell, key, work=_count_work(cell, unit)) for cell in pair.cells}
+    time_error = None
+    if pair.real and pair.simulated and key != RUN:  # a real script's run time includes its imports
+        time_error = error(undisturbed(pair.real), predicted(pair.simulated), partial(value, key=key))
+    return Row(name, pair, lines.get("real"), lines.get("simulated"), time_error)
 
 
-def _primitives(pairs: Sequence[Twins]) -> Iterator[Row]:
+def _make_rows_of_primitives(pairs: Sequence[Twins]) -> Iterator[Row]:
     """Yield a row for each primitive and size, in the order of sizes."""
-    keys = {
-        key: match
-        for pair in pairs
-        for cell in pair.cells
-        for run in cell.runs
-        for key in run.summary
-        if (match := PRIMITIVE.fullmatch(key))
-    }
-    for key, match in sorted(keys.items(), key=lambda each: (each[1][1], int(each[1][2]))):
-        yield from (_row(pair, f"{match[1]} {match[2]} bytes", key) for pair in pairs)
+    keys: set[str] = set()
+    for pair in pairs:
+        for cell in pair.cells:
+            keys.update(*(run.summary for run in cell.runs))
+    matches = filter(None, map(PRIMITIVE.fullmatch, keys))
+    for match in sorted(matches, key=lambda match: (match[1], int(match[2]))):
+        for pair in pairs:
+            yield _make_row(pair, f"{match[1]} {match[2]} bytes", match[0])
 
 
-def _ranked(rows: Sequence[Row]) -> list[Row]:
-    ranks = _ranks([row.real for row in rows]) | _ranks([row.simulated for row in rows])
+def _rank_rows(rows: Sequence[Row]) -> list[Row]:
+    """Return the rows with ranks on each clock. A cell that is in several rows has one rank."""
+    ranked: dict[int, Line] = {}
+    counts: Counter[str] = Counter()
+    for line in sorted(_list_lines(rows), key=_order_line):
+        counts[line.cell.kind] += 1
+        ranked[id(line.cell)] = replace(line, rank=counts[line.cell.kind])
+    ranked_rows = []
+    for row in rows:
+        real = ranked.get(id(row.twins.real))
+        simulated = ranked.get(id(row.twins.simulated))
+        ranked_rows.append(replace(row, real=real, simulated=simulated))
+    return sorted(ranked_rows, key=lambda row: (row.real is None, row.first_line.rank))
 
-    def ranked(line: Line | None) -> Line | None:
-        return replace(line, rank=ranks[id(line.cell)]) if line else None
 
-    rows = [replace(row, real=ranked(row.real), simulated=ranked(row.simulated)) for row in rows]
-    return sorted(rows, key=lambda row: (row.real is None, row.first_line.rank))
-
-
-def _ranks(lines: Sequence[Line | None]) -> dict[int, int]:
-    """Return the rank of each cell on one clock, keyed by identity, since a cell may be in several rows."""
-    cells = dict.fromkeys(id(line.cell) for line in sorted(filter(None, lines), key=_order))
-    return {cell: rank for rank, cell in enumerate(cells, start=1)}
-
-
-def _order(line: Line) -> tuple:
+def _order_line(line: Line) -> tuple:
     """Return a line's sort key: first how many seeds held the target, then the time or the target's metric."""
     missed = line.failed_share + line.cell.has_blown_up  # a cell that blew up comes after all others
     if line.time is not None and missed < 1:
         return missed, line.time.value / line.work
     if line.missed_loss is None:
         return missed, math.inf
-    return missed, -line.missed_loss if line.cell.first_run.target.rises else line.missed_loss
+    if line.cell.first_run.target.rises:
+        return missed, -line.missed_loss
+    return missed, line.missed_loss

@@ -17,7 +17,7 @@ from dataclasses import replace
 from statistics import geometric_mean
 
 from harness.compare.ranking.references import own_id
-from harness.compare.reading.runs import Run
+from harness.compare.reading.run import Run
 from harness.records.metrics import TIMING_FACTOR
 
 _TARGET_RATE = "target/samples_per_s"

@@ -1,31 +1,95 @@
-"""The settings of runs, and labels that show where runs differ."""
+"""Labels such as `local_sgd(period=4)`, which show where runs differ.
 
+Files and W&B get a label with the settings' own names and values. `format_label` gives it units for people.
+"""
+
+import math
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
 from harness.compare.reading.settings import UNSET
+from harness.terminal.numbers import TIME_UNITS, choose_unit
 
 SHORT = 24  # the most characters of a label that a figure shows in full
 LONG = 48  # the same for a table
+DIGITS = 10  # settings are shown with so many significant digits that different ones never look alike
+_BYTES = {"TB": 1e12, "GB": 1e9, "MB": 1e6, "kB": 1e3, "B": 1.0}
+_BINARY_BYTES = {"GiB": 2.0**30, "MiB": 2.0**20, "KiB": 2.0**10}
+_UNIT_SUFFIX = re.compile(r"(_bytes_per_s|_bytes|(?<!_per)_s)$")
+_NUMERIC_SETTING = re.compile(r"(?<=[(,])([\w.]+)=(\d[\d.]*(?:e[+-]?\d+)?)(?=[,)])")
 
 
 def differing(found: Sequence[Mapping[str, Any]]) -> list[str]:
     """Return for each run the settings in which the runs differ, as text; "" if they do not.
 
+    A setting that a run lacks is no difference.
+
     >>> differing([{"budget.epochs": 5, "algorithm.period": 2}, {"budget.epochs": 9, "algorithm.period": 2}])
     ['epochs=5', 'epochs=9']
     """
-    first: dict[str, Any] = {}
-    for each in found:
-        first = {**each, **first}
-    names = [name for name in first if any(each.get(name, first[name]) != first[name] for each in found)]
-    shown = ([name for name in names if each.get(name, UNSET) != UNSET] for each in found)
-    return [",".join(f"{_short(name)}={each[name]}" for name in own) for each, own in zip(found, shown, strict=True)]
+    values_by_name: dict[str, set] = {}
+    for values in found:
+        for name, value in values.items():
+            values_by_name.setdefault(name, set()).add(value)
+    names = [name for name, values in values_by_name.items() if len(values) > 1]
+    labels = []
+    for values in found:
+        shown = [f"{shorten_setting(name)}={values[name]}" for name in names if values.get(name, UNSET) != UNSET]
+        labels.append(",".join(shown))
+    return labels
 
 
-def _short(name: str) -> str:
+def shorten_setting(name: str) -> str:
+    """Return the last part of a dotted name, unless that would be taken for the number of workers."""
     return name if name == "loader.num_workers" else name.rpartition(".")[2]
+
+
+def drop_unit(name: str) -> str:
+    """Return a setting's name without the unit that `format_value` shows.
+
+    >>> drop_unit("bandwidth_bytes_per_s"), drop_unit("flops_per_s")
+    ('bandwidth', 'flops_per_s')
+    """
+    return _UNIT_SUFFIX.sub("", name)
+
+
+def format_value(name: str, value: Any) -> str:
+    """Return a setting's value for people, with the unit in which the setting's name ends.
+
+    >>> format_value("bandwidth_bytes_per_s", 1e10), format_value("latency_s", 5e-5), format_value("a_bytes", 2**21)
+    ('10 GB/s', '50 µs', '2 MiB')
+    """
+    if value is None:
+        return "none"
+    if type(value) not in (int, float) or not math.isfinite(value):
+        return str(value)
+    suffix = name.removeprefix(drop_unit(name))
+    if not suffix:
+        return f"{value:.{DIGITS}g}" if isinstance(value, float) else str(value)
+    if suffix == "_s":
+        units = TIME_UNITS if value else {"s": 1.0}
+    else:
+        units = _BINARY_BYTES if value % 1024 == 0 and value % 1000 else _BYTES
+    unit, size = choose_unit(value, units, DIGITS)
+    per_second = "/s" if suffix == "_bytes_per_s" else ""
+    return f"{value / size:.{DIGITS}g} {unit}{per_second}"
+
+
+def format_label(label: str) -> str:
+    """Return a label in which times, sizes and bandwidths have units.
+
+    >>> format_label("sim_ethernet(bandwidth_bytes_per_s=10000000000.0,ports=4)")
+    'sim_ethernet(bandwidth=10 GB/s,ports=4)'
+    """
+
+    def format_match(match: re.Match) -> str:
+        name, number = match.groups()
+        if drop_unit(name) == name or number.count(".") > 1:
+            return match[0]
+        return f"{drop_unit(name)}={format_value(name, float(number))}"
+
+    return _NUMERIC_SETTING.sub(format_match, label)
 
 
 def in_brackets(name: str, option: str) -> str:
@@ -34,19 +98,24 @@ def in_brackets(name: str, option: str) -> str:
     >>> in_brackets("sim-ddp(compression=top_k(0.1),period=2)-numa2-w4-s0", "ddp")
     'compression=top_k(0.1),period=2'
     """
-    _, found, rest = name.partition(f"-{option}(")
+    rest = name.partition(f"-{option}(")[2]
     depth = 1
-    for place, letter in enumerate(rest if found else ""):
+    for place, letter in enumerate(rest):
         depth += (letter == "(") - (letter == ")")
         if depth == 0:
             return rest[:place]
     return ""
 
 
+def split_settings(text: str) -> list[str]:
+    """Return the settings between the brackets of a label one by one. A value may contain commas."""
+    return re.split(r",(?=[\w./]+=)", text) if text else []
+
+
 def labelled(option: str, *settings: str) -> str:
     """Return an option with its settings in brackets, if there are any."""
-    found = ",".join(each for each in settings if each)
-    return f"{option}({found})" if found else option
+    text = ",".join(filter(None, settings))
+    return f"{option}({text})" if text else option
 
 
 def shortened(label: str, labels: Iterable[str]) -> str:
@@ -61,15 +130,15 @@ def shortened(label: str, labels: Iterable[str]) -> str:
 
 def shorten_labels(labels: Iterable[str]) -> dict[str, str]:
     """Return the result of `shortened` for each of some labels."""
-    options: dict[str, dict[str, list[str]]] = {}
-    for label in labels:
-        option, own = _parsed(label)
-        options.setdefault(option, {})[label] = own
-    found: dict[str, str] = {}
-    for option, kin in options.items():
-        shared = set.intersection(*map(set, kin.values())) if any(len(label) > SHORT for label in kin) else set()
-        found |= {label: labelled(option, *(each for each in own if each not in shared)) for label, own in kin.items()}
-    return found
+    labels_by_option: dict[str, list[str]] = {}
+    for label in dict.fromkeys(labels):
+        labels_by_option.setdefault(_parse_label(label)[0], []).append(label)
+    short_labels = {}
+    for variants in labels_by_option.values():
+        shared = _list_common_settings(variants) if max(map(len, variants)) > SHORT else []
+        for label in variants:
+            short_labels[label] = drop_settings(label, shared)
+    return short_labels
 
 
 def find_shared_settings(labels: Sequence[str]) -> list[str]:
@@ -81,16 +150,25 @@ def find_shared_settings(labels: Sequence[str]) -> list[str]:
     """
     if len(set(labels)) < 2 or max(map(len, labels)) <= LONG:
         return []
-    first, *others = (_parsed(label)[1] for label in labels)
-    return [setting for setting in first if all(setting in each for each in others)]
+    return _list_common_settings(labels)
 
 
-def drop_settings(label: str, dropped: Sequence[str]) -> str:
+def drop_settings(label: str, dropped: Collection[str]) -> str:
     """Return a label without some of its settings."""
-    option, own = _parsed(label)
-    return labelled(option, *(setting for setting in own if setting not in dropped)) if dropped else label
+    if not dropped:
+        return label
+    option, settings = _parse_label(label)
+    return labelled(option, *(setting for setting in settings if setting not in dropped))
 
 
-def _parsed(label: str) -> tuple[str, list[str]]:
+def _list_common_settings(labels: Sequence[str]) -> list[str]:
+    common = _parse_label(labels[0])[1]
+    for label in labels[1:]:
+        settings = _parse_label(label)[1]
+        common = [setting for setting in common if setting in settings]
+    return common
+
+
+def _parse_label(label: str) -> tuple[str, list[str]]:
     option, _, rest = label.partition("(")
-    return option, re.split(r",(?=[\w./]+=)", rest[:-1]) if rest else []
+    return option, split_settings(rest[:-1])

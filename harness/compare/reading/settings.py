@@ -6,60 +6,66 @@ from typing import Any
 from harness.records.canonical import update_class_name
 from harness.target import LOSS, Target
 
-COLUMNS = {  # maps a table column to the config groups whose settings it shows
+COLUMNS = {  # maps each label of a run to the config groups whose settings it shows
     "problem": ("problem", "timed_as", "target"),
     "algorithm": ("algorithm", "data", "budget"),
     "hardware": ("hardware",),
 }
+WORKERS = "hardware.num_workers"
 SCHEDULE = ("checkpoint.every_epochs", "checkpoint.every_s", "faults.times_s", "faults.mtbf_s")
 MEASURED = ("step_s", "settings", "run", "collectives")
 SCALED = ("hardware.compute_factor", "hardware.protocol.timings")  # a baseline records these results of `measured`
 HOST = ("cpu", "cores_usable")  # keys of the manifest that distinguish real machines
 UNSET = ""  # the value of a setting that labels do not show
+VERSIONS = "users_versions"  # the key under which `versions.py` adds its settings to a manifest in memory
+_STEADY_SCHEDULE = {"_target_", "warmup_epochs", "warmup_start", "decay", "every"}
+
+
+class ClassName(str):
+    """The value of a setting that chooses a component, such as "TopK" for `algorithm.compression`."""
+
+    __slots__ = ()
 
 
 def settings(manifest: Mapping[str, Any], column: str) -> dict[str, Any]:
-    """Return the settings that a column shows, by dotted name. The number of workers has a column of its own.
+    """Return the settings that one of `COLUMNS` shows, by dotted name. The number of workers is in none of them.
 
     >>> manifest = {"kind": "simulated", "config": {"hardware": {"num_workers": 2, "network": {"ports": 4}}}}
     >>> {name: value for name, value in settings(manifest, "hardware").items() if value != UNSET}
     {'hardware.network.ports': 4}
     """
-    config = manifest["config"]
-    groups = (group for group in COLUMNS[column] if group not in ("budget", "target"))
-    found = {name: value for group in groups for name, value in _dotted(group, config.get(group))}
-    if column == "problem":
-        found.pop("problem.target_loss", None)  # this setting is only the default of the target
-        found |= goal(config) | {"weights.load": config.get("weights", {}).get("load")}
-    if column == "algorithm":
-        found |= extent(config) | schedule(config)
-        # A default that follows the number of workers must not split an algorithm's line.
-        found |= {name: UNSET for name in manifest.get("suited", ()) if name in found}
-        if any(found[name] for name in SCHEDULE):  # the costs of checkpoints and restarts matter only if a run has any
-            costs = (pair for group in ("checkpoint", "faults") for pair in _dotted(group, config.get(group)))
-            found |= {name: value for name, value in costs if name not in SCHEDULE}
-    if column == "hardware":
-        loader = config.get("loader") or {}
-        used = [key for key in loader if manifest["kind"] == "real" or key == "seed_by"]  # a simulation has no loaders
-        found |= {f"loader.{key}": loader[key] for key in used}
-        found |= {f"measured.{key}": (config.get("measured") or {}).get(key) or UNSET for key in MEASURED}
-        found = {name: value for name, value in found.items() if name not in SCALED}
-    if column == "hardware" and "calibration" in manifest:  # its id stands for the dozens of settings that it gives
-        measured = manifest["calibration"]["settings"]
-        found = {name: value for name, value in found.items() if name.rpartition(".")[0] not in measured}
-        found |= dict.fromkeys(measured, UNSET) | {"hardware.calibration": manifest["calibration"]["id"]}
-    if column == "hardware" and manifest["kind"] == "real":
-        found |= {f"host.{key}": manifest.get("host", {}).get(key) for key in HOST}
-        devices = {device["name"] for device in manifest.get("facts", {}).get("devices", [])}
-        found["host.gpu"] = " and ".join(sorted(devices))
-        if manifest.get("facts", {}).get("workers") == "threads":  # only processes use a transport
-            found.pop("hardware.transport", None)
-    return found
+    readers = {"problem": _read_problem, "algorithm": _read_algorithm, "hardware": _read_hardware}
+    values = readers[column](manifest)
+    for name, version in manifest.get(VERSIONS, {}).items():
+        if name.startswith(column):
+            values[name] = version
+    return values
 
 
 def list_settings(manifest: Mapping[str, Any]) -> dict[str, Any]:
     """Return the settings of all columns, by dotted name."""
-    return {name: value for column in COLUMNS for name, value in settings(manifest, column).items()}
+    values: dict[str, Any] = {}
+    for column in COLUMNS:
+        values |= settings(manifest, column)
+    return values
+
+
+def belongs_to_problem(setting: str) -> bool:
+    """Return whether a setting is one of those that the label of the problem shows."""
+    return setting.partition(".")[0] in (*COLUMNS["problem"], "weights")
+
+
+def list_swept_settings(manifest: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a job's values of the settings that its sweep varies, as they were typed, by dotted name.
+
+    >>> list_swept_settings({"varied": {"algorithm/compression": "sign", "algorithm/optimizer@algorithm.outer": "sgd"}})
+    {'algorithm.compression': 'sign', 'algorithm.outer': 'sgd'}
+    """
+    values = {}
+    for key, value in manifest.get("varied", {}).items():
+        group, _, package = key.partition("@")
+        values[package or group.replace("/", ".")] = value
+    return values
 
 
 def goal(config: Mapping[str, Any]) -> dict[str, Any]:
@@ -74,56 +80,112 @@ def goal(config: Mapping[str, Any]) -> dict[str, Any]:
     target = Target(given.get("loss"), given.get("metric", LOSS), given.get("value"), given.get("mode", "auto"))
     if target.level is None or (target.metric == LOSS and not target.rises):
         return {"target.loss": target.level, "target": UNSET}
-    return {"target.loss": UNSET, "target": f"{target.metric}{'>=' if target.rises else '<='}{target.level}"}
+    relation = ">=" if target.rises else "<="
+    return {"target.loss": UNSET, "target": f"{target.metric}{relation}{target.level}"}
 
 
 def extent(config: Mapping[str, Any]) -> dict[str, Any]:
     """Return how long a run trains and how often it is evaluated. Limits that are off, and defaults, are `UNSET`."""
-    budget = config.get("budget", {})
-    found = {f"budget.{key}": UNSET if value is None or value is False else value for key, value in budget.items()}
+    values = {}
+    for key, value in config.get("budget", {}).items():
+        is_off = value is None or value is False
+        values[f"budget.{key}"] = UNSET if is_off else value
     resolution = config.get("target", {}).get("resolution", Target.resolution)
-    return found | {"target.resolution": UNSET if resolution == Target.resolution else resolution}
+    values["target.resolution"] = UNSET if resolution == Target.resolution else resolution
+    return values
 
 
 def depends_on_length(config: Mapping[str, Any]) -> bool:
     """Return whether a run's learning rate may depend on its budget, as with a cosine schedule."""
-    own = config.get("algorithm", {}).get("schedule")
-    return isinstance(own, Mapping) and not own.keys() <= {
-        "_target_",
-        "warmup_epochs",
-        "warmup_start",
-        "decay",
-        "every",
-    }
+    rate_schedule = config.get("algorithm", {}).get("schedule")
+    return isinstance(rate_schedule, Mapping) and not rate_schedule.keys() <= _STEADY_SCHEDULE
 
 
 def training(manifest: Mapping[str, Any]) -> frozenset:
     """Return the settings of a run's algorithm and hardware, without how long it trains and how it is evaluated."""
-    own = settings(manifest, "algorithm") | settings(manifest, "hardware")
-    budget = extent(manifest["config"])
-    return frozenset(each for each in own.items() if each[0] not in budget)
+    values = settings(manifest, "algorithm") | settings(manifest, "hardware")
+    for name in extent(manifest["config"]):
+        del values[name]
+    return frozenset(values.items())
 
 
 def schedule(config: Mapping[str, Any]) -> dict[str, Any]:
     """Return when a run saves checkpoints and has faults. Settings that are off, or that the run lacks, are None."""
-    names = (name.partition(".") for name in SCHEDULE)
-    return {f"{group}.{key}": _hashable(config.get(group, {}).get(key) or None) for group, _, key in names}
+    values = {}
+    for name in SCHEDULE:
+        group, _, key = name.partition(".")
+        values[name] = _make_hashable(config.get(group, {}).get(key) or None)
+    return values
 
 
-def _dotted(path: str, value: Any) -> Iterator[tuple[str, Any]]:
+def _read_problem(manifest: Mapping[str, Any]) -> dict[str, Any]:
+    config = manifest["config"]
+    values = _read_groups(config, "problem", "timed_as")
+    values.pop("problem.target_loss", None)  # this setting is only the default of the target
+    return values | goal(config) | {"weights.load": config.get("weights", {}).get("load")}
+
+
+def _read_algorithm(manifest: Mapping[str, Any]) -> dict[str, Any]:
+    config = manifest["config"]
+    values = _read_groups(config, "algorithm", "data") | extent(config) | schedule(config)
+    for name in manifest.get("suited", ()):
+        if name in values:  # a default that follows the number of workers must not change an algorithm's label
+            values[name] = UNSET
+    if any(values[name] for name in SCHEDULE):  # the costs of checkpoints and restarts matter only if a run has any
+        for name, value in _read_groups(config, "checkpoint", "faults").items():
+            values.setdefault(name, value)
+    return values
+
+
+def _read_hardware(manifest: Mapping[str, Any]) -> dict[str, Any]:
+    config = manifest["config"]
+    is_real = manifest["kind"] == "real"
+    values = _read_groups(config, "hardware")
+    for key, value in (config.get("loader") or {}).items():
+        if is_real or key == "seed_by":  # a simulation has no loaders
+            values[f"loader.{key}"] = value
+    for key in MEASURED:
+        values[f"measured.{key}"] = _make_hashable((config.get("measured") or {}).get(key) or UNSET)
+    for name in SCALED:
+        values.pop(name, None)
+    if "calibration" in manifest:  # its id stands for the dozens of settings that it gives
+        calibrated = manifest["calibration"]["settings"]
+        values = {name: value for name, value in values.items() if name.rpartition(".")[0] not in calibrated}
+        values |= dict.fromkeys(calibrated, UNSET)
+        values["hardware.calibration"] = manifest["calibration"]["id"]
+    if is_real:
+        facts = manifest.get("facts", {})
+        for key in HOST:
+            values[f"host.{key}"] = manifest.get("host", {}).get(key)
+        values["host.gpu"] = " and ".join(sorted({device["name"] for device in facts.get("devices", [])}))
+        if facts.get("workers") == "threads":  # only processes use a transport
+            values.pop("hardware.transport", None)
+    return values
+
+
+def _read_groups(config: Mapping[str, Any], *groups: str) -> dict[str, Any]:
+    values: dict[str, Any] = {}
+    for group in groups:
+        values.update(_flatten(group, config.get(group)))
+    return values
+
+
+def _flatten(path: str, value: Any) -> Iterator[tuple[str, Any]]:
     """Yield every setting by dotted name. A mapping with numeric keys, such as the stragglers, is one setting."""
-    if isinstance(value, dict) and value and not all(str(key).isdigit() for key in value):
+    if isinstance(value, dict) and not all(str(key).isdigit() for key in value):
         for key, item in value.items():
-            yield from _dotted(f"{path}.{key}", item)
+            yield from _flatten(f"{path}.{key}", item)
     elif path.endswith("._target_"):
         owner = path.removesuffix("._target_")
         if owner not in COLUMNS:  # two options, such as two graphs for gossip, may differ in nothing but their class
-            yield owner, update_class_name(str(value)).rpartition(".")[2]
-    elif path != "hardware.num_workers":
-        yield path, _hashable(value)
+            yield owner, ClassName(update_class_name(str(value)).rpartition(".")[2])
+    elif path != WORKERS and not (value is None and path in COLUMNS):
+        yield path, _make_hashable(value)
 
 
-def _hashable(value: Any) -> Any:
+def _make_hashable(value: Any) -> Any:
     if isinstance(value, dict):
         return str(value)
-    return tuple(map(_hashable, value)) if isinstance(value, list) else value
+    if isinstance(value, list):
+        return tuple(map(_make_hashable, value))
+    return value

@@ -8,7 +8,9 @@ from dataclasses import replace
 from difflib import get_close_matches
 from typing import Literal
 
-from harness.compare.reading.runs import Run, Skipped, distinguished, with_readable_rows
+from harness.compare.reading.naming import distinguished
+from harness.compare.reading.run import Run
+from harness.compare.reading.runs import Skipped, with_readable_rows
 from harness.errors import UserError
 from harness.records.judging import AT_TARGET
 from harness.records.metrics import retarget

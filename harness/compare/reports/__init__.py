@@ -1,1 +1,1 @@
-"""Exports comparisons with their figures: as an HTML page, as files for a paper, or as a run on W&B."""
+"""Step 7 of a comparison: writes it as an HTML page, as tables and figures for a paper, or as a run on W&B."""

@@ -6,7 +6,7 @@ Each function yields one sentence for each difference, and nothing if there is n
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from harness.compare.reading.runs import Run
+from harness.compare.reading.run import Run
 from harness.compare.reports.records import Record
 
 TIMED = ("time/", "perf/")  # keys that depend on the clock

@@ -13,7 +13,7 @@ from harness.compare.plots.catalogue import Plot, drawn, overview
 from harness.compare.plots.selection import left_out, omission
 from harness.compare.plots.style import WIDTH
 from harness.compare.ranking.rows import tables
-from harness.compare.reading.runs import Run
+from harness.compare.reading.run import Run
 from harness.errors import UserError
 
 SCALE = 3  # PNG pixels per pixel of the figure: about 300 dpi in a column of a paper

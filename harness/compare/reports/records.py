@@ -4,7 +4,7 @@ Keys that do not apply are absent. The suffixes `_low` and `_high` mark the ends
 
     problem, algorithm, num_workers, target   which row it is
     global_batch                              the samples of one update
-    algorithm.*, hardware.*, budget.*         the swept numbers, and the defaults that differ between rows
+    algorithm.*, hardware.*, data, ...        the settings that were varied, and the defaults that differ between rows
     ranked_by                                 a key of `summary.json`, `samples_per_s` or `batches_per_s`
     simulated_algorithm                       the simulated twin's name, if it has the same settings under another
     *_error, *_spread, *_verdict              the simulator's error in each quantity of `quantities.py`
@@ -12,8 +12,9 @@ Keys that do not apply are absent. The suffixes `_low` and `_high` mark the ends
     simulated_is_another_machine              true if these are only differences from another machine
     nearest_*, is_inside_measured             the nearest measured case, for a simulated row without a twin
 
-Each twin has these keys, after `real_` or `simulated_`, and the mean of each `--metric`:
+Each twin has these keys, after `real_` or `simulated_`, and for each `--metric` its mean and its `_std` over seeds:
 
+    rank_in_condition, ties_with_best (whether it leads under its condition, or ties with the leader)
     hardware, rank, runs, runs_reached, runs_lost, runs_disturbed
     time_s, missed_for_s, time_per_epoch_s, samples_per_s, tokens_per_s, batches_per_s, *_share, bytes, memory
     time_to_target_speedup, throughput_speedup, statistical_efficiency
@@ -32,14 +33,21 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any
 
-from harness.compare.grouping.quantities import average_bytes_to_target, global_batch, quantity, tokens_per_s
+from harness.compare.grouping.quantities import (
+    average_bytes_to_target,
+    global_batch,
+    measure_spread,
+    quantity,
+    tokens_per_s,
+)
 from harness.compare.grouping.statistics import Interval
 from harness.compare.ranking.lines import TARGET, Line
 from harness.compare.ranking.rows import Row, Table, tables
-from harness.compare.ranking.sweeps import WORKERS, find_sweeps, find_unnamed_settings
-from harness.compare.reading.runs import Run
-from harness.compare.reading.settings import UNSET, list_settings
-from harness.compare.verdict.undecided import Undecided, undecided
+from harness.compare.ranking.unnamed import find_unnamed_settings
+from harness.compare.reading.frames import ALWAYS_SHOWN
+from harness.compare.reading.run import Run
+from harness.compare.verdict.contests import KINDS, hold_contests, list_races
+from harness.compare.verdict.undecided import Undecided
 from harness.errors import UserError
 from harness.records.canonical import to_json
 
@@ -52,12 +60,17 @@ def records(runs: Sequence[Run], metrics: Sequence[str] = ()) -> list[Record]:
     Args:
         metrics: keys of `summary.json` whose means to add.
     """
-    found = []
+    flat = []
     for table in tables(runs, metrics):
-        races = [race for kind in ("real", "simulated") for race in undecided(table.on(kind))]
-        settings = _list_differences(table)
-        found += [_record(table, row, races) | settings[id(row.first_cell)] for row in table.rows]
-    return found
+        races = [race for kind in KINDS for race in list_races(table, kind)]
+        standings = _list_standings(table)
+        unnamed = find_unnamed_settings(table)
+        for row in table.rows:
+            record = _record(table, row, races)
+            for line in row.lines:
+                record |= standings.get(id(line.cell), {})
+            flat.append(record | _list_factors(table, row) | unnamed[id(row.first_cell)])
+    return flat
 
 
 def require_known(metrics: Sequence[str], runs: Sequence[Run], option: str) -> None:
@@ -79,16 +92,22 @@ def require_known(metrics: Sequence[str], runs: Sequence[Run], option: str) -> N
 
 def write_csv(runs: Sequence[Run], path: Path, metrics: Sequence[str] = ()) -> None:
     """Write the records of runs as CSV, with a column for every key that any record has."""
-    found = records(runs, metrics)
+    write_rows(records(runs, metrics), path)
+
+
+def write_rows(rows: Sequence[Record], path: Path) -> None:
+    """Write dictionaries as CSV. Text that a spreadsheet would evaluate as a formula gets an apostrophe first."""
+    keys = list(dict.fromkeys(key for row in rows for key in row))
     with path.open("w", encoding="utf-8", newline="") as file:
-        writer = csv.DictWriter(file, list(dict.fromkeys(key for record in found for key in record)))
-        writer.writeheader()
-        writer.writerows({key: _as_text(value) for key, value in record.items()} for record in found)
+        writer = csv.writer(file)
+        writer.writerow(map(_keep_as_text, keys))
+        for row in rows:
+            writer.writerow(_keep_as_text(row.get(key)) for key in keys)
 
 
-def _as_text(value: Any) -> Any:
-    """Put an apostrophe before text that a spreadsheet would evaluate as a formula. Numbers stay numbers."""
-    return f"'{value}" if isinstance(value, str) and value.lstrip().startswith(("=", "+", "-", "@")) else value
+def _keep_as_text(value: Any) -> Any:
+    is_formula = isinstance(value, str) and value.lstrip().startswith(("=", "+", "-", "@"))
+    return f"'{value}" if is_formula else value
 
 
 def write_json(runs: Sequence[Run], path: Path, metrics: Sequence[str] = ()) -> None:
@@ -108,14 +127,39 @@ def read_records(path: Path) -> list[Record]:
     return found
 
 
-def _list_differences(table: Table) -> dict[int, Record]:
-    """Return the swept numbers of each cell, and the other settings that its name does not show, by the cell's id."""
-    found = find_unnamed_settings(table)
-    swept = [each.setting for each in find_sweeps(table) if each.is_varied and each.setting != WORKERS]
-    for cell in (line.cell for line in table.lines):
-        own = list_settings(cell.first_run.manifest) if swept else {}
-        found[id(cell)] |= {name: own[name] for name in swept if own.get(name) not in (None, UNSET)}
-    return found
+def _list_factors(table: Table, row: Row) -> Record:
+    """Return a row's values of the settings that the comparison varies, except those that its labels begin with."""
+    values = {}
+    for design in filter(None, (table.overall_design, table.design)):
+        for factor in design.factors:
+            for line in row.lines:
+                value = design.get_value(line.cell, factor)
+                if value is not None and factor not in (*ALWAYS_SHOWN, "target"):
+                    values[factor] = value
+    return values
+
+
+def _list_standings(table: Table) -> dict[int, Record]:
+    """Return how each cell stands against the other methods under its condition, by the cell's id."""
+    standings: dict[int, Record] = {}
+    for kind in KINDS:
+        for contest in hold_contests(table, kind):
+            best = {id(line.cell) for line in (*contest.finishers[:1], *contest.tied)}
+            for rank, line in enumerate(contest.lines, start=1):
+                standing = {f"{kind}_rank_in_condition": rank, f"{kind}_ties_with_best": id(line.cell) in best}
+                standings.setdefault(id(line.cell), standing)
+    return standings
+
+
+def _summarize_metrics(line: Line, keys: Sequence[str]) -> Iterator[tuple[str, float]]:
+    """Yield the mean of each metric over the runs, and its standard deviation over the seeds if there are several."""
+    for key in keys:
+        values = line.cell.values(key)
+        if values:
+            yield key, fmean(values)
+        deviation = measure_spread(line.cell, key).deviation
+        if deviation is not None:
+            yield f"{key}_std", deviation
 
 
 def _record(table: Table, row: Row, races: Sequence[Undecided]) -> Record:
@@ -133,8 +177,7 @@ def _record(table: Table, row: Row, races: Sequence[Undecided]) -> Record:
     for line in row.lines:
         entries = (*_line(line), *_rates(line, table.unit), *_baseline(line, table), *_undecided(line, races))
         found |= {f"{line.cell.kind}_{key}": value for key, value in entries}
-        means = {key: line.cell.values(key) for key in table.metrics}
-        found |= {f"{line.cell.kind}_{key}": fmean(values) for key, values in means.items() if values}
+        found |= {f"{line.cell.kind}_{key}": value for key, value in _summarize_metrics(line, table.metrics)}
     named = {"time": row.error} if row.error and not row.errors else row.errors
     for name, error in named.items():
         found |= dict(_interval(f"{name}_error", error.ratio, less=1.0))

@@ -19,12 +19,14 @@ from rich.text import Text
 from harness.compare.plots.catalogue import Plot, drawn
 from harness.compare.plots.selection import left_out, omission
 from harness.compare.ranking.rows import Table, tables
-from harness.compare.reading.runs import Run, Skipped
+from harness.compare.reading.run import Run
+from harness.compare.reading.runs import Skipped
 from harness.compare.reports.export import Captioned, name_figures
-from harness.compare.text.answer import caveats, headlines, list_warnings
+from harness.compare.text.answer import headlines
+from harness.compare.text.caveats import caveats, list_warnings
 from harness.compare.text.partners import versions
 from harness.compare.text.sentences import counted
-from harness.compare.text.table import conclusions, parts, title
+from harness.compare.text.table import WINNERS, conclusions, lay_out_winners, parts, title
 from harness.compare.verdict.repeating import list_sweep_commands
 
 OPEN_LINES = 16  # a ranking with more lines is collapsed
@@ -48,7 +50,7 @@ dd { margin: 0 } dd, li, h2, figcaption { overflow-wrap: anywhere }
 summary { cursor: pointer } body > details { margin: 12px 0 }
 @media (max-width: 600px) { dl { display: block } }
 .figures { display: grid; grid-template-columns: repeat(auto-fill, minmax(min(100%, 390px), 1fr)); gap: 8px 32px }
-figure { margin: 0; min-width: 0; break-inside: avoid }
+figure { margin: 0; min-width: 0; break-inside: avoid } figure.wide { grid-column: 1 / -1 }
 figcaption { color: #555; font-size: 13px }
 @media print {
   body { max-width: none; font-size: 11px } .wide { overflow: visible } table { font-size: 9px }
@@ -171,6 +173,9 @@ def _section(table: Table, found: Sequence[tuple[Plot, go.Figure]], figures: lis
     (heading, ranking), *others = parts(table)
     yield f"<h2>{escape(title(table))}</h2>"
     yield from show_sentences(headlines(table))
+    winners = lay_out_winners(table)
+    if winners and not any(plot.name == "winners" for plot, _ in found):
+        yield fold(WINNERS, _grid(winners), is_open=winners.row_count <= OPEN_LINES)
     yield from show_sentences(list_warnings(table), "caveats")
     yield from show_figures(name_figures(each for each in found if each[0].is_panel), figures)
     marked = [*_grid(ranking), *show_sentences(caveats(table), "caveats")]
@@ -193,7 +198,8 @@ def _figure(reading: str, figure: go.Figure, figures: list[str]) -> str:
             caption.append(f"<div>{escape(omission(reason, names))}</div>")
         else:
             caption.append(fold(f"{len(names)} left out, because {reason}", _list(names)))
-    return f"<figure><h3>{heading}</h3>{canvas}<figcaption>{' '.join(caption)}</figcaption></figure>"
+    opening = '<figure class="wide">' if figure.layout.width else "<figure>"  # such a figure has a row for itself
+    return f"{opening}<h3>{heading}</h3>{canvas}<figcaption>{' '.join(caption)}</figcaption></figure>"
 
 
 def fold(heading: str, content: Iterable[str], is_open: bool = False) -> str:

@@ -21,7 +21,7 @@ from rich.console import Console
 from rich.table import Table as Grid
 
 from hardware.timeline import FILE, Event, microseconds, save
-from harness.compare.reading.runs import Run
+from harness.compare.reading.run import Run
 from harness.compare.reports.steps import WHOLE, Difference, Kind, Steps, differences, first_steady
 from harness.errors import UserError
 from harness.terminal.numbers import BYTE_UNITS, TIME_UNITS, choose_unit, format_quantity

@@ -5,8 +5,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from harness.compare.plots.catalogue import drawn
-from harness.compare.ranking.rows import tables
-from harness.compare.reading.runs import Run
+from harness.compare.ranking.rows import Table, tables
+from harness.compare.reading.frames import tabulate_runs
+from harness.compare.reading.run import Run
+from harness.compare.reports.frames import list_ranked_runs, list_rows
 from harness.compare.reports.records import Record, records
 from harness.compare.text.answer import headlines
 from harness.records.tracking import WandB
@@ -19,6 +21,7 @@ COLUMNS = re.compile(
     r"\w*(_time_s|_speedup|statistical_efficiency|_error|_spread|_verdict|_undecided|_is_rough|_per_s)(_low|_high)?"
 )
 TABLE = "table"  # the key of the report's table on W&B
+RUNS = "runs"  # the key of the table of runs
 MAX_KEY = 100  # the most characters of a part of a key, which W&B also uses as the name of a file
 
 
@@ -49,12 +52,15 @@ def describe_comparison(runs: Sequence[Run]) -> tuple[ComparisonRun, list[Part]]
     """Return the W&B run that shows what the report of these runs shows, and the report's parts."""
     figures: dict[str, Any] = {}
     parts: list[Part] = []
-    for table in tables(runs):
+    ranked = tables(runs)
+    for table in ranked:
         namesakes = sum(as_key(part.problem) == as_key(table.problem) for part in parts)
-        section = f"figures/{_as_short_key(table.problem)}{f'_{namesakes + 1}' if namesakes else ''}"
-        own = {f"{section}/{_as_short_key(plot.name)}": figure for plot, figure in drawn(table)}
-        figures |= own
-        parts.append(Part(table.problem, [*headlines(table)], [*own]))
+        section = f"figures/{_as_short_key(table.problem)}"
+        if namesakes:
+            section += f"_{namesakes + 1}"
+        drawn_by_key = {f"{section}/{_as_short_key(plot.name)}": figure for plot, figure in drawn(table)}
+        figures |= drawn_by_key
+        parts.append(Part(table.problem, list(headlines(table)), list(drawn_by_key)))
     rows = records(runs)
     groups = {run.manifest.get("group") for run in runs}
     comparison = ComparisonRun(
@@ -62,11 +68,19 @@ def describe_comparison(runs: Sequence[Run]) -> tuple[ComparisonRun, list[Part]]
         config={"runs": [run.id for run in runs], "pair_ids": sorted({run.pair_id for run in runs})},
         summary={key: value for record in rows for key, value in _columns(record).items()},
         figures=figures,
-        tables={TABLE: rows},
+        tables={TABLE: rows, RUNS: _list_runs(ranked)},
         notes="\n".join(f"{part.problem}: {part.headlines[0][1]}" for part in parts if part.headlines) or None,
         group=groups.pop() if len(groups) == 1 else None,
     )
     return comparison, parts
+
+
+def _list_runs(ranked: Sequence[Table]) -> list[Record]:
+    """Return the table of runs with its settings and numbers. Folders and commands stay on this machine."""
+    frame = tabulate_runs(list_ranked_runs(ranked))
+    settings = list(frame.columns[: frame.columns.get_loc("folder")])
+    numbers = [name for name in frame.select_dtypes("number").columns if name not in settings]
+    return list_rows(frame[[*settings, *numbers]])
 
 
 def _as_short_key(text: str) -> str:

@@ -1,126 +1,127 @@
-"""Says what limits a speedup: more samples to the target, time without computing, or slower computing.
+"""Says what holds each method of a sweep back, in one sentence for each limit."""
 
-These three factors multiply to the whole loss. Each function returns the predicate of a sentence about an algorithm.
-"""
+from collections.abc import Iterator
 
-from collections.abc import Sequence
-from functools import partial
-from statistics import fmean
-from typing import NamedTuple
+from harness.compare.ranking.lines import EPOCH, STEP, TARGET, Line
+from harness.compare.ranking.rows import Table
+from harness.compare.ranking.sweeps import Series, Sweep
+from harness.compare.reading.settings import WORKERS
+from harness.compare.text.conclusion import find_main_sweep
+from harness.compare.text.losses import NOTABLE, explain_loss, explain_scaling
+from harness.compare.text.sentences import factor, join_words
+from harness.compare.verdict.contests import (
+    Contest,
+    collect_times,
+    hold_main_contest,
+    is_slowdown,
+    judge_lines,
+    list_races,
+)
 
-from harness.compare.grouping.quantities import quantity, value
-from harness.compare.ranking.lines import Line
-from harness.compare.text.partners import workers
-from harness.compare.text.sentences import factor
-
-NOTABLE = 1.2  # a smaller loss is no limit
-ALSO = 1.5  # the second largest loss is named from this factor on
-FITTED = 4  # the fewest numbers of workers from which a sentence quotes Amdahl's law
-CLOSE = 1.1  # the law fits if it is within this factor of every throughput
-BUSY = 0.5  # servers are named as a cause of waiting if they are busy for this fraction of the time
-BASELINE = "the baseline"
-_WAITS = {"comm": "communicating", "idle": "idle", "data": "waiting for data", "other": "on overheads"}
+MOST = 2  # the most sentences on the best series
+EXPLAINED = 5  # the most series of which each gets a sentence
+LISTED = 4  # the most numbers of workers that a sentence lists
 
 
-class _Pace(NamedTuple):
-    """The throughput and the efficiency of a cell, in units that cancel between two cells.
+def describe_limits(table: Table, kind: str) -> list[str]:
+    """Return what limits the best series of a clock. Over workers, also say where each of its rivals stops scaling."""
+    if table.key not in (TARGET, EPOCH, STEP):
+        return []
+    sweep = find_main_sweep(table, kind)
+    contest = hold_main_contest(table, kind)
+    if sweep is None or contest is None or contest.leader is None:
+        return []
+    limits = _Limits(sweep, contest, {id(race.line.cell) for race in list_races(table, kind)})
+    best = sweep.find_series(contest.leader)
+    if sweep.setting != WORKERS or len(best.lines) == 1:
+        return [*limits.describe_ends(best, contest.leader)][:MOST]
+    sentences = [*limits.describe_most_workers(best), *limits.describe_slowdowns(best)][:MOST]
+    rivals = {id(line.cell) for line in contest.lines}
+    others = []
+    for series in sweep.series:
+        if series is not best and any(id(line.cell) in rivals for line in series.lines.values()):
+            others.append(series)
+    if len(sweep.values) >= 3 and len(others) < EXPLAINED:
+        sentences += filter(None, map(limits.describe_end_of_scaling, others))
+    return sentences
+
+
+class _Limits:
+    """Writes the sentences on the series of a sweep.
 
     Args:
-        throughput: the samples of one worker in a second.
-        efficiency: the inverse of the samples to the target.
-        computing: the fraction of the time in which the workers compute.
+        contest: the contest of the fastest cell.
+        stopped: the ids of the cells that stopped too early to be ranked.
     """
 
-    throughput: float
-    efficiency: float
-    computing: float
+    def __init__(self, sweep: Sweep, contest: Contest, stopped: set[int]) -> None:
+        self._sweep = sweep
+        self._key = contest.key
+        self._stopped = stopped
 
+    def describe_ends(self, series: Series, best: Line) -> Iterator[str]:
+        """Yield why the least and the most of the swept setting are worse than the best value, and what limits that."""
+        lines = list(series.lines.values())
+        for end in (lines[0], lines[-1]):
+            if end.cell is best.cell:
+                continue
+            if not self._has_result(end):
+                yield from self._write(series, end, self._describe_failure(end))
+            elif judge_lines(best, end, self._key).wins:
+                place = self._sweep.describe_value(self._sweep.get_value(best))
+                yield from self._write(series, end, explain_loss(end, best, place))
+        yield from self._write(series, best, explain_scaling([best]))
 
-def explain_scaling(lines: Sequence[Line]) -> str:
-    """Return why the last of some cells, in the order of their workers, is below the ideal speedup; "" if unknown.
+    def describe_most_workers(self, series: Series) -> Iterator[str]:
+        """Yield why the most workers that hold the target are below the ideal, and how the next number fails."""
+        held = [line for line in series.lines.values() if self._has_result(line)]
+        yield from self._write(series, held[-1], explain_scaling(held))
+        beyond = [line for count, line in series.lines.items() if count > held[-1].cell.num_workers]
+        if beyond:
+            yield from self._write(series, beyond[0], self._describe_failure(beyond[0]))
 
-    The cell is compared with its baseline, or without one with the first cell.
-    """
-    first = lines[0]
-    last = lines[-1]
-    count = last.cell.num_workers
-    if count == 1 or not last.shares:
-        return ""
-    if "throughput" in last.speedups:
-        efficiency = last.speedups.get("statistical_efficiency")
-        own = _Pace(
-            last.speedups["throughput"].value / count, efficiency.value if efficiency else 1.0, _computing(last)
-        )
-        reason = _explain_gap(last, own, _Pace(1.0, 1.0, 1.0), BASELINE)
-    elif last is not first and (measured := _measure(last)) and (fewest := _measure(first)):
-        reason = _explain_gap(last, measured, fewest, f"with {workers(first.cell)}")
-    else:
-        return ""
-    return reason + _describe_law(lines) if reason else f"stays within {NOTABLE - 1:.0%} of the ideal speedup"
+    def describe_slowdowns(self, series: Series) -> Iterator[str]:
+        """Yield the numbers of workers with which a series loses to its baseline, unless its best cell loses too."""
+        counts = []
+        for count, line in series.lines.items():
+            if count > 1 and self._has_result(line) and is_slowdown(line):
+                counts.append(str(count))
+        if 0 < len(counts) <= LISTED and not is_slowdown(series.best):
+            yield f"With {join_words(counts)} workers, {series.subject} is slower than sequential training."
 
+    def describe_end_of_scaling(self, series: Series) -> str:
+        """Return the fewest workers that nearly reach a series' best speedup, and what holds more back; or ""."""
+        speedups = {}
+        for count, line in series.lines.items():
+            if self._has_result(line) and "time_to_target" in line.speedups:
+                speedups[count] = line.speedups["time_to_target"].value
+        if len(series.lines) < 2 or not speedups:
+            return ""
+        enough = min(count for count, speedup in speedups.items() if speedup * NOTABLE >= max(speedups.values()))
+        limited = min((count for count in series.lines if count > enough), default=enough)
+        line = series.lines[limited]
+        reason = explain_scaling([line]) if limited in speedups else self._describe_failure(line)
+        place = f"{self._sweep.describe_value(enough)} ({factor(speedups[enough])})"
+        if not reason:
+            return ""
+        if limited == enough:
+            return f"{series.subject} still gains at {place}, where it {reason}."
+        return f"{series.subject} stops scaling at {place}: at {limited} it {reason}."
 
-def explain_loss(line: Line, best: Line, place: str) -> str:
-    """Return why a cell is slower than the best one, which lies at `place`; "" if that is unknown."""
-    own = _measure(line)
-    other = _measure(best)
-    return _explain_gap(line, own, other, f"at {place}", least=1.0) if own and other and line.shares else ""
+    def _has_result(self, line: Line) -> bool:
+        return bool(collect_times(line, self._key).by_seed)
 
+    def _write(self, series: Series, line: Line, reason: str) -> Iterator[str]:
+        """Yield the sentence that gives a reason for one cell; nothing without a reason."""
+        if reason and series.is_constant:
+            yield f"{series.subject} {reason}."
+        elif reason:
+            yield f"At {self._sweep.describe_value(self._sweep.get_value(line))}, {series.subject} {reason}."
 
-def _explain_gap(line: Line, own: _Pace, other: _Pace, reference: str, least: float = NOTABLE) -> str:
-    """Return the largest of the three losses against a reference, and the next if it is large too."""
-    samples = other.efficiency / own.efficiency
-    waiting = other.computing / own.computing
-    computing = other.throughput / own.throughput / waiting
-    largest, second = sorted(_WAITS, key=lambda name: -line.shares.get(name, 0.0))[:2]
-    waits = f"{line.shares.get(largest, 0.0):.0%} of its workers' time {_WAITS[largest]}"
-    if line.shares.get(second, 0.0) > line.shares.get(largest, 0.0) / 2:
-        waits += f" and {line.shares[second]:.0%} {_WAITS[second]}"
-    servers_computing = line.cell.values("perf/server_compute_frac")
-    if servers_computing and fmean(servers_computing) >= BUSY:
-        waits += f" while its servers compute for {fmean(servers_computing):.0%} of theirs"
-    shared = ", with the waits for the shared model's cache lines" * bool(line.cell.values("async/conflict_frac"))
-    rate = " at the same learning rate" * (reference == BASELINE and _has_rate_of_baseline(line))
-    losses = [
-        (samples, f"needs {factor(samples)} as many samples as {reference}{rate}"),
-        (waiting, f"spends {waits}"),
-        (computing, f"computes {factor(computing)} as long per sample as {reference}{shared}"),
-    ]
-    if any("oversubscribed" in run.summary.get("run/tags", ()) for run in line.cell.runs):
-        # A worker that waits for a core seems to compute slowly, or to wait for the others.
-        losses[1:] = [(waiting * computing, "has workers that take turns on too few cores")]
-    (loss, reason), (next_loss, next_reason) = sorted(losses, reverse=True)[:2]
-    if loss <= least:
-        return ""
-    return f"{reason}, and {next_reason}" if next_loss >= ALSO else reason
-
-
-def _has_rate_of_baseline(line: Line) -> bool:
-    run = line.cell.first_run
-    rates = [each.manifest["config"].get("algorithm", {}).get("learning_rate") for each in (run, run.baseline) if each]
-    return len(rates) == 2 and rates[0] is not None and rates[0] == rates[1]
-
-
-def _measure(line: Line) -> _Pace | None:
-    rate = quantity(line.cell, partial(value, key="perf/samples_per_s"))
-    epochs = quantity(line.cell, partial(value, key="stat/epochs_to_target")) if line.reach.reached else None
-    if rate is None:
-        return None
-    return _Pace(rate.value / line.cell.num_workers, 1 / epochs.value if epochs else 1.0, _computing(line))
-
-
-def _computing(line: Line) -> float:
-    return max(line.shares.get("compute", 1.0), 1e-9)
-
-
-def _describe_law(lines: Sequence[Line]) -> str:
-    """Return a clause with the limit that Amdahl's law sets to the throughput, if the law fits; else ""."""
-    paces = {line.cell.num_workers: pace.throughput for line in lines if (pace := _measure(line))}
-    rates = [count * each for count, each in paces.items()]
-    if len(paces) < FITTED:
-        return ""
-    from harness.compare.ranking.laws import amdahl  # noqa: PLC0415 - imports NumPy, which most comparisons do not need
-
-    law = amdahl([*paces], rates)
-    if law is None or not 1e-3 < law.contention < 1 or not law.is_close([*paces], rates, CLOSE):
-        return ""
-    return f" (by Amdahl's law, its throughput ends at {factor(1 / law.contention)} that of one worker)"
+    def _describe_failure(self, line: Line) -> str:
+        if line.cell.has_blown_up:
+            return "blows up"
+        if id(line.cell) in self._stopped or not line.failed_share:
+            return ""
+        failure = "does not hold the target" if line.lost else "misses the target"
+        return failure if line.failed_share == 1 else f"{failure} in some runs"

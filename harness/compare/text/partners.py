@@ -5,8 +5,9 @@ from typing import Any
 
 from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.twins import Twins, unlike
-from harness.compare.reading.runs import Run
-from harness.compare.reading.settings import schedule
+from harness.compare.reading.labels import format_label
+from harness.compare.reading.run import Run
+from harness.compare.reading.settings import VERSIONS, schedule
 from harness.records.canonical import differences
 
 COMPARED = ("problem", "timed_as", "algorithm", "data", "budget", "target")  # settings that twins share
@@ -41,7 +42,7 @@ def versions(runs: Sequence[Run]) -> str:
 
 def described(cell: Cell) -> str:
     """Describe a cell in words, such as "hogwild on numa2 with 2 workers"."""
-    return f"{cell.algorithm} on {cell.hardware} with {workers(cell)}"
+    return format_label(f"{cell.algorithm} on {cell.hardware} with {workers(cell)}")
 
 
 def workers(cell: Cell) -> str:
@@ -69,6 +70,5 @@ def _reason(cell: Cell, simulated: Sequence[Cell]) -> str:
 
 def _settings(cell: Cell) -> Mapping[str, Any]:
     config = cell.first_run.config
-    return (
-        {"num_workers": cell.num_workers} | {key: config[key] for key in COMPARED if key in config} | schedule(config)
-    )
+    values = {"num_workers": cell.num_workers} | {key: config[key] for key in COMPARED if key in config}
+    return values | schedule(config) | cell.first_run.manifest.get(VERSIONS, {})

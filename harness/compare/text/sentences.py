@@ -1,4 +1,4 @@
-"""The conclusions of a comparison, in sentences."""
+"""The words and clauses that several parts of a comparison use."""
 
 import re
 from collections.abc import Iterator, Sequence
@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from harness.compare.grouping.quantities import quantity, tokens_per_s
 from harness.compare.ranking.lines import Line
 from harness.compare.ranking.rows import Row, Table
+from harness.compare.reading.labels import format_label
 from harness.compare.text.partners import described, workers
 from harness.compare.verdict.decisions import Choice, Winner
 from harness.compare.verdict.undecided import Undecided
@@ -26,6 +27,17 @@ def factor(value: float) -> str:
 def counted(number: int, noun: str) -> str:
     """Return a number with its noun, such as "2 runs"."""
     return f"{number} {noun}{'s' if number != 1 else ''}"
+
+
+def join_words(words: Sequence[str]) -> str:
+    """Return words as a list in a sentence.
+
+    >>> join_words(["2", "4", "8"])
+    '2, 4 and 8'
+    """
+    if len(words) < 2:
+        return "".join(words)
+    return f"{', '.join(words[:-1])} and {words[-1]}"
 
 
 def blank_details(warning: str) -> str:
@@ -63,24 +75,27 @@ def lead_phrase(won: Winner) -> str:
     second = won.second.cell
     lead = won.lead
     is_same_machine = (first.hardware, first.num_workers) == (second.hardware, second.num_workers)
-    behind = second.algorithm if is_same_machine else described(second)
-    behind = f"the disturbed {behind}" if second.is_disturbed else behind
+    behind = format_label(second.algorithm) if is_same_machine else described(second)
+    if second.is_disturbed:
+        behind = f"the disturbed {behind}"
     if lead is None:
-        return f"no seed in common with the next, {behind}"
-    interval = f"95% interval {factor(lead.low)} to {factor(lead.high)}"
-    basis = interval if lead.is_known else f"from {counted(lead.size, 'run')} each"
-    doubt = ", so it may be the slower one" if lead.is_known and lead.low < 1 else ""
-    return f"{factor(lead.value)} as fast as {behind} ({basis}{doubt}){_doubt_predictions(won, lead.value)}"
+        return f"the next is {behind}"
+    basis = f"from {counted(lead.size, 'run')} each"
+    if lead.is_known:
+        basis = f"95% interval {factor(lead.low)} to {factor(lead.high)}"
+    if won.is_tie:
+        return f"a tie with {behind}, since a lead of {factor(lead.value)} is within the noise ({basis})"
+    return f"{factor(lead.value)} as fast as {behind} ({basis}){doubt_predictions(won.first, won.second, lead.value)}"
 
 
-def _doubt_predictions(won: Winner, lead: float) -> str:
+def doubt_predictions(leader: Line, runner_up: Line, lead: float) -> str:
     """Return a clause that says so if the errors of predicted steps could undo a lead; else ""."""
-    first = won.first.cell.first_run.summary
-    second = won.second.cell.first_run.summary
+    first = leader.cell.first_run.summary
+    second = runner_up.cell.first_run.summary
     if "predicted/error_basis" not in first and "predicted/error_basis" not in second:
         return ""
     is_same_step = _TIMED_STEP in first and first[_TIMED_STEP] == second.get(_TIMED_STEP)  # it includes all exchanges
-    if is_same_step and won.first.cell.hardware == won.second.cell.hardware:  # one error scales both times
+    if is_same_step and leader.cell.hardware == runner_up.cell.hardware:  # one error scales both times
         return ""
     if _WORST not in first or _WORST not in second:
         return ", but the error of these predictions is unknown"
@@ -141,9 +156,11 @@ def choice_sentence(choice: Choice) -> str:
         cost = f"which misses its target on {real.hardware}"
     elif choice.chosen is choice.best:
         cost = f"which is the fastest on {real.hardware} too (regret 0%)"
+    elif choice.is_tie:
+        cost = f"which ties with {choice.best.name} on {real.hardware} (regret {signed(choice.regret)})"
     else:
         cost = f"which takes longer on {real.hardware} than {choice.best.name} (regret {signed(choice.regret)})"
-    return f"{over}: {order}the simulator would choose {choice.chosen.name}, {cost}"
+    return format_label(f"{over}: {order}the simulator would choose {choice.chosen.name}, {cost}")
 
 
 def coverage_sentence(rows: Sequence[Row]) -> Iterator[str]:

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
 from statistics import fmean
 
 from rich.console import Console
@@ -23,17 +24,20 @@ from harness.compare.ranking.baselines import LIMIT
 from harness.compare.ranking.errors import Error
 from harness.compare.ranking.lines import RANKED_BY, SCRIPT_STEP, SPEEDUPS, TARGET, Line
 from harness.compare.ranking.rows import Row, Table, tables
-from harness.compare.ranking.sweeps import find_unnamed_settings
-from harness.compare.reading.labels import drop_settings, find_shared_settings
-from harness.compare.reading.runs import Run, Skipped
-from harness.compare.text.answer import COMMANDS, KINDS, caveats, headlines
+from harness.compare.ranking.unnamed import find_unnamed_settings
+from harness.compare.reading.labels import drop_settings, drop_unit, find_shared_settings, format_label, format_value
+from harness.compare.reading.run import Run
+from harness.compare.reading.runs import Skipped
+from harness.compare.text.answer import headlines
+from harness.compare.text.caveats import COMMANDS, caveats
 from harness.compare.text.partners import alone, versions
 from harness.compare.text.sentences import choice_sentence, coverage_sentence, deciding_sentence
+from harness.compare.text.winners import describe_outcome, map_winners
+from harness.compare.verdict.contests import KINDS, hold_contests, list_map_contests, list_races
 from harness.compare.verdict.decisions import choices
-from harness.compare.verdict.undecided import undecided
 from harness.records.accuracy import signed
 from harness.terminal.commands import typed
-from harness.terminal.numbers import BYTE_UNITS, TIME_UNITS, choose_unit, format_quantity, format_ratio
+from harness.terminal.numbers import BYTE_UNITS, TIME_UNITS, choose_unit, format_quantity, format_ratio, round_to_digits
 from harness.terminal.summary import written
 
 WIDTH = 130  # the width in characters, if the output is not a terminal
@@ -48,6 +52,7 @@ SPARE = {  # columns to leave out on a narrow terminal, before names are wrapped
     "intervals": ("95%\ninterval",),
     "losses": (LOSS,),
 }
+WINNERS = "the winner under each condition, and its lead over the next"
 BATCH = "global\nbatch"
 # the colours of verdicts in the terminal; the HTML page uses colours for algorithms
 COLOURS = {"agrees": "green", "within": "green", "off": "red"}
@@ -79,7 +84,7 @@ def show(runs: Sequence[Run], skipped: Sequence[Skipped], console: Console, metr
 
 def parts(table: Table) -> Iterator[tuple[str, Grid]]:
     """Yield everything that is printed in columns, each grid with its heading."""
-    yield f"ranking of {table.problem}" if table.key else "time of each primitive", _ranking(table)
+    yield f"ranking of {format_label(table.problem)}" if table.key else "time of each primitive", _ranking(table)
     twins = [row for row in table.rows if not row.is_another_machine]
     others = [row for row in table.rows if row.is_another_machine]
     for rows, model, word in ((twins, "simulated", "error"), (others, f"a model of {ANOTHER}", "difference")):
@@ -89,10 +94,27 @@ def parts(table: Table) -> Iterator[tuple[str, Grid]]:
             yield f"the {word} of the time per {table.period} by the workers' activity", _causes(rows, word)
 
 
+def lay_out_winners(table: Table) -> Grid | None:
+    """Return the map of winners in columns; None if the table has none."""
+    winners = map_winners(table)
+    if winners is None:
+        return None
+    grid = Grid(box=None, padding=(0, 2, 0, 0), pad_edge=False, header_style="dim")
+    for header in ("", *winners.columns):
+        grid.add_column(Text(header), overflow="fold")
+    for row in winners.rows:
+        texts = [row]
+        for column in winners.columns:
+            contest = winners.contests.get((row, column))
+            texts.append(" ".join(describe_outcome(contest)).strip() if contest else "")
+        grid.add_row(*map(Text, texts))
+    return grid
+
+
 def conclusions(table: Table) -> Iterator[str]:
     """Yield the notes below a table: the simulator's choices, and the runs that could not be compared."""
     for kind in KINDS:
-        yield from (f"to decide: {deciding_sentence(race)}" for race in undecided(table.on(kind))[COMMANDS:])
+        yield from (f"to decide: {deciding_sentence(race)}" for race in list_races(table, kind)[COMMANDS:])
     yield from map(choice_sentence, choices(table))
     yield from coverage_sentence(table.rows)
     yield from dict.fromkeys(alone([row.twins for row in table.rows]))  # rows of primitives share their twins
@@ -104,6 +126,10 @@ def conclusions(table: Table) -> Iterator[str]:
 def _show_answer(table: Table, console: Console) -> None:
     _head(console, title(table))
     _show_labelled(headlines(table), console)
+    winners = lay_out_winners(table)
+    if winners:
+        _head(console, WINNERS)
+        console.print(winners)
 
 
 def _show_labelled(sentences: Iterable[tuple[str, str]], console: Console) -> None:
@@ -146,12 +172,13 @@ def _say(console: Console, sentence: str) -> None:
 
 def title(table: Table) -> str:
     """Return a table's title: its problem, and the quantity by which it is ranked."""
+    problem = format_label(table.problem)
     if table.key == TARGET:
-        return f"{table.problem}: time until {table.target}"
+        return f"{problem}: time until {table.target}"
     if table.unit:
         has_tokens = all(quantity(line.cell, tokens_per_s) for line in table.lines)
-        return f"{table.problem}: {'tokens' if has_tokens else table.unit} a second"
-    return f"{table.problem}: {RANKED_BY[table.key]}"
+        return f"{problem}: {'tokens' if has_tokens else table.unit} a second"
+    return f"{problem}: {RANKED_BY[table.key]}"
 
 
 def _grid(rows: Sequence[dict[str, str]], names: Sequence[str] = ("algorithm", "hardware")) -> Grid:
@@ -167,7 +194,8 @@ def _grid(rows: Sequence[dict[str, str]], names: Sequence[str] = ("algorithm", "
         is_left = header in names or header.endswith(" ")
         grid.add_column(header, justify="left" if is_left else "right", no_wrap=header not in names, overflow="fold")
     for row in rows:
-        grid.add_row(*(Text(row[header], style=_colour(row[header])) for header in headers))
+        texts = [format_label(row[header]) if header in names else row[header] for header in headers]
+        grid.add_row(*(Text(text, style=_colour(text)) for text in texts))
     return grid
 
 
@@ -177,33 +205,52 @@ def _colour(text: str) -> str:
 
 def _ranking(table: Table) -> Grid:
     unit = _unit(table)
-    # A real cell with several twins is listed once.
-    lines = {(id(row.twins.real), id(line.cell), line.key): (row, line) for row in table.rows for line in row.lines}
-    stopped = {id(race.line.cell) for kind in KINDS for race in undecided(table.on(kind))}
+    stopped = {id(race.line.cell) for kind in KINDS for race in list_races(table, kind)}
     unnamed = _format_settings(table)
-    found = [
-        _line(row, line, table, unit, id(line.cell) in stopped, unnamed[id(line.cell)]) | _metrics(line, table.metrics)
-        for row, line in lines.values()
-    ]
-    if not any(row.error and not row.is_another_machine for row in table.rows):  # the column has only marks
-        found = [{"   " if header == "error" else header: text for header, text in each.items()} for each in found]
-    shared = find_shared_settings([row.name for row in table.rows])
-    found = [each | {"algorithm": drop_settings(each["algorithm"], shared).replace(",", ", ")} for each in found]
-    if len({each[BATCH] for each in found} - {""}) < 2:
-        found = [each | {BATCH: ""} for each in found]
-    return _grid(found)
+    rows, ranks = _order_by_condition(table)
+    shared = find_shared_settings([format_label(row.name) for row in rows])
+    has_errors = any(row.error and not row.is_another_machine for row in rows)
+    lines = {}
+    for row in rows:
+        for line in row.lines:
+            shown = replace(line, rank=ranks[id(line.cell)]) if id(line.cell) in ranks else line
+            texts = _line(row, shown, table, unit, id(line.cell) in stopped, unnamed[id(line.cell)])
+            texts["algorithm"] = drop_settings(format_label(texts["algorithm"]), shared).replace(",", ", ")
+            if not has_errors:  # the column has only marks
+                texts = {"   " if header == "error" else header: text for header, text in texts.items()}
+            # A real cell with several twins is listed once.
+            lines[id(row.twins.real), id(line.cell), line.key] = texts | _metrics(line, table.metrics)
+    if len({texts[BATCH] for texts in lines.values()} - {""}) < 2:
+        for texts in lines.values():
+            texts[BATCH] = ""
+    return _grid(list(lines.values()))
+
+
+def _order_by_condition(table: Table) -> tuple[list[Row], dict[int, int]]:
+    """Return the rows, condition by condition if the table has a map, and then each cell's rank under its condition."""
+    ranks: dict[int, int] = {}
+    places: dict[int, int] = {}
+    for kind in KINDS:
+        for contest in hold_contests(table, kind) if list_map_contests(table, kind) else ():
+            for rank, line in enumerate(contest.lines, start=1):
+                ranks.setdefault(id(line.cell), rank)
+                places.setdefault(id(line.cell), len(places))
+    rows = sorted(table.rows, key=lambda row: (row.real is None, places.get(id(row.first_cell), 0)))
+    return (rows if ranks else list(table.rows)), ranks
 
 
 def _format_settings(table: Table) -> dict[int, dict[str, str]]:
     """Return the columns of the settings that differ between rows and are not in their names, by the cell's id."""
-    found = find_unnamed_settings(table)
-    names = sorted({name for own in found.values() for name in own})
-
-    def format_value(value: object) -> str:
-        return f"{value:.4g}" if isinstance(value, float) else str(value)
-
-    headers = {name: re.sub("[._]", "\n", name.removeprefix("algorithm."), count=1) for name in names}
-    return {cell: {headers[name]: format_value(own.get(name, "")) for name in names} for cell, own in found.items()}
+    unnamed = find_unnamed_settings(table)
+    names = sorted(set().union(*unnamed.values()))
+    columns: dict[int, dict[str, str]] = {}
+    for cell, values in unnamed.items():
+        columns[cell] = {}
+        for name in names:
+            header = re.sub("[._]", "\n", drop_unit(name).removeprefix("algorithm."), count=1)
+            value = values.get(name, "")
+            columns[cell][header] = format_value(name, round_to_digits(value, 4) if isinstance(value, float) else value)
+    return columns
 
 
 def _line(
@@ -213,10 +260,10 @@ def _line(
     is_first_clock = line.cell.kind == table.rows[0].lines[0].cell.kind
     metric = table.target.metric
     batch = None if line.is_primitive else global_batch(line.cell.first_run)
-    is_another_machine = line is row.simulated and row.is_another_machine
+    is_another_machine = line.cell is row.twins.simulated and row.is_another_machine
     return {
         "#": rank if is_first_clock else "",
-        "algorithm": row.name if line is row.first_line else row.alias,
+        "algorithm": row.name if line.cell is row.first_cell else row.alias,
         "workers": str(line.cell.num_workers),
         BATCH: f"{batch:,}" if batch else "",
         **settings,
@@ -267,7 +314,7 @@ def _metrics(line: Line, keys: Sequence[str]) -> dict[str, str]:
 
 def _error_or_mark(row: Row, line: Line) -> str:
     """Return the error against the real twin or at the nearest measured case, or the mark of a disturbed line."""
-    if line is row.real:
+    if line.cell is row.twins.real:
         return "disturbed" if line.cell.is_disturbed else ""
     if row.is_another_machine:
         return ""
@@ -310,7 +357,7 @@ def _error_lines(row: Row) -> Iterator[dict[str, str]]:
     """Yield the lines of the table of errors for a pair of twins, without empty ones."""
     workers = str(row.first_cell.num_workers)
     hardware = " / ".join(line.cell.hardware for line in reversed(row.lines))
-    names = {"algorithm": row.name.replace(",", ", "), "workers": workers, "hardware": hardware}
+    names = {"algorithm": format_label(row.name).replace(",", ", "), "workers": workers, "hardware": hardware}
     for what, text in (DIFFERENCES if row.is_another_machine else LINES).items():
         found = {name.replace("_", " "): text(row.errors[name]) if name in row.errors else "" for name in QUANTITIES}
         if any(found.values()):

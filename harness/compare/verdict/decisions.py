@@ -1,14 +1,13 @@
-"""The conclusions from a table: which algorithm was fastest, and whether the simulator would have chosen it."""
+"""The lead of a table's fastest cell, and whether the simulator would have chosen the right method."""
 
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import partial
 
-from harness.compare.grouping.quantities import by_seed, value
-from harness.compare.grouping.statistics import Interval, kendall, ratio
+from harness.compare.grouping.statistics import Interval, kendall
 from harness.compare.ranking.lines import TARGET, Line
 from harness.compare.ranking.rows import Row, Table
+from harness.compare.verdict.contests import hold_main_contest, judge_lines
 from harness.compare.verdict.undecided import undecided
 
 
@@ -17,17 +16,22 @@ class Winner:
     """The fastest cell on one clock.
 
     Args:
-        lead: the runner-up's time divided by the winner's, for the same work; None if they have no seed in common.
+        lead: the runner-up's time divided by the winner's, for the same work; None if one of them took no time.
     """
 
     first: Line
     second: Line
     lead: Interval | None
 
+    @property
+    def is_tie(self) -> bool:
+        """Whether the runs do not show that the first cell beats the second."""
+        return self.lead is not None and not judge_lines(self.first, self.second).wins
+
 
 @dataclass(frozen=True)
 class Choice:
-    """How well the simulator chooses an algorithm, on one machine with one number of workers.
+    """How well the simulator chooses a method under one condition.
 
     Args:
         rows: the algorithms that ran on both clocks.
@@ -44,69 +48,77 @@ class Choice:
     best: Row
     regret: float | None
 
+    @property
+    def is_tie(self) -> bool:
+        """Whether the simulator chooses another method than the fastest real one, which does not beat it."""
+        if self.chosen is self.best or self.regret is None:
+            return False
+        return not judge_lines(self.best.first_line, self.chosen.first_line).wins
+
 
 def winner(table: Table, clock: str) -> Winner | None:
-    """Return the fastest cell of a clock, "real" or "simulated".
+    """Return the fastest cell of a clock, "real" or "simulated", with its nearest rival in `hold_main_contest`.
 
     Returns:
-        The result is None if fewer than two cells reached their targets, or if the race is `undecided`.
+        The result is None if fewer than two rivals reached their targets, or if the race is `undecided`.
     """
-    reached = [line for row in table.rows if (line := getattr(row, clock)) and line.reach.reached]
-    lines = {line.rank: line for line in reached}  # a cell with several twins has one rank
-    if not table.key or len(lines) < 2 or undecided(table.on(clock)):
+    contest = hold_main_contest(table, clock)
+    if contest is None or contest.races:
         return None
-    first, second = (lines[rank] for rank in sorted(lines)[:2])
-    return Winner(first, second, _lead(first, second))
+    reached = [line for line in contest.lines if line.reach.reached]
+    if len(reached) < 2:
+        return None
+    return Winner(reached[0], reached[1], _measure_lead(reached[0], reached[1]))
 
 
 def find_faster_baseline(table: Table, clock: str) -> Winner | None:
-    """Return a clock's sequential baseline as the winner, if it beats the first row to the target; else None."""
+    """Return a clock's sequential baseline as the winner, if it reaches the target before the first row; else None."""
     first = table.on(clock)[0]
-    baseline = next((Line(each.cell, TARGET) for each in table.baselines if each.cell.kind == clock), None)
-    if table.key != TARGET or baseline is None or not baseline.reach.reached or first.time is None:
+    baselines = [Line(baseline.cell, TARGET) for baseline in table.baselines if baseline.cell.kind == clock]
+    if table.key != TARGET or not baselines or not baselines[0].reach.reached or first.time is None:
         return None
+    baseline = baselines[0]
     ids = {run.id for run in baseline.cell.runs}
     is_compared = any(run.baseline and run.baseline.id in ids for run in first.cell.runs)
     if not is_compared or any(run.id in ids for run in first.cell.runs):
         return None
-    lead = _lead(baseline, first)
+    lead = _measure_lead(baseline, first)
     times_faster = lead.value if lead else first.time.value / (baseline.reach.time_s or math.inf)
     is_faster = times_faster > 1 and not math.isclose(times_faster, 1)
     return Winner(baseline, first, lead) if is_faster or first.lost else None
 
 
 def choices(table: Table) -> list[Choice]:
-    """Compare the simulator's order of algorithms with the real one, for each machine and number of workers."""
+    """Compare the simulator's order of the methods with the real one, under each condition."""
     groups: dict[tuple, list[Row]] = {}
     for row in table.rows if table.key else ():
         if row.real and row.simulated and not row.real.cell.is_disturbed and not row.is_another_machine:
-            cells = (row.real.cell, row.simulated.cell)
-            groups.setdefault((*(cell.hardware for cell in cells), cells[0].num_workers), []).append(row)
-    return [choice for rows in groups.values() if (choice := _choice(rows))]
+            condition: list = []
+            for line in row.lines:
+                condition += table.design.get_values(line.cell, table.design.condition_factors).values()
+            groups.setdefault(tuple(condition), []).append(row)
+    return list(filter(None, map(_compare_orders, groups.values())))
 
 
-def _choice(rows: Sequence[Row]) -> Choice | None:
-    pairs = [(row, row.real.reach, row.simulated.reach) for row in rows if row.real and row.simulated]
-    simulated = [(reach.time_s, place) for place, (_, _, reach) in enumerate(pairs) if reach.reached]
-    real = [(reach.time_s, place) for place, (_, reach, _) in enumerate(pairs) if reach.reached and reach.time_s]
-    if len(pairs) < 2 or not simulated or not real:
+def _compare_orders(rows: Sequence[Row]) -> Choice | None:
+    real_lines = [row.lines[0] for row in rows]
+    simulated_lines = [row.lines[1] for row in rows]
+    real = [place for place, line in enumerate(real_lines) if line.reach.reached and line.reach.time_s]
+    simulated = [place for place, line in enumerate(simulated_lines) if line.reach.reached]
+    if len(rows) < 2 or not simulated or not real or undecided(real_lines) or undecided(simulated_lines):
         return None
-    if any(undecided([row.lines[clock] for row in rows]) for clock in (0, 1)):
+    chosen = min(simulated, key=lambda place: simulated_lines[place].reach.time_s)
+    best = min(real, key=lambda place: real_lines[place].reach.time_s)
+    regret = None
+    if real_lines[chosen].reach.reached:
+        regret = real_lines[chosen].reach.time_s / real_lines[best].reach.time_s - 1
+    correlation = None
+    if len(rows) > 2:
+        correlation = kendall([(row.lines[0].reach, row.lines[1].reach) for row in rows])
+    return Choice(rows, correlation, rows[chosen], rows[best], regret)
+
+
+def _measure_lead(first: Line, second: Line) -> Interval | None:
+    if not any(first.cell.values(first.key)) or not any(second.cell.values(second.key)):
         return None
-    chosen = pairs[min(simulated)[1]]
-    best = pairs[min(real)[1]]
-    regret = chosen[1].time_s / best[1].time_s - 1 if chosen[1].reached else None
-    correlation = kendall([(first, second) for _, first, second in pairs]) if len(pairs) > 2 else None
-    return Choice(rows, correlation, chosen[0], best[0], regret)
-
-
-def _lead(first: Line, second: Line) -> Interval | None:
-    own, other = (_for_equal_work(line) for line in (first, second))
-    seeds = sorted(own.keys() & other.keys())
-    return ratio([other[seed] for seed in seeds], [own[seed] for seed in seeds]) if seeds else None
-
-
-def _for_equal_work(line: Line) -> dict[int, list[float]]:
-    times = by_seed(line.cell, partial(value, key=line.key))
-    # Repetitions of a simulation are equal, and say nothing about the spread.
-    return {seed: [time_s / line.work for time_s in dict.fromkeys(each)] for seed, each in times.items()}
+    return judge_lines(first, second).lead

@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from harness.compare.grouping.cells import Cell
-from harness.compare.reading.runs import Run
+from harness.compare.reading.run import Run
 from harness.errors import UserError
 from harness.terminal.commands import typed
 

@@ -11,7 +11,7 @@ from decimal import ROUND_CEILING, Context
 
 from harness.compare.ranking.baselines import is_its_own_measure
 from harness.compare.ranking.lines import EPOCH, TARGET, Line
-from harness.compare.reading.runs import Run
+from harness.compare.reading.run import Run
 from harness.compare.reading.settings import depends_on_length, training
 from harness.compare.verdict.repeating import command
 from harness.target import GIVEN_UP

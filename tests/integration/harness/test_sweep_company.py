@@ -8,7 +8,7 @@ from composed import setup, unchecked
 
 from harness.commands.sweeps.journal import Ended
 from harness.commands.sweeps.lines import list_warnings, print_job
-from harness.compare.reading.runs import Run
+from harness.compare.reading.run import Run
 from harness.runner.program.making import make_program
 
 SPARSE = ["problem.synthetic_samples=200", "problem.synthetic_features=50", "problem.synthetic_nonzeros_per_sample=5"]

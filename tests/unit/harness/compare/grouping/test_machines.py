@@ -7,7 +7,7 @@ from trained_runs import curve, write_trained
 
 import twinclock
 from harness.compare.grouping.machines import is_another_machine
-from harness.compare.reading.runs import Run
+from harness.compare.reading.run import Run
 from harness.settings.composing import composed
 
 DATA_SHEET = {"hardware": {"compute": {"flops_per_s": {"float32": 1.6e11}}}}

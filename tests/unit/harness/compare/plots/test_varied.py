@@ -27,7 +27,7 @@ def test_each_swept_setting_of_a_grid_gets_a_figure_with_a_line_per_value_of_the
         write_trained(tmp_path / f"{rate} {period}", "a", curve(period * (3 if rate < 1 else 1)), config=config)
     found = results(tmp_path)
     assert found["hardware_period"] == [
-        ("a(learning_rate=1.0)", (1, 1), (2, 2)),
+        ("a(learning_rate=1)", (1, 1), (2, 2)),
         ("a(learning_rate=0.1)", (1, 3), (2, 6)),
     ]
     assert [line[1:] for line in found["algorithm_learning_rate"]] == [((0.1, 3), (1, 1)), ((0.1, 6), (1, 2))]

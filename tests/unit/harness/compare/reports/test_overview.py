@@ -97,7 +97,7 @@ def test_a_loser_that_runs_long_and_explodes_does_not_fill_the_plot(tmp_path):
     rows = [row | {"train/loss": 1 + 100 * row["progress/epoch"]} for row in curve(2, epochs=1000, rows=1000)]
     write_trained(tmp_path / "loser", "loser", rows)
     layout = twinclock.compare(tmp_path).figures["loss_over_time"].layout
-    assert 2 < layout.xaxis.range[1] < 10 and layout.yaxis.range[1] < math.log10(2)
+    assert layout.xaxis.type == "log" and layout.yaxis.range[1] < math.log10(2)
 
 
 def test_legends_leave_out_the_settings_that_all_runs_of_an_algorithm_share(tmp_path):

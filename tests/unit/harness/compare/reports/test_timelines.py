@@ -11,7 +11,7 @@ from rich.console import Console
 
 from hardware import timeline
 from hardware.timeline import Exchanged, Waited, WorkerTimeline
-from harness.compare.reading.runs import Run
+from harness.compare.reading.run import Run
 from harness.compare.reports import timelines
 from harness.compare.reports.steps import Steps, differences, first_steady
 from harness.errors import UserError

@@ -41,7 +41,12 @@ class Study:
     def conclude(self):
         (answers,) = self.compare().answers.values()
         assert answers[0][0] == "conclusion"
+        assert answers[0][1].count(". ") <= 2
         return answers[0][1]
+
+    def list_limits(self):
+        (answers,) = self.compare().answers.values()
+        return [sentence for label, sentence in answers if label == "limit"]
 
     def draw_first(self):
         """Return the title of the first figure, and the points of its lines by name."""
@@ -78,10 +83,12 @@ def test_the_first_panels_are_over_the_swept_number(study):
 def test_the_conclusion_names_the_optimum_and_what_limits_each_side(study):
     add_periods(study, luck=(0.99, 1.0, 1 / 0.99))
     assert study.conclude() == (
-        "On sim_numa2, local does best at period=8, with a speedup of 4.00x (95% interval 3.90x to 4.10x). "
-        "At period=1 it spends 75% of its workers' time communicating; "
-        "at period=64 it needs 3.00x as many samples as at period=8."
+        "On sim_numa2, local does best at period=8, with a speedup of 4.00x (95% interval 3.90x to 4.10x)."
     )
+    assert study.list_limits() == [
+        "At period=1, local spends 75% of its workers' time communicating.",
+        "At period=64, local needs 3.00x as many samples as at period=8.",
+    ]
     assert f"conclusion: {study.conclude()}" in repr(study.compare())
 
 
@@ -89,31 +96,26 @@ def test_a_lead_that_the_interval_does_not_support_is_not_claimed(study):
     for seed, epoch_s in enumerate((0.3, 0.6, 0.35)):
         study.add("local", epoch_s, seed=seed, typed={"period": 2})
         study.add("local", 0.5, seed=seed, typed={"period": 4})
-    assert "period=2 and period=4 do not differ beyond the noise" in study.conclude()
+    assert "period=2 and period=4 tie" in study.conclude()
 
 
 def test_single_runs_that_are_close_count_as_equal_and_an_optimum_at_the_end_says_so(study):
     for period, epoch_s in ((1, 1.0), (2, 0.52), (4, 0.5)):
         study.add("local", epoch_s, typed={"period": period})
-    assert (
-        "period=4 (the most tried), with a speedup of 2.00x (one run); period=2 is within the noise" in study.conclude()
-    )
+    assert "period=4 (the most tried), with a speedup of 2.00x (one run), but period=2 ties" in study.conclude()
 
 
-def test_a_sweep_that_never_pays_says_so_first(study):
+def test_a_sweep_that_never_pays_says_so(study):
     for workers in (2, 4):
         study.add("ddp", workers, workers=workers)
-    assert study.conclude().startswith("On sim_numa2, no setting beats sequential training: ddp does best at 2 workers")
+    assert re.search("ddp does best at 2 workers.* No setting beats sequential training.$", study.conclude())
 
 
-def test_two_algorithms_cross_and_one_without_the_setting_is_a_level_line(study):
+def test_an_algorithm_without_the_setting_is_a_rival_and_a_level_line(study):
     study.add("ddp", 0.5)
     for period, epoch_s in ((1, 1.0), (4, 0.4), (16, 0.25)):
         study.add("local", epoch_s, typed={"period": period})
-    assert (
-        "The lead passes from ddp at period=1 to local at period=4, which is 2.00x ahead at period=16"
-        in study.conclude()
-    )
+    assert re.search("local does best at period=16.* That is 2.00x as fast as ddp.$", study.conclude())
     assert study.draw_first()[1]["ddp"] == {1: 2, 16: 2}
 
 
@@ -128,7 +130,7 @@ def test_over_workers_the_ideal_line_and_amdahls_law_are_drawn_and_the_law_is_qu
     assert title == "Speedup over workers" and [*lines] == ["ddp", "baseline", "ideal", "Amdahl's law"]
     assert lines["ideal"] == {2: 2, 16: 16} and lines["Amdahl's law"][16] == pytest.approx(6.4, rel=1e-3)
     assert (
-        "spends 60% of its workers' time communicating (by Amdahl's law, its throughput ends at 10x" in study.conclude()
+        "60% of its workers' time communicating (by Amdahl's law, its throughput ends at 10x" in study.list_limits()[0]
     )
 
 
@@ -137,7 +139,8 @@ def test_each_slower_algorithm_gets_a_sentence_on_where_it_stops_scaling(study):
         study.add("ddp", 1 / workers, workers=workers)
         study.add("server", 1 / min(workers, 6), workers=workers, comm=max(0, 1 - 6 / workers))
         study.add("gossip", 1 / workers, needs=workers**0.5, workers=workers)
-    conclusion = study.conclude()
+    assert study.conclude().startswith("On sim_numa2, ddp wins from 8 workers on, by 1.33x to 2.8")
+    conclusion = " ".join(study.list_limits())
     assert "server stops scaling at 8 workers (6.00x): at 32 it spends 81% of its workers' time" in conclusion
     assert re.search(r"gossip still gains at 32 workers \(11.3x\), where it needs 2.8\dx as many", conclusion)
 
@@ -145,13 +148,13 @@ def test_each_slower_algorithm_gets_a_sentence_on_where_it_stops_scaling(study):
 def test_workers_that_share_cores_are_not_said_to_compute_slowly(study):
     study.add("hogwild", 0.5, workers=2)
     study.add("hogwild", 0.5, workers=64, run__tags=["oversubscribed"])
-    assert "At 64 workers it has workers that take turns on too few cores" in study.conclude()
+    assert study.list_limits() == ["At 64 workers, hogwild has workers that take turns on too few cores."]
 
 
 def test_a_dip_below_the_baseline_is_named_and_gets_no_law(study):
     for workers, epoch_s in ((1, 1.0), (2, 4.0), (4, 2.0), (8, 1.0), (16, 0.5)):
         study.add("hogwild", epoch_s, workers=workers)
-    assert study.conclude().endswith("with 2 and 4 workers it is slower than sequential training.")
+    assert study.list_limits()[-1] == "With 2 and 4 workers, hogwild is slower than sequential training."
     assert "Amdahl's law" not in study.draw_first()[1]
 
 
@@ -167,7 +170,7 @@ def test_a_run_that_blew_up_is_a_cross_without_a_speedup_and_cannot_win(study):
     study.add("hogwild", 0.5, workers=2)
     rows = [row | {"train/loss": 1 + 3 * row["progress/epoch"]} for row in curve(2, epoch_s=0.01, rows=20)]
     study.add("hogwild", 0.01, workers=8, rows=rows)
-    assert re.search("does best at 2 workers.*at 8 workers it blows up", study.conclude())
+    assert "does best at 2 workers" in study.conclude() and "At 8 workers, hogwild blows up." in study.list_limits()
     line, cross, *_ = study.compare().figures["speedup_over_workers"].data
     assert (line.x, cross.x, cross.text) == ((2,), (8,), ("blew up",)) and cross.y[0] < 1
 
@@ -175,14 +178,14 @@ def test_a_run_that_blew_up_is_a_cross_without_a_speedup_and_cannot_win(study):
 def test_without_a_run_at_the_target_the_conclusion_is_only_about_throughput(study):
     for period, epoch_s in ((1, 1.0), (4, 0.5)):
         study.add("local", epoch_s, needs=40, typed={"period": period})
-    assert "no setting held the target, so only throughput is compared" in study.conclude()
+    assert "No setting held the target, so only throughput is compared" in study.conclude()
     assert "2,000 samples a virtual second" in study.conclude()
 
 
 def test_a_run_that_stopped_early_is_not_called_a_loser(study):
     study.add("local", 1.0, typed={"period": 1})
     study.add("local", 0.1, needs=40, typed={"period": 4})
-    assert "period=4 stopped too early to be ranked" in study.conclude() and "misses" not in study.conclude()
+    assert "period=4 stopped too early to be ranked" in study.conclude() and not study.list_limits()[1:]
 
 
 def test_a_default_that_differs_between_rows_is_shown_and_does_not_split_the_line(study):
@@ -214,7 +217,7 @@ def test_options_that_differ_only_in_their_class_are_two_rows(tmp_path):
 def test_an_efficiency_at_a_fixed_rate_says_so_and_the_report_has_each_warning_once(study):
     for workers in (2, 4):
         study.add("ddp", 1 / workers, needs=2 * workers, workers=workers, run__warning=f"raise the rate {workers}x")
-    assert "needs 4.00x as many samples as the baseline at the same learning rate" in study.conclude()
+    assert "needs 4.00x as many samples as the baseline at the same learning rate" in study.list_limits()[0]
     assert len(re.findall("and 1 other row: raise the rate", study.compare().to_html())) == 1
 
 

@@ -130,7 +130,7 @@ def test_predictions_are_ranked_by_their_samples_a_second(tmp_path):
     rows = records(read_runs([tmp_path])[0])
     found = [(row["num_workers"], row["simulated_samples_per_s"], row["global_batch"]) for row in rows]
     assert found == [(32, 64, 128), (16, 40, 4), (8, 32, 32)] and rows[0]["ranked_by"] == "samples_per_s"
-    assert "with 32 workers, at 6,400 tokens a virtual second: 1.60x as fast as async" in printed(tmp_path)
+    assert "with 32 workers, at 6,400 tokens a virtual second: 2.00x as fast as a on" in printed(tmp_path)
 
 
 ERRORS = {"predicted__step_error_frac_low": -0.2, "predicted__step_error_frac_high": 0.2}

@@ -1,0 +1,54 @@
+"""Divides a figure into panels, one for each value of some factors, so that no line has to be left out."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from harness.compare.grouping.design import Design
+from harness.compare.plots.lines import Line
+from harness.compare.plots.style import Axis
+from harness.compare.ranking.rows import Row
+
+MOST = 24  # the most panels of a figure
+ROOM = 0.06  # the room at each end of a shared axis, as a fraction of its length
+
+
+class Facet(NamedTuple):
+    """The title of a panel, and the rows that it shows."""
+
+    title: str
+    rows: list[Row]
+
+
+def split_rows(rows: Sequence[Row], design: Design, factors: Sequence[str]) -> list[Facet]:
+    """Return a facet for each combination of values. Twins stay together, with the values of the simulated one."""
+    rows_by_cell: dict[int, list[Row]] = {}
+    for row in rows:
+        rows_by_cell.setdefault(id(row.last_cell), []).append(row)
+    cells = [same[0].last_cell for same in rows_by_cell.values()]
+    facets = []
+    for group in design.split(cells, factors):
+        facet = Facet(design.name_condition(group.values), [])
+        for cell in group.cells:
+            facet.rows.extend(rows_by_cell[id(cell)])
+        facets.append(facet)
+    return facets
+
+
+def count_columns(num_panels: int) -> int:
+    """Return the number of panels in a row: three, unless two leave no gap."""
+    return 2 if num_panels in (2, 4) else 3
+
+
+def share_axis(axis: Axis, drawn: Sequence[Line]) -> Axis:
+    """Return a y axis whose limits hold the lines of all panels. A limit that it already has stays."""
+    places = []
+    for line in drawn:
+        places += [axis.place(value) for value in (*line.y, *line.low, *line.high) if value > 0 or not axis.log]
+    if not places:
+        return axis
+    room = ROOM * (max(places) - min(places)) or ROOM
+    ends = [min(places) - room, max(places) + room]
+    low, high = [10**end for end in ends] if axis.log else ends
+    given_low, given_high = axis.limits
+    return replace(axis, limits=(low if given_low is None else given_low, high if given_high is None else given_high))

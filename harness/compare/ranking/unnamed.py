@@ -1,0 +1,51 @@
+"""Finds the settings in which the rows of a ranking differ although their labels do not say so.
+
+These are mostly defaults that depend on the algorithm or on the workers. Each gets a column.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from harness.compare.grouping.cells import Cell
+from harness.compare.ranking.rows import Table
+from harness.compare.reading.run import REPETITION
+from harness.compare.reading.settings import UNSET, settings
+
+RATE = "algorithm.learning_rate"
+BATCH = "algorithm.batch_size"  # the global batch has a column of its own
+
+
+def find_unnamed_settings(table: Table) -> dict[int, dict[str, Any]]:
+    """Return the settings of the training in which cells differ although no label says so, by the cell's id."""
+    cells = [line.cell for line in table.lines]
+    values = {id(cell): settings({**cell.first_run.manifest, "suited": ()}, "algorithm") for cell in cells}
+    names = {RATE}
+    cells_by_option: dict[str, list[Cell]] = {}
+    for cell in cells:
+        names.update(cell.first_run.manifest.get("suited", ()))
+        cells_by_option.setdefault(cell.option, []).append(cell)
+    for variants in cells_by_option.values():
+        names |= _find_hidden_differences(variants, values)
+    unnamed: dict[int, dict[str, Any]] = {id(cell): {} for cell in cells}
+    for name in sorted(names - {BATCH}):
+        having = [cell for cell in cells if values[id(cell)].get(name, UNSET) != UNSET]
+        varies = len({values[id(cell)][name] for cell in having}) > 1
+        is_named = all(_is_named(name, cell) for cell in having)
+        if varies and not is_named and table.first_run.roles.get(name) != REPETITION:
+            for cell in having:
+                unnamed[id(cell)][name] = values[id(cell)][name]
+    return unnamed
+
+
+def _find_hidden_differences(variants: Sequence[Cell], values: Mapping[int, Mapping[str, Any]]) -> set[str]:
+    """Return the settings in which the cells of one algorithm differ, unless a label names them or their component."""
+    differences: set[str] = set()
+    for cell in variants[1:]:
+        differences.update(name for name, _ in values[id(cell)].items() ^ values[id(variants[0])].items())
+    named = {name for name in differences if any(_is_named(name, cell) for cell in variants)}
+    components = tuple(f"{name}." for name in named)
+    return {name for name in differences - named if not name.startswith(components)}
+
+
+def _is_named(setting: str, cell: Cell) -> bool:
+    return f"{setting.rpartition('.')[2]}=" in cell.algorithm

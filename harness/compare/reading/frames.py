@@ -1,0 +1,109 @@
+"""Runs as two tidy pandas tables: one with a row for each run, and one with a row for each evaluation.
+
+    run         clock      algorithm  hardware.num_workers  algorithm.period  seed  target/time_s  eval/accuracy  ...
+    c49bf73b12  simulated  local_sgd                     4                16     0         0.0215          0.87
+    a3519cd380  simulated  all_reduce                    4                       0         0.0374          0.86
+
+Both begin with the run's id, its clock, its options, its workers, every other setting that varies, and its seed. The
+keys of `summary.json` follow in the table of runs, and those of `history.jsonl` in the table of evaluations.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from harness.compare.reading.labels import in_brackets, split_settings
+from harness.compare.reading.roles import list_varied_settings
+from harness.compare.reading.run import Run
+from harness.compare.reading.settings import UNSET, WORKERS, ClassName, list_swept_settings
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+RUN = "run"
+CLOCK = "clock"  # "real" or "simulated"
+SEED = "seed"
+ALWAYS_SHOWN = ("problem", "algorithm", "hardware", WORKERS)
+
+
+def tabulate_settings(runs: Sequence[Run]) -> pd.DataFrame:
+    """Return the columns with which both tables begin. Values keep their types, and what a run lacks is None."""
+    columns: dict[str, list] = {RUN: [run.id for run in runs], CLOCK: [run.kind for run in runs]}
+    for setting in dict.fromkeys([*ALWAYS_SHOWN, *list_varied_settings(runs)]):
+        options = _name_options(setting, runs)
+        columns[setting] = []
+        for run in runs:
+            value = run.settings.get(setting, UNSET)
+            if isinstance(value, ClassName):
+                value = options.get(value, str(value))
+            columns[setting].append(None if value == UNSET else value)
+    columns[SEED] = [run.seed for run in runs]
+    return make_frame(columns, dtype=object)
+
+
+def tabulate_runs(runs: Sequence[Run]) -> pd.DataFrame:
+    """Return a row for each run: its settings, its folder, and the numbers and texts of its summary."""
+    frame = tabulate_settings(runs).infer_objects()
+    frame["folder"] = [str(run.directory) for run in runs]
+    return _join_results(frame, [run.summary for run in runs])
+
+
+def tabulate_evaluations(runs: Sequence[Run]) -> pd.DataFrame:
+    """Return a row for each evaluation of each run: the run's settings, and the row of its history."""
+    places = []
+    evaluations: list[Mapping[str, Any]] = []
+    for place, run in enumerate(runs):
+        places += [place] * len(run.evaluations)
+        evaluations += run.evaluations
+    frame = tabulate_settings(runs).infer_objects().take(places).reset_index(drop=True)
+    return _join_results(frame, evaluations)
+
+
+def group_rows(frame: pd.DataFrame, columns: Sequence[str]) -> list[list[int]]:
+    """Return the positions of the rows that agree in some columns, in the order of first appearance."""
+    if frame.empty:
+        return []
+    if not columns:
+        return [list(range(len(frame)))]
+    groups: dict[int, list[int]] = {}
+    for place, number in enumerate(frame.groupby(list(columns), dropna=False, sort=False).ngroup()):
+        groups.setdefault(number, []).append(place)
+    return list(groups.values())
+
+
+def make_frame(data: Any, dtype: Any = None) -> pd.DataFrame:
+    """Return a DataFrame of rows or columns."""
+    import pandas as pd  # noqa: PLC0415 - takes half a second, and the jobs of a sweep import this module too
+
+    return pd.DataFrame(data, dtype=dtype)
+
+
+def _join_results(frame: pd.DataFrame, results: Sequence[Mapping[str, Any]]) -> pd.DataFrame:
+    """Append a column for each key of the results, except for lists such as histograms."""
+    rows = []
+    for result in results:
+        rows.append({key: value for key, value in result.items() if not isinstance(value, list | dict)})
+    table = make_frame(rows)
+    return frame.join(table.rename(columns={name: f"{name}_result" for name in frame.columns}))
+
+
+def _name_options(setting: str, runs: Sequence[Run]) -> dict[str, str]:
+    """Return the option that stands for each class of a component, such as {"TopK": "top_k"}, where runs tell it."""
+    options_by_class: dict[str, set[str]] = {}
+    prefix = f"{setting.removeprefix('algorithm.')}="
+    for run in runs:
+        class_name = run.settings.get(setting)
+        if not isinstance(class_name, ClassName):
+            continue
+        option = list_swept_settings(run.manifest).get(setting)
+        for text in split_settings(in_brackets(run.name, run.option)):
+            if text.startswith(prefix) and option is None:
+                option = text.removeprefix(prefix)
+        if isinstance(option, str):
+            options_by_class.setdefault(class_name, set()).add(option)
+    names: dict[str, str] = {}
+    for name, options in options_by_class.items():
+        if len(options) == 1 and options.isdisjoint(names.values()):
+            names[name] = options.pop()
+    return names

@@ -1,0 +1,63 @@
+"""Completes the labels of runs that are read together, so that no two rows of a comparison have the same label."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from harness.compare.reading.labels import differing
+from harness.compare.reading.run import METHOD, REPETITION, Run
+from harness.compare.reading.settings import COLUMNS, UNSET, belongs_to_problem, settings
+
+
+def distinguished(runs: Sequence[Run]) -> list[Run]:
+    """Return the same runs, with the differing settings added to labels that would otherwise be equal."""
+    named = [run.changed(varied={}) for run in runs]
+    for column in COLUMNS:
+        namesakes: dict[tuple, list[int]] = {}
+        for place, run in enumerate(named):
+            key: tuple = (getattr(run, column),)
+            if column == "algorithm":  # a default may depend on the problem and the workers, which a row shows too
+                key += (run.problem, run.num_workers)
+            namesakes.setdefault(key, []).append(place)
+        for places in namesakes.values():
+            labels = differing([_list_shown_settings(named[place], column) for place in places])
+            for place, label in zip(places, labels, strict=True):
+                named[place] = _extend_label(named[place], column, label)
+    return _separate_remaining_namesakes(named)
+
+
+def _list_shown_settings(run: Run, column: str) -> dict[str, Any]:
+    """Return the settings that a label may show. A setting of the problem that is a method goes to the algorithm."""
+    values = settings(run.manifest, column)
+    for name, role in run.roles.items():
+        is_moved = role == METHOD and belongs_to_problem(name)
+        if role == REPETITION or (is_moved and column == "problem"):
+            values.pop(name, None)
+        elif is_moved and column == "algorithm":
+            values[name] = run.settings.get(name, UNSET)
+    return values
+
+
+def _separate_remaining_namesakes(runs: list[Run]) -> list[Run]:
+    """Add what labels usually leave out, such as defaults, where two rows would have equal labels without it."""
+    namesakes: dict[tuple, list[int]] = {}
+    for place, run in enumerate(runs):
+        namesakes.setdefault((run.kind, run.problem, run.algorithm, run.hardware, run.num_workers), []).append(place)
+    for places in namesakes.values():
+        if len(places) == 1:
+            continue
+        names: dict[str, Any] = {}
+        for place in places:
+            names |= dict.fromkeys(runs[place].settings, UNSET)
+        labels = differing([_drop_repetitions(names | dict(runs[place].settings), runs[place]) for place in places])
+        for place, label in zip(places, labels, strict=True):
+            runs[place] = _extend_label(runs[place], "algorithm", label)
+    return runs
+
+
+def _drop_repetitions(values: Mapping[str, Any], run: Run) -> dict[str, Any]:
+    return {name: value for name, value in values.items() if run.roles.get(name) != REPETITION}
+
+
+def _extend_label(run: Run, column: str, text: str) -> Run:
+    label = ",".join(filter(None, (run.varied.get(column), text)))
+    return run.changed(varied={**run.varied, column: label})

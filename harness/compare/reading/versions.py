@@ -1,0 +1,152 @@
+"""Tells versions of the user's code and data apart, by the stamps that each run records (`records/dependencies.py`).
+
+Runs get the settings `algorithm.code_version`, `problem.code_version` and `problem.data_version`, which count from 1 in
+the order of time. They get them only where there are several versions.
+
+A file belongs to the algorithm if only the settings of the algorithm or the hardware name it, or if it is code and the
+problem is built in. In doubt it belongs to the problem, whose versions get separate tables. Data have time stamps and
+no hashes, so they are compared only between runs on the same host.
+"""
+
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import PurePosixPath
+
+from harness.compare.reading.run import Run
+from harness.compare.reading.settings import VERSIONS
+from harness.data_files.stamps import UNKNOWN
+from harness.records.dependencies import is_code, read_stamps
+
+ALGORITHM_CODE = "algorithm.code_version"
+PROBLEM_CODE = "problem.code_version"
+PROBLEM_DATA = "problem.data_version"
+CHANGED_FILES = "changed_files"  # a key of the manifest in memory: by setting, the files in which versions differ
+
+Stamps = dict[tuple[str, str], set[str]]  # the stamps by host and file name; code has the host ""
+
+
+@dataclass
+class _Version:
+    """Runs whose stamps agree, by their places in the list of all runs."""
+
+    stamps: Stamps = field(default_factory=dict)
+    places: list[int] = field(default_factory=list)
+
+    def list_conflicts(self, stamps: Stamps) -> list[str]:
+        """Return the files that a run has seen in another state. A file that only one side has read does not count."""
+        names = []
+        for key, values in stamps.items():
+            known = self.stamps.get(key, values)
+            if not (values <= known or known <= values):  # several files may have one name, such as __init__.py
+                names.append(key[1])
+        return names
+
+
+def number_versions(runs: Sequence[Run]) -> list[Run]:
+    """Return the same runs, with the versions of their code and data among their settings."""
+    if len(runs) < 2:
+        return list(runs)
+    methods_modules = set()
+    for run in runs:
+        methods_modules |= _list_module_files(run, "algorithm", "hardware")
+    histories: dict[tuple[str, str], dict[int, Stamps]] = {}
+    for place in sorted(range(len(runs)), key=lambda place: str(runs[place].manifest.get("created"))):
+        run = runs[place]
+        for setting, stamps in _sort_stamps(run, methods_modules).items():
+            option = run.option if setting == ALGORITHM_CODE else run.problem_option
+            histories.setdefault((setting, option), {})[place] = stamps
+    numbered = list(runs)
+    for (setting, _), history in histories.items():
+        versions, files = _find_versions(history)
+        if len(versions) == 1:
+            continue
+        for number, version in enumerate(versions, start=1):
+            for place in version.places:
+                numbered[place] = _add_version(numbered[place], setting, number, files)
+    return numbered
+
+
+def _find_versions(history: Mapping[int, Stamps]) -> tuple[list[_Version], list[str]]:
+    """Put each run into the newest version that it agrees with. Return the versions, and the files that differ."""
+    versions: list[_Version] = []
+    files: set[str] = set()
+    for place, stamps in history.items():
+        for version in reversed(versions):
+            conflicts = version.list_conflicts(stamps)
+            if not conflicts:
+                break
+            files.update(conflicts)
+        else:
+            version = _Version()
+            versions.append(version)
+        version.places.append(place)
+        for key, values in stamps.items():
+            version.stamps.setdefault(key, set()).update(values)
+    return versions, sorted(files)
+
+
+def _add_version(run: Run, setting: str, number: int, files: Sequence[str]) -> Run:
+    manifest = dict(run.manifest)
+    manifest[VERSIONS] = {**manifest.get(VERSIONS, {}), setting: number}
+    manifest[CHANGED_FILES] = {**manifest.get(CHANGED_FILES, {}), setting: files}
+    return run.changed(manifest=manifest)
+
+
+def _sort_stamps(run: Run, methods_modules: set[str]) -> dict[str, Stamps]:
+    """Return a run's stamps by the setting whose version they decide.
+
+    Args:
+        methods_modules: the files that the algorithm of any run names. The process of a sweep has loaded them all.
+    """
+    by_setting: dict[str, Stamps] = {ALGORITHM_CODE: {}, PROBLEM_CODE: {}, PROBLEM_DATA: {}}
+    recorded = read_stamps(run.directory)
+    if not recorded:
+        return by_setting
+    sources = [entry for entry in recorded if is_code(entry)]
+    of_problem = _select_files(sources, _list_module_files(run, "problem", "data", "timed_as"))
+    of_method = _select_files(sources, _list_module_files(run, "algorithm", "hardware")) - of_problem
+    of_any_method = _select_files(sources, methods_modules) - of_problem
+    for entry in sources:
+        if entry in of_any_method and not of_method:
+            continue
+        is_method = entry in of_any_method or (bool(of_method) and not of_problem)
+        stamps = by_setting[ALGORITHM_CODE if is_method else PROBLEM_CODE]
+        # Earlier releases kept no hash of a file that was edited during the run, so the mark is a version of its own.
+        stamp = recorded[entry].removeprefix(UNKNOWN) or UNKNOWN
+        stamps.setdefault(("", PurePosixPath(entry).name), set()).add(stamp)
+
+    host = str(run.manifest.get("host", {}).get("name"))
+    method_settings = _write_settings(run, "algorithm", "hardware")
+    problem_settings = _write_settings(run, "problem", "data", "timed_as")
+    for entry, stamp in recorded.items():
+        kind, _, path = entry.partition(":")
+        if kind not in ("file", "list", "tree") or path.endswith(".py") or stamp.startswith(UNKNOWN):
+            continue
+        name = path.rpartition("/")[2]
+        is_method = name in method_settings and name not in problem_settings
+        # Code also mentions folders that are no data, such as one for its figures.
+        if kind != "tree" or "." in name or is_method or name in problem_settings:
+            stamps = by_setting[ALGORITHM_CODE if is_method else PROBLEM_DATA]
+            stamps[f"{host} {kind}", path] = {stamp}
+    return by_setting
+
+
+def _write_settings(run: Run, *groups: str) -> str:
+    return str([run.config.get(group) for group in groups])
+
+
+def _list_module_files(run: Run, *groups: str) -> set[str]:
+    """Return the endings of the files that the dotted names in some groups may mean, such as "/study/mine.py"."""
+    endings = set()
+    for dotted in re.findall(r"'([A-Za-z_][\w.]*)[.:]\w+'", _write_settings(run, *groups)):
+        path = ""
+        for part in dotted.split("."):
+            path += f"/{part}"
+            endings |= {f"{path}.py", f"{path}/__init__.py"}
+    return endings
+
+
+def _select_files(entries: Iterable[str], endings: set[str]) -> set[str]:
+    suffixes = tuple(endings)
+    return {entry for entry in entries if entry.endswith(suffixes)}

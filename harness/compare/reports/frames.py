@@ -1,0 +1,75 @@
+"""The tables of a comparison for pandas and as files: runs, evaluations, winners, and a table for a paper."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from harness.compare.ranking.rows import Table, tables
+from harness.compare.reading.frames import CLOCK, make_frame, tabulate_evaluations, tabulate_runs
+from harness.compare.reading.run import Run
+from harness.compare.reports.paper import write_latex, write_markdown
+from harness.compare.reports.records import Record, write_rows
+from harness.compare.verdict.contests import KINDS, Contest, hold_contests
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+
+def list_ranked_runs(ranked: Sequence[Table]) -> list[Run]:
+    """Return the runs that count in some tables, with the speedups that these show, in the order of the rows."""
+    return list({run.directory: run for table in ranked for run in table.runs}.values())
+
+
+def tabulate_winners(ranked: Sequence[Table]) -> pd.DataFrame:
+    """Return a row for each condition under which methods compete.
+
+    The columns are the problem, the clock and the factors of the condition, and these:
+
+        winner                        the method that beats all others; empty for a tie or an undecided race
+        leader, runner_up             the fastest method, and the fastest one that is no variant of the winner
+        lead, lead_low, lead_high     the runner-up's time / the leader's, and the ends of its 95% interval
+        tied, stopped_early           the methods that the leader does not beat, separated by "; "
+    """
+    rows = []
+    for table in ranked:
+        for kind in KINDS:
+            for contest in hold_contests(table, kind):
+                if len(contest.lines) > 1:
+                    rows.append({"problem": table.problem, CLOCK: kind, **contest.condition, **_describe(contest)})
+    return make_frame(rows)
+
+
+def write_tables(runs: Sequence[Run], folder: Path, metrics: Sequence[str] = ()) -> None:
+    """Write runs.csv, evaluations.csv, winners.csv, table.tex and table.md into a folder."""
+    ranked = tables(runs, metrics)
+    counted = list_ranked_runs(ranked)
+    folder.mkdir(parents=True, exist_ok=True)
+    write_rows(list_rows(tabulate_runs(counted)), folder / "runs.csv")
+    write_rows(list_rows(tabulate_evaluations(counted)), folder / "evaluations.csv")
+    write_rows(list_rows(tabulate_winners(ranked)), folder / "winners.csv")
+    (folder / "table.tex").write_text(write_latex(ranked), encoding="utf-8")
+    (folder / "table.md").write_text(write_markdown(ranked), encoding="utf-8")
+
+
+def list_rows(frame: pd.DataFrame) -> list[Record]:
+    """Return the rows of a table as dictionaries, with None for missing values."""
+    rows = frame.astype(object).where(frame.notna(), None).to_numpy().tolist()
+    return [dict(zip(frame.columns, row, strict=True)) for row in rows]
+
+
+def _describe(contest: Contest) -> Record:
+    name = contest.design.name_method
+    record: Record = {"winner": contest.winner or None}
+    record["leader"] = name(contest.leader.cell) if contest.leader else None
+    record["runner_up"] = name(contest.runner_up.cell) if contest.runner_up else None
+    record |= dict.fromkeys(("lead", "lead_low", "lead_high"))
+    if contest.verdict:
+        lead = contest.verdict.lead
+        record["lead"] = lead.value
+        if lead.is_known:
+            record |= {"lead_low": lead.low, "lead_high": lead.high}
+    record["tied"] = "; ".join(name(line.cell) for line in contest.tied)
+    record["stopped_early"] = "; ".join(name(race.line.cell) for race in contest.races)
+    return record

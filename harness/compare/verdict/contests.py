@@ -1,0 +1,180 @@
+"""Holds a contest of the methods under each condition. Methods never compete across conditions or across clocks.
+
+Only cells in which every run held the target can win. If there is no such cell on a clock, throughput decides.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property, partial
+from typing import Any
+
+from harness.compare.grouping.design import Design
+from harness.compare.grouping.quantities import by_seed, value
+from harness.compare.grouping.statistics import geometric_mean
+from harness.compare.ranking.lines import SPEEDUPS, TARGET, Line
+from harness.compare.ranking.rows import Table
+from harness.compare.verdict.judge import Times, Verdict, judge
+from harness.compare.verdict.undecided import Undecided, undecided
+
+KINDS = ("real", "simulated")
+THROUGHPUT = "perf/samples_per_s"
+
+
+@dataclass(frozen=True)
+class Contest:
+    """Some cells of one clock that compete with each other.
+
+    Args:
+        condition: the values of the factors that the cells share.
+        lines: the cells in the order of their ranks.
+        key: the key of `summary.json` that decides: the table's time, or `THROUGHPUT`.
+    """
+
+    condition: dict[str, Any]
+    lines: Sequence[Line]
+    key: str
+    design: Design
+
+    @cached_property
+    def finishers(self) -> list[Line]:
+        """The cells that have a result, the fastest first."""
+        timed = []
+        for line in self.lines:
+            times = collect_times(line, self.key).by_seed
+            if times:
+                timed.append((geometric_mean(list(times.values())).value, line))
+        return [line for _, line in sorted(timed, key=lambda pair: pair[0])]
+
+    @property
+    def leader(self) -> Line | None:
+        """The fastest cell, which need not beat the others; None if no cell has a result."""
+        return self.finishers[0] if self.finishers else None
+
+    @cached_property
+    def tied(self) -> list[Line]:
+        """The other cells with a result that the leader does not beat."""
+        return [line for line in self.finishers[1:] if not self.judge_against(line).wins]
+
+    @cached_property
+    def races(self) -> list[Undecided]:
+        """The cells that stopped too early to have lost."""
+        return undecided(self.lines)
+
+    @cached_property
+    def winner(self) -> str:
+        """The method that beats all others, or the algorithm whose variants together do; "" if there is none."""
+        if self.leader is None or self.races:
+            return ""
+        if not self.tied:
+            return self.design.name_method(self.leader.cell)
+        option = self.leader.cell.option
+        has_other_algorithms = any(line.cell.option != option for line in self.lines)
+        return option if has_other_algorithms and all(line.cell.option == option for line in self.tied) else ""
+
+    @cached_property
+    def runner_up(self) -> Line | None:
+        """The fastest cell that is no part of the winner; None if no other cell has a result."""
+        for line in self.finishers[1:]:
+            if not (self.winner and self.tied and line.cell.option == self.winner):
+                return line
+        return None
+
+    @property
+    def verdict(self) -> Verdict | None:
+        """The verdict on the leader against the runner-up; None without one."""
+        return self.judge_against(self.runner_up) if self.runner_up else None
+
+    def judge_against(self, line: Line) -> Verdict:
+        """Decide whether the leader beats one of the `finishers`."""
+        return judge_lines(self.finishers[0], line, self.key)
+
+    def has_stopped(self, line: Line) -> bool:
+        """Return whether a cell stopped too early to have lost."""
+        return any(line.cell is race.line.cell for race in self.races)
+
+
+def hold_contests(table: Table, kind: str) -> list[Contest]:
+    """Return a contest for each condition on one clock, "real" or "simulated", in ascending order of the conditions."""
+    lines = {id(line.cell): line for line in table.on(kind)}
+    if not table.key or not lines:
+        return []
+    key = table.key
+    if key == TARGET and not any(line.reach.reached for line in lines.values()):
+        key = THROUGHPUT
+    design = table.design
+    contests = []
+    for group in design.split([line.cell for line in lines.values()], design.condition_factors):
+        contests.append(Contest(group.values, [lines[id(cell)] for cell in group.cells], key, design))
+    return contests
+
+
+def list_map_contests(table: Table, kind: str) -> list[Contest]:
+    """Return the contests of several methods if there are at least two of them, which make a map; else nothing."""
+    contests = [contest for contest in hold_contests(table, kind) if len(contest.lines) > 1]
+    return contests if len(contests) > 1 else []
+
+
+def hold_main_contest(table: Table, kind: str) -> Contest | None:
+    """Return the contest of a clock's fastest cell; None if the clock has no cell.
+
+    Its rivals are the other methods under its condition. Unless the table has a map of winners, the same method under
+    other conditions takes part too, since such a study asks where that method does best.
+    """
+    contests = hold_contests(table, kind)
+    if not contests:
+        return None
+    design = table.design
+    key = contests[0].key
+    lines = table.on(kind)
+    best = Contest({}, lines, key, design).leader or lines[0]
+    home = next(contest for contest in contests if any(line is best for line in contest.lines))
+    if sum(len(contest.lines) > 1 for contest in contests) > 1:
+        return home
+    rivals = set(map(id, home.lines))
+    method = design.identify_method(best.cell)
+    chosen = [line for line in lines if id(line) in rivals or design.identify_method(line.cell) == method]
+    return Contest(home.condition, chosen, key, design)
+
+
+def list_races(table: Table, kind: str) -> list[Undecided]:
+    """Return the cells of a clock that stopped too early to have lost their contest."""
+    contests = list_map_contests(table, kind)
+    if not contests:
+        contests = list(filter(None, [hold_main_contest(table, kind)]))
+    races = {id(race.line.cell): race for contest in contests for race in contest.races}
+    return list(races.values())
+
+
+def judge_lines(first: Line, second: Line, key: str = "") -> Verdict:
+    """Decide whether a cell beats another in a key of `summary.json`, by default in the ranked time."""
+    key = key or first.key
+    return judge(_read_times(first, key), _read_times(second, key))
+
+
+def is_slowdown(line: Line) -> bool:
+    """Return whether sequential training beats a cell to the target."""
+    speedups = by_seed(line.cell, partial(value, key=SPEEDUPS["time_to_target"]))
+    if not speedups:
+        return False
+    times = {seed: [1 / speedup for speedup in dict.fromkeys(values)] for seed, values in speedups.items()}
+    sequential = {seed: [1.0] * len(values) for seed, values in times.items()}
+    return judge(Times(sequential), Times(times)).wins
+
+
+def collect_times(line: Line, key: str) -> Times:
+    """Return a cell's times for a unit of work. It has none if it blew up, or if a run did not hold the target."""
+    if line.cell.has_blown_up or not (key == THROUGHPUT or line.reach.reached):
+        return Times({})
+    return _read_times(line, key)
+
+
+def _read_times(line: Line, key: str) -> Times:
+    times = {}
+    for seed, numbers in by_seed(line.cell, partial(value, key=key)).items():
+        distinct = dict.fromkeys(numbers)  # repetitions of a simulation are equal, and say nothing about the spread
+        if key == THROUGHPUT:
+            times[seed] = [1 / rate for rate in distinct]
+        else:
+            times[seed] = [time_s / line.work for time_s in distinct]
+    uncertainty = line.uncertainty if key == TARGET and line.is_rough else 0.0
+    return Times(times, uncertainty, is_exact=line.cell.kind != "real" and key != TARGET)
