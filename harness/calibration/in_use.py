@@ -86,6 +86,8 @@ def prepare_calibration(needed: Set[str], progress: Progress) -> bool:
         if lacking:
             file = stored_calibration.path_in_use()
             fix = f"`{typed('calibrate')} --output FILE` makes a whole one"
+            if not stored_calibration.is_named():
+                fix = "all jobs of a sweep share one, so start a new sweep without resume="
             names = parts.list_parts(lacking)
             raise UserError(f"the calibration {file} lacks parts that this run needs ({names}): {fix}")
         return False

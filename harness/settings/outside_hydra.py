@@ -57,11 +57,17 @@ def composed_as_typed(arguments: Sequence[str]) -> DictConfig | None:
 
 def composed_command(arguments: Sequence[str]) -> DictConfig:
     """Return the configuration of a single run's command line, without building what it names."""
+    return load_command(arguments, RunMode.RUN)[1]
+
+
+def load_command(arguments: Sequence[str], mode: RunMode) -> tuple[ConfigLoaderImpl, DictConfig]:
+    """Return the loader that Hydra would make for a command line, and the configuration of the run or the sweep."""
     given = get_args_parser().parse_known_args(sorted(arguments, key=is_override))[0]
     path = create_config_search_path(str(CONF.parent / (given.config_path or CONF)))
     if given.config_dir is not None:
         path.prepend("command-line", f"file://{Path(given.config_dir).absolute()}", SearchPathQuery(provider="schema"))
-    return ConfigLoaderImpl(path).load_configuration(given.config_name or "config", given.overrides, RunMode.RUN)
+    loader = ConfigLoaderImpl(path)
+    return loader, loader.load_configuration(given.config_name or "config", given.overrides, mode)
 
 
 def _set(choices: list[str]) -> DictConfig:

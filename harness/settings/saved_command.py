@@ -62,7 +62,7 @@ class SavedCommand:
         """
         field = f"resume={shown(self.places.now)}"
         given = [*_with_folders(given, os.path.abspath)]
-        saved = [self._moved(each) for each in _with_folders(self.arguments, self.places.found)]
+        saved = [self.move_paths(each) for each in _with_folders(self.arguments, self.places.found)]
         for flags in (CONFIG_DIR, CONFIG_PATH):
             if any(each in flags for each in given):
                 saved = [
@@ -73,19 +73,28 @@ class SavedCommand:
                 raise UserError(f"{field} would pass {flag}, which resume= does not repeat: type the command yourself")
         working = self.places.found(self.places.working)
         working = working if working.is_dir() else Path.cwd()
-        trusted = [each.resolve() for each in _code_folders(given, Path.cwd())]
-        code = [*_code_folders(saved, working), *_objects(saved, working), *_modules(saved)]
-        for path in (each.resolve() for each in code):
-            if path.is_relative_to(self.places.now.resolve()) and not any(map(path.is_relative_to, trusted)):
-                word = f"--config-dir {shlex.quote(shown(path if path.is_dir() else path.parent))}"
-                raise UserError(
-                    f"{field} would run code that came with it, in {shown(path)}: if you trust it, add {word}"
-                )
+        self.refuse_enclosed_code(saved, given, working)
         for note in _notes(saved, given, working) if says else ():
             print(f"note: {field} {note}", flush=True)
         if working != Path.cwd():
             work_in(working)
         return saved, given
+
+    def refuse_enclosed_code(self, saved: Sequence[str], given: Sequence[str], working: Path) -> None:
+        """Refuse arguments from the record that name code in its folder, unless the given --config-dir has that code.
+
+        Raises:
+            UserError: with the --config-dir that allows the code.
+        """
+        trusted = [folder.resolve() for folder in _code_folders(given, Path.cwd())]
+        code = [*_code_folders(saved, working), *_objects(saved, working), *_modules(saved)]
+        for path in map(Path.resolve, code):
+            if path.is_relative_to(self.places.now.resolve()) and not any(map(path.is_relative_to, trusted)):
+                field = f"resume={shown(self.places.now)}"
+                word = f"--config-dir {shlex.quote(shown(path if path.is_dir() else path.parent))}"
+                raise UserError(
+                    f"{field} would run code that came with it, in {shown(path)}: if you trust it, add {word}"
+                )
 
     def restore_paths(self, override: str) -> str:
         """Return an override with its absolute paths as they were saved, which undoes what `entered` did to them."""
@@ -101,7 +110,7 @@ class SavedCommand:
         found = self.places.found(saved)
         return saved if found == Path(os.path.abspath(saved)) else str(found)
 
-    def _moved(self, argument: str) -> str:
+    def move_paths(self, argument: str) -> str:
         """Return an override with its absolute paths updated to the project's current location."""
         changed = _ABSOLUTE.sub(lambda path: self._find_path(path[0]), argument) if is_override(argument) else argument
         return argument if changed == argument else quoted(changed)

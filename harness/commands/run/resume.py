@@ -20,7 +20,7 @@ def continued(arguments: Sequence[str], says: bool = True) -> list[str]:
         says: whether to print where the run's code and data are.
 
     Raises:
-        UserError: if there is no such sweep, or it was started with other overrides than those beside `resume=`.
+        UserError: if there is no such sweep, or the overrides beside `resume=` lack one of its values.
     """
     asked = [each for each in arguments if each.startswith(KEY)]
     rest = [each for each in arguments if each not in asked]

@@ -2,10 +2,9 @@
 
 import itertools
 import math
-from collections.abc import Generator, Mapping, Sequence
-from contextlib import closing, suppress
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,19 +17,25 @@ from rich.console import Console
 from hardware.simulated.costs.compute import Fixed, Roofline
 from hardware.simulated.machine import Simulated
 from harness.calibration.in_use import is_twin
+from harness.commands.sweeps import journal
 from harness.commands.sweeps.fitting import Fitted, explain_omissions, fit_settings
 from harness.commands.sweeps.log import terminal
-from harness.commands.sweeps.resume import has_every_combination
+from harness.commands.sweeps.matching import Matcher, Settings, read_settings
+from harness.commands.sweeps.saved import SavedJob, SavedSweep
+from harness.commands.sweeps.typed_values import read_values
 from harness.environment.sizes import JOBS
 from harness.errors import UserError
 from harness.problems.users.custom.supervised import Supervised
 from harness.records import stored_calibration
 from harness.runner.build import build_setup
 from harness.runner.building.folder_name import name_folder_
+from harness.runner.defaults.batch import find_layout
+from harness.runner.settings import WORKERS
 from harness.runner.setup import Setup
 from harness.settings.default_problem import USUAL_PROBLEM
-from harness.settings.invocation import make_current, restored
+from harness.settings.invocation import Invocation, make_current, restored
 from harness.settings.mistakes import MISTAKES
+from harness.settings.outside_hydra import GROUPS
 from harness.settings.varied import folder_name, label, num_values, parsed, settings_of
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
@@ -45,6 +50,7 @@ class Job:
         label: the values of the swept settings, as typed.
         refusal: why the job cannot run, in one sentence; "" if it can.
         runs_alone: whether no other job may run beside it.
+        is_new: whether the sweep's folder does not know the job yet.
     """
 
     number: int
@@ -53,6 +59,7 @@ class Job:
     label: str
     refusal: str
     runs_alone: bool = True
+    is_new: bool = True
 
     def for_launcher(self) -> list[str]:
         """Return the job's overrides with its folder and number, since launchers number their jobs anew."""
@@ -63,32 +70,161 @@ class Job:
         ]
 
 
-def plan(sweep: DictConfig, loader: ConfigLoader, overrides: Sequence[str]) -> list[Job]:
-    """Return the jobs of a sweep, and print a note if they differ in more than their swept values.
+class JobChecks:
+    """Builds the jobs of a sweep as their runs would, and keeps what it has learnt about each, by its overrides.
+
+    Args:
+        sweep: the configuration of the sweep itself.
+        loader: composes the configuration of a job.
+        is_resumed: whether the sweep has jobs already, so that a job's number depends on its settings.
+    """
+
+    def __init__(self, sweep: DictConfig, loader: ConfigLoader, is_resumed: bool) -> None:
+        self.sweep = sweep
+        self.loader = loader
+        self.is_resumed = is_resumed
+        self.folders: dict[tuple[str, ...], str] = {}
+        self.runs_alone: dict[tuple[str, ...], bool] = {}
+        self.settings: dict[tuple[str, ...], Settings] = {}
+        self._options: dict[tuple[str, ...], Mapping[str, str]] = {}
+
+    def check(self, overrides: Sequence[str], number: int) -> Mapping[str, str]:
+        """Build a job unless it has been built, and return its options. Raise one of `MISTAKES` if it is refused."""
+        key = tuple(overrides)
+        if key not in self._options:
+            self._options[key] = _check_job(self, key, 0 if self.is_resumed else number)
+        return self._options[key]
+
+    def find_settings(self, overrides: Sequence[str]) -> Settings | None:
+        """Return the settings of a job of a resumed sweep; None if it cannot be built."""
+        with suppress(*MISTAKES):
+            self.check(overrides, 0)
+        return self.settings.get(tuple(overrides))
+
+    def find_folder(self, overrides: Sequence[str], number: int) -> str | None:
+        """Return the name of a checked job's folder; None if the job cannot be composed."""
+        if not self.is_resumed or tuple(overrides) not in self.folders:
+            return self.folders.get(tuple(overrides))
+        with self.compose(overrides, number) as config:
+            return str(config.hydra.sweep.subdir)
+
+    @contextmanager
+    def compose(self, overrides: Sequence[str], number: int) -> Iterator[DictConfig]:
+        """Yield the configuration of a job, which is the current one within the block."""
+        config = self.loader.load_sweep_config(self.sweep, list(overrides))
+        with open_dict(config):
+            config.hydra.job.num = number
+        name_folder_(config, "hydra.sweep.subdir")
+        with restored():
+            make_current(config)
+            yield config
+
+
+def plan(
+    sweep: DictConfig, loader: ConfigLoader, overrides: Sequence[str], saved: SavedSweep | None = None
+) -> list[Job]:
+    """Return the jobs of a sweep by their numbers, and print a note if they differ in more than their swept values.
 
     Args:
         sweep: the configuration of the sweep itself.
         loader: composes the configuration of a job.
         overrides: the sweep's overrides, with all values of each setting.
+        saved: the sweep that goes on. Its jobs keep their numbers and folders, and new jobs follow them.
 
     Raises:
-        UserError: if no job can run.
+        UserError: if no job can run, or the overrides lack a job of the saved sweep.
     """
-    may_omit = not has_every_combination(Path(sweep.hydra.sweep.dir))
-    folders: dict[tuple, str] = {}
-    alone: dict[tuple, bool] = {}
-    with closing(_show_progress(combinations(overrides, loader))) as everything:
-        fitted = fit_settings(everything, partial(_check_job, sweep, loader, folders, alone), may_omit)
-    jobs = [_make_job(sweep, number, each, folders.get(each.overrides)) for number, each in enumerate(fitted)]
-    jobs = [replace(job, runs_alone=alone.get(tuple(job.overrides), True)) for job in jobs]
+    checks = JobChecks(sweep, loader, is_resumed=saved is not None)
+    fitted = fit_jobs(checks, overrides, saved)
+    if saved is None:
+        jobs = [_make_job(checks, number, combination) for number, combination in enumerate(fitted)]
+        _require_runnable(jobs)
+    else:
+        jobs = _continue_jobs(checks, saved, fitted, overrides)
+    for note in (*explain_omissions(fitted), *_explain_problems(sweep, fitted)):
+        Terminal().say(f"note: {note}")
+    return jobs
+
+
+def fit_jobs(checks: JobChecks, overrides: Sequence[str], saved: SavedSweep | None) -> list[Fitted]:
+    """Return the checked combinations of a sweep. One of an earlier version keeps them all until it is extended."""
+    may_omit = saved is None or saved.fits_settings or not saved.is_repeated_by(overrides)
+    with closing(_show_progress(combinations(overrides, checks.loader))) as everything:
+        return fit_settings(everything, checks.check, may_omit)
+
+
+def match_saved_jobs(
+    checks: JobChecks, saved: SavedSweep, fitted: Sequence[Fitted], overrides: Sequence[str]
+) -> tuple[list[SavedJob], dict[int, int]]:
+    """Return the jobs of a saved sweep, and by their numbers the indices of their combinations in `fitted`.
+
+    Raises:
+        UserError: if the combinations lack one of these jobs.
+    """
+    current = set(overrides).union(*(combination.overrides for combination in fitted))
+    trusted = [f"--config-dir={path}" for path in Invocation(checks.sweep).config_dirs]
+
+    def check_code(stored: Sequence[str]) -> None:
+        saved.command.refuse_enclosed_code([word for word in stored if word not in current], trusted, Path.cwd())
+
+    def find_settings(stored: Sequence[str]) -> Settings | None:
+        check_code(stored)
+        return checks.find_settings(stored)
+
+    check_code(saved.overrides)
+    jobs = saved.jobs or _recover_jobs(checks, saved, overrides if saved.is_repeated_by(overrides) else saved.overrides)
+    return jobs, Matcher(saved, checks.sweep, fitted, find_settings).match_jobs(jobs, overrides)
+
+
+def _recover_jobs(checks: JobChecks, saved: SavedSweep, overrides: Sequence[str]) -> list[SavedJob]:
+    """Return the jobs of a sweep of an earlier version, which has numbered them by their position."""
+    folders = {}
+    for folder in saved.directory.glob("[0-9]*-*"):  # the journal lacks a job that was killed
+        folders[folder.name.partition("-")[0]] = folder.name
+    for number, ended in journal.read(saved.directory).items():
+        folders[str(number)] = ended.folder
+    fitted = fit_settings(combinations(overrides, checks.loader), checks.check, saved.fits_settings)
+    return [SavedJob(job.overrides, folders.get(str(number), "")) for number, job in enumerate(fitted)]
+
+
+def _continue_jobs(
+    checks: JobChecks, saved: SavedSweep, fitted: Sequence[Fitted], overrides: Sequence[str]
+) -> list[Job]:
+    """Return the jobs of a saved sweep, followed by the new ones."""
+    # If nothing can run although all settings were typed again, the refusal says more than the difference would.
+    has_all_keys = read_values(saved.typed).keys() <= read_values(overrides).keys()
+    if has_all_keys and all(combination.refusal for combination in fitted):
+        _require_runnable([_make_job(checks, number, combination) for number, combination in enumerate(fitted)])
+    earlier, indices = match_saved_jobs(checks, saved, fitted, overrides)
+    jobs = []
+    for number, job in enumerate(earlier):
+        if number in indices:
+            combination = fitted[indices[number]]
+        else:
+            (combination,) = fit_settings([job.overrides], checks.check, may_omit=False)
+        folder = (saved.directory / job.folder).resolve()
+        has_begun = folder.is_dir() and saved.directory.resolve() in folder.parents
+        jobs.append(replace(_make_job(checks, number, combination, job.folder if has_begun else ""), is_new=False))
+    taken = {job.folder: job.number for job in jobs}
+    for index in sorted({*range(len(fitted))} - {*indices.values()}):
+        new = _make_job(checks, len(jobs), fitted[index])
+        if taken.setdefault(new.folder, new.number) != new.number:  # a resumed job would clear that folder
+            clash = f"gives the folder {new.folder} of job {taken[new.folder]} to the new job {new.label} too"
+            raise UserError(f"hydra.sweep.subdir {clash}: add ${{hydra.job.num}} to it")
+        jobs.append(new)
+    if len(jobs) > len(earlier) and not saved.is_repeated_by(overrides):
+        _require_runnable(jobs[len(earlier) :], "new job")  # else all later commands would have to repeat a typo
+    _require_runnable(jobs)
+    return jobs
+
+
+def _require_runnable(jobs: Sequence[Job], what: str = "job") -> None:
+    """Raise the most helpful refusal if all jobs are refused."""
     if all(job.refusal for job in jobs):
         job = next((job for job in jobs if "did you mean" in job.refusal), jobs[0])
         alike = len({job.refusal for job in jobs}) == 1
         which = "" if job.refusal.startswith(job.label) else f"with {job.label}, "
-        raise UserError(job.refusal if alike else f"no job of this sweep can run: {which}{job.refusal}")
-    for note in (*explain_omissions(fitted), *_explain_problems(sweep, fitted)):
-        Terminal().say(f"note: {note}")
-    return jobs
+        raise UserError(job.refusal if alike else f"no {what} of this sweep can run: {which}{job.refusal}")
 
 
 def _show_progress(everything: Sequence[list[str]]) -> Generator[list[str], None, None]:
@@ -134,25 +270,16 @@ def _values(override: Override) -> list[str]:
     return [f"{key}={value}" for value in override.sweep_string_iterator()]
 
 
-def _check_job(
-    sweep: DictConfig,
-    loader: ConfigLoader,
-    folders: dict[tuple, str],
-    alone: dict[tuple, bool],
-    overrides: Sequence[str],
-    number: int,
-) -> Mapping[str, str]:
-    """Build a job as its run would, enter its folder's name and its `runs_alone`, and return its options."""
+def _check_job(checks: JobChecks, overrides: tuple[str, ...], number: int) -> Mapping[str, str]:
+    """Build a job as its run would, enter the findings into `checks`, and return the job's options."""
     try:
-        config = loader.load_sweep_config(sweep, list(overrides))
-        with open_dict(config):
-            config.hydra.job.num = number
-        name_folder_(config, "hydra.sweep.subdir")
-        with restored():
-            make_current(config)
-            folders[tuple(overrides)] = str(config.hydra.sweep.subdir)
+        with checks.compose(overrides, number) as config:
+            checks.folders[overrides] = str(config.hydra.sweep.subdir)
             setup = build_setup(config)
-            alone[tuple(overrides)] = _must_run_alone(setup)
+            checks.runs_alone[overrides] = _must_run_alone(setup)
+            if checks.is_resumed:
+                options = {group: config.hydra.runtime.choices.get(group) for group in GROUPS}
+                checks.settings[overrides] = options | read_settings(config) | {WORKERS: find_layout(setup)[0]}
             if isinstance(setup.problem, Supervised):
                 with suppress(UserError):  # the job reports that
                     setup.problem.import_code()  # `find_overwritten_file` looks at the files that this opens
@@ -187,14 +314,17 @@ def _explain_problems(sweep: DictConfig, fitted: Sequence[Fitted[Mapping[str, st
     return [f"the default problem is {problems}, so they are ranked apart: add problem={common} to compare them all"]
 
 
-def _make_job(sweep: DictConfig, number: int, fitted: Fitted, folder: str | None) -> Job:
-    """Return the job of a combination. If it could not be composed, its folder gets the default name."""
+def _make_job(checks: JobChecks, number: int, fitted: Fitted, folder: str = "") -> Job:
+    """Return the job of a combination. If it has no folder yet and cannot be composed, it gets the default name."""
+    sweep = checks.sweep
     given = parsed(fitted.overrides)
     varies = sweep.hydra.callbacks.report.varies
     settings = settings_of(given)
     varied = {key: settings[key] for key in varies if key in settings}
     usual = folder_name(number, choices(sweep, fitted.overrides), settings.get("seed", sweep.seed), varied)
-    return Job(number, [*fitted.overrides], folder or usual, label(given, varies), fitted.refusal)
+    folder = folder or checks.find_folder(fitted.overrides, number) or usual
+    runs_alone = checks.runs_alone.get(fitted.overrides, True)
+    return Job(number, [*fitted.overrides], folder, label(given, varies), fitted.refusal, runs_alone)
 
 
 def choices(sweep: DictConfig, overrides: Sequence[str]) -> Mapping[str, Any]:

@@ -1,59 +1,52 @@
-"""Continues a sweep that was interrupted or had failures: `twinclock run -m resume=last`."""
+"""Continues a sweep that was interrupted or had failures, or extends it: `twinclock run -m resume=last`."""
 
-import json
 import os
-import re
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from hydra.core.override_parser.types import Quote, QuotedString
 from omegaconf import OmegaConf
 
-from harness.errors import UserError, unwritable
-from harness.records.canonical import digest, to_json
+from harness.commands.sweeps.saved import KEY, SavedJob, SavedSweep, decides_runs, identify_sweep, save_sweep
+from harness.commands.sweeps.typed_values import explain_lost_value, only_adds_values
+from harness.environment.importing import import_without_collecting
+from harness.errors import UserError
 from harness.records.jobs import AUTO, Command, jobs_of
-from harness.records.places import places_entry
-from harness.settings.arguments import FLAGS, is_override, of_hydra
-from harness.settings.defaults import SWEEP_FILE, SWEEP_MARK
+from harness.settings.arguments import is_override, of_hydra
+from harness.settings.defaults import SWEEP_FILE
 from harness.settings.folders import CONF, CONFIG_DIR, folders, shown
 from harness.settings.saved_command import SavedCommand
 from harness.terminal.commands import typed
 
 FILE = SWEEP_FILE
-KEY = "resume="
-FITS = "settings_fit_options"  # a key of the file, which the sweeps of earlier versions lack
+RESUMES = "hydra.sweeper.resume=true"
 
 
-def begin(directory: Path, arguments: Sequence[str], continues: bool) -> None:
-    """Create the folder of a sweep and save its arguments. The folder of a resumed sweep stays unchanged.
+def begin(directory: Path, arguments: Sequence[str], continues: bool, jobs: Sequence[SavedJob] = ()) -> None:
+    """Create the folder of a sweep, and save its arguments and jobs. The folder of a resumed sweep stays unchanged.
 
     Raises:
         UserError: if the folder has another sweep, or cannot be written.
     """
-    path = directory / FILE
     if continues:
         return
-    if path.exists():
+    if (directory / FILE).exists():
         other = f"choose a new folder, or continue that sweep: {KEY}{shown(directory)}"
         raise UserError(f"hydra.sweep.dir={shown(directory)} must not hold another sweep: {other}")
-    try:
-        directory.mkdir(parents=True, exist_ok=True)
-        values = (value.strip("'\"") for each in arguments for value in re.split("[=,]", each)[1:])
-        content = {"arguments": list(arguments), "command": _identity(arguments), SWEEP_MARK: True, FITS: True}
-        content |= places_entry(directory, folders(arguments)[1:], values)
-        path.write_text(to_json(content, indent=2) + "\n", encoding="utf-8")
-    except OSError as error:
-        raise UserError(unwritable(path, error)) from error
+    save_sweep(directory, arguments, jobs)
     _command(arguments).remember(directory)
 
 
-def has_every_combination(directory: Path) -> bool:
-    """Return whether an earlier version began the sweep in a folder, and has numbered a job for every combination."""
-    try:
-        return FITS not in json.loads((directory / FILE).read_text(encoding="utf-8"))
-    except (OSError, ValueError, TypeError):
-        return False
+def extend(saved: SavedSweep, arguments: Sequence[str], jobs: Sequence[SavedJob]) -> None:
+    """Replace a sweep's command and jobs by larger ones, with which `resume=` goes on from now.
+
+    Raises:
+        UserError: if the folder cannot be written.
+    """
+    if RESUMES in arguments[-1:]:
+        arguments = arguments[: -len(_going_on(saved.directory))]
+    save_sweep(saved.directory, arguments, jobs, saved.has_suited_defaults)
 
 
 def how_to_continue(directory: Path) -> str:
@@ -65,65 +58,144 @@ def sweep_restarted(arguments: Sequence[str], is_asked: bool) -> list[str]:
     """Return a sweep's arguments, changed to resume the earlier sweep if the launcher's job has restarted.
 
     Args:
-        is_asked: whether `resume=auto` was typed, which continues the newest sweep with these overrides.
+        is_asked: whether `resume=auto` was typed, which continues the newest sweep that these overrides extend.
     """
     command = _command(arguments)
-    fixed = _value(arguments, "hydra.sweep.dir")
-    directory = command.earlier_folder()
-    if is_asked:
-        found = [Path(fixed)] if fixed and "${" not in fixed else _sweeps(arguments)
-        directory = next((each for each in found if _saved_identity(each) == _identity(arguments)), None)
-    if directory is None or saved_arguments(directory) is None:
-        return [*arguments]
-    command.remember(directory)
-    return [*arguments, *_going_on(directory)]
+    saved = _find_for_auto(arguments) if is_asked else None
+    if saved is None:
+        directory = command.earlier_folder()
+        saved = SavedSweep.read(directory) if directory else None
+        if saved is None:
+            return [*arguments]
+        if _own(saved.command.arguments) != _own(arguments):  # a later command has extended the sweep
+            arguments = _replace_overrides(arguments, saved.typed)
+    command.remember(saved.directory)
+    return [*arguments, *_going_on(saved.directory)]
 
 
 def sweep_continued(name: str, rest: Sequence[str]) -> list[str]:
     """Return the arguments that resume the sweep in the folder `name`, or the newest sweep if `name` is "last".
 
+    If `rest` has other overrides than that sweep, they replace its own. The sweeper checks that they keep all its jobs.
+
     Raises:
-        UserError: if there is no such sweep, or it was started with other overrides than those in `rest`.
+        UserError: if there is no such sweep, or `rest` lacks one of its values.
     """
-    directory = _newest(rest) if name == "last" else Path(name)
-    command = SavedCommand.read(directory, FILE)
-    if command is None:
+    saved = _find_last(rest) if name == "last" else SavedSweep.read(Path(name))
+    if saved is None:
         such = f"such as runs/sweeps/<time>, or be last or {AUTO}"
         raise UserError(f"{KEY}{name} must name the folder of a sweep, {such}: this is not one")
-    if _own(rest) and _own(rest) != _own(saved := command.arguments):
-        raise UserError(
-            f"{KEY}{name} continues a sweep with its own overrides, which are {shlex.join(sorted(_own(saved)))}: "
-            f"leave out others, or start a new sweep without {KEY}"
-        )
-    saved, rest = command.entered(rest)
+    is_same = _is_repeated(saved, rest)
+    if not is_same and (difference := explain_lost_value(saved.typed, rest)):
+        raise saved.refuse_extension(difference)
+    arguments, rest = saved.command.entered(rest)
+    if not is_same:
+        arguments = _replace_overrides(arguments, rest)
     pairs = zip(["", *rest], rest, strict=False)
     # Hydra's own overrides, such as a launcher
-    others = [each for before, each in pairs if of_hydra(each) or {before, each} & {*CONFIG_DIR}]
-    return [*saved, *others, *_going_on(command.places.now)]
+    others = [word for before, word in pairs if of_hydra(word) or {before, word} & {*CONFIG_DIR}]
+    again = {override.partition("=")[0] for override in others if is_override(override)}
+    kept = [argument for argument in arguments if argument.partition("=")[0] not in again]
+    if _value(others, "hydra/launcher") not in ("", _value(arguments, "hydra/launcher")):  # it has other settings
+        kept = [argument for argument in kept if not argument.lstrip("+").startswith("hydra.launcher.")]
+    return [*kept, *others, *_going_on(saved.command.places.now)]
+
+
+def _find_for_auto(arguments: Sequence[str]) -> SavedSweep | None:
+    """Return the newest sweep of this very command, or else the newest one that it extends."""
+    if not _has_our_sweeper(arguments):
+        return None
+    fixed = _value(arguments, "hydra.sweep.dir")
+    directories = [Path(fixed)] if fixed and "${" not in fixed else _sweeps(arguments)
+    identity = identify_sweep(arguments)
+    candidates = []
+    for saved in _read_sweeps(directories):
+        if _has_same_options(saved, arguments) and not _has_other_variables(saved):
+            candidates.append(saved)
+    candidates.sort(key=lambda saved: saved.content.get("command") != identity)
+    return next(_filter_extended(candidates, arguments), None)
+
+
+def _find_last(arguments: Sequence[str]) -> SavedSweep:
+    """Return the newest sweep with the same overrides or with any if none are given, else the newest that they extend.
+
+    If they extend none, the result is the sweep whose refusal will say what differs.
+    """
+    sweeps = []
+    for saved in _read_sweeps(_sweeps(arguments)):
+        if _is_repeated(saved, arguments):
+            return saved
+        sweeps.append(saved)
+    if not sweeps:
+        raise UserError(
+            f"{KEY}last: no sweep in {_runs_dir(arguments) / 'sweeps'} can go on: start one without {KEY}last"
+        )
+    candidates = [saved for saved in sweeps if not explain_lost_value(saved.typed, arguments)]
+    if len(candidates) > 1:
+        return next(_filter_extended(candidates, arguments), candidates[0])
+    return (candidates or sweeps)[0]
+
+
+def _filter_extended(sweeps: Sequence[SavedSweep], arguments: Sequence[str]) -> Iterator[SavedSweep]:
+    """Yield the sweeps that a command extends. Its jobs are built only if the overrides leave that open."""
+    probe = None
+    for saved in sweeps:
+        if explain_lost_value(saved.typed, arguments):
+            continue
+        is_certain = only_adds_values(saved.typed, arguments) and not saved.params
+        # The code of a sweep with other folders of options is imported only once the user has been told of it.
+        if is_certain or not _has_same_options(saved, arguments):
+            yield saved
+            continue
+        if probe is None:
+            import_without_collecting("harness.commands.sweeps.probe")
+            from harness.commands.sweeps.probe import Probe  # noqa: PLC0415 - imports torch
+
+            probe = Probe()
+        if probe.extends(saved, [*arguments, *_going_on(saved.directory)]):
+            yield saved
+
+
+def _read_sweeps(directories: Sequence[Path]) -> Iterator[SavedSweep]:
+    return filter(None, map(SavedSweep.read, directories))
+
+
+def _is_repeated(saved: SavedSweep, arguments: Sequence[str]) -> bool:
+    """Return whether the arguments have no overrides, or those of a sweep."""
+    return _own(arguments) in (set(), _own(saved.command.arguments), _own(saved.typed))
+
+
+def _has_same_options(saved: SavedSweep, arguments: Sequence[str]) -> bool:
+    """Return whether a command line names the same folders of options as a sweep, which may have moved with them."""
+    then = folders(saved.command.arguments)[1:]
+    now = folders(arguments)[1:]
+    return then == now or [*map(saved.command.places.found, then)] == [Path(os.path.abspath(path)) for path in now]
+
+
+def _has_other_variables(saved: SavedSweep) -> bool:
+    """Return whether the environment variables in a sweep's overrides have other values than when it was saved."""
+    arguments = saved.command.arguments
+    return "oc.env:" in " ".join(_own(arguments)) and saved.content.get("command") != identify_sweep(arguments)
+
+
+def _replace_overrides(arguments: Sequence[str], others: Sequence[str]) -> list[str]:
+    """Return a command line whose overrides of the runs' settings are those of another."""
+    return [*(argument for argument in arguments if not decides_runs(argument)), *filter(decides_runs, others)]
 
 
 def _going_on(directory: Path) -> list[str]:
-    return [f"hydra.sweep.dir={QuotedString(str(directory), Quote.single).with_quotes()}", "hydra.sweeper.resume=true"]
+    return [f"hydra.sweep.dir={QuotedString(str(directory), Quote.single).with_quotes()}", RESUMES]
 
 
 def _command(arguments: Sequence[str]) -> Command:
     """Return the `Command` by which a restarted job finds its sweep. It has no jobs if another sweeper is used."""
-    jobs = [] if _value(arguments, "hydra/sweeper") not in ("", "twinclock") else jobs_of(os.environ)
+    jobs = jobs_of(os.environ) if _has_our_sweeper(arguments) else []
     runs_dir = _runs_dir(arguments) if jobs else Path()
-    return Command(runs_dir, [_identity(arguments), _value(arguments, "hydra.sweep.dir"), os.getcwd()], jobs)
+    return Command(runs_dir, [identify_sweep(arguments), _value(arguments, "hydra.sweep.dir"), os.getcwd()], jobs)
 
 
-def _identity(arguments: Sequence[str]) -> str:
-    """Return a hash of the overrides that decide a sweep's runs, and of the environment variables that they use."""
-    values = [os.environ.get(name) for name in sorted(re.findall(r"oc\.env:(\w+)", " ".join(_own(arguments))))]
-    return digest([_own(arguments), folders(arguments)[1:], values])
-
-
-def _saved_identity(directory: Path) -> str | None:
-    try:
-        return str(json.loads((directory / FILE).read_text(encoding="utf-8"))["command"])
-    except (OSError, ValueError, LookupError, TypeError):
-        return None
+def _has_our_sweeper(arguments: Sequence[str]) -> bool:
+    return _value(arguments, "hydra/sweeper") in ("", "twinclock")
 
 
 def _value(arguments: Sequence[str], key: str) -> str:
@@ -141,16 +213,6 @@ def _sweeps(arguments: Sequence[str]) -> list[Path]:
     return sorted((_runs_dir(arguments) / "sweeps").glob("*"), reverse=True)
 
 
-def _newest(arguments: Sequence[str]) -> Path:
-    """Return the folder of the newest sweep with the same overrides, or of the newest one if none are given."""
-    for directory in _sweeps(arguments):
-        saved = saved_arguments(directory)
-        if saved is not None and _own(arguments) in (set(), _own(saved)):
-            return directory
-    which = f"was started with {shlex.join(sorted(_own(arguments)))}" if _own(arguments) else "can go on"
-    raise UserError(f"{KEY}last: no sweep in {_runs_dir(arguments) / 'sweeps'} {which}: start one without {KEY}last")
-
-
 def saved_arguments(directory: Path, file: str = FILE) -> list[str] | None:
     """Return the arguments that started a sweep, or a run with checkpoints; None if the file has none."""
     command = SavedCommand.read(directory, file)
@@ -159,5 +221,4 @@ def saved_arguments(directory: Path, file: str = FILE) -> list[str] | None:
 
 def _own(arguments: Sequence[str]) -> set[str]:
     """Return the overrides that decide the sweep's runs, without the overrides of its folder or its launcher."""
-    own = [each for each in arguments if is_override(each) and not of_hydra(each) and each not in FLAGS]
-    return {each for each in own if not each.startswith("runs_dir=")}
+    return {*filter(decides_runs, arguments)}

@@ -1,7 +1,8 @@
 """Runs the jobs of a sweep with one of Hydra's launchers, and skips refused and finished jobs."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 from hydra.core.config_loader import ConfigLoader
@@ -12,16 +13,19 @@ from omegaconf import DictConfig, OmegaConf
 from harness.calibration.in_use import share_calibration
 from harness.commands.job_server import wait_for_job_server
 from harness.commands.sweeps import journal
+from harness.commands.sweeps.changed_files import explain_changed_files
 from harness.commands.sweeps.cores import choose_cores, find_overwritten_file
 from harness.commands.sweeps.job import is_local
 from harness.commands.sweeps.journal import Ended
 from harness.commands.sweeps.lines import print_job
 from harness.commands.sweeps.plan import Job, choices, plan
-from harness.commands.sweeps.resume import begin, how_to_continue
+from harness.commands.sweeps.resume import begin, extend, how_to_continue
+from harness.commands.sweeps.saved import HYDRA_FILE, SavedJob, SavedSweep
 from harness.commands.sweeps.side_by_side import LaunchJob, run_side_by_side
 from harness.errors import require
 from harness.records.record import Record
 from harness.runner.resume.lock import lock_folder
+from harness.settings.folders import shown
 from harness.settings.varied import parsed, settings_of
 from harness.terminal.console import Terminal
 
@@ -46,7 +50,7 @@ def sweep(
         launch_job: runs a job in another process, beside others; None if all jobs go to the launcher.
 
     Raises:
-        UserError: if no job can run, the folder has another sweep, or this one is still running.
+        UserError: if no job can run, the folder has another sweep, or this one lacks its jobs or is still running.
         KeyboardInterrupt: with the command that continues the sweep.
     """
     require(at_once is None or at_once > 0, "hydra.sweeper.max_batch_size", "must be > 0 or null", at_once)
@@ -58,27 +62,69 @@ def sweep(
     with ExitStack() as lock:
         if continues:
             lock.enter_context(lock_folder(directory, "sweep"))
+        saved = SavedSweep.read(directory) if continues else None
         calibrate = lock.enter_context(share_calibration(directory))
-        jobs = plan(config, loader, overrides)
+        jobs = plan(config, loader, overrides, saved)
         if launch_job is not None:
             wait_for_job_server()
         if not continues:
-            begin(directory, arguments, continues=False)
+            begin(directory, arguments, continues=False, jobs=_describe_jobs(jobs))
             lock.enter_context(lock_folder(directory, "sweep"))
+        finished = _find_finished(directory, jobs)
+        if saved is not None and (not saved.is_repeated_by(overrides) or any(job.is_new for job in jobs)):
+            _extend(saved, arguments, jobs, finished)
+        OmegaConf.save(config, directory / HYDRA_FILE)
+        if note := explain_changed_files([directory / ended.folder for ended in finished.values()], _runs_dir(config)):
+            Terminal().say(f"note: {note}")
         calibrate()
-        return _launched(config, launcher, launch_job, jobs, at_once)
+        return _launched(config, launcher, launch_job, jobs, at_once, finished)
+
+
+def _describe_jobs(jobs: Sequence[Job]) -> list[SavedJob]:
+    return [SavedJob(job.overrides, job.folder) for job in jobs]
+
+
+def _runs_dir(config: DictConfig) -> Path:
+    return Path(str(OmegaConf.select(config, "runs_dir", default="runs", throw_on_resolution_failure=False)))
+
+
+def _find_finished(directory: Path, jobs: Sequence[Job]) -> dict[int, Ended]:
+    """Return the finished jobs by their numbers, each with the label that it has in the present command.
+
+    Raises:
+        UserError: if one of the other jobs is still running.
+    """
+    entries = journal.read(directory)
+    finished = {}
+    for job in jobs:
+        if job.number in entries and entries[job.number].status == "finished":
+            finished[job.number] = replace(entries[job.number], label=job.label)
+        elif (directory / job.folder).is_dir():  # a job on a cluster may outlive the command that has started it
+            with lock_folder(directory / job.folder, "job"):
+                pass
+    return finished
+
+
+def _extend(saved: SavedSweep, arguments: Sequence[str], jobs: Sequence[Job], finished: Mapping[int, Ended]) -> None:
+    """Save the larger command, and the labels that the finished jobs have in it."""
+    extend(saved, arguments, _describe_jobs(jobs))
+    for number, ended in journal.read(saved.directory).items():
+        if finished.get(number, ended) != ended:
+            journal.add(saved.directory, finished[number])
+    num_earlier = sum(not job.is_new for job in jobs)
+    if num_earlier < len(jobs):
+        Terminal().say(f"note: the sweep in {shown(saved.directory)} grows from {num_earlier} to {len(jobs)} jobs")
 
 
 def _launched(
-    config: DictConfig, launcher: Launcher, launch_job: LaunchJob | None, jobs: Sequence[Job], at_once: int | None
+    config: DictConfig,
+    launcher: Launcher,
+    launch_job: LaunchJob | None,
+    jobs: Sequence[Job],
+    at_once: int | None,
+    finished: Mapping[int, Ended],
 ) -> list[JobReturn]:
     directory = Path(config.hydra.sweep.dir)
-    finished = {number: ended for number, ended in journal.read(directory).items() if ended.status == "finished"}
-    for folder in (directory / job.folder for job in jobs if job.number not in finished):
-        if folder.is_dir():  # a job on a cluster may outlive the command that has started it
-            with lock_folder(folder, "job"):
-                pass
-    OmegaConf.save(config, directory / "multirun.yaml")  # Hydra's own sweeper writes this file too
     for job in jobs:
         if job.number in finished:
             print_job(directory, finished[job.number].again(), config.hydra.callbacks.report.width)

@@ -1,0 +1,154 @@
+"""Reads and writes `sweep.json`, which has a sweep's command and its jobs. This module imports nothing heavy."""
+
+import json
+import os
+import re
+import shlex
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import Any, Self
+
+import yaml
+from omegaconf import OmegaConf
+from omegaconf.errors import OmegaConfBaseException
+
+from harness.environment.hidden import scrubbed
+from harness.errors import UserError, unwritable
+from harness.records.canonical import digest, to_json
+from harness.records.places import places_entry
+from harness.settings.arguments import is_override, of_hydra
+from harness.settings.defaults import SWEEP_FILE, SWEEP_MARK
+from harness.settings.folders import folders, shown
+from harness.settings.saved_command import SavedCommand
+
+KEY = "resume="
+FITS = "settings_fit_options"  # a key of the file, which the sweeps of earlier versions lack
+HYDRA_FILE = "multirun.yaml"  # the configuration of the sweep itself, which Hydra's own sweeper writes too
+
+
+@dataclass(frozen=True)
+class SavedJob:
+    """A job that a sweep has numbered.
+
+    Args:
+        folder: the job's folder, relative to the sweep's; "" if it is unknown.
+    """
+
+    overrides: Sequence[str]
+    folder: str = ""
+
+
+@dataclass(frozen=True)
+class SavedSweep:
+    """A sweep that has begun. The paths in its overrides are those of today, even if the project has moved."""
+
+    directory: Path
+    command: SavedCommand
+    content: Mapping[str, Any]
+
+    @classmethod
+    def read(cls, directory: Path) -> Self | None:
+        """Return the sweep in a folder; None if there is none."""
+        command = SavedCommand.read(directory, SWEEP_FILE)
+        if command is None:
+            return None
+        return cls(directory, command, json.loads((directory / SWEEP_FILE).read_text(encoding="utf-8")))
+
+    @property
+    def fits_settings(self) -> bool:
+        """Whether jobs run without the settings that they lack. Earlier versions numbered every combination."""
+        return FITS in self.content
+
+    @property
+    def has_suited_defaults(self) -> bool:
+        """Whether the defaults of its jobs give way to their options, which they did not in earlier versions."""
+        return SWEEP_MARK in self.content
+
+    @cached_property
+    def typed(self) -> list[str]:
+        """The overrides of the command line, without Hydra's own."""
+        return [self.command.move_paths(override) for override in list_task_overrides(self.command.arguments)]
+
+    @cached_property
+    def params(self) -> list[str]:
+        """The overrides that `hydra.sweeper.params` had when the sweep last ran. Its file may have changed since."""
+        with suppress(OSError, AttributeError, ValueError, yaml.YAMLError, OmegaConfBaseException):
+            return list_params(OmegaConf.load(self.directory / HYDRA_FILE).hydra.sweeper.params)
+        return []
+
+    @property
+    def overrides(self) -> list[str]:
+        """All overrides, as the sweeper got them."""
+        return [*self.params, *self.typed]
+
+    def is_repeated_by(self, overrides: Sequence[str]) -> bool:
+        """Return whether the sweeper's overrides are unchanged. A user's own Hydra application saves none."""
+        return not self.command.arguments or self.overrides == [*overrides]
+
+    @cached_property
+    def jobs(self) -> list[SavedJob] | None:
+        """The jobs in the order of their numbers; None if an earlier version has numbered them by their position."""
+        jobs = []
+        with suppress(LookupError, TypeError):
+            for entry in self.content["jobs"]:
+                jobs.append(SavedJob([*map(self.command.move_paths, entry["overrides"])], str(entry["folder"])))
+            return jobs or None
+        return None
+
+    def refuse_extension(self, difference: str) -> UserError:
+        """Return the error for a command that lacks a job of this sweep. `difference` says which job."""
+        typed = shlex.join(override for override in self.typed if not override.startswith("runs_dir="))
+        fix = f"repeat its overrides ({typed}) with more values, or start a new sweep without {KEY}"
+        return UserError(f"{KEY}{shown(self.directory)} must keep every job of that sweep, but {difference}: {fix}")
+
+
+def save_sweep(
+    directory: Path, arguments: Sequence[str], jobs: Sequence[SavedJob], has_suited_defaults: bool = True
+) -> None:
+    """Write the file of a sweep. An earlier one is replaced at once, so that an interrupt leaves a whole file.
+
+    Raises:
+        UserError: if the folder cannot be written.
+    """
+    content: dict[str, Any] = {"arguments": list(arguments), "command": identify_sweep(arguments), FITS: True}
+    if has_suited_defaults:
+        content[SWEEP_MARK] = True
+    values = []
+    for argument in arguments:
+        values += [value.strip("'\"") for value in re.split("[=,]", argument)[1:]]
+    content |= places_entry(directory, folders(arguments)[1:], values)
+    # Hydra has resolved the environment variables in `hydra.sweeper.params`.
+    content["jobs"] = [asdict(SavedJob([*map(scrubbed, job.overrides)], scrubbed(job.folder))) for job in jobs]
+    path = directory / SWEEP_FILE
+    partial = path.with_suffix(".partial")
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        partial.write_text(to_json(content, indent=2) + "\n", encoding="utf-8")
+        partial.replace(path)
+    except OSError as error:
+        raise UserError(unwritable(path, error)) from error
+
+
+def identify_sweep(arguments: Sequence[str]) -> str:
+    """Return a hash of the overrides that decide a sweep's runs, and of the environment variables that they use."""
+    overrides = {*filter(decides_runs, arguments)}
+    values = [os.environ.get(name) for name in sorted(re.findall(r"oc\.env:(\w+)", " ".join(overrides)))]
+    return digest([overrides, folders(arguments)[1:], values])
+
+
+def decides_runs(argument: str) -> bool:
+    """Return whether an argument is an override of the runs' settings, and not of their folder or their launcher."""
+    return is_override(argument) and not of_hydra(argument) and not argument.startswith("runs_dir=")
+
+
+def list_task_overrides(arguments: Sequence[str]) -> list[str]:
+    """Return the overrides of a command line, without Hydra's own."""
+    return [argument for argument in arguments if is_override(argument) and not of_hydra(argument)]
+
+
+def list_params(params: Mapping[Any, Any] | None) -> list[str]:
+    """Return the overrides that the setting `hydra.sweeper.params` stands for."""
+    return [f"{key}={value}" for key, value in (params or {}).items()]
