@@ -3,16 +3,13 @@
 import hydra
 from omegaconf import DictConfig
 
-from harness.commands.run.hydra_main import beginning, command_line
+from harness.commands.run.hydra_main import command_line, run_task
 
 
 @hydra.main(version_base="1.3", config_path="conf", config_name="config")
 def main(config: DictConfig) -> float:
     """Do one run. Hydra calls this once per job of a multirun, and its sweeper may minimise the returned number."""
-    with beginning():
-        from harness.commands.run.start import start  # noqa: PLC0415 - imports torch, which --help must not wait for
-
-        return start(config)
+    return run_task(config)
 
 
 if __name__ == "__main__":

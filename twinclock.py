@@ -40,6 +40,7 @@ if TYPE_CHECKING:  # for editors and type checkers
     from harness.api.comparison import Comparison, compare
     from harness.api.result import Result, load
     from harness.api.running import run
+    from harness.api.sweeping import sweep
     from harness.api.tuning import tune
     from harness.compare.plots.lines import Line, lines
     from harness.compare.plots.style import Axis as PlotAxis
@@ -83,6 +84,7 @@ _NAMES = {
     "harness.api.comparison": ("Comparison", "compare"),
     "harness.api.result": ("Result", "load"),
     "harness.api.running": ("run",),
+    "harness.api.sweeping": ("sweep",),
     "harness.api.tuning": ("tune",),
     "harness.compare.plots.lines": ("Line", "lines"),
     "harness.compare.plots.style": ("PlotAxis",),

@@ -18,7 +18,7 @@ class TwinclockSweeper(Sweeper):
     Args:
         max_batch_size: the number of jobs that the launcher gets at a time; None for all.
         params: overrides beside those of the command line, such as {"seed": "0,1,2"}.
-        resume: whether the folder holds an interrupted sweep to continue.
+        resume: whether the folder holds a sweep to continue or to extend.
         n_jobs: the most simulated jobs that run at once; None for one on each free core.
     """
 
@@ -31,6 +31,7 @@ class TwinclockSweeper(Sweeper):
     def setup(self, *, hydra_context: HydraContext, task_function: TaskFunction, config: DictConfig) -> None:
         """Store Hydra's configuration, and create the launcher."""
         self.hydra_context, self.config = hydra_context, config
+        self._task = task_function
         self.launcher = Plugins.instance().instantiate_launcher(
             hydra_context=hydra_context, task_function=task_function, config=config
         )
@@ -39,18 +40,21 @@ class TwinclockSweeper(Sweeper):
         """Run all jobs of the sweep."""
         from harness.commands.job_server import start_job_server  # noqa: PLC0415
         from harness.commands.run.callbacks import Report  # noqa: PLC0415 - other Hydra applications import this file
+        from harness.commands.run.hydra_main import run_task  # noqa: PLC0415
         from harness.commands.sweeps.cores import may_run_side_by_side  # noqa: PLC0415
         from harness.environment.importing import import_without_collecting  # noqa: PLC0415
 
         assert self.launcher is not None and self.config is not None and self.hydra_context is not None
-        is_side_by_side = may_run_side_by_side(self.config)
+        task = run_task if self._task is run_task else None
+        is_side_by_side = may_run_side_by_side(self.config, is_our_task=task is not None)
         if is_side_by_side:
             start_job_server()
         import_without_collecting("harness.commands.sweeps.sweep")
         from harness.commands.run.job_launcher import JobLauncher  # noqa: PLC0415
+        from harness.commands.sweeps.saved import list_params  # noqa: PLC0415
         from harness.commands.sweeps.sweep import sweep  # noqa: PLC0415
 
-        overrides = [*(f"{key}={value}" for key, value in self._params.items()), *arguments]
+        overrides = [*list_params(self._params), *arguments]
         loader = self.hydra_context.config_loader
-        launch_job = JobLauncher(self.config, loader) if is_side_by_side else None
+        launch_job = JobLauncher(self.config, loader, task) if is_side_by_side else None
         return sweep(self.config, loader, self.launcher, overrides, self._max_batch_size, Report.arguments, launch_job)

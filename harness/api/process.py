@@ -1,4 +1,4 @@
-"""The process of a `twinclock.run` or `twinclock.tune`. It writes its answer or its error into a file."""
+"""The process of a `twinclock.run`, `sweep` or `tune`. It writes its answer or its error into a file."""
 
 import json
 import os
@@ -10,7 +10,8 @@ from typing import Any
 import hydra
 from omegaconf import DictConfig
 
-from harness.commands.run.hydra_main import beginning, for_hydra, leave
+from harness.commands.run.callbacks import Report
+from harness.commands.run.hydra_main import beginning, for_hydra, leave, run_task
 from harness.environment.child_signals import reset_sigterm_in_forks
 from harness.environment.ending import end_quickly
 from harness.environment.hidden import scrubbed
@@ -23,7 +24,7 @@ from harness.settings.mistakes import MISTAKES, sentence
 
 
 def main() -> None:
-    """Do the run or the tuning that the JSON of the first argument asks for."""
+    """Do the run, the sweep or the tuning that the JSON of the first argument asks for."""
     end_quickly()
     request = json.loads(sys.argv[1])
     sys.path += [folder for folder in request["path"] if folder not in sys.path]
@@ -39,6 +40,10 @@ def main() -> None:
             from harness.commands.tune.arguments import tuned_as_typed  # noqa: PLC0415 - a run needs nothing of it
 
             answer["entries"] = tuned_as_typed(request["arguments"])[0]
+        elif request.get("task") == "sweep":
+            sys.argv[1:] = for_hydra(request["arguments"])
+            hydra.main(str(CONF), "config", version_base="1.3")(run_task)()
+            answer["folder"] = str(Report.sweep_folder)
         else:
             sys.argv[1:] = for_hydra(request["arguments"])
             hydra.main(str(CONF), "config", version_base="1.3")(lambda config: _run(config, answer))()
@@ -53,7 +58,7 @@ def main() -> None:
 def _run(config: DictConfig, answer: dict[str, Any]) -> None:
     """Do the run, and put its folder or its error into `answer`. Hydra would also print an error that reached it."""
     if Invocation.current().is_job:
-        raise UserError("twinclock.run does one run: call it in a loop, and give the results to twinclock.compare")
+        raise UserError("twinclock.run does one run: give the settings to twinclock.sweep, which runs several")
     with as_sigterm(), beginning():
         from harness.commands.run.start import start  # noqa: PLC0415 - imports torch, which a typing mistake must not wait for
 
@@ -70,5 +75,5 @@ def _described(error: Exception) -> dict[str, str]:
     if not isinstance(error, MISTAKES):
         error = Unexpected.of(error)
     kind = type(error).__name__ if isinstance(error, TwinclockError) else UserError.__name__
-    said = sentence(error).replace("add -m to run them all", "call twinclock.run once for each")
+    said = sentence(error).replace(": add -m", ": call twinclock.sweep")
     return {"kind": kind, "error": scrubbed(said), "details": scrubbed(getattr(error, "details", ""))}

@@ -60,20 +60,38 @@ def run(
         UserError: for a setting or an object that cannot work.
         Diverged, WorkerFailed: if training fails. The run's folder has the rows up to then.
     """
-    for each in settings:
-        require(isinstance(each, str) and each[:1] != "-", "twinclock.run", 'takes settings such as "seed=1"', each)
-    arguments = list(settings)
-    temporary = None
-    if _value(settings, "tracking") == "none":  # write to a temporary folder, which lives as long as the result
-        temporary = _Temporary()
-        arguments += ["tracking=files", f"runs_dir={temporary.name}"]
     given = dict(
         model=model, dataset=dataset, loss=loss, test_dataset=test_dataset, collate_fn=collate_fn, metrics=metrics
     )
+    arguments, temporary = make_arguments("twinclock.run", settings, given, config_dir)
+    return Result(Path(in_own_process("run", arguments, quiet)["folder"]), config_dir, temporary)
+
+
+def make_arguments(
+    function: str, settings: Sequence[str], given: Mapping[str, Any], config_dir: str | Path | None
+) -> tuple[list[str], _Temporary | None]:
+    """Return the command line of a call, and with `tracking=none` the folder that has to live as long as its result.
+
+    Args:
+        function: the name of the called function, for errors.
+        given: the model, the datasets and the like, by the names of their parameters.
+
+    Raises:
+        UserError: for a setting or an object that cannot work.
+    """
+    for setting in settings:
+        require(isinstance(setting, str) and setting[:1] != "-", function, 'takes settings such as "seed=1"', setting)
+    arguments = list(settings)
+    temporary = None
+    if _value(settings, "tracking") == "none":
+        if _value(settings, "resume") == "last":
+            raise UserError("resume=last needs the files of a sweep, and tracking=none keeps none: use tracking=files")
+        temporary = _Temporary()
+        arguments += ["tracking=files", f"runs_dir={temporary.name}"]
     arguments = with_objects(arguments, given)
     if config_dir is not None:
         arguments.append(f"--config-dir={config_dir}")
-    return Result(Path(in_own_process("run", arguments, quiet)["folder"]), config_dir, temporary)
+    return arguments, temporary
 
 
 def with_objects(settings: Sequence[str], given: Mapping[str, Any], runs_dir: str | None = None) -> list[str]:
@@ -95,7 +113,7 @@ def _value(settings: Sequence[str], key: str) -> str | None:
 
 
 def in_own_process(task: str, arguments: Sequence[str], quiet: bool) -> dict[str, Any]:
-    """Let `harness.api.process` do a "run" or a "tuning" in a new process. Return its result, or raise its error."""
+    """Let a new process do a "run", a "sweep" or a "tuning". Return its result, or raise its error."""
     with TemporaryDirectory(prefix="twinclock-") as folder:
         file = Path(folder, "answer.json")
         path = [os.path.abspath(each) for each in sys.path]
@@ -104,7 +122,7 @@ def in_own_process(task: str, arguments: Sequence[str], quiet: bool) -> dict[str
         with _started(json.dumps(request), stamp) as process:
             status, output = _waited_for(process, quiet)
         if not file.exists():
-            raise WorkerFailed(f"the run's process ended with status {status}: {output.strip()[-2000:]}")
+            raise WorkerFailed(f"the {task}'s process ended with status {status}: {output.strip()[-2000:]}")
         answer: dict[str, Any] = json.loads(file.read_text("utf-8"))
     if "error" not in answer:
         forking.note_finished(stamp)

@@ -24,11 +24,13 @@ class Report(Callback):
         arguments: the command line's arguments, as typed.
         failed: the number of runs that did not finish.
         hands_on: whether Hydra gets the error too, and raises it in the end.
+        sweep_folder: the folder of the sweep that has ended, if any.
     """
 
     arguments: ClassVar[Sequence[str]] = ()
     failed: ClassVar[int] = 0
     hands_on: ClassVar[bool] = False
+    sweep_folder: ClassVar[Path | None] = None
 
     def __init__(
         self, directory: str | None = None, varies: Sequence[str] = (), width: int = 0, number: int | None = None
@@ -76,4 +78,5 @@ class Report(Callback):
         """Print the comparison of the runs, and how many finished."""
         from harness.commands.sweeps.ending import conclude  # noqa: PLC0415 - slow imports, unlike --help
 
+        Report.sweep_folder = Path(config.hydra.sweep.dir).absolute()
         Report.failed = conclude(Path(config.hydra.sweep.dir))

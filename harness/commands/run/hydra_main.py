@@ -12,6 +12,7 @@ from functools import partial
 from typing import NoReturn
 
 from hydra._internal.utils import get_args_parser
+from omegaconf import DictConfig
 
 from hardware.real.world.world import SRUN, World, find_world, joined_world
 from harness.commands.run.agent import from_agent
@@ -171,6 +172,14 @@ def _unread(pipe: int) -> bool:
     poller = select.poll()
     poller.register(pipe, select.POLLOUT)
     return any(event & (select.POLLERR | select.POLLHUP) for _, event in poller.poll(0))
+
+
+def run_task(config: DictConfig) -> float:
+    """Do the run or the job that Hydra has composed, and return its objective. Any process can import this function."""
+    with beginning():
+        from harness.commands.run.start import start  # noqa: PLC0415 - imports torch, which --help must not wait for
+
+        return start(config)
 
 
 @contextmanager

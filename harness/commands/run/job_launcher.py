@@ -13,7 +13,7 @@ from hydra._internal.config_loader_impl import ConfigLoaderImpl
 from hydra.core.config_loader import ConfigLoader
 from hydra.core.plugins import Plugins
 from hydra.core.utils import JobReturn, JobRuntime, run_job, setup_globals
-from hydra.types import HydraContext
+from hydra.types import HydraContext, TaskFunction
 from omegaconf import DictConfig, OmegaConf, open_dict
 
 from harness.commands.run.callbacks import Report
@@ -28,9 +28,11 @@ class JobLauncher:
     Args:
         sweep: the configuration of the sweep itself.
         loader: composes the configuration of a job.
+        task: the function that runs a job; None for `main` of run.py, which `multiprocessing` imports again.
     """
 
-    def __init__(self, sweep: DictConfig, loader: ConfigLoader) -> None:
+    def __init__(self, sweep: DictConfig, loader: ConfigLoader, task: TaskFunction | None = None) -> None:
+        self._task = task
         self._hydra = OmegaConf.to_container(sweep.hydra)
         self._resolver_cache = OmegaConf.get_cache(sweep)  # it has the time in the name of the sweep's folder
         self._search_path = loader.get_search_path()
@@ -39,7 +41,7 @@ class JobLauncher:
         self._hands_on = Report.hands_on
 
     def __call__(self, job: Job) -> JobReturn:
-        """Run a job with the function `main` of run.py, which `multiprocessing` has imported again."""
+        """Compose a job, and run it in this process."""
         with as_sigterm():
             torch.set_num_threads(1)
             version.setbase(self._version_base)
@@ -56,7 +58,8 @@ class JobLauncher:
                 config.hydra.job.id = job.number
                 config.hydra.job.num = job.number
             context = HydraContext(config_loader=loader, callbacks=Callbacks())
-            returned = run_job(sys.modules["__main__"].main, config, "hydra.sweep.dir", "hydra.sweep.subdir", context)
+            task = self._task or sys.modules["__main__"].main
+            returned = run_job(task, config, "hydra.sweep.dir", "hydra.sweep.subdir", context)
         error = returned._return_value
         if isinstance(error, Exception):  # a pickle keeps an error's notes, but neither its traceback nor its cause
             error.add_note(f"In the job's process:\n{''.join(traceback.format_exception(error))}")

@@ -15,16 +15,19 @@ BUSY_PERCENT = 50  # a core that other programs use more than this is not free
 WATCH_S = 0.1  # the time for which the cores are watched
 
 
-def may_run_side_by_side(config: DictConfig) -> bool:
+def may_run_side_by_side(config: DictConfig, is_our_task: bool = False) -> bool:
     """Return whether the simulated jobs of a sweep may run in other processes than the sweep's.
 
     A chosen launcher decides that by itself. A user's callback or Hydra application may collect results in the process
     of the sweep. With `hydra.job.chdir`, a job would import the user's modules in another folder than the sweep does.
+
+    Args:
+        is_our_task: whether the jobs run `run_task` and nothing else, whichever script has started the sweep.
     """
     hydra = config.hydra
     if not str(hydra.launcher._target_).endswith(".BasicLauncher") or {*hydra.callbacks} != {"report"}:
         return False
-    if hydra.job.chdir or not _is_run_py() or not is_linux():
+    if hydra.job.chdir or not (is_our_task or _is_run_py()) or not is_linux():
         return False
     return (hydra.sweeper.get("n_jobs") or len(allowed_cpus())) != 1
 
