@@ -51,25 +51,29 @@ def compare(
     Raises:
         UserError: if there is no run to compare, no run has a metric, or the target or a role cannot be used.
     """
-    given = [
-        each for run in runs for each in (run if isinstance(run, Iterable) and not isinstance(run, str) else [run])
-    ]
-    for each in given:
-        require(isinstance(each, Folder), "twinclock.compare", "takes results and folders", each)
-    found, skipped = read_runs([Path(each).expanduser() for each in given] if runs else ["runs"])
-    found, broken = with_readable_rows(found)
-    if not found:
-        reasons = "; ".join(f"{each.directory}: {each.reason}" for each in (*skipped, *broken)[:3])
+    given: list = []
+    for run in runs:
+        if isinstance(run, Iterable) and not isinstance(run, str):
+            given += run
+        else:
+            given.append(run)
+    for folder in given:
+        require(isinstance(folder, Folder), "twinclock.compare", "takes results and folders", folder)
+    compared, skipped = read_runs([Path(folder).expanduser() for folder in given] if runs else ["runs"])
+    compared, broken = with_readable_rows(compared)
+    skipped += broken
+    if not compared:
+        reasons = "; ".join(f"{folder.directory}: {folder.reason}" for folder in skipped[:3])
         raise UserError(f"there is no run to compare ({reasons or 'the list is empty'})")
     if roles is not None:
         require(isinstance(roles, Mapping), "roles=", 'must be a dictionary such as {"data": "method"}', roles)
-        found = distinguished(change_roles(found, roles, "roles: "))
+        compared = distinguished(change_roles(compared, roles, "roles: "))
     if target is not None:
-        found, lacking = with_target(found, target, "target=")
-        broken += lacking
+        compared, lacking = with_target(compared, target, "target=")
+        skipped += lacking
     metrics = [metrics] if isinstance(metrics, str) else metrics
-    require_known(metrics, found, "metrics=")
-    return Comparison(found, [*skipped, *broken], metrics, given)
+    require_known(metrics, compared, "metrics=")
+    return Comparison(compared, skipped, metrics, given)
 
 
 class Comparison:

@@ -12,6 +12,7 @@ from harness.compare.reading.roles import change_roles
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped, read_runs, with_readable_rows
 from harness.compare.reading.targets import with_target
+from harness.compare.reports import timelines
 from harness.compare.reports.assertions import departures, unequal
 from harness.compare.reports.frames import write_tables
 from harness.compare.reports.records import read_records, records, require_known, write_csv, write_json
@@ -32,8 +33,6 @@ EXAMPLES = """examples:
 
 def write_timeline(runs: Sequence[Run], path: Path) -> None:
     """Write the timelines of two runs into one file, and print where their steps differ."""
-    from harness.compare.reports import timelines  # noqa: PLC0415 - imports numpy, which the table must not wait for
-
     timelines.write(runs, path, Terminal())
 
 

@@ -1,16 +1,13 @@
 """Tells the user that code or data have changed since the finished jobs of a resumed sweep ran."""
 
-import gzip
-import json
 import os
-import zlib
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache, partial
 from pathlib import Path
 
 from harness.data_files.stamps import UNKNOWN, file_stamp, listing_stamp, tree_stamp
 from harness.environment.hidden import scrubbed, unscrubbed
-from harness.records.dependencies import FILE
+from harness.records.dependencies import read_stamps
 from harness.records.places import Places
 from harness.settings.folders import shown
 
@@ -39,10 +36,7 @@ def explain_changed_files(folders: Sequence[Path], runs_dir: Path) -> str:
 
 def _find_changed(folder: Path, take_stamp: Callable[[str, str], str]) -> Iterator[Path]:
     """Yield the files and folders whose stamps are no longer those that a job has recorded."""
-    try:
-        stamps = dict(json.loads(gzip.decompress((folder / FILE).read_bytes())))
-    except (OSError, EOFError, TypeError, ValueError, zlib.error):  # a job without the user's files has no list
-        return
+    stamps = read_stamps(folder) or {}  # a job without the user's files has no list
     places = Places.of(folder, {})
     has_moved = os.path.realpath(places.folder) != os.path.realpath(places.now)
     for entry, stamp in stamps.items():
@@ -51,7 +45,7 @@ def _find_changed(folder: Path, take_stamp: Callable[[str, str], str]) -> Iterat
             continue
         path = places.found(name) if has_moved else Path(name)
         if path == Path(name):
-            is_changed = take_stamp(kind, name) != stamp
+            is_changed = take_stamp(kind, name) != stamp.removeprefix(UNKNOWN)
         else:  # Moving changes paths and time stamps. The first word of a file's stamp is its hash or its size.
             is_changed = kind == "file" and take_stamp(kind, str(path)).split()[:1] != stamp.split()[:1]
         if is_changed:

@@ -196,7 +196,7 @@ def overview(figures: Mapping[str, go.Figure]) -> go.Figure:
 
 def draw_plots(table: Table, plots: Sequence[Plot]) -> Iterator[tuple[Plot, go.Figure]]:
     """Draw those of some plots for which a table has data, with the table's caveats in their readings."""
-    doubts = _doubts(table)
+    doubts = _describe_doubts(table)
     for plot in plots:
         figure = plot.draw(table)
         if figure is None:
@@ -216,13 +216,13 @@ def _explain_marks(figure: go.Figure) -> str:
     return "".join(meaning for mark, meaning in MARKS.items() if any(mark in label[-len(MARKS) :] for label in labels))
 
 
-def _doubts(table: Table) -> str:
+def _describe_doubts(table: Table) -> str:
     """Return a caption's caveats about times to the target, since a figure may be printed without its table."""
-    found = ""
+    caveats = ""
     if table.key == TARGET and any(list_races(table, kind) for kind in KINDS):
-        found += " The winner is undecided: some runs stopped before the leader reached the target."
+        caveats += " The winner is undecided: some runs stopped before the leader reached the target."
     if rough := rough_sentence(table):
-        found += f" Rough: {rough.partition(':')[0]}."
+        caveats += f" Rough: {rough.partition(':')[0]}."
     if describe_earlier_rule(table):
-        found += " Some times are those that an earlier release recorded, by its own rule."
-    return found
+        caveats += " Some times are those that an earlier release recorded, by its own rule."
+    return caveats

@@ -4,6 +4,7 @@ Where methods compete under several conditions, each condition gets a panel. Cur
 that blew up may leave the plot, since it would flatten all others.
 """
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
@@ -25,6 +26,7 @@ MOST = 12  # the most curves of a panel; the legend of more would fill it
 SHOWN = 6  # the most curves that get a band; more bands would hide each other
 WIDE = 8  # an axis of times or bytes is logarithmic if the longest curve is this many times as long as the shortest
 BEYOND = 1.5  # if a loss blew up, the axis ends this factor above the initial loss
+TICKS = 5  # a logarithmic axis has a tick at each power of ten, up to this many
 PALE = 0.65  # the fraction of white in the line of a noisy curve's own values
 SENT = "progress/sent_bytes"
 OVER = {  # the key of `history.jsonl` for each x axis
@@ -219,7 +221,9 @@ def _draw_panel(drawn: Sequence[Line], keys: Sequence[Line], axes: _Axes, y: Axi
         guides.append(Line((), (), "before smoothing", pale(GREY, PALE), width=0.7))
     if axes.target and axes.target.level is not None:
         places = [value for line in drawn for value in line.x if value > 0 or not x.log]
-        ends = [max(places), min(places)]  # the name stands at the last point, and curves leave room on the left
+        ends = [min(places), max(places)]
+        if not all(_find_arrival(line, axes.target) for line in drawn if line.name):
+            ends.reverse()  # the name stands at the last point, where no curve should pass
         guides.append(Line(ends, [axes.target.level] * 2, "target", GREY, "dot", width=1, is_guide=True))
     ordered = sorted(drawn, key=lambda line: bool(line.name))  # pale lines lie below the others
     return lines([*ordered, *guides], x, y, title, keys=keys)
@@ -229,7 +233,12 @@ def _make_x_axis(axes: _Axes, drawn: Sequence[Line]) -> Axis:
     """Return the x axis. It is logarithmic if the fastest curve would otherwise be squeezed against the y axis."""
     lengths = [_find_arrival(line, axes.target) or line.x[-1] for line in drawn]
     is_wide = max(line.x[-1] for line in drawn) > WIDE * min(lengths) > 0
-    return replace(axes.x, log=is_wide and axes.over in (OVER["time"], SENT))
+    if not is_wide or axes.over not in (OVER["time"], SENT):
+        return axes.x
+    places = [value for line in drawn for value in line.x if value > 0]
+    powers = range(math.ceil(math.log10(min(places))), math.floor(math.log10(max(places))) + 1)
+    ticks = [10.0**power for power in powers] if 2 <= len(powers) <= TICKS else []  # more would not fit a narrow panel
+    return replace(axes.x, log=True, ticks=ticks)
 
 
 def _find_arrival(line: Line, target: Target | None) -> float | None:

@@ -101,9 +101,15 @@ def lines(
         if line.name:
             named_groups.add(group)
     layout: dict[str, Any] = {"template": TEMPLATE, "height": HEIGHT, **titled(title)}
-    layout["xaxis"] = x.settings([value for line in drawn for value in line.x])
-    bar_ends = [value for line in drawn if line.bars for value in (*line.low, *line.high)]
-    layout["yaxis"] = y.settings([value for line in drawn for value in line.y] + bar_ends)
+    x_values: list[float] = []
+    y_values: list[float] = []
+    for line in drawn:
+        x_values.extend(line.x)
+        y_values.extend(line.y)
+        if line.bars:
+            y_values += [*line.low, *line.high]
+    layout["xaxis"] = x.settings(x_values)
+    layout["yaxis"] = y.settings(y_values)
     layout["height"] += SLANTED * x.slanted
     if names == "ends":
         named = [line for line in drawn if line.name]
@@ -133,16 +139,17 @@ def agreement(points: Sequence[Line], x: Axis, y: Axis, title: str = "", within:
 def _above_zero(line: Line) -> Line:
     """Return a line without its points at x <= 0. Plotly would join them to the next one by a horizontal line."""
     low_x, high_x = line.band_x or (line.x, line.x)
-    if all(value > 0 for each in (line.x, low_x, high_x) for value in each):
+    if min([*line.x, *low_x, *high_x], default=1) > 0:
         return line
 
-    def kept(values: Any, x: Numbers = line.x) -> list:
-        return [value for value, place in zip(values, x, strict=False) if place > 0]
+    def keep(values: Any, places: Numbers) -> list:
+        return [value for value, place in zip(values, places, strict=False) if place > 0]
 
-    points = {name: kept(getattr(line, name)) for name in ("x", "y", "labels", "hover")}
-    band = {"low": kept(line.low, low_x), "high": kept(line.high, high_x)}
-    found = replace(line, **points, **band, band_x=(kept(low_x, low_x), kept(high_x, high_x)))  # type: ignore[arg-type]
-    return replace(found, marks=line.marks or "filled") if len(found.x) == 1 else found
+    kept = replace(line, x=keep(line.x, line.x), y=keep(line.y, line.x))
+    kept = replace(kept, labels=keep(line.labels, line.x), hover=keep(line.hover, line.x))
+    kept = replace(kept, low=keep(line.low, low_x), high=keep(line.high, high_x))
+    kept = replace(kept, band_x=(keep(low_x, low_x), keep(high_x, high_x)))
+    return replace(kept, marks=line.marks or "filled") if len(kept.x) == 1 else kept
 
 
 def _traces(line: Line, group: str, in_legend: bool) -> list[dict[str, Any]]:
@@ -163,14 +170,14 @@ def _traces(line: Line, group: str, in_legend: bool) -> list[dict[str, Any]]:
     if line.marks:
         main["marker"] = _marker(line)
     if line.labels:
-        main |= {"text": [text(each) for each in line.labels], "textposition": "top center", "cliponaxis": False}
+        main |= {"text": list(map(text, line.labels)), "textposition": "top center", "cliponaxis": False}
         main["textfont"] = {"color": line.colour, "size": FONT_SIZE - 2}
     if line.is_guide:
         main |= {"mode": "lines+text", "text": [""] * (len(line.x) - 1) + [text(line.name)], "showlegend": False}
         side = "left" if line.x[-1] > line.x[0] else "right"
         main |= {"textposition": f"top {side}", "textfont": {"color": line.colour}, "cliponaxis": False}
     if line.hover:
-        main |= {"hovertext": [text(each) for each in line.hover], "hoverinfo": "text"}
+        main |= {"hovertext": list(map(text, line.hover)), "hoverinfo": "text"}
     elif not line.name:
         main["hoverinfo"] = "skip"
     if not len(line.low):
@@ -187,14 +194,15 @@ def _traces(line: Line, group: str, in_legend: bool) -> list[dict[str, Any]]:
 
 
 def _marker(line: Line) -> dict[str, Any]:
-    symbol = SYMBOLS[line.marks] if line.marks == "ring" else SYMBOLS[line.marks].replace("circle", line.symbol)
-    size = 14 if line.marks == "ring" else 7 if line.symbol in ("circle", "square") else 8.5  # these have larger areas
-    found: dict[str, Any] = {"color": line.colour, "size": size, "symbol": symbol}
+    marker: dict[str, Any] = {"color": line.colour, "size": 14, "symbol": SYMBOLS[line.marks]}
+    if line.marks != "ring":
+        marker["symbol"] = marker["symbol"].replace("circle", line.symbol)
+        marker["size"] = 7 if line.symbol in ("circle", "square") else 8.5  # these have larger areas
     if line.marks != "filled":
-        found["line"] = {"width": 1.6}
+        marker["line"] = {"width": 1.6}
     if line.sparse:
-        found["maxdisplayed"] = SPARSE
-    return found
+        marker["maxdisplayed"] = SPARSE
+    return marker
 
 
 def _short(values: Numbers) -> list[float]:
@@ -205,26 +213,19 @@ def _short(values: Numbers) -> list[float]:
 def _at_ends(named: Sequence[Line], x: Axis, y: Axis) -> list[dict[str, Any]]:
     """Return each line's name as an annotation beside its last point, moved up or down if two would overlap."""
     places = [y.place(value) for line in named for value in line.y]
-    lowest, highest = (
-        found if limit is None else y.place(limit)
-        for found, limit in zip((min(places, default=0), max(places, default=1)), y.limits, strict=True)
-    )
+    low, high = y.limits
+    lowest = min(places, default=0) if low is None else y.place(low)
+    highest = max(places, default=1) if high is None else y.place(high)
     pixels = 0.7 * HEIGHT / ((highest - lowest) or 1)  # pixels per unit, on an axis a little longer than its data
     ends = sorted(named, key=lambda line: y.place(line.y[-1]))
     exact = [pixels * y.place(line.y[-1]) for line in ends]
-    return [
-        {
-            "x": x.place(line.x[-1]),
-            "y": y.place(line.y[-1]),
-            "yshift": (moved - place) * (-1 if y.reverse else 1),
-            "text": text(line.name),
-            "font": {"color": line.colour},
-            "showarrow": False,
-            "xanchor": "left",
-            "xshift": 6,
-        }
-        for line, place, moved in zip(ends, exact, apart(exact, 1.25 * FONT_SIZE), strict=True)
-    ]
+    direction = -1 if y.reverse else 1
+    notes = []
+    for line, place, moved in zip(ends, exact, apart(exact, 1.25 * FONT_SIZE), strict=True):
+        position = {"x": x.place(line.x[-1]), "y": y.place(line.y[-1]), "yshift": (moved - place) * direction}
+        label = {"text": text(line.name), "font": {"color": line.colour}}
+        notes.append(position | label | {"showarrow": False, "xanchor": "left", "xshift": 6})
+    return notes
 
 
 def apart(places: Sequence[float], gap: float) -> list[float]:

@@ -257,9 +257,11 @@ def choose_colour(number: int) -> str:
 def series(found: Sequence[Look]) -> list[list[Look]]:
     """Group cells that differ only in the number of workers, the fewest workers first."""
     groups: dict[str, list[Look]] = {}
-    for look in sorted(found, key=lambda look: look.cell.num_workers):
+    for look in found:
         groups.setdefault(look.series, []).append(look)
-    return [groups[name] for name in dict.fromkeys(look.series for look in found)]
+    for group in groups.values():
+        group.sort(key=lambda look: look.cell.num_workers)
+    return list(groups.values())
 
 
 def with_speedup(found: Sequence[Look], name: str) -> list[Look]:

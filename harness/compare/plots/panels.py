@@ -26,22 +26,22 @@ def side_by_side(*figures: go.Figure) -> go.Figure:
     layout |= {"margin": {"l": 0, "r": 0, "t": highest}, "height": max(figure.layout.height for figure in figures)}
     for number, figure in enumerate(figures, start=1):
         suffix = "" if number == 1 else f"{number}"
-        own = figure.to_plotly_json()
-        margin = MARGIN | own["layout"].get("margin", {})
+        panel = figure.to_plotly_json()
+        margin = MARGIN | panel["layout"].get("margin", {})
         begin = (number - 1 + margin["l"] / WIDTH) / len(figures)
         end = (number - margin["r"] / WIDTH) / len(figures)
         axes = {"xaxis": f"x{suffix}", "yaxis": f"y{suffix}"}
-        for place, trace in enumerate(own["data"]):
+        for place, trace in enumerate(panel["data"]):
             group = f"{number} {trace.get('legendgroup', place)}"
             traces.append(trace | axes | {"legend": f"legend{suffix}", "legendgroup": group})
-        layout[f"xaxis{suffix}"] = own["layout"]["xaxis"] | {"domain": [begin, end], "anchor": f"y{suffix}"}
-        layout[f"yaxis{suffix}"] = own["layout"]["yaxis"] | {"anchor": f"x{suffix}", "automargin": False}
+        layout[f"xaxis{suffix}"] = panel["layout"]["xaxis"] | {"domain": [begin, end], "anchor": f"y{suffix}"}
+        layout[f"yaxis{suffix}"] = panel["layout"]["yaxis"] | {"anchor": f"x{suffix}", "automargin": False}
         layout[f"legend{suffix}"] = TEMPLATE["layout"]["legend"] | {"x": begin, "xref": "paper"}
         refs = {"xref": f"x{suffix}", "yref": f"y{suffix}"}
-        layout["annotations"] += [note | refs for note in own["layout"].get("annotations", ())]
-        title = {"text": own["layout"]["title"]["text"], "font": TEMPLATE["layout"]["title"]["font"], "x": begin}
+        layout["annotations"] += [note | refs for note in panel["layout"].get("annotations", ())]
+        title = {"text": panel["layout"]["title"]["text"], "font": TEMPLATE["layout"]["title"]["font"], "x": begin}
         layout["annotations"].append(TITLE | title | {"showarrow": False})
-        layout["barmode"] = own["layout"].get("barmode", layout.get("barmode"))
+        layout["barmode"] = panel["layout"].get("barmode", layout.get("barmode"))
     return go.Figure(traces, layout)
 
 
@@ -130,13 +130,13 @@ def _share_legend(panels: list[list[dict[str, Any]]]) -> list[dict[str, Any]]:
     """Return the traces of all panels on their axes, with each name once in the legend."""
     traces: list[dict[str, Any]] = []
     listed: set[str] = set()
-    for number, own in enumerate(panels):
-        entries = {trace["legendgroup"]: trace["name"] for trace in own if trace["showlegend"]}
+    for number, panel in enumerate(panels):
+        entries = {trace["legendgroup"]: trace["name"] for trace in panel if trace["showlegend"]}
         short = {group: re.sub(r", \d+ workers?$", "", name) for group, name in entries.items()}
         if len({*short.values()}) == len(short):  # each algorithm has one line, which an earlier panel may have named
             entries |= {group: name for group, name in short.items() if name in listed}
         axes = {"xaxis": f"x{_suffix(number)}", "yaxis": f"y{_suffix(number)}"}
-        for trace in own:
+        for trace in panel:
             name = entries.get(trace["legendgroup"], "")
             traces.append(
                 trace | axes | {"legendgroup": name, "showlegend": trace["showlegend"] and name not in listed}

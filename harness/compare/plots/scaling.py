@@ -14,6 +14,7 @@ from harness.compare.ranking.laws import Law, amdahl, universal
 from harness.compare.ranking.lines import SPEEDUPS
 from harness.compare.ranking.rows import Table
 
+FITS = 1.5  # a law is drawn if it is within this factor of all values; Amdahl's cannot describe values that fall
 LAWS: tuple[tuple[Callable[..., Law | None], str, Stroke], ...] = (
     (amdahl, "Amdahl's law", "dot"),
     (universal, "universal scalability law", "dashdot"),
@@ -22,79 +23,87 @@ LAWS: tuple[tuple[Callable[..., Law | None], str, Stroke], ...] = (
 
 def throughput_speedup(table: Table) -> go.Figure | None:
     """Plot the throughput speedup over the sequential baseline against the number of workers."""
-    return _speedups(table, "throughput", "Speedup in throughput")
+    return _plot_speedups(table, "throughput", "Speedup in throughput")
 
 
 def time_speedup(table: Table) -> go.Figure | None:
     """Plot the speedup in time to the target against the number of workers."""
-    return _speedups(table, "time_to_target", "Speedup to the target")
+    return _plot_speedups(table, "time_to_target", "Speedup to the target")
 
 
 def parallel_efficiency(table: Table) -> go.Figure | None:
     """Plot the throughput speedup per worker against the number of workers."""
     chosen = Selection(table).with_speedup("throughput")
-    found = _groups(chosen)
-    drawn = [_line(group, "throughput", per_worker=True) for group in found]
-    if not drawn:
+    groups = _group_series(chosen)
+    if not groups:
         return None
-    x = workers_axis([look for group in found for look in group])
+    drawn = [_draw_series(group, "throughput", per_worker=True) for group in groups]
+    x = workers_axis(chosen.kept)
     ends = [min(x.ticks), max(x.ticks)]
     y = Axis("parallel efficiency", limits=(0, None))
     ideal = Line(ends, [1, 1], "ideal", GREY, "dot", width=1)
     return chosen.noted(lines([ideal, *drawn], x, y, "Efficiency of each worker"))
 
 
-def _speedups(table: Table, name: str, title: str) -> go.Figure | None:
+def _plot_speedups(table: Table, name: str, title: str) -> go.Figure | None:
     chosen = Selection(table).with_speedup(name)
-    found = _groups(chosen)
-    if not found:
+    groups = _group_series(chosen)
+    if not groups:
         return None
-    fitted = {group[0].tint: group for group in reversed(found)}  # of two twins, fit only the real one
-    fits = [fit for group in fitted.values() for fit in _fits(group, name)]
-    x = workers_axis([look for group in found for look in group], beyond=bool(fits))
+    fitted = {group[0].tint: group for group in reversed(groups)}  # of two twins, fit only the real one
+    fits = []
+    for group in fitted.values():
+        fits += _fit_laws(group, name)
+    x = workers_axis(chosen.kept, beyond=bool(fits))
     ends = [min(x.ticks), max(x.ticks)]
     # The legend shows the first line of a group, so that line gets a neutral colour and not an algorithm's.
     keys = {fit.name: replace(fit, x=fit.x[:1], y=fit.y[:1], colour=INK) for fit in fits}.values()
-    ideal = [end / _baseline_workers(found[0][0]) for end in ends]
-    guides = [Line(ends, ideal, "ideal", GREY, "dot", width=1), Line(ends, [1, 1], "baseline", INK, width=1)]
-    drawn = [*guides, *(_line(group, name) for group in found), *keys, *fits]
-    return chosen.noted(lines(drawn, x, Axis("speedup", log=True, suffix="x"), title))
+    ideal = [end / _count_baseline_workers(groups[0][0]) for end in ends]
+    drawn = [Line(ends, ideal, "ideal", GREY, "dot", width=1), Line(ends, [1, 1], "baseline", INK, width=1)]
+    for group in groups:
+        drawn.append(_draw_series(group, name))
+    axis_title = "speedup" if chosen.kept[0].is_beside_real else "speedup (simulated)"
+    return chosen.noted(lines([*drawn, *keys, *fits], x, Axis(axis_title, log=True, suffix="x"), title))
 
 
-def _baseline_workers(look: Look) -> int:
+def _count_baseline_workers(look: Look) -> int:
     """Return the number of workers of a cell's baseline: one, or the fewest that a script ran with."""
     return look.cell.first_run.summary.get("speedup/baseline_num_workers", 1)
 
 
-def _groups(chosen: Selection) -> list[list[Look]]:
+def _group_series(chosen: Selection) -> list[list[Look]]:
     """Group the cells by series; empty unless some series has several numbers of workers."""
-    found = series(chosen.kept)
-    return found if any(len(group) > 1 for group in found) else []
+    groups = series(chosen.kept)
+    return groups if max(map(len, groups), default=0) > 1 else []
 
 
-def _line(group: Sequence[Look], name: str, per_worker: bool = False) -> Line:
+def _draw_series(group: Sequence[Look], name: str, per_worker: bool = False) -> Line:
+    first = group[0]
     workers = [look.cell.num_workers for look in group]
     values = []
     for look in group:
         mean = look.line.speedups[name].value
         runs = look.cell.values(SPEEDUPS[name])
         values.append((min(mean, *runs), mean, max(mean, *runs)))
-    low, mean, high = np.transpose(values) / (np.divide(workers, _baseline_workers(group[0])) if per_worker else 1)
-    look = group[0]
-    return Line(workers, mean, look.series, look.tint, low=low, high=high, **look.style)
+    table = np.transpose(values)
+    if per_worker:
+        table = table / np.divide(workers, _count_baseline_workers(first))
+    low, means, high = table
+    return Line(workers, means, first.series, first.tint, low=low, high=high, **first.style)
 
 
-def _fits(group: Sequence[Look], name: str) -> list[Line]:
+def _fit_laws(group: Sequence[Look], name: str) -> list[Line]:
     """Return the laws that fit the speedups of a series, up to twice as many workers as were measured."""
+    first = group[0]
     workers = [look.cell.num_workers for look in group]
     speedups = [look.line.speedups[name].value for look in group]
-    fine = np.geomspace(min(workers), 2 * max(workers), 40)
+    counts = np.geomspace(min(workers), 2 * max(workers), 40)
     drawn = []
-    for law, title, stroke in LAWS:
-        if found := law(workers, speedups):
-            says = f"{group[0].series}: {found.contention:.2g} one at a time, {found.crosstalk:.2g} crosstalk"
-            curve = [found.speedup(each) for each in fine]
-            drawn.append(
-                Line(fine, curve, title, group[0].tint, stroke, width=1, hover=[says] * len(fine), group=title)
-            )
+    for fit, title, stroke in LAWS:
+        law = fit(workers, speedups)
+        if law is None or not law.is_close(workers, speedups, FITS):
+            continue
+        hover = [f"{first.series}: {law.contention:.2g} one at a time, {law.crosstalk:.2g} crosstalk"] * len(counts)
+        curve = [law.speedup(count) for count in counts]
+        drawn.append(Line(counts, curve, title, first.tint, stroke, width=1, hover=hover, group=title))
     return drawn

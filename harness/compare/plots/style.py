@@ -128,21 +128,21 @@ class Axis:
 
     def settings(self, values: Sequence[float] = ()) -> dict[str, Any]:
         """Return the axis as Plotly's `layout.xaxis` or `layout.yaxis`, for data with these values."""
-        found: dict[str, Any] = {"title": {"text": text(self.title)}, "type": "log" if self.log else "linear"}
+        layout: dict[str, Any] = {"title": {"text": text(self.title)}, "type": "log" if self.log else "linear"}
         ticks = self.ticks or (_log_ticks(self._within_limits(values)) if self.log else ())
         if ticks:
             labels = ticks.values() if isinstance(ticks, Mapping) else [_number(tick) for tick in ticks]
-            found |= {"tickvals": list(ticks), "ticktext": [text(f"{label}{self.suffix}") for label in labels]}
+            layout |= {"tickvals": list(ticks), "ticktext": [text(f"{label}{self.suffix}") for label in labels]}
         elif self.suffix:
-            found["ticksuffix"] = text(self.suffix)
+            layout["ticksuffix"] = text(self.suffix)
         if self.slanted:
-            found["tickangle"] = -25
+            layout["tickangle"] = -25
         if self.limits != (None, None):
             limits = self._filled([self.place(value) for value in values if value > 0 or not self.log])
-            found["range"] = limits[::-1] if self.reverse else limits
+            layout["range"] = limits[::-1] if self.reverse else limits
         elif self.reverse:
-            found["autorange"] = "reversed"
-        return found
+            layout["autorange"] = "reversed"
+        return layout
 
     def _within_limits(self, values: Sequence[float]) -> list[float]:
         low, high = self.limits
@@ -151,12 +151,15 @@ class Axis:
 
     def _filled(self, places: Sequence[float]) -> list[float]:
         """Return both limits of the axis. Given only one, Plotly computes the other wrongly if there is a legend."""
-        low, high = (
-            found if limit is None else self.place(limit)
-            for limit, found in zip(self.limits, (min(places, default=0), max(places, default=1)), strict=True)
-        )
+        given_low, given_high = self.limits
+        low = min(places, default=0) if given_low is None else self.place(given_low)
+        high = max(places, default=1) if given_high is None else self.place(given_high)
         room = 0.05 * (high - low)
-        return [low - room if self.limits[0] is None else low, high + room if self.limits[1] is None else high]
+        if given_low is None:
+            low -= room
+        if given_high is None:
+            high += room
+        return [low, high]
 
     def place(self, value: float) -> float:
         """Return the position of a value in Plotly's ranges and annotations: its logarithm on a logarithmic axis."""
@@ -175,7 +178,11 @@ def _log_ticks(values: Sequence[float]) -> list[float]:
     decades = round(math.log10(max(positive) / min(positive)), 9)  # the last bits must not choose the ticks
     if 0 < decades < 0.5:
         return []
-    between = (1, 1.5, 2, 3, 4, 5, 7) if 0 < decades < 1 else (1, 2, 5) if decades < 3 else (1,)
+    between: Sequence[float] = (1,)
+    if 0 < decades < 1:
+        between = (1, 1.5, 2, 3, 4, 5, 7)
+    elif decades < 3:
+        between = (1, 2, 5)
     first = math.floor(math.log10(min(positive))) - 1
     last = math.ceil(math.log10(max(positive))) + 1
     return [digit * 10.0**power for power in range(first, last + 1, 1 + (last - first) // 10) for digit in between]
@@ -197,13 +204,13 @@ def _number(value: float) -> str:
 def titled(title: str) -> dict[str, Any]:
     """Return the layout entries for a plain title, wrapped to the width of a paper's column."""
     lines = textwrap.wrap(title, int(WIDTH / CHARACTER) - 10)
-    found: dict[str, Any] = {"title": {"text": text("\n".join(lines))}, "margin": {}}
+    layout: dict[str, Any] = {"title": {"text": text("\n".join(lines))}, "margin": {}}
     if more := len(lines) - 1:
         style = TEMPLATE["layout"]
         # the padding refers to the middle of the title's lines
-        found["title"]["pad"] = {"t": style["title"]["pad"]["t"] + 0.8 * FONT_SIZE * more}
-        found["margin"]["t"] = style["margin"]["t"] + 1.6 * FONT_SIZE * more
-    return found
+        layout["title"]["pad"] = {"t": style["title"]["pad"]["t"] + 0.8 * FONT_SIZE * more}
+        layout["margin"]["t"] = style["margin"]["t"] + 1.6 * FONT_SIZE * more
+    return layout
 
 
 def mark_timed(figure: Any, large: str) -> None:

@@ -22,35 +22,41 @@ ROOM = 1.3  # the margin around the outermost points, as a factor
 def efficiency_plane(table: Table) -> go.Figure | None:
     """Plot each cell by its two efficiencies. Points on one grey line reach the target equally fast."""
     chosen = Selection(table).with_speedup("time_to_target").limit(MOST, "points")
-    known = chosen.kept
-    if len(known) < 2:
+    shown = chosen.kept
+    if len(shown) < 2:
         return None
-    names = "throughput", "statistical_efficiency"
-    places = [tuple(look.line.speedups[name].value for name in names) for look in known]
-    box = [(min(each) / ROOM, max(each) * ROOM) for each in zip(*places, strict=True)]
-    x = Axis("speedup in throughput", log=True, limits=box[0], suffix="x")
-    y = Axis("statistical efficiency", log=True, limits=box[1])
-    return chosen.noted(lines([*_equally_fast(*box), *_paths(known, places)], x, y, "Where a speedup comes from"))
+    throughputs = [look.line.speedups["throughput"].value for look in shown]
+    efficiencies = [look.line.speedups["statistical_efficiency"].value for look in shown]
+    across = min(throughputs) / ROOM, max(throughputs) * ROOM
+    up = min(efficiencies) / ROOM, max(efficiencies) * ROOM
+    mark = "" if shown[0].is_beside_real else " (simulated)"
+    x = Axis(f"speedup in throughput{mark}", log=True, limits=across, suffix="x")
+    y = Axis("statistical efficiency", log=True, limits=up)
+    drawn = [*_draw_equal_speedups(across, up), *_draw_paths(shown, list(zip(throughputs, efficiencies, strict=True)))]
+    return chosen.noted(lines(drawn, x, y, "Where a speedup comes from"))
 
 
 def time_and_bytes(table: Table) -> go.Figure | None:
     """Plot each cell by its time and its bytes sent to reach the target. Grey steps mark the Pareto frontier."""
     chosen = Selection(table).keep(lambda look: look.line.reach.reached, MISSED)
-    known = chosen.keep(lambda look: sent_bytes(look.cell), "nothing was sent").limit(MOST, "points").kept
-    if table.key != TARGET or len(known) < 2:
+    shown = chosen.keep(lambda look: sent_bytes(look.cell), "nothing was sent").limit(MOST, "points").kept
+    if table.key != TARGET or len(shown) < 2:
         return None
-    name, size = unit([look.line.reach.time_s for look in known])
-    sent = [sent_bytes(look.cell) for look in known]
-    label, bytes_each = unit(sent, BYTES)
-    places = [(look.line.reach.time_s / size, one / bytes_each) for one, look in zip(sent, known, strict=True)]
-    drawn = _paths(known, places)
-    for clock_name in ("wall", "virtual"):
-        own = [place for place, look in zip(places, known, strict=True) if look.cell.clock == clock_name]
-        drawn += _frontier(own)
-    x = Axis(f"time to the target ({clock(known, name)})", log=True)
-    is_estimated = any(average_bytes_to_target(look.cell) is None for look in known)
-    y = Axis(f"{label} sent until then{' (estimated)' * is_estimated}", log=True)
-    return chosen.noted(lines(drawn, x, y, "Time against bytes"))
+    time_unit, time_size = unit([look.line.reach.time_s for look in shown])
+    byte_unit, byte_size = unit([sent_bytes(look.cell) for look in shown], BYTES)
+    places = []
+    places_by_clock: dict[str, list[tuple[float, float]]] = {"wall": [], "virtual": []}
+    for look in shown:
+        places.append((look.line.reach.time_s / time_size, sent_bytes(look.cell) / byte_size))
+        places_by_clock[look.cell.clock].append(places[-1])
+    drawn = _draw_paths(shown, places)
+    for clock_places in places_by_clock.values():
+        drawn += _draw_frontier(clock_places)
+    x = Axis(f"time to the target ({clock(shown, time_unit)})", log=True)
+    y_title = f"{byte_unit} sent until then"
+    if any(average_bytes_to_target(look.cell) is None for look in shown):
+        y_title += " (estimated)"
+    return chosen.noted(lines(drawn, x, Axis(y_title, log=True), "Time against bytes"))
 
 
 def sent_bytes(cell: Cell) -> float:
@@ -68,29 +74,33 @@ def sent_bytes(cell: Cell) -> float:
     return fmean(sizes) if sizes else 0
 
 
-def _paths(known: Sequence[Look], places: Sequence[tuple[float, ...]]) -> list[Line]:
+def _draw_paths(shown: Sequence[Look], places: Sequence[tuple[float, float]]) -> list[Line]:
     """Return a line through the cells of each series. One clock's cells are labelled with their numbers of workers."""
-    at = {id(look): place for look, place in zip(known, places, strict=True)}
+    place_by_look = dict(zip(map(id, shown), places, strict=True))
     labelled: set[str] = set()
-    found = []
-    for group in series(known):
-        look = group[0]
-        x, y = ([at[id(each)][axis] for each in group] for axis in (0, 1))
-        counts = [] if look.tint in labelled else [f"{each.cell.num_workers}" for each in group]
-        labelled.add(look.tint)
-        found.append(Line(x, y, look.series, look.tint, width=1, labels=counts, **look.style))
-    return found
+    paths = []
+    for group in series(shown):
+        first = group[0]
+        x, y = zip(*(place_by_look[id(look)] for look in group), strict=True)
+        counts = []
+        if first.tint not in labelled:
+            counts = [str(look.cell.num_workers) for look in group]
+            labelled.add(first.tint)
+        paths.append(Line(x, y, first.series, first.tint, width=1, labels=counts, **first.style))
+    return paths
 
 
-def _equally_fast(across: tuple[float, float], up: tuple[float, float]) -> Iterator[Line]:
+def _draw_equal_speedups(across: tuple[float, float], up: tuple[float, float]) -> Iterator[Line]:
     """Yield hyperbolas within a box, on which throughput x statistical efficiency is a power of 2."""
     for power in range(math.ceil(math.log2(across[0] * up[0])), math.ceil(math.log2(across[1] * up[1]))):
         speedup = 2.0**power
-        x = [max(across[0], speedup / up[1]), min(across[1], speedup / up[0]) / 1.06]
-        yield Line(x, [speedup / each for each in x], colour=GREY, stroke="dot", width=1, labels=["", f"{speedup:g}x"])
+        left = max(across[0], speedup / up[1])
+        right = min(across[1], speedup / up[0]) / 1.06
+        label = f"{2**power}x" if power >= 0 else f"1/{2**-power}"
+        yield Line([left, right], [speedup / left, speedup / right], "", GREY, "dot", width=1, labels=["", label])
 
 
-def _frontier(places: Sequence[tuple[float, float]]) -> list[Line]:
+def _draw_frontier(places: Sequence[tuple[float, float]]) -> list[Line]:
     """Return the Pareto frontier as steps through the points that no other point beats on both axes."""
     best: list[tuple[float, float]] = []
     for x, y in sorted(places):
@@ -98,5 +108,5 @@ def _frontier(places: Sequence[tuple[float, float]]) -> list[Line]:
             best.append((x, y))
     if len(best) < 2:
         return []
-    steps = [x for x, _ in best], [y for _, y in best]
-    return [Line(*steps, "Pareto frontier", GREY, "dot", steps="after", width=1, group="frontier")]
+    times, sizes = zip(*best, strict=True)
+    return [Line(times, sizes, "Pareto frontier", GREY, "dot", steps="after", width=1, group="frontier")]

@@ -17,6 +17,7 @@ from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.looks import PALETTE, choose_colour, choose_shape, looks
 from harness.compare.plots.measures import Measure, Reading, measure_result
 from harness.compare.plots.panels import join_facets
+from harness.compare.plots.scaling import FITS
 from harness.compare.plots.selection import note_left_out
 from harness.compare.plots.style import FONT_SIZE, GREY, INK, Axis
 from harness.compare.ranking import lines as results
@@ -32,7 +33,6 @@ SPAN = 4  # an axis is logarithmic if its largest value is at least this many ti
 TICKS = 8  # an axis has a tick at each value, up to this many
 SHOWN = 8  # the most lines of one clock in a panel
 BARS = 16  # the most names in a panel of bars
-FITS = 1.5  # Amdahl's law is drawn if it is within this factor of all values; it cannot describe values that fall
 BELOW = 1.5  # a cell without a value is marked this factor beyond the worst value
 
 Choose = Callable[[Sequence[results.Line]], Measure | None]  # a function of `measures`

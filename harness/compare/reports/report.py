@@ -123,7 +123,7 @@ def html(runs: Sequence[Run], skipped: Sequence[Skipped], metrics: Sequence[str]
     if differing := versions(runs):
         body.append(f"<p>These runs differ in their versions: {escape(differing)}</p>")
     if skipped:
-        body += ["<h2>Skipped folders</h2>", *_list(f"{each.directory}: {each.reason}" for each in skipped)]
+        body += ["<h2>Skipped folders</h2>", *_list(f"{folder.directory}: {folder.reason}" for folder in skipped)]
     return page(f"Comparison of {counted(len(runs), 'run')}", body, figures)
 
 
@@ -148,13 +148,17 @@ def page(title: str, body: Iterable[str], figures: Iterable[str]) -> str:
 
 def show_sentences(sentences: Iterable[tuple[str, str]], style: str = "answer") -> list[str]:
     """Return the HTML of labelled sentences, in the style "answer" or, below a table, "caveats"."""
-    found = [f"<dt>{label}</dt><dd>{escape(sentence)}</dd>" for label, sentence in sentences]
-    return [f'<dl class="{style}">', *found, "</dl>"] if found else []
+    items = [f"<dt>{label}</dt><dd>{escape(sentence)}</dd>" for label, sentence in sentences]
+    return [f'<dl class="{style}">', *items, "</dl>"] if items else []
 
 
 def show_figures(named: Mapping[str, Captioned], figures: list[str]) -> list[str]:
     """Return the HTML of some figures side by side, and append them, as JSON, to `figures`."""
-    return ['<div class="figures">', *(_figure(*each, figures) for each in named.values()), "</div>"]
+    return [
+        '<div class="figures">',
+        *(_figure(reading, figure, figures) for reading, figure in named.values()),
+        "</div>",
+    ]
 
 
 def fold_figures(named: Mapping[str, Captioned], figures: list[str]) -> list[str]:
@@ -164,26 +168,32 @@ def fold_figures(named: Mapping[str, Captioned], figures: list[str]) -> list[str
 
 def _show_commands(runs: Sequence[Run]) -> list[str]:
     """Return the HTML of the commands of the sweeps to which runs belong."""
-    found = [f"<pre>{escape(command)}</pre>" for command in list_sweep_commands(runs)]
-    return found if len(found) <= OPEN_NAMES else [fold(counted(len(found), "sweep"), found)]
+    commands = [f"<pre>{escape(command)}</pre>" for command in list_sweep_commands(runs)]
+    if len(commands) <= OPEN_NAMES:
+        return commands
+    return [fold(counted(len(commands), "sweep"), commands)]
 
 
-def _section(table: Table, found: Sequence[tuple[Plot, go.Figure]], figures: list[str]) -> Iterator[str]:
+def _section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures: list[str]) -> Iterator[str]:
     """Yield the HTML for one table with its plots, and append these, as JSON, to `figures`."""
+    panels = name_figures((plot, figure) for plot, figure in plots if plot.is_panel)
+    folded = name_figures((plot, figure) for plot, figure in plots if not plot.is_panel)
     (heading, ranking), *others = parts(table)
     yield f"<h2>{escape(title(table))}</h2>"
     yield from show_sentences(headlines(table))
-    winners = lay_out_winners(table)
-    if winners and not any(plot.name == "winners" for plot, _ in found):
+    winners = None if "winners" in panels else lay_out_winners(table)
+    if winners:
         yield fold(WINNERS, _grid(winners), is_open=winners.row_count <= OPEN_LINES)
     yield from show_sentences(list_warnings(table), "caveats")
-    yield from show_figures(name_figures(each for each in found if each[0].is_panel), figures)
+    yield from show_figures(panels, figures)
     marked = [*_grid(ranking), *show_sentences(caveats(table), "caveats")]
-    yield fold(heading, marked, is_open=ranking.row_count <= OPEN_LINES or not found)
-    yield from (fold(heading, _grid(grid)) for heading, grid in others)
-    if notes := list(conclusions(table)):
+    yield fold(heading, marked, is_open=ranking.row_count <= OPEN_LINES or not plots)
+    for other_heading, grid in others:
+        yield fold(other_heading, _grid(grid))
+    notes = list(conclusions(table))
+    if notes:
         yield fold("the simulator's choices, and runs that could not be compared", _list(notes))
-    yield from fold_figures(name_figures(each for each in found if not each[0].is_panel), figures)
+    yield from fold_figures(folded, figures)
 
 
 def _figure(reading: str, figure: go.Figure, figures: list[str]) -> str:

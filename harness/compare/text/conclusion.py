@@ -99,7 +99,9 @@ def _describe_winners(contests: Sequence[Contest]) -> list[str]:
     rest = _count_open_contests(contests)
     if clauses and rest:
         return [first, f"{', '.join(clauses)}, and {join_words(rest)}"]
-    return [first, join_words(clauses or rest)]
+    if clauses:
+        return [first, join_words(clauses)]
+    return [first, join_words(rest).capitalize()]
 
 
 def _describe_wins(winner: str, won: Sequence[Contest], contests: Sequence[Contest]) -> str:

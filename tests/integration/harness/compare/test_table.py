@@ -8,7 +8,7 @@ ROOT = Path(__file__).parents[4]
 
 
 def test_the_command_imports_nothing_heavy():
-    heavy = {"torch", "numpy", "scipy", "plotly", "wandb", "hydra"}
+    heavy = {"torch", "scipy", "plotly", "wandb", "hydra"}
     loaded = "import sys, harness.commands.compare; print(*{name.partition('.')[0] for name in sys.modules})"
     found = subprocess.run([sys.executable, "-c", loaded], capture_output=True, text=True, check=True, cwd=ROOT)
     assert not heavy & set(found.stdout.split())

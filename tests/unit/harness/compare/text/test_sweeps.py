@@ -3,58 +3,11 @@
 import re
 
 import pytest
-from trained_runs import curve, write_baseline, write_trained
+from planted_sweeps import Study
+from trained_runs import curve, write_trained
 
 import twinclock
 from harness.records.record import Record
-
-EXACT = {"target__uncertainty_frac": 0.0}  # the planted crossings lie on rows
-
-
-class Study:
-    """Writes the jobs of a sweep. The baseline reaches the target in 2 epochs of 1 s."""
-
-    def __init__(self, folder):
-        self.folder = folder
-        self.baselines = {}
-
-    def add(self, name, epoch_s, needs=2, seed=0, workers=4, typed=None, follows=None, rows=None, comm=0.0, **more):
-        """Write a job with `typed` swept settings of its algorithm, and others that follow them."""
-        if seed not in self.baselines:
-            self.baselines[seed] = write_baseline(self.folder, "sgd", curve(2, rows=20), seed=seed, **EXACT)
-        typed = typed or {}
-        label = f"{name}({','.join(f'{key}={value}' for key, value in typed.items())})" if typed else name
-        folder = self.folder / f"{label}-{workers}-{seed}"
-        config = {"algorithm": typed | (follows or {})}
-        shares = {"perf__compute_frac": 1 - comm, "perf__comm_frac": comm} | EXACT
-        rows = rows or curve(needs, epoch_s, rows=20)
-        write_trained(
-            folder, label, rows, self.baselines[seed], None, config, seed=seed, workers=workers, **shares, **more
-        )
-        varied = {f"algorithm.{key}": value for key, value in typed.items()} | {"hardware.num_workers": workers}
-        Record(folder).amend({"group": "sweep", "varied": varied})
-        return folder
-
-    def compare(self):
-        return twinclock.compare(self.folder)
-
-    def conclude(self):
-        (answers,) = self.compare().answers.values()
-        assert answers[0][0] == "conclusion"
-        assert answers[0][1].count(". ") <= 2
-        return answers[0][1]
-
-    def list_limits(self):
-        (answers,) = self.compare().answers.values()
-        return [sentence for label, sentence in answers if label == "limit"]
-
-    def draw_first(self):
-        """Return the title of the first figure, and the points of its lines by name."""
-        figure = next(iter(self.compare().figures.values()))
-        lines = {}
-        for line in figure.data:
-            lines.setdefault(line.name, dict(zip(line.x, line.y, strict=True)))
-        return figure.layout.title.text, lines
 
 
 @pytest.fixture

@@ -1,0 +1,116 @@
+"""Methods compete only within a condition, and each condition has a panel."""
+
+import re
+
+import pytest
+from planted_sweeps import Study
+from trained_runs import curve, write_trained
+
+import twinclock
+from harness.compare.plots.selection import left_out
+
+BANDWIDTH = "hardware.network.bandwidth_bytes_per_s"
+
+
+@pytest.fixture(scope="module")
+def grid(tmp_path_factory):
+    """ddp wins on the slow link and gossip on the fast one. In between they tie."""
+    study = Study(tmp_path_factory.mktemp("grid"))
+    for workers in (2, 4):
+        for bandwidth, ddp_s, gossip_s in ((1e6, 1.0, 1.5), (1e8, 0.8, 0.82), (1e10, 0.6, 0.3)):
+            study.add("ddp", ddp_s / workers, workers=workers, bandwidth=bandwidth)
+            study.add("gossip", gossip_s / workers, workers=workers, bandwidth=bandwidth)
+    return study
+
+
+@pytest.fixture(scope="module")
+def comparison(grid):
+    return grid.compare()
+
+
+def test_the_conclusion_names_each_winner_and_where_it_wins(grid):
+    assert grid.conclude() == (
+        "On sim_numa2, ddp wins at bandwidth=1 MB/s, by 1.50x. "
+        "gossip wins at bandwidth=10 GB/s, by 2.00x, and 2 conditions are ties. "
+        "The fastest run is gossip at 4 workers, bandwidth=10 GB/s, with a speedup of 13.3x (one run)."
+    )
+
+
+def test_the_map_has_the_winner_and_its_lead_under_each_condition(comparison):
+    assert re.search(r"4 workers +ddp 1.50x +tie: ddp, gossip +gossip 2.00x", repr(comparison))
+    winners = comparison.winners.set_index(["hardware.num_workers", BANDWIDTH])
+    assert winners.loc[2, 1e6][["winner", "runner_up", "lead"]].tolist() == ["ddp", "gossip", pytest.approx(1.5)]
+    notes = [note.text for note in comparison.figures["winners"].layout.annotations]
+    assert notes == ["ddp<br>1.50x", "tie:<br>ddp, gossip", "gossip<br>2.00x"] * 2
+
+
+def test_the_ranking_counts_within_each_condition_and_files_keep_the_old_labels(comparison):
+    assert re.findall(r"^(\d) (?:ddp|gossip) ", repr(comparison), re.M) == ["1", "2"] * 6
+    assert "bytes_per_s" not in repr(comparison)
+    first = comparison.to_dataframe().iloc[0]
+    assert first["simulated_hardware"] == "sim_numa2(bandwidth_bytes_per_s=10000000000.0)"
+    assert (first[BANDWIDTH], first["simulated_rank"], first["simulated_rank_in_condition"]) == (1e10, 1, 1)
+
+
+@pytest.mark.parametrize(
+    ("name", "titles"),
+    [
+        ("speedup_over_workers", ["bandwidth=1 MB/s", "bandwidth=100 MB/s", "bandwidth=10 GB/s"]),
+        ("speedup_over_hardware_network_bandwidth_bytes_per_s", ["2 workers", "4 workers"]),
+    ],
+)
+def test_each_value_of_the_other_condition_has_a_panel_with_the_same_axis(comparison, name, titles):
+    figure = comparison.figures[name]
+    assert [note.text for note in figure.layout.annotations] == titles and not left_out(figure)
+    assert figure.layout.yaxis.range == figure.layout.yaxis2.range
+    assert sorted(line.name for line in figure.data if line.showlegend) == ["baseline", "ddp", "gossip"]
+
+
+def test_curves_have_a_panel_for_each_condition_and_a_method_keeps_its_colour(comparison):
+    figure = comparison.figures["loss_over_time"]
+    looks = {(line.legendgroup, line.line.color) for line in figure.data if line.legendgroup in ("ddp", "gossip")}
+    assert len(figure.layout.annotations) == 6 and len(looks) == 2 and not left_out(figure)
+
+
+def test_a_role_makes_a_method_a_condition_and_an_algorithm_without_it_competes_everywhere(tmp_path):
+    study = Study(tmp_path)
+    study.add("ddp", 0.5)
+    for period, epoch_s in ((1, 1.0), (4, 0.4), (16, 0.25)):
+        study.add("local", epoch_s, typed={"period": period})
+    assert study.compare().winners["winner"].tolist() == ["local(period=16)"]
+    comparison = study.compare(roles={"algorithm.period": "condition"})
+    assert comparison.winners["winner"].tolist() == ["ddp", "local", "local"]
+    assert "local wins from period=4 on, by 1.25x to 2.00x. ddp wins at period=1" in repr(comparison)
+
+
+def test_an_algorithm_wins_although_its_variants_tie(tmp_path):
+    study = Study(tmp_path)
+    study.add("ddp", 0.5)
+    study.add("local", 0.25, typed={"period": 8})
+    study.add("local", 0.26, typed={"period": 16})
+    (row,) = study.compare().winners.itertuples()
+    assert (row.winner, row.runner_up, row.lead) == ("local", "ddp", pytest.approx(2))
+
+
+def test_runs_under_different_conditions_get_no_lead_over_each_other(tmp_path):
+    write_trained(tmp_path / "a", "a", curve(2), workers=8)
+    write_trained(tmp_path / "b", "b", curve(4), workers=2)
+    assert "no other method ran under its condition" in repr(twinclock.compare(tmp_path))
+
+
+def test_a_run_that_stopped_before_the_leader_of_its_condition_has_not_lost(tmp_path):
+    study = Study(tmp_path)
+    for workers, epoch_s in ((2, 1.0), (8, 0.01)):
+        study.add("a", epoch_s, workers=workers)
+        study.add("b", 0.1, needs=40, workers=workers)
+    assert "a wins at 8 workers. Runs stopped too early to decide 1 condition" in study.conclude()
+    assert len(study.compare().undecided) == 1
+
+
+def test_a_sweep_over_the_problem_names_the_winners_of_all_its_tables(tmp_path):
+    for width, needs in ((8, (2, 4)), (16, (4, 2))):
+        for name, epochs in zip("ab", needs, strict=True):
+            write_trained(tmp_path / f"{name}{width}", name, curve(epochs), config={"problem": {"width": width}})
+    assert "all tables: On sim_numa2, a wins at width=8, by 2.00x. b wins at width=16" in repr(
+        twinclock.compare(tmp_path)
+    )

@@ -1,0 +1,60 @@
+"""One rule decides whether a method beats another. SciPy's t-tests are the judge of that rule."""
+
+import numpy as np
+import pytest
+from planted_sweeps import Study
+from scipy import stats
+
+from harness.compare.verdict.judge import Times, judge
+
+
+def by_seed(times, first_seed=0):
+    return {first_seed + place: [time_s] for place, time_s in enumerate(times)}
+
+
+def test_with_equal_seeds_a_method_wins_where_the_paired_t_test_says_so():
+    random = np.random.default_rng(0)
+    outcomes = set()
+    for _ in range(100):
+        first = random.lognormal(0, 0.5, size=4)
+        second = first * random.lognormal(0.15, 0.1, size=4)
+        test = stats.ttest_rel(np.log(second), np.log(first))
+        verdict = judge(Times(by_seed(first)), Times(by_seed(second)))
+        assert verdict.wins == (test.pvalue < 0.05 and test.statistic > 0)
+        outcomes.add(verdict.wins)
+    assert outcomes == {True, False}
+
+
+def test_methods_without_a_seed_in_common_are_compared_unpaired():
+    first = Times(by_seed([1.0, 1.1, 0.9]))
+    assert judge(first, Times(by_seed([2.0, 2.2, 1.8], first_seed=3))).wins
+    assert not judge(first, Times(by_seed([1.2, 1.3, 1.1], first_seed=3))).wins
+
+
+@pytest.mark.parametrize(
+    ("lead", "options", "wins"),
+    [
+        (1.09, {}, False),
+        (1.11, {}, True),
+        (1.02, {"is_exact": True}, True),
+        (1.005, {"is_exact": True}, False),
+        (1.3, {"uncertainty": 0.4}, False),
+    ],
+)
+def test_single_runs_need_a_lead_beyond_the_noise(lead, options, wins):
+    assert judge(Times({0: [1.0]}, **options), Times({0: [lead]}, **options)).wins == wins
+
+
+def test_a_lead_below_a_percent_is_a_tie_however_certain():
+    assert not judge(Times(by_seed([1, 2, 3])), Times(by_seed([1.005, 2.01, 3.015]))).wins
+
+
+@pytest.mark.parametrize("typed", [{"period": 2}, {"mixing": "ring"}])
+def test_numbers_and_options_that_are_two_percent_apart_both_tie(tmp_path, typed):
+    study = Study(tmp_path)
+    ((key, value),) = typed.items()
+    study.add("a", 0.5, typed=typed)
+    study.add("a", 0.51, typed={key: value * 2})
+    comparison = study.compare()
+    assert " tie" in repr(comparison).splitlines()[1]
+    assert comparison.to_dataframe()["simulated_ties_with_best"].all() and comparison.winners["winner"].isna().all()
