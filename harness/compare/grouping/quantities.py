@@ -28,41 +28,56 @@ def value(summary: Summary, key: str) -> float | None:
 def throughput(summary: Summary, over: str) -> float | None:
     """Return the throughput speedup if it was measured over `over`, "target" or "run"; None for a baseline."""
     is_baseline = summary.get("speedup/baseline_id") == summary.get("run/id")
-    return None if is_baseline or summary.get("speedup/throughput_over") != over else summary["speedup/throughput"]
+    if is_baseline or summary.get("speedup/throughput_over") != over:
+        return None
+    return summary["speedup/throughput"]
 
 
 def held(summary: Summary) -> float | None:
     """Return the bytes of the tensors that a worker holds during a step, if the algorithm records them."""
-    parts = [summary.get(f"mem/{part}_bytes_max") for part in HELD]
-    return sum(part for part in parts if part) if None not in parts else None
+    total_bytes = 0
+    for part in HELD:
+        size_bytes = summary.get(f"mem/{part}_bytes_max")
+        if size_bytes is None:
+            return None
+        total_bytes += size_bytes
+    return total_bytes
 
 
 def sent(summary: Summary) -> float | None:
     """Return the bytes that a run sent; for a script, per step, since twins may stop after different steps."""
-    return value(summary, "comm/bytes_per_update" if "perf/step_s" in summary else "comm/bytes_total")
+    if "perf/step_s" in summary:
+        return value(summary, "comm/bytes_per_update")
+    return value(summary, "comm/bytes_total")
 
 
 def average_bytes_to_target(cell: Cell) -> float | None:
     """Return the mean bytes until the target, of the runs that reached it; None if one of them did not record these."""
     sizes = cell.values(SENT)
-    return fmean(sizes) if sizes and len(sizes) == len(cell.values("target/time_s")) else None
+    if not sizes or len(sizes) != len(cell.values("target/time_s")):
+        return None
+    return fmean(sizes)
 
 
 def global_batch(run: Run) -> int | None:
     """Return the number of samples per model update, over all workers; None if the run does not count samples."""
-    samples, updates = (run.summary.get(f"progress/{name}") for name in ("sample", "update"))
+    samples = run.summary.get("progress/sample")
+    updates = run.summary.get("progress/update")
     if not samples or not updates:
         return None
-    size = run.config.get("algorithm", {}).get("batch_size") or 1
-    whole = size * math.ceil(samples / updates / size)
-    return whole if (updates - 1) * whole < samples else round(samples / updates)  # the last batch may be smaller
+    batch_size = run.config.get("algorithm", {}).get("batch_size") or 1
+    full_batch = batch_size * math.ceil(samples / updates / batch_size)
+    if (updates - 1) * full_batch < samples:  # the last batch may be smaller
+        return full_batch
+    return round(samples / updates)
 
 
 def step_samples(summary: Summary) -> float | None:
     """Return the number of samples that all workers together process in the time of a step; None if unknown."""
     if "predicted/step_samples" in summary:  # earlier versions did not record this key
         return summary["predicted/step_samples"]
-    samples, updates = (summary.get(f"progress/{name}") for name in ("sample", "update"))
+    samples = summary.get("progress/sample")
+    updates = summary.get("progress/update")
     if not samples or not updates:
         return None
     # Each asynchronous worker makes an update in a step. `predicted/steps` does not count the first step.
@@ -71,9 +86,11 @@ def step_samples(summary: Summary) -> float | None:
 
 def tokens_per_s(summary: Summary) -> float | None:
     """Return the predicted tokens per second of all workers; None if unknown, or if workers step independently."""
-    each = summary.get("predicted/tokens_per_s_per_device")
+    rate_per_device = summary.get("predicted/tokens_per_s_per_device")
     is_together = summary.get("progress/update", 0) <= summary.get("predicted/steps", 0) + 1
-    return each * summary["run/num_workers"] if each and (is_together or "predicted/period" in summary) else None
+    if rate_per_device and (is_together or "predicted/period" in summary):
+        return rate_per_device * summary["run/num_workers"]
+    return None
 
 
 def period(cell: Cell) -> str:
@@ -104,8 +121,10 @@ def by_seed(cell: Cell, measure: Measure) -> dict[Any, list[float]]:
 
 def quantity(cell: Cell, measure: Measure) -> Interval | None:
     """Return the geometric mean of a cell's runs with its interval; None where no run has this quantity."""
-    found = by_seed(cell, measure)
-    return geometric_mean(list(found.values())) if found else None
+    values = by_seed(cell, measure)
+    if not values:
+        return None
+    return geometric_mean(list(values.values()))
 
 
 class Spread(NamedTuple):
@@ -119,15 +138,21 @@ class Spread(NamedTuple):
 def measure_spread(cell: Cell, key: str) -> Spread:
     """Return the spread of a key of `summary.json`. As for intervals, the repetitions of a seed are averaged first."""
     samples = list(by_seed(cell, lambda summary: summary.get(key)).values())
-    values = samples[0] if len(samples) == 1 else list(map(fmean, samples))
+    values = samples[0] if len(samples) == 1 else [fmean(repetitions) for repetitions in samples]
     if not values or not all(map(math.isfinite, values)):
         return Spread(None, None, 0)
     is_one_run = len(values) == 1 or (len(samples) == 1 and len(set(values)) == 1)  # a simulation repeats exactly
-    return Spread(values[0], None, 1) if is_one_run else Spread(fmean(values), stdev(values), len(values))
+    if is_one_run:
+        return Spread(values[0], None, 1)
+    return Spread(fmean(values), stdev(values), len(values))
 
 
 def shares(cell: Cell) -> dict[str, float]:
     """Return each activity's mean fraction of workers x run time, omitting activities that no run has."""
     timed = [run.summary for run in cell.runs if "perf/compute_frac" in run.summary]
-    known = [name for name in SHARES if any(f"perf/{name}_frac" in each for each in timed)]
-    return {name: fmean(each.get(f"perf/{name}_frac", 0.0) for each in timed) for name in known}
+    fractions = {}
+    for activity in SHARES:
+        key = f"perf/{activity}_frac"
+        if any(key in summary for summary in timed):
+            fractions[activity] = fmean(summary.get(key, 0.0) for summary in timed)
+    return fractions

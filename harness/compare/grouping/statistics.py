@@ -70,10 +70,14 @@ def geometric_mean(samples: Sequence[Sequence[float]]) -> Interval:
     >>> geometric_mean([[2.0], [8.0]]).value
     4.0
     """
-    if not all(map(all, samples)) or (len(samples), len(samples[0])) == (1, 1):
-        return Interval(min(map(min, samples)), 0.0, math.inf, size=1)
-    logarithms = [[math.log(value) for value in each] for each in samples]
-    return _exponential(logarithms[0] if len(logarithms) == 1 else [fmean(each) for each in logarithms])
+    has_zero = any(0 in repetitions for repetitions in samples)
+    is_one_run = len(samples) == 1 and len(samples[0]) == 1
+    if has_zero or is_one_run:
+        smallest = min(min(repetitions) for repetitions in samples)
+        return Interval(smallest, 0.0, math.inf, size=1)
+    if len(samples) == 1:
+        return _estimate_interval([math.log(value) for value in samples[0]])
+    return _estimate_interval([_average_logarithms(repetitions) for repetitions in samples])
 
 
 def ratio(of: Sequence[Sequence[float]], to: Sequence[Sequence[float]]) -> Interval:
@@ -83,25 +87,35 @@ def ratio(of: Sequence[Sequence[float]], to: Sequence[Sequence[float]]) -> Inter
         of, to: the repetitions of the same seeds, in the same order. With a single seed, its repetitions are paired one
             by one; a simulation, whose repetitions are identical, is paired with every repetition of its real twin.
     """
+    logarithms = []
     if len(of) == 1:
-        repeated = list(of[0]) * (len(to[0]) if len(set(of[0])) == 1 else 1)
-        return _exponential([math.log(one / other) for one, other in zip(repeated, to[0], strict=False)])
-    logarithms = [[fmean(map(math.log, each)) for each in samples] for samples in (of, to)]
-    return _exponential([one - other for one, other in zip(*logarithms, strict=True)])
+        numerators = list(of[0])
+        denominators = to[0]
+        if len(set(numerators)) == 1:
+            numerators *= len(denominators)
+        for numerator, denominator in zip(numerators, denominators, strict=False):
+            logarithms.append(math.log(numerator / denominator))
+    else:
+        for of_seed, to_seed in zip(of, to, strict=True):
+            logarithms.append(_average_logarithms(of_seed) - _average_logarithms(to_seed))
+    return _estimate_interval(logarithms)
 
 
 def unpaired_ratio(of: Sequence[Sequence[float]], to: Sequence[Sequence[float]]) -> Interval:
     """Return the ratio of two geometric means over different seeds, with an interval that combines both intervals."""
-    one = geometric_mean(of)
-    other = geometric_mean(to)
-    value = one.value / other.value
-    half = math.hypot(*(math.log(each.high / each.value) for each in (one, other)))
-    return Interval(value, value / _exp(half), value * _exp(half), min(one.size, other.size))
+    numerator = geometric_mean(of)
+    denominator = geometric_mean(to)
+    value = numerator.value / denominator.value
+    half_width = math.hypot(math.log(numerator.high / numerator.value), math.log(denominator.high / denominator.value))
+    factor = _exp(half_width)
+    return Interval(value, value / factor, value * factor, min(numerator.size, denominator.size))
 
 
 def spread(values: Sequence[float]) -> float | None:
     """Return the relative spread of runs: the standard deviation of their logarithms; None for one run."""
-    return math.expm1(stdev(map(math.log, values))) if len(values) > 1 else None
+    if len(values) < 2:
+        return None
+    return math.expm1(stdev(map(math.log, values)))
 
 
 def missing_runs(interval: Interval, low: float, high: float) -> int:
@@ -116,9 +130,12 @@ def missing_runs(interval: Interval, low: float, high: float) -> int:
         return 2  # it takes three runs to estimate how much runs vary
     if interval.high < low or interval.low > high or (low <= interval.low and interval.high <= high):
         return 0
-    distance = min(abs(math.log(interval.value / bound)) for bound in (low, high))
-    deviation = math.log(interval.high / interval.value) / _reach(interval.size)
-    return next((more for more in range(1, MANY) if deviation * _reach(interval.size + more) < distance), MANY)
+    distance = min(abs(math.log(interval.value / low)), abs(math.log(interval.value / high)))
+    deviation = math.log(interval.high / interval.value) / _compute_half_width(interval.size)
+    for more_runs in range(1, MANY):
+        if deviation * _compute_half_width(interval.size + more_runs) < distance:
+            return more_runs
+    return MANY
 
 
 def kendall(pairs: Sequence[tuple[Reach, Reach]]) -> float | None:
@@ -131,9 +148,14 @@ def kendall(pairs: Sequence[tuple[Reach, Reach]]) -> float | None:
     >>> kendall([(Reach(first, True), Reach(second, True)) for first, second in times])
     0.3333333333333333
     """
-    orders = [_order(a[0], b[0]) * _order(a[1], b[1]) for a, b in combinations(pairs, 2)]
-    known = [order for order in orders if order]
-    return fmean(known) if known else None
+    agreements = []  # 1 for a concordant pair, -1 for a discordant one
+    for first, second in combinations(pairs, 2):
+        agreement = _compare_reaches(first[0], second[0]) * _compare_reaches(first[1], second[1])
+        if agreement:
+            agreements.append(agreement)
+    if not agreements:
+        return None
+    return fmean(agreements)
 
 
 def student(probability: float, freedom: int) -> float:
@@ -146,11 +168,14 @@ def student(probability: float, freedom: int) -> float:
     high = math.pi / 2
     for _ in range(60):
         middle = (low + high) / 2
-        low, high = (middle, high) if _within(middle, freedom) < probability else (low, middle)
+        if _integrate_student(middle, freedom) < probability:
+            low = middle
+        else:
+            high = middle
     return math.sqrt(freedom) * math.tan(low)
 
 
-def _within(angle: float, freedom: int) -> float:
+def _integrate_student(angle: float, freedom: int) -> float:
     """Return the probability of lying within -t and t = sqrt(freedom) tan(angle).
 
     Abramowitz and Stegun, Handbook of Mathematical Functions, 26.7.3 and 26.7.4.
@@ -166,24 +191,32 @@ def _within(angle: float, freedom: int) -> float:
 
 
 @cache
-def _reach(size: int) -> float:
+def _compute_half_width(size: int) -> float:
     """Return half the width of an interval, in standard deviations of a sample."""
     return student(CONFIDENCE, size - 1) / math.sqrt(size)
 
 
-def _exponential(logarithms: Sequence[float]) -> Interval:
+def _average_logarithms(values: Sequence[float]) -> float:
+    return fmean(map(math.log, values))
+
+
+def _estimate_interval(logarithms: Sequence[float]) -> Interval:
+    """Return the geometric mean of a sample with its interval, given the sample's logarithms."""
     mean = fmean(logarithms)
     size = len(logarithms)
-    half = stdev(logarithms) * _reach(size) if size > 1 else math.inf
-    return Interval(math.exp(mean), math.exp(mean - half), _exp(mean + half), size)
+    half_width = stdev(logarithms) * _compute_half_width(size) if size > 1 else math.inf
+    return Interval(math.exp(mean), math.exp(mean - half_width), _exp(mean + half_width), size)
 
 
 def _exp(power: float) -> float:
+    """Return e to a power, or infinity where `math.exp` is about to overflow."""
     return math.exp(power) if power < 700 else math.inf
 
 
-def _order(first: Reach, second: Reach) -> int:
+def _compare_reaches(first: Reach, second: Reach) -> int:
     """Return -1 if the first was faster, 1 if the second was, 0 if they were equally fast or it is unknown."""
     if first.reached and first.time_s < second.time_s:
         return -1
-    return int(second.reached and second.time_s < first.time_s)
+    if second.reached and second.time_s < first.time_s:
+        return 1
+    return 0

@@ -1,6 +1,6 @@
 """Pairs each real cell with the simulated cells that train the same."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -26,7 +26,9 @@ class Twins:
     @property
     def is_another_machine(self) -> bool:
         """Whether the simulated cell models another machine than the real one had, so that they are no true twins."""
-        return bool(self.real and self.simulated and is_another_machine(self.simulated.runs[0], self.real.runs[0]))
+        if self.real is None or self.simulated is None:
+            return False
+        return is_another_machine(self.simulated.first_run, self.real.first_run)
 
 
 def twins(cells: Sequence[Cell]) -> list[Twins]:
@@ -38,47 +40,87 @@ def twins(cells: Sequence[Cell]) -> list[Twins]:
     no such namesake, and always with a model of its own machine if its namesake models another one. A simulated cell is
     paired once: with the most similar real one.
     """
-    shared = {id(cell): _identities(cell) for cell in cells}
-    real = [cell for cell in cells if cell.kind == "real"]
-    simulated = [cell for cell in cells if cell.kind != "real"]
-    able = {
-        id(other): [one for one in real if shared[id(one)] & shared[id(other)] and not unlike(one, other)]
-        for other in simulated
-    }
-    pairs: list[Twins] = []
-    for by_name in (True, False):
-        settled = {id(cell) for pair in pairs for cell in pair.cells}
-        has_true_twin = {id(pair.real) for pair in pairs if not pair.is_another_machine}
-        for other in (each for each in simulated if id(each) not in settled):
-            free = (
-                one
-                for one in able[id(other)]
-                if id(one) not in (settled if Twins(one, other).is_another_machine else has_true_twin)
-            )
-            if found := [one for one in free if not by_name or _are_namesakes(one, other)]:
-                pairs.append(Twins(min(found, key=partial(_distance, other)), other))
-    paired = {id(cell) for pair in pairs for cell in pair.cells}
-    alone = [cell for cell in cells if id(cell) not in paired]
-    return pairs + [Twins(cell, None) if cell.kind == "real" else Twins(None, cell) for cell in alone]
+    identities = {id(cell): _list_identities(cell) for cell in cells}
+    real_cells = [cell for cell in cells if cell.kind == "real"]
+    simulated_cells = [cell for cell in cells if cell.kind != "real"]
+    candidates: dict[int, list[Cell]] = {}  # the real cells that train the same, by the id of the simulated cell
+    for simulated in simulated_cells:
+        candidates[id(simulated)] = []
+        for real in real_cells:
+            if identities[id(real)] & identities[id(simulated)] and not unlike(real, simulated):
+                candidates[id(simulated)].append(real)
+    pairs = _pair_cells(simulated_cells, candidates, earlier_pairs=[], by_name=True)
+    pairs += _pair_cells(simulated_cells, candidates, earlier_pairs=pairs, by_name=False)
+    paired = _collect_cell_ids(pairs)
+    for cell in cells:
+        if id(cell) in paired:
+            continue
+        if cell.kind == "real":
+            pairs.append(Twins(cell, None))
+        else:
+            pairs.append(Twins(None, cell))
+    return pairs
+
+
+def _pair_cells(
+    simulated_cells: Sequence[Cell], candidates: Mapping[int, list[Cell]], earlier_pairs: Sequence[Twins], by_name: bool
+) -> list[Twins]:
+    """Pair the simulated cells that are in no earlier pair with their most similar candidates that are still free.
+
+    Args:
+        by_name: whether only namesakes are paired.
+    """
+    paired = _collect_cell_ids(earlier_pairs)
+    with_true_twin = {id(pair.real) for pair in earlier_pairs if not pair.is_another_machine}
+    pairs = []
+    for simulated in simulated_cells:
+        if id(simulated) in paired:
+            continue
+        free = []
+        for real in candidates[id(simulated)]:
+            taken = paired if Twins(real, simulated).is_another_machine else with_true_twin
+            if id(real) not in taken and (not by_name or _are_namesakes(real, simulated)):
+                free.append(real)
+        if free:
+            closest = min(free, key=partial(_measure_distance, simulated))
+            pairs.append(Twins(closest, simulated))
+    return pairs
+
+
+def _collect_cell_ids(pairs: Sequence[Twins]) -> set[int]:
+    ids = set()
+    for pair in pairs:
+        for cell in pair.cells:
+            ids.add(id(cell))
+    return ids
 
 
 def unlike(real: Cell, simulated: Cell) -> list[tuple[str, Any, Any]]:
     """Return the hardware settings that both cells have but with different values, as (name, value, value)."""
-    own, other = (settings(cell.first_run.manifest, "hardware") for cell in (real, simulated))
-    if (own.get("hardware.network"), other.get("hardware.network")) == ("Links", "Switch"):
-        del own["hardware.network"]  # these two classes describe the same network, each on its clock
-    transports = _compare_transports(real.runs[0], simulated.runs[0]) if other.pop("hardware.transport", None) else []
-    return [(name, value, other[name]) for name, value in own.items() if other.get(name, value) != value] + transports
+    real_settings = settings(real.first_run.manifest, "hardware")
+    simulated_settings = settings(simulated.first_run.manifest, "hardware")
+    if real_settings.get("hardware.network") == "Links" and simulated_settings.get("hardware.network") == "Switch":
+        del real_settings["hardware.network"]  # these two classes describe the same network, each on its clock
+    transport = simulated_settings.pop("hardware.transport", None)
+    differences = []
+    for name, value in real_settings.items():
+        if simulated_settings.get(name, value) != value:
+            differences.append((name, value, simulated_settings[name]))
+    if transport:
+        differences += _compare_transports(real.first_run, simulated.first_run)
+    return differences
 
 
 def _compare_transports(real: Run, simulated: Run) -> list[tuple[str, Any, Any]]:
     """Return the difference if two runs have exchanged tensors in different ways. `auto` may mean either."""
-    modelled = simulated.manifest["config"]["hardware"].get("protocol", {}).get("transport", "gloo")
+    modelled = simulated.config["hardware"].get("protocol", {}).get("transport", "gloo")
     used = real.manifest.get("facts", {}).get("transport", "gloo")
-    return [("hardware.transport", used, modelled)] if real.summary.get("comm/bytes_total") and used != modelled else []
+    if real.summary.get("comm/bytes_total") and used != modelled:
+        return [("hardware.transport", used, modelled)]
+    return []
 
 
-def _identities(cell: Cell) -> set[tuple]:
+def _list_identities(cell: Cell) -> set[tuple]:
     """Return the keys by which twins are matched: `pair_id` or `settings_id`, and the settings that these lack.
 
     The twins of a script may stop after different steps.
@@ -87,36 +129,47 @@ def _identities(cell: Cell) -> set[tuple]:
     values = goal(config) | schedule(config) | cell.first_run.manifest.get(VERSIONS, {})
     if not cell.first_run.is_script:
         values |= extent(config)
-    same = frozenset(values.items())
-    return {(key, same) for run in cell.runs for key in (run.pair_id, run.settings_id)}
+    shared_settings = frozenset(values.items())
+    identities: set[tuple] = set()
+    for run in cell.runs:
+        identities.add((run.pair_id, shared_settings))
+        identities.add((run.settings_id, shared_settings))
+    return identities
 
 
-def _distance(simulated: Cell, real: Cell) -> tuple:
+def _measure_distance(simulated: Cell, real: Cell) -> tuple:
     """Return a sort key that is smallest for the real cell that a simulated one describes best."""
-    first, second = (cell.first_run.manifest for cell in (simulated, real))
-    differing = settings(first, "algorithm").items() ^ settings(second, "algorithm").items()
-    is_elsewhere = first.get("host", {}).get("cpu") != second.get("host", {}).get("cpu")
-    seeds = {run.seed for run in simulated.runs} & {run.seed for run in real.runs}
-    is_other = simulated.option != real.option, _seats(simulated) != _seats(real)
-    return len(differing), *is_other, is_elsewhere, real.is_disturbed, -len(seeds)
+    modelled = simulated.first_run.manifest
+    measured = real.first_run.manifest
+    differing = settings(modelled, "algorithm").items() ^ settings(measured, "algorithm").items()
+    has_other_option = simulated.option != real.option
+    has_other_placement = _read_placement(simulated) != _read_placement(real)
+    is_elsewhere = modelled.get("host", {}).get("cpu") != measured.get("host", {}).get("cpu")
+    common_seeds = {run.seed for run in simulated.runs} & {run.seed for run in real.runs}
+    return len(differing), has_other_option, has_other_placement, is_elsewhere, real.is_disturbed, -len(common_seeds)
 
 
 def _are_namesakes(real: Cell, simulated: Cell) -> bool:
     """Return whether two cells name the same machine. With other sockets or policies, `sim_here` is not `cpu`."""
-    is_here = simulated.hardware.startswith("sim_here")
-    return _machine(real) == _machine(simulated) and (not is_here or _seats(real) == _seats(simulated))
+    if _name_machine(real) != _name_machine(simulated):
+        return False
+    if simulated.hardware.startswith("sim_here"):
+        return _read_placement(real) == _read_placement(simulated)
+    return True
 
 
-def _seats(cell: Cell) -> tuple:
+def _read_placement(cell: Cell) -> tuple:
     """Return the number of sockets, the pin policy and the kind of memory policy, on either clock."""
-    manifest = cell.first_run.manifest
-    hardware = manifest["config"].get("hardware", {})
-    own = hardware.get("memory") or hardware
-    cores = manifest.get("facts", {}).get("topology") or ()
-    sockets = own.get("sockets", len({core["socket"] for core in cores}))
-    return sockets, own.get("pin_policy"), str(own.get("memory_policy")).partition(":")[0]
+    run = cell.first_run
+    hardware = run.config.get("hardware", {})
+    placement = hardware.get("memory") or hardware
+    cores = run.manifest.get("facts", {}).get("topology") or ()
+    sockets = placement.get("sockets", len({core["socket"] for core in cores}))
+    return sockets, placement.get("pin_policy"), str(placement.get("memory_policy")).partition(":")[0]
 
 
-def _machine(cell: Cell) -> str:
+def _name_machine(cell: Cell) -> str:
     name = cell.hardware.partition("(")[0]
-    return "cpu" if name == "sim_here" else name.removeprefix("sim_")
+    if name == "sim_here":
+        return "cpu"
+    return name.removeprefix("sim_")

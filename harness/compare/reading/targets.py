@@ -33,20 +33,19 @@ def with_target(runs: Sequence[Run], wanted: Wanted, option: str) -> tuple[list[
         UserError: if the target cannot be read, or no run has its metric.
     """
     runs, skipped = with_readable_rows(runs)
-    found = []
+    measured = []
     for run in runs:
-        target = _target(wanted, run.target, option)
-        if target.metric in _metrics(run):
-            found.append(retargeted(run, target))
+        target = _resolve_target(wanted, run.target, option)
+        if target.metric in _list_metrics(run):
+            measured.append(retargeted(run, target))
+        elif run.is_script:
+            skipped.append(Skipped(run.directory, "is a script, which has no target"))
         else:
-            reason = "is a script, which has no target" if run.is_script else f"has no curve of {target.metric}"
-            skipped.append(Skipped(run.directory, reason))
-    if runs and not found:
-        known = sorted({key for run in runs for key in _metrics(run)})
-        close = get_close_matches(target.metric, known, n=1) or known
-        hint = f"use {' or '.join(close)}" if close else "scripts and predictions have no target, so leave it out"
+            skipped.append(Skipped(run.directory, f"has no curve of {target.metric}"))
+    if runs and not measured:
+        hint = _suggest_metrics(target.metric, runs)
         raise UserError(f"{option}{wanted}: no run has a curve of {target.metric}: {hint}")
-    return distinguished(found), skipped
+    return distinguished(measured), skipped
 
 
 def retargeted(run: Run, target: Target) -> Run:
@@ -55,7 +54,7 @@ def retargeted(run: Run, target: Target) -> Run:
     Raises:
         UserError: if the run's history is needed and cannot be read.
     """
-    if _identity(target) == _identity(run.target):
+    if _identify_target(target) == _identify_target(run.target):
         return with_uncertainty(run)
     summary = retarget(dict(run.summary), [dict(row) for row in run.evaluations], target)
     settings = {"metric": target.metric, "value": target.level, "mode": "max" if target.rises else "min"}
@@ -75,35 +74,57 @@ def with_uncertainty(run: Run) -> Run:
     key = "target/uncertainty_frac"
     if key not in run.summary and run.summary.get("target/time_s"):
         with suppress(UserError):  # the table can be shown without the history
-            found = run.target.summary([row for row in run.rows if "progress/sample" in row])
-            if key in found:
-                return run.changed(summary={**run.summary, key: found[key]})
+            recomputed = run.target.summary([row for row in run.rows if "progress/sample" in row])
+            if key in recomputed:
+                return run.changed(summary={**run.summary, key: recomputed[key]})
     return run
 
 
-def _target(wanted: Wanted, own: Target, option: str) -> Target:
+def _resolve_target(wanted: Wanted, run_target: Target, option: str) -> Target:
     """Resolve the target that the user has asked for, given a run's own target.
 
-    >>> [str(_target(each, Target(0.4), "")) for each in ("eval/accuracy>=0.9", "eval/loss=1", 0.5)]
+    >>> [str(_resolve_target(wanted, Target(0.4), "")) for wanted in ("eval/accuracy>=0.9", "eval/loss=1", 0.5)]
     ['eval/accuracy >= 0.9', 'eval/loss <= 1', 'train/loss <= 0.5']
     """
     if isinstance(wanted, Target) and wanted.level is not None:
         return wanted
     match = _TYPED.fullmatch(str(wanted).strip())
     level = math.nan
-    with suppress(ValueError):
-        level = float(match[3]) if match else level
+    if match:
+        with suppress(ValueError):
+            level = float(match[3])
     if match is None or not math.isfinite(level):
         fix = "such as 0.5 or 'eval/accuracy>=0.9', in quotes for the shell"
         raise UserError(f"{option}{wanted} must be a number, or a metric with its bound, {fix}")
-    return Target(None, match[1], level, _MODES[match[2][0]]) if match[1] else replace(own, value=level)
+    metric, relation, _ = match.groups()
+    if metric:
+        return Target(None, metric, level, _MODES[relation[0]])
+    return replace(run_target, value=level)
 
 
-def _identity(target: Target) -> tuple:
-    return () if target.level is None else (target.metric, target.level, target.rises)
+def _identify_target(target: Target) -> tuple:
+    if target.level is None:
+        return ()
+    return target.metric, target.level, target.rises
 
 
-def _metrics(run: Run) -> set[str]:
+def _list_metrics(run: Run) -> set[str]:
     """Return the keys of a run's history on which a target may be set."""
-    keys = set() if run.is_script else {key for row in run.rows for key in row}
+    if run.is_script:
+        return set()
+    keys: set[str] = set()
+    for row in run.rows:
+        keys.update(row)
     return {key for key in keys if not key.startswith(("progress/", "time/", "perf/"))}
+
+
+def _suggest_metrics(unknown_metric: str, runs: Sequence[Run]) -> str:
+    """Return a hint that names the runs' most similar metric, or all their metrics if none is similar."""
+    metrics: set[str] = set()
+    for run in runs:
+        metrics |= _list_metrics(run)
+    if not metrics:
+        return "scripts and predictions have no target, so leave it out"
+    known = sorted(metrics)
+    suggested = get_close_matches(unknown_metric, known, n=1) or known
+    return f"use {' or '.join(suggested)}"
