@@ -64,8 +64,9 @@ class Baseline:
     def of_seed(self, seed: int) -> Run:
         """Return the baseline's run with this seed (the median of several), or its median run if none has the seed."""
         runs = [run for run in self.cell.runs if run.seed == seed] or self.cell.runs
-        runs = [run for run in runs if _TIME in run.summary] or _take_longest(runs)
-        return sorted(runs, key=lambda run: _order(Cell([run])))[len(runs) // 2]
+        runs = _take_reached(runs) or _take_longest(runs)
+        ranked = sorted(runs, key=lambda run: _rank_setting(Cell([run])))
+        return ranked[len(ranked) // 2]
 
     def find_partner(self, run: Run) -> Run | None:
         """Return the baseline's run for a run: `of_seed` among those on the same variant of the problem, if any."""
@@ -73,11 +74,13 @@ class Baseline:
         for candidate in self.cell.runs:
             if all(candidate.settings.get(name) == value for name, value in run.problem_variant.items()):
                 partners.append(candidate)
-        return replace(self, cell=Cell(partners)).of_seed(run.seed) if partners else None
+        if not partners:
+            return None
+        return replace(self, cell=Cell(partners)).of_seed(run.seed)
 
     def is_that_of(self, run: Run) -> bool:
         """Return whether a run's speedups are measured against this baseline."""
-        return any(each.id == run.summary.get(ID) for each in self.cell.runs)
+        return _has_run(self.cell, run.summary.get(ID))
 
 
 def shared(runs: Sequence[Run]) -> tuple[list[Run], list[Baseline]]:
@@ -88,36 +91,48 @@ def shared(runs: Sequence[Run]) -> tuple[list[Run], list[Baseline]]:
     """
     known = references(runs)
     aligned = align_times(runs, known, _list_repetitions(runs, known))
-    known = {key: aligned.get(key, run) for key, run in known.items()}
-    runs = [aligned.get(run.id, run) for run in runs]
-    runs = [run.changed(own_baseline=known.get(own_id(run) or "")) for run in runs]
-    best = {kind: _best([run for run in runs if run.kind == kind], known) for kind in ("real", "simulated")}
-    compared = [_compared(run, best[run.kind]) for run in runs]
-    return compared, [each for each in best.values() if each and any(map(each.is_that_of, compared))]
+    for run_id in known:
+        if run_id in aligned:
+            known[run_id] = aligned[run_id]
+    aligned_runs = []
+    for run in runs:
+        aligned_run = aligned.get(run.id, run)
+        aligned_runs.append(aligned_run.changed(own_baseline=known.get(own_id(aligned_run) or "")))
+    best_by_kind: dict[str, Baseline | None] = {}
+    for kind in ("real", "simulated"):
+        best_by_kind[kind] = _choose_baseline([run for run in aligned_runs if run.kind == kind], known)
+    compared = [_compare_with_best(run, best_by_kind[run.kind]) for run in aligned_runs]
+    used_baselines = []
+    for baseline in best_by_kind.values():
+        if baseline and any(baseline.is_that_of(run) for run in compared):
+            used_baselines.append(baseline)
+    return compared, used_baselines
 
 
 def against(run: Run, baseline: Run | None) -> Run:
     """Return a run with its speedups against a baseline; unchanged if the baseline is None or not comparable."""
     if run.has_blown_up:  # earlier versions recorded speedups for such a run
-        kept = {key: each for key, each in run.summary.items() if not is_speedup(key)}
+        kept = {key: entry for key, entry in run.summary.items() if not is_speedup(key)}
         return run.changed(summary=kept | {BLEW_UP: True})
     if baseline is None or not _is_comparable(run, baseline):
         return run
     if "run/changes" in run.summary or (LIMIT in run.summary and baseline.id == own_id(run)):
         return run  # the recorded speedups are all that is known
-    summary = {key: each for key, each in run.summary.items() if key not in (LIMIT, "speedup/baseline_extent")}
-    found = compare(summary, dict(baseline.summary))
+    summary = dict(run.summary)
+    summary.pop(LIMIT, None)
+    summary.pop("speedup/baseline_extent", None)
+    speedups = compare(summary, dict(baseline.summary))
     if summary.get(ID, baseline.id) != baseline.id:
         summary[OWN_ID] = own_id(run)
         # The same baseline on another network changes no number, so the summary's remarks on it still hold.
-        if any(summary.get(key) != found.get(key) for key in _RESULT):
-            summary = {key: each for key, each in summary.items() if not depends_on_baseline(key)}
-    if "speedup/time_to_target" not in found and "target/common_value" not in summary:
+        if any(summary.get(key) != speedups.get(key) for key in _RESULT):
+            summary = {key: entry for key, entry in summary.items() if not depends_on_baseline(key)}
+    if "speedup/time_to_target" not in speedups and "target/common_value" not in summary:
         with suppress(UserError):  # a baseline whose folder is gone has no curve
-            found |= compare_at_common_value(run.evaluations, baseline.evaluations, run.target)
+            speedups |= compare_at_common_value(run.evaluations, baseline.evaluations, run.target)
     if _has_cheaper_step(run, baseline):
-        found[CHEAPER_STEP] = True
-    return run.changed(summary=summary | found, baseline=baseline)
+        speedups[CHEAPER_STEP] = True
+    return run.changed(summary=summary | speedups, baseline=baseline)
 
 
 def _has_cheaper_step(run: Run, baseline: Run) -> bool:
@@ -126,28 +141,31 @@ def _has_cheaper_step(run: Run, baseline: Run) -> bool:
         return False
     optimizers = set()
     for compared in (run, baseline):
-        optimizer = compared.manifest["config"].get("algorithm", {}).get("optimizer") or {}
+        optimizer = compared.config.get("algorithm", {}).get("optimizer") or {}
         optimizers.add(find_class_name(optimizer))
     return len(optimizers - {""}) > 1 or has_cheaper_step(run.config, baseline.summary)
 
 
 def _list_repetitions(runs: Sequence[Run], known: Mapping[str, Run]) -> list[list[Run]]:
     """Group the real baselines that are no rows of the table by their setting and seed."""
-    ids = {run.id for run in runs}
-    baselines = [run for key, run in known.items() if key not in ids and run.kind == "real" and _is_sequential(run)]
+    row_ids = {run.id for run in runs}
+    baselines = []
+    for run_id, run in known.items():
+        if run_id not in row_ids and run.kind == "real" and _is_sequential(run):
+            baselines.append(run)
     groups: dict[tuple, list[Run]] = {}
     for baseline in number_versions(complete_runs(baselines)):
-        key = _setting(baseline), baseline.seed, _TIME in baseline.summary
+        key = _identify_setting(baseline), baseline.seed, _TIME in baseline.summary
         problem = [baseline.settings.get(name) for name in runs[0].problem_variant]
         groups.setdefault((*key, *problem), []).append(baseline)
-    return [*groups.values()]
+    return list(groups.values())
 
 
 def depends_on_baseline(key: str) -> bool:
     """Return whether a key of `summary.json` is out of date when a run gets another baseline."""
-    return key in ("stat/efficiency_ratio", *COMMON_KEYS) or (
-        key.startswith("speedup/") and key not in _OF_ANY_BASELINE
-    )
+    if key in ("stat/efficiency_ratio", *COMMON_KEYS):
+        return True
+    return key.startswith("speedup/") and key not in _OF_ANY_BASELINE
 
 
 def is_speedup(key: str) -> bool:
@@ -155,21 +173,31 @@ def is_speedup(key: str) -> bool:
     return depends_on_baseline(key) or key.startswith("speedup/")
 
 
-def _compared(run: Run, best: Baseline | None) -> Run:
+def _compare_with_best(run: Run, best: Baseline | None) -> Run:
     if best is None or _is_named(run) or is_its_own_measure(run):
         return against(run, run.own_baseline)
     # A twin's step was timed in turns with that of its own baseline too.
     is_timed_beside = TIMING_FACTOR in run.summary or "measured/step_s" in run.summary
-    keeps_own = is_timed_beside and any(baseline.id == own_id(run) for baseline in best.cell.runs)
-    found = against(run, run.own_baseline if keeps_own else best.find_partner(run) or run.own_baseline)
-    if found.baseline is None:
-        return found
-    if _TIME not in found.baseline.summary:
-        own = against(run, run.own_baseline)
-        if _rate_comparison(own) > _rate_comparison(found):
-            return own
-    kept = {key: each for key, each in found.summary.items() if not (best.is_tuned and key == "speedup/tune_command")}
-    return found.changed(summary=kept | {TUNED: best.is_tuned})
+    if is_timed_beside and _has_run(best.cell, own_id(run)):
+        baseline = run.own_baseline
+    else:
+        baseline = best.find_partner(run) or run.own_baseline
+    compared = against(run, baseline)
+    if compared.baseline is None:
+        return compared
+    if _TIME not in compared.baseline.summary:
+        against_own_baseline = against(run, run.own_baseline)
+        if _rate_comparison(against_own_baseline) > _rate_comparison(compared):
+            return against_own_baseline
+    summary = dict(compared.summary)
+    if best.is_tuned:
+        summary.pop("speedup/tune_command", None)
+    summary[TUNED] = best.is_tuned
+    return compared.changed(summary=summary)
+
+
+def _has_run(cell: Cell, run_id: str | None) -> bool:
+    return any(run.id == run_id for run in cell.runs)
 
 
 def _rate_comparison(run: Run) -> float:
@@ -178,7 +206,14 @@ def _rate_comparison(run: Run) -> float:
         return math.inf
     if "target/common_value" not in run.summary:
         return -math.inf
-    return run.summary["target/common_value"] * (1 if run.target.rises else -1)
+    if run.target.rises:
+        return run.summary["target/common_value"]
+    return -run.summary["target/common_value"]
+
+
+def _take_reached(runs: Sequence[Run]) -> list[Run]:
+    """Return the runs that have a time to the target."""
+    return [run for run in runs if _TIME in run.summary]
 
 
 def _take_longest(runs: Sequence[Run]) -> list[Run]:
@@ -187,58 +222,105 @@ def _take_longest(runs: Sequence[Run]) -> list[Run]:
     return [run for run in runs if run.summary.get("progress/sample", 0) == most]
 
 
-def _best(runs: Sequence[Run], known: Mapping[str, Run]) -> Baseline | None:
+def _choose_baseline(runs: Sequence[Run], known: Mapping[str, Run]) -> Baseline | None:
     """Return the best sequential setting among some runs and their baselines; None if there is none."""
     runs = [run for run in runs if not is_its_own_measure(run) and LIMIT not in run.summary]
-    ids = dict.fromkeys([*(run.id for run in runs), *map(own_id, runs), *(run.summary.get(ID) for run in runs)])
-    found: dict[tuple, list[Run]] = {}
-    sequential = [known[key] for key in filter(None, ids) if key in known and _is_sequential(known[key])]
-    for run in number_versions(complete_runs(sequential)):
-        found.setdefault(_setting(run), []).append(run)
-    cells = [cell for cell in map(_cell, found.values()) if not cell.has_blown_up or cell.values(_TIME)]
+    runs_by_setting: dict[tuple, list[Run]] = {}
+    for run in number_versions(complete_runs(_list_sequential_runs(runs, known))):
+        runs_by_setting.setdefault(_identify_setting(run), []).append(run)
+    names = set()
+    cells = []
+    for (name, _), setting_runs in runs_by_setting.items():
+        names.add(name)
+        cell = _build_cell(setting_runs)
+        if not cell.has_blown_up or cell.values(_TIME):
+            cells.append(cell)
     if not cells:
         return None
-    best = min(cells, key=_order)
+    best = min(cells, key=_rank_setting)
     if not best.values(_TIME):
-        shortest_s = min(run.summary.get("time/run_s", 0.0) for cell in cells for run in _take_longest(cell.runs))
-        best = min(cells, key=lambda cell: (_measure_gap(cell, shortest_s), _order(cell)))
-    tuned = {run.summary.get(ID) for run in runs if run.summary.get(TUNED)}
-    tuned |= {own_id(run) for run in runs if run.config.get("baseline") == "tuned"}
-    return Baseline(best, len({name for name, *_ in found}), any(run.id in tuned for run in best.runs))
+        best = _choose_closest(cells)
+    return Baseline(best, tried=len(names), is_tuned=_is_tuned(best, runs))
 
 
-def _setting(run: Run) -> tuple:
+def _list_sequential_runs(runs: Sequence[Run], known: Mapping[str, Run]) -> list[Run]:
+    """Return the sequential ones, each once, of some runs, their original baselines and their present baselines."""
+    run_ids: list[str | None] = [run.id for run in runs]
+    run_ids += [own_id(run) for run in runs]
+    run_ids += [run.summary.get(ID) for run in runs]
+    sequential = []
+    for run_id in dict.fromkeys(run_ids):
+        if run_id and run_id in known and _is_sequential(known[run_id]):
+            sequential.append(known[run_id])
+    return sequential
+
+
+def _choose_closest(cells: Sequence[Cell]) -> Cell:
+    """Return the setting that gets closest to the target in the time of the shortest run."""
+    lengths_s = []
+    for cell in cells:
+        for run in _take_longest(cell.runs):
+            lengths_s.append(run.summary.get("time/run_s", 0.0))
+    shortest_s = min(lengths_s)
+    return min(cells, key=lambda cell: (_measure_gap(cell, shortest_s), _rank_setting(cell)))
+
+
+def _is_tuned(cell: Cell, runs: Sequence[Run]) -> bool:
+    """Return whether `baseline=tuned` has chosen a run of the cell as the baseline of one of `runs`."""
+    for run in runs:
+        if run.summary.get(TUNED) and _has_run(cell, run.summary.get(ID)):
+            return True
+        if run.config.get("baseline") == "tuned" and _has_run(cell, own_id(run)):
+            return True
+    return False
+
+
+def _identify_setting(run: Run) -> tuple:
     """Return the key that identifies a sequential setting, name first. The budget may differ between its seeds."""
-    config = run.config
-    option, machine, *_ = run.manifest["tags"]
-    epochs = config.get("budget", {}).get("epochs") if depends_on_length(config) else None
-    return (option, in_brackets(run.name, option), machine, epochs), training(run.manifest)
+    epochs = None
+    if depends_on_length(run.config):
+        epochs = run.config.get("budget", {}).get("epochs")
+    name = (run.option, in_brackets(run.name, run.option), run.machine, epochs)
+    return name, training(run.manifest)
 
 
-def _cell(runs: Sequence[Run]) -> Cell:
+def _build_cell(runs: Sequence[Run]) -> Cell:
     """Return a setting's runs as a cell. Of each seed, it has the runs that tell most about the time to the target."""
-    marks = [(_TIME in run.summary, not is_rough(run.summary)) for run in runs]
-    best = {run.repetition: mark for mark, run in sorted(zip(marks, runs, strict=True), key=lambda pair: pair[0])}
-    return least_disturbed([run for run, mark in zip(runs, marks, strict=True) if mark == best[run.repetition]])
+    best_ratings: dict[Any, tuple[bool, bool]] = {}
+    for run in runs:
+        rating = _rate_time(run)
+        best_ratings[run.repetition] = max(rating, best_ratings.get(run.repetition, rating))
+    return least_disturbed([run for run in runs if _rate_time(run) == best_ratings[run.repetition]])
+
+
+def _rate_time(run: Run) -> tuple[bool, bool]:
+    """Return a key that is larger if a run tells more about the time to the target."""
+    return _TIME in run.summary, not is_rough(run.summary)
 
 
 def _measure_gap(cell: Cell, time_s: float) -> float:
     """Return by how much a setting's longest runs miss the target at best, within a time; infinite if unknown."""
     with suppress(UserError):  # a baseline whose folder is gone has no curve
-        return fmean(
-            min((run.target.gap(row) for row in run.evaluations if row["time/run_s"] <= time_s), default=math.inf)
-            for run in _take_longest(cell.runs)
-        )
+        smallest_gaps = []
+        for run in _take_longest(cell.runs):
+            gaps = [run.target.gap(row) for row in run.evaluations if row["time/run_s"] <= time_s]
+            smallest_gaps.append(min(gaps, default=math.inf))
+        return fmean(smallest_gaps)
     return math.inf
 
 
-def _order(cell: Cell) -> tuple[int, float, float]:
+def _rank_setting(cell: Cell) -> tuple[int, float, float]:
     """Return the sort key of a setting. Settings that never reach the target are ordered by throughput."""
-    seeds = {run.seed for run in cell.runs if _TIME in run.summary}
-    time, rate = (quantity(cell, partial(value, key=key)) for key in (_TIME, "perf/samples_per_s"))
+    seeds = {run.seed for run in _take_reached(cell.runs)}
+    time = quantity(cell, partial(value, key=_TIME))
+    rate = quantity(cell, partial(value, key="perf/samples_per_s"))
     # A rough time counts at its latest, so that it does not replace an exact one by the luck of its interpolation.
-    latest = 1 + max((run.summary["target/uncertainty_frac"] for run in cell.runs if is_rough(run.summary)), default=0)
-    return -len(seeds), latest * time.value if time else math.inf, -rate.value if rate else 0.0
+    uncertainties = [run.summary["target/uncertainty_frac"] for run in cell.runs if is_rough(run.summary)]
+    latest_s = math.inf
+    if time:
+        latest_s = (1 + max(uncertainties, default=0)) * time.value
+    slowness = -rate.value if rate else 0.0
+    return -len(seeds), latest_s, slowness
 
 
 def _is_sequential(run: Run) -> bool:
@@ -255,21 +337,24 @@ def is_its_own_measure(run: Run) -> bool:
     """Return whether a run is compared with itself on one worker, like a search, which trains many models."""
     if "search/trials" in run.summary or "ensemble/members" in run.summary:
         return True
-    option = run.option
-    own = run.own_baseline
-    return own is not None and own.id != run.id and not _is_named(run) and own.manifest["tags"][0] == option != "sgd"
+    baseline = run.own_baseline
+    if baseline is None or baseline.id == run.id or _is_named(run):
+        return False
+    return baseline.option == run.option and run.option != "sgd"
 
 
 def _is_comparable(run: Run, baseline: Run) -> bool:
     """Return whether a run finished with the baseline's target and training set, whose file may have changed."""
     if run.status != "finished" or "perf/samples_per_s" not in run.summary or run.target != baseline.target:
         return False
-    own = _epoch_samples(run.summary)
-    other = _epoch_samples(baseline.summary)
-    return own is None or other is None or math.isclose(own, other, rel_tol=1e-10)
+    run_samples = _count_epoch_samples(run.summary)
+    baseline_samples = _count_epoch_samples(baseline.summary)
+    if run_samples is None or baseline_samples is None:
+        return True
+    return math.isclose(run_samples, baseline_samples, rel_tol=1e-10)
 
 
-def _epoch_samples(summary: Mapping[str, Any]) -> float | None:
+def _count_epoch_samples(summary: Mapping[str, Any]) -> float | None:
     if "target/samples_per_s" not in summary:
         return None
     return summary["target/samples_per_s"] * summary[_TIME] / summary["stat/epochs_to_target"]

@@ -39,11 +39,17 @@ def nearest(cell: Cell, measured: Sequence[tuple[Twins, Error]]) -> Nearest | No
     if not measured:
         return None
 
-    def distance(case: tuple[Twins, Error]) -> tuple:
-        near = case[0].cells[-1]
-        factor = abs(math.log(near.num_workers / cell.num_workers))
-        return near.hardware != cell.hardware, near.algorithm != cell.algorithm, factor
+    def measure_distance(case: tuple[Twins, Error]) -> tuple:
+        pair, _ = case
+        simulated = pair.cells[-1]
+        log_ratio = abs(math.log(simulated.num_workers / cell.num_workers))
+        return simulated.hardware != cell.hardware, simulated.algorithm != cell.algorithm, log_ratio
 
-    pair, error = min(measured, key=distance)
-    same = [each.cells[0].num_workers for each, _ in measured if distance((each, error))[:2] == (False, False)]
-    return Nearest(pair, error, is_inside=bool(same) and min(same) <= cell.num_workers <= max(same))
+    nearest_pair, error = min(measured, key=measure_distance)
+    worker_counts = []
+    for pair, _ in measured:
+        simulated = pair.cells[-1]
+        if simulated.hardware == cell.hardware and simulated.algorithm == cell.algorithm:
+            worker_counts.append(pair.cells[0].num_workers)
+    is_inside = bool(worker_counts) and min(worker_counts) <= cell.num_workers <= max(worker_counts)
+    return Nearest(nearest_pair, error, is_inside)

@@ -8,7 +8,6 @@ from harness.compare.grouping.quantities import QUANTITIES, SHARES, Measure, by_
 from harness.compare.grouping.statistics import MANY, Interval, geometric_mean, missing_runs, ratio, spread
 from harness.compare.grouping.twins import Twins
 from harness.compare.ranking.baselines import against
-from harness.compare.reading.run import Run
 from harness.records.accuracy import AGREES
 
 TOLERANCE = 0.05
@@ -45,7 +44,9 @@ class Error:
     @property
     def missing_runs(self) -> int:
         """The number of further runs needed to decide whether the error is within the tolerance."""
-        return 0 if self.is_exact or self.is_within_noise else missing_runs(self.ratio, 1 - TOLERANCE, 1 + TOLERANCE)
+        if self.is_exact or self.is_within_noise:
+            return 0
+        return missing_runs(self.ratio, 1 - TOLERANCE, 1 + TOLERANCE)
 
     @property
     def verdict(self) -> str:
@@ -58,19 +59,26 @@ class Error:
         """
         if self.is_within_noise:
             return AGREES
-        if self.missing_runs and self.ratio.size < 3:
+        missing = self.missing_runs
+        if not missing:
+            return f"within {TOLERANCE:.0%}" if abs(self.signed) <= TOLERANCE else "off"
+        if self.ratio.size < 3:
             return "too few runs"
-        if more := self.missing_runs:
-            return f"too few runs: {more} more" if more < MANY else f"too few runs: {MANY} or more"
-        return f"within {TOLERANCE:.0%}" if abs(self.signed) <= TOLERANCE else "off"
+        if missing < MANY:
+            return f"too few runs: {missing} more"
+        return f"too few runs: {MANY} or more"
 
 
 def errors(twins: Twins) -> dict[str, Error]:
     """Return the errors of all quantities that both twins have, by the names in `QUANTITIES`."""
     if twins.real is None or twins.simulated is None:
         return {}
-    found = {name: _error_of(twins.real, twins.simulated, name) for name in QUANTITIES}
-    return {name: error for name, error in found.items() if error is not None}
+    errors_by_name = {}
+    for name in QUANTITIES:
+        quantity_error = _measure_error(twins.real, twins.simulated, name)
+        if quantity_error is not None:
+            errors_by_name[name] = quantity_error
+    return errors_by_name
 
 
 def error(real: Cell, simulated: Cell, measure: Measure) -> Error | None:
@@ -80,16 +88,31 @@ def error(real: Cell, simulated: Cell, measure: Measure) -> Error | None:
     seeds = sorted(measured.keys() & modelled.keys())
     if not seeds:
         return None
-    compared = [measured[seed] for seed in seeds]
-    runs = [number for each in compared for number in each]
-    relative = [number / geometric_mean([modelled[seed]]).value for seed in seeds for number in measured[seed]]
-    noise = spread(runs) and min(spread(runs) or 0.0, spread(relative) or 0.0)  # seeds change both clocks alike
-    return Error(ratio([modelled[seed] for seed in seeds], compared), noise)
+    real_samples = []
+    simulated_samples = []
+    real_values: list[float] = []
+    relative_values = []
+    for seed in seeds:
+        real_samples.append(measured[seed])
+        simulated_samples.append(modelled[seed])
+        simulated_mean = geometric_mean([modelled[seed]]).value
+        for real_value in measured[seed]:
+            real_values.append(real_value)
+            relative_values.append(real_value / simulated_mean)
+    noise = spread(real_values)
+    if noise:
+        noise = min(noise, spread(relative_values) or 0.0)  # seeds change both clocks alike
+    return Error(ratio(simulated_samples, real_samples), noise)
 
 
 def undisturbed(cell: Cell, baselines_too: bool = False) -> Cell:
     """Return the undisturbed runs of a cell, by which the simulator can be judged. There may be none."""
-    return Cell([run for run in cell.runs if not (run.is_disturbed or (baselines_too and run.has_disturbed_baseline))])
+    runs = []
+    for run in cell.runs:
+        is_disturbed = run.is_disturbed or (baselines_too and run.has_disturbed_baseline)
+        if not is_disturbed:
+            runs.append(run)
+    return Cell(runs)
 
 
 def predicted(cell: Cell) -> Cell:
@@ -97,36 +120,42 @@ def predicted(cell: Cell) -> Cell:
     return Cell([run for run in cell.runs if not run.summary.keys() & {WHOLLY_MEASURED, BADLY_MEASURED}])
 
 
-def _error_of(real: Cell, simulated: Cell, name: str) -> Error | None:
+def _measure_error(real: Cell, simulated: Cell, name: str) -> Error | None:
     if name == "throughput_speedup":
-        real = _against_own_baselines(real)
-        simulated = _against_own_baselines(simulated)
+        real = _restore_own_baselines(real)
+        simulated = _restore_own_baselines(simulated)
     if name == "bytes" and period(real) == "epoch":
-        real = _as_long_as(simulated, real)
+        real = _take_equally_long(simulated, real)
     if name not in COUNTED:
         real = undisturbed(real, baselines_too=name == "throughput_speedup")
         simulated = predicted(simulated)
-    first = next((found for measure in QUANTITIES[name] if (found := error(real, simulated, measure))), None)
-    if first and name in COUNTED and (first.ratio.size == 1 or first.ratio.low == first.ratio.high):
-        return replace(first, is_exact=True)
-    return first
+    for measure in QUANTITIES[name]:
+        quantity_error = error(real, simulated, measure)
+        if quantity_error is None:
+            continue
+        interval = quantity_error.ratio
+        if name in COUNTED and (interval.size == 1 or interval.low == interval.high):
+            return replace(quantity_error, is_exact=True)
+        return quantity_error
+    return None
 
 
-def _as_long_as(simulated: Cell, real: Cell) -> Cell:
+def _take_equally_long(simulated: Cell, real: Cell) -> Cell:
     """Return the real runs that processed as many samples as the simulated ones of their seed.
 
     Runs that end at a time or at the target differ in length. Their bytes per sample would differ too, since each may
     end at another point between two exchanges.
     """
-    samples = {run.seed: run.summary.get("progress/sample", 0) for run in simulated.runs}
+    simulated_samples = {run.seed: run.summary.get("progress/sample", 0) for run in simulated.runs}
+    runs = []
+    for run in real.runs:
+        samples = run.summary.get("progress/sample", 0)
+        if math.isclose(samples, simulated_samples.get(run.seed, 0), rel_tol=SAME_LENGTH):
+            runs.append(run)
+    return Cell(runs)
 
-    def is_as_long(run: Run) -> bool:
-        return math.isclose(run.summary.get("progress/sample", 0), samples.get(run.seed, 0), rel_tol=SAME_LENGTH)
 
-    return Cell([*filter(is_as_long, real.runs)])
-
-
-def _against_own_baselines(cell: Cell) -> Cell:
+def _restore_own_baselines(cell: Cell) -> Cell:
     """Return the cell with each run's original baseline, since the two clocks' best baselines need not be twins."""
     return Cell([against(run, run.own_baseline) for run in cell.runs if run.own_baseline or not run.baseline])
 
@@ -144,7 +173,9 @@ def causes(twins: Twins) -> dict[str, float]:
     simulated = shares(twins.simulated)
     if whole is None or not real or not simulated:
         return {}
-    known = [name for name in SHARES if name in real or name in simulated]
-    parts = {name: simulated.get(name, 0.0) * whole.ratio.value - real.get(name, 0.0) for name in known}
+    parts = {}
+    for activity in SHARES:
+        if activity in real or activity in simulated:
+            parts[activity] = simulated.get(activity, 0.0) * whole.ratio.value - real.get(activity, 0.0)
     assert math.isclose(sum(parts.values()), whole.signed, abs_tol=1e-9), (parts, whole)
     return parts

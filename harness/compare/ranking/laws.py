@@ -35,8 +35,11 @@ class Law:
 
     def is_close(self, num_workers: Sequence[float], speedups: Sequence[float], within: float) -> bool:
         """Return whether the law predicts all of some speedups within a factor."""
-        ratios = (self.speedup(count) / speedup for count, speedup in zip(num_workers, speedups, strict=True))
-        return all(1 / within <= each <= within for each in ratios)
+        for count, speedup in zip(num_workers, speedups, strict=True):
+            ratio = self.speedup(count) / speedup
+            if not 1 / within <= ratio <= within:
+                return False
+        return True
 
 
 def amdahl(num_workers: Sequence[float], speedups: Sequence[float]) -> Law | None:
@@ -46,15 +49,15 @@ def amdahl(num_workers: Sequence[float], speedups: Sequence[float]) -> Law | Non
     >>> round(law.contention, 6), round(law.speedup(1000), 1)
     (0.1, 9.9)
     """
-    return _fit(num_workers, speedups, parameters=2)
+    return _fit_law(num_workers, speedups, parameters=2)
 
 
 def universal(num_workers: Sequence[float], speedups: Sequence[float]) -> Law | None:
     """Fit the universal scalability law; None for fewer than 4 different numbers of workers."""
-    return _fit(num_workers, speedups, parameters=3)
+    return _fit_law(num_workers, speedups, parameters=3)
 
 
-def _fit(num_workers: Sequence[float], speedups: Sequence[float], parameters: int) -> Law | None:
+def _fit_law(num_workers: Sequence[float], speedups: Sequence[float], parameters: int) -> Law | None:
     """Fit non-negative parameters by least squares on the relative errors of 1 / speedup, which is linear in them."""
     if len(set(num_workers)) <= parameters:
         return None
@@ -65,10 +68,11 @@ def _fit(num_workers: Sequence[float], speedups: Sequence[float], parameters: in
     fits = []
     # try each subset of the parameters, with the others at 0
     for used in product((True, False), repeat=parameters - 1):
-        found = np.zeros(3)
+        coefficients = np.zeros(3)
         columns = np.flatnonzero((True, *used))
-        found[columns], *_ = np.linalg.lstsq(terms[:, columns], np.ones_like(workers), rcond=None)
-        if found[0] > 0 and found.min() >= 0:
-            fits.append((np.square(terms @ found[:parameters] - 1).sum(), *found))
+        coefficients[columns], *_ = np.linalg.lstsq(terms[:, columns], np.ones_like(workers), rcond=None)
+        if coefficients[0] > 0 and coefficients.min() >= 0:
+            squared_error = np.square(terms @ coefficients[:parameters] - 1).sum()
+            fits.append((squared_error, *coefficients))
     _, base, contention, crosstalk = map(float, min(fits))
     return Law(1 / base, contention / base, crosstalk / base)

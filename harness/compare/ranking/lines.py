@@ -1,7 +1,7 @@
 """The results of one cell: its time, its speedups, and the reasons to doubt them."""
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
 from statistics import fmean
@@ -16,7 +16,8 @@ from harness.terminal.doubts import describe_doubt
 TARGET = "target/time_s"
 EPOCH = "perf/time_per_epoch_s"
 STEP = "predicted/step_s"
-SCRIPT_STEP, RUN = "perf/step_s", "time/run_s"  # the ranked time of scripts with and without optimizer steps
+SCRIPT_STEP = "perf/step_s"  # the ranked time of scripts with optimizer steps
+RUN = "time/run_s"  # the ranked time of scripts without optimizer steps
 RANKED_BY = {TARGET: "time to target", EPOCH: "time per epoch", STEP: "time per step", "": "time"}
 RANKED_BY |= {SCRIPT_STEP: "time per step", RUN: "run time"}
 SPEEDUPS = {  # the first speedup is the product of the other two
@@ -49,12 +50,14 @@ class Line:
     @cached_property
     def time(self) -> Interval | None:
         """The time by which the cell is ranked, averaged over the runs that have it; None if no run has it."""
-        return quantity(self.cell, partial(_exactly, key=self.key))
+        return quantity(self.cell, partial(_get_number, key=self.key))
 
     @property
     def rate(self) -> float | None:
         """The work per second; None without a time."""
-        return self.work / self.time.value if self.time and self.time.value else None
+        if self.time is None or not self.time.value:
+            return None
+        return self.work / self.time.value
 
     @property
     def is_rough(self) -> bool:
@@ -64,9 +67,12 @@ class Line:
     @property
     def has_rough_speedup(self) -> bool:
         """Whether the cell has a speedup to the target, and its own time or its baseline's time is rough."""
-        compared = (run.baseline for run in self.cell.runs if "speedup/time_to_target" in run.summary)
-        is_baseline_rough = any(baseline and is_rough(baseline.summary) for baseline in compared)
-        return "time_to_target" in self.speedups and (self.is_rough or is_baseline_rough)
+        if "time_to_target" not in self.speedups:
+            return False
+        for run in self.cell.runs:
+            if "speedup/time_to_target" in run.summary and run.baseline and is_rough(run.baseline.summary):
+                return True
+        return self.is_rough
 
     @property
     def has_earlier_rule(self) -> bool:
@@ -79,9 +85,8 @@ class Line:
         if self.key != TARGET:
             return False
         for run in self.cell.runs:
-            for summary in (run.summary, run.baseline.summary if run.baseline else {}):
-                if summary.get(EARLIER_RULE) or (summary.get(DECIDED) is False and summary.get(NOISE)):
-                    return True
+            if _has_ended_too_soon(run) or (run.baseline and _has_ended_too_soon(run.baseline)):
+                return True
         return False
 
     @cached_property
@@ -89,7 +94,11 @@ class Line:
         """Why the speedup of one of the runs cannot be believed, and what to do; "" if all can be believed."""
         if self.key not in (TARGET, EPOCH) or not self.speedups:
             return ""
-        return next(filter(None, (describe_doubt(run.summary) for run in self.cell.runs)), "")
+        for run in self.cell.runs:
+            doubt = describe_doubt(run.summary)
+            if doubt:
+                return doubt
+        return ""
 
     @property
     def uncertainty(self) -> float:
@@ -99,19 +108,25 @@ class Line:
     @cached_property
     def missed_s(self) -> float | None:
         """The duration in seconds of the shortest run that missed its target; None if no run missed it."""
-        return min((run.summary.get("time/run_s", 0.0) for run in self._missed), default=None)
+        return min(_list_lengths_s(self._missed), default=None)
 
     @property
     def missed_loss(self) -> float | None:
         """The mean final value of the target's metric, of the runs that missed or lost the target; else None."""
-        runs = [*self._missed, *self.lost]
-        losses = [run.summary[run.target.metric] for run in runs if run.target.metric in run.summary]
-        return fmean(losses) if losses else None
+        losses = []
+        for run in self._missed + self.lost:
+            if run.target.metric in run.summary:
+                losses.append(run.summary[run.target.metric])
+        if not losses:
+            return None
+        return fmean(losses)
 
     @property
     def lost(self) -> list[Run]:
         """The runs that reached the target and did not hold it."""
-        return [run for run in self.cell.runs if self.key == TARGET and run.has_lost_target]
+        if self.key != TARGET:
+            return []
+        return [run for run in self.cell.runs if run.has_lost_target]
 
     @property
     def failed_share(self) -> float:
@@ -125,17 +140,20 @@ class Line:
     @property
     def reached(self) -> str:
         """How many runs reached the target, such as "2 of 3 seeds"; "" if all or none did."""
-        found = len(self.cell.values(self.key))
-        runs = len(self.cell.runs)
-        what = "seeds" if len({run.seed for run in self.cell.runs}) == runs else "runs"
-        return f"{found} of {runs} {what}" if 0 < found < runs else ""
+        num_reached = len(self.cell.values(self.key))
+        num_runs = len(self.cell.runs)
+        if num_reached in (0, num_runs):
+            return ""
+        seeds = {run.seed for run in self.cell.runs}
+        noun = "seeds" if len(seeds) == num_runs else "runs"
+        return f"{num_reached} of {num_runs} {noun}"
 
     @property
     def reach(self) -> Reach:
         """The time to the target if every run reached and held it; otherwise how long a run trained in vain."""
         if not self.failed_share and self.time is not None:
             return Reach(self.time.value, reached=True)
-        lengths_s = (run.summary.get("time/run_s", 0.0) for run in (*self._missed, *self.lost))
+        lengths_s = _list_lengths_s(self._missed + self.lost)
         return Reach(min(lengths_s, default=0.0), reached=False)
 
     @cached_property
@@ -148,15 +166,15 @@ class Line:
         """
         if self.cell.has_blown_up:
             return {}
-        reached = [run for run in self.cell.runs if all(key in run.summary for key in SPEEDUPS.values())]
-        found = {
-            name: quantity(Cell(reached or self.cell.runs), partial(value, key=key)) for name, key in SPEEDUPS.items()
-        }
-        known = {name: each for name, each in found.items() if each is not None}
+        reached = []
+        for run in self.cell.runs:
+            if all(key in run.summary for key in SPEEDUPS.values()):
+                reached.append(run)
+        speedups = _average_speedups(Cell(reached or self.cell.runs), SPEEDUPS)
         if reached:
-            whole, throughput, statistical = (known[name].value for name in SPEEDUPS)
-            assert math.isclose(whole, throughput * statistical, rel_tol=1e-9), known
-        return known
+            product = speedups["throughput"].value * speedups["statistical_efficiency"].value
+            assert math.isclose(speedups["time_to_target"].value, product, rel_tol=1e-9), speedups
+        return speedups
 
     @cached_property
     def common_speedups(self) -> Mapping[str, Interval]:
@@ -166,9 +184,10 @@ class Line:
         """
         if "time_to_target" in self.speedups or self.cell.has_blown_up:
             return {}
-        found = {name: quantity(self.cell, partial(value, key=key)) for name, key in COMMON.items()}
-        known = {name: each for name, each in found.items() if each is not None}
-        return known if len(known) == len(COMMON) else {}
+        speedups = _average_speedups(self.cell, COMMON)
+        if len(speedups) < len(COMMON):
+            return {}
+        return speedups
 
     @property
     def has_rough_common_value(self) -> bool:
@@ -179,12 +198,16 @@ class Line:
     def common_value(self) -> float | None:
         """The value of the target's metric at which `common_speedups` are taken, as the mean over runs; else None."""
         values = self.cell.values(COMMON_VALUE)
-        return fmean(values) if values and self.common_speedups else None
+        if not values or not self.common_speedups:
+            return None
+        return fmean(values)
 
     @cached_property
     def shares(self) -> Mapping[str, float]:
         """The fractions of workers x run time by activity, which sum to 1; empty for a primitive."""
-        return {} if self.is_primitive else shares(self.cell)
+        if self.is_primitive:
+            return {}
+        return shares(self.cell)
 
     @property
     def is_primitive(self) -> bool:
@@ -195,8 +218,32 @@ class Line:
         """Return one of `QUANTITIES`, averaged over the runs that have it; None if none has it, or for a primitive."""
         if self.is_primitive:
             return None
-        return next((found for each in QUANTITIES[name] if (found := quantity(self.cell, each))), None)
+        for measure in QUANTITIES[name]:
+            mean = quantity(self.cell, measure)
+            if mean is not None:
+                return mean
+        return None
 
 
-def _exactly(summary: Mapping, key: str) -> float | None:
+def _get_number(summary: Mapping, key: str) -> float | None:
+    """Return a number from the summary. Unlike `value`, this keeps a 0."""
     return summary.get(key)
+
+
+def _has_ended_too_soon(run: Run) -> bool:
+    is_undecided = run.summary.get(DECIDED) is False and run.summary.get(NOISE)
+    return bool(run.summary.get(EARLIER_RULE) or is_undecided)
+
+
+def _list_lengths_s(runs: Sequence[Run]) -> list[float]:
+    return [run.summary.get("time/run_s", 0.0) for run in runs]
+
+
+def _average_speedups(cell: Cell, keys: Mapping[str, str]) -> dict[str, Interval]:
+    """Return the geometric means of keys of `summary.json` by the keys' names, without those that no run has."""
+    speedups = {}
+    for name, key in keys.items():
+        speedup = quantity(cell, partial(value, key=key))
+        if speedup is not None:
+            speedups[name] = speedup
+    return speedups

@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import read_run
@@ -26,60 +27,93 @@ def references(runs: Sequence[Run]) -> dict[str, Run]:
 
     If a baseline's folder is gone, the baseline is reconstructed from the speedups against it.
     """
-    found = {run.id: run for run in runs}
+    known = {run.id: run for run in runs}
     indexes: dict[Path, dict[str, str]] = {}
-    named = [(own_id(run), run) for run in runs] + [(run.summary.get(ID), run) for run in runs]
-    for wanted, run in named:
-        if wanted and wanted not in found and (read := _read(wanted, run, indexes)):
-            found[wanted] = read
+    named = [(own_id(run), run) for run in runs]
+    named += [(run.summary.get(ID), run) for run in runs]
+    for baseline_id, run in named:
+        if baseline_id and baseline_id not in known:
+            baseline = _read_baseline(baseline_id, run, indexes)
+            if baseline:
+                known[baseline_id] = baseline
     for run in sorted(runs, key=lambda run: ("speedup/time_to_target" not in run.summary, OWN_ID in run.summary)):
-        if ID in run.summary and run.summary[ID] not in found and (implied := _implied(run)):
-            found[implied.id] = implied
-    return {key: run for key, run in found.items() if _is_usable(run)}
+        if ID in run.summary and run.summary[ID] not in known:
+            baseline = _reconstruct_baseline(run)
+            if baseline:
+                known[baseline.id] = baseline
+    return {run_id: run for run_id, run in known.items() if _is_usable(run)}
 
 
-def _read(wanted: str, run: Run, indexes: dict[Path, dict[str, str]]) -> Run | None:
-    for folder in _folders(wanted, run, indexes):
-        if isinstance(found := read_run(folder), Run) and found.id == wanted:
+def _read_baseline(baseline_id: str, run: Run, indexes: dict[Path, dict[str, str]]) -> Run | None:
+    for folder in _find_folders(baseline_id, run, indexes):
+        candidate = read_run(folder)
+        if isinstance(candidate, Run) and candidate.id == baseline_id:
             with suppress(UserError):
-                return retargeted(found.changed(roles=run.roles), run.target)
+                return retargeted(candidate.changed(roles=run.roles), run.target)
     return None
 
 
-def _folders(wanted: str, run: Run, indexes: dict[Path, dict[str, str]]) -> Iterator[Path]:
+def _find_folders(baseline_id: str, run: Run, indexes: dict[Path, dict[str, str]]) -> Iterator[Path]:
     """Yield the folders that may hold a run's baseline. Its `runs_dir` may have been moved, or lie elsewhere."""
     roots = [*run.directory.resolve().parents, Path(str(run.config.get("runs_dir", "runs")))]
     for root in roots:
         with suppress(OSError):  # a parent folder may belong to another user
-            if (folder := root / "baselines" / wanted).is_dir():
+            folder = root / "baselines" / baseline_id
+            if folder.is_dir():
                 yield folder
             if root not in indexes:
                 indexes[root] = {entry.id: entry.directory for entry in RunIndex(root).entries()}
-            if wanted in indexes[root]:
-                yield root / indexes[root][wanted]
+            if baseline_id in indexes[root]:
+                yield root / indexes[root][baseline_id]
 
 
-def _implied(run: Run) -> Run | None:
+def _reconstruct_baseline(run: Run) -> Run | None:
     """Reconstruct a run's baseline from the run's speedups; None if the run has no baseline."""
-    own = run.summary
-    with suppress(KeyError, ZeroDivisionError):
-        name = own["speedup/baseline_name"]
-        summary = {"run/id": own[ID], "run/name": name, "run/kind": run.kind, "run/num_workers": 1}
-        summary |= {"run/status": "finished", "time/clock": run.clock, "time/run_s": own.get("speedup/baseline_s", 0.0)}
-        summary |= {key: own[key] for key in ("target/value", "target/metric", "target/mode") if key in own}
-        factor = own.get(TIMING_FACTOR, 1.0) if own_id(run) == own[ID] else 1.0
-        summary["perf/samples_per_s"] = factor * own["perf/samples_per_s"] / own["speedup/throughput"]
-        summary["perf/disturbed_frac"] = own.get("speedup/baseline_disturbed_frac", 0.0)
-        if "speedup/time_to_target" in own:
-            summary["target/time_s"] = own["target/time_s"] * own["speedup/time_to_target"] / factor
-            summary["stat/epochs_to_target"] = own["stat/epochs_to_target"] * own["stat/efficiency_ratio"]
-            rate = factor * own["target/samples_per_s"] / own["speedup/throughput"]
-            summary |= {"target/samples_per_s": rate, "perf/samples_per_s": rate}
-        option = name.partition("-")[2].partition("-")[0].partition("(")[0]
-        workers = int(match[1]) if (match := re.search(r"-w(\d+)-s\d+$", name)) else 1
-        identity = {"id": own[ID], "name": name, "num_workers": workers, "tags": [option, *run.manifest["tags"][1:3]]}
-        return Run(run.directory / "baseline", {**run.manifest, **identity, "config": {}}, summary)
-    return None
+    try:
+        summary = _reconstruct_summary(run)
+    except (KeyError, ZeroDivisionError):
+        return None
+    name = summary["run/name"]
+    option = name.partition("-")[2].partition("-")[0].partition("(")[0]
+    match = re.search(r"-w(\d+)-s\d+$", name)
+    manifest = {
+        **run.manifest,
+        "id": summary["run/id"],
+        "name": name,
+        "num_workers": int(match[1]) if match else 1,
+        "tags": [option, run.machine, run.problem_option],
+        "config": {},
+    }
+    return Run(run.directory / "baseline", manifest, summary)
+
+
+def _reconstruct_summary(run: Run) -> dict[str, Any]:
+    """Return the summary that a run's speedups imply for its baseline."""
+    recorded = run.summary
+    summary: dict[str, Any] = {
+        "run/id": recorded[ID],
+        "run/name": recorded["speedup/baseline_name"],
+        "run/kind": run.kind,
+        "run/num_workers": 1,
+        "run/status": "finished",
+        "time/clock": run.clock,
+        "time/run_s": recorded.get("speedup/baseline_s", 0.0),
+    }
+    for key in ("target/value", "target/metric", "target/mode"):
+        if key in recorded:
+            summary[key] = recorded[key]
+    factor = 1.0
+    if own_id(run) == recorded[ID]:
+        factor = recorded.get(TIMING_FACTOR, 1.0)
+    summary["perf/samples_per_s"] = factor * recorded["perf/samples_per_s"] / recorded["speedup/throughput"]
+    summary["perf/disturbed_frac"] = recorded.get("speedup/baseline_disturbed_frac", 0.0)
+    if "speedup/time_to_target" in recorded:
+        summary["target/time_s"] = recorded["target/time_s"] * recorded["speedup/time_to_target"] / factor
+        summary["stat/epochs_to_target"] = recorded["stat/epochs_to_target"] * recorded["stat/efficiency_ratio"]
+        rate = factor * recorded["target/samples_per_s"] / recorded["speedup/throughput"]
+        summary["target/samples_per_s"] = rate
+        summary["perf/samples_per_s"] = rate
+    return summary
 
 
 def _is_usable(run: Run) -> bool:

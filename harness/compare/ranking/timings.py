@@ -34,45 +34,60 @@ def align_times(runs: Sequence[Run], known: Mapping[str, Run], repetitions: Iter
         known: their baselines, by id.
         repetitions: groups of baselines that did the same work, and so get the same time.
     """
-    timed = {run.id: run for run in runs if TIMING_FACTOR in run.summary and own_id(run) in known}
+    timed: dict[str, Run] = {}
+    for run in runs:
+        if TIMING_FACTOR in run.summary and own_id(run) in known:
+            timed[run.id] = run
     timed_beside: dict[str, list[Run]] = {}
     for run in timed.values():
         timed_beside.setdefault(own_id(run) or "", []).append(run)
-    groups = [[known[key]] for key in timed_beside]
-    groups += [[*group] for group in repetitions if len(group) > 1]
     scales: dict[str, float] = {}
-    for group in groups:
-        scales |= _find_scales(group, timed_beside)
-    aligned = {key: _scale_times(known[key], scale) for key, scale in scales.items()}
+    for baseline_id in timed_beside:
+        scales |= _find_scales([known[baseline_id]], timed_beside)
+    for group in repetitions:
+        if len(group) > 1:
+            scales |= _find_scales(group, timed_beside)
+    aligned = {}
+    for baseline_id, scale in scales.items():
+        aligned[baseline_id] = _scale_times(known[baseline_id], scale)
     # A run may be the baseline of a later one.
     for run in sorted(timed.values(), key=lambda run: run.id not in timed_beside):
         baseline = known[own_id(run) or ""]
         scales[run.id] = scales[baseline.id] / run.summary[TIMING_FACTOR]
         is_timed_to_target = _TARGET_RATE in run.summary and _TARGET_RATE in baseline.summary
-        aligned[run.id] = _scale_times(run, scales[run.id], "target/" if is_timed_to_target else "")
+        prefix = "target/" if is_timed_to_target else ""
+        aligned[run.id] = _scale_times(run, scales[run.id], prefix)
     return aligned
 
 
 def _find_scales(baselines: Sequence[Run], timed_beside: Mapping[str, Sequence[Run]]) -> dict[str, float]:
     """Return the factors that give baselines the mean of their implied times. Undisturbed timings come first."""
-    key = _TARGET_RATE if all(_TARGET_RATE in baseline.summary for baseline in baselines) else _RUN_RATE
+    key = _RUN_RATE
+    if all(_TARGET_RATE in baseline.summary for baseline in baselines):
+        key = _TARGET_RATE
     calm_rates: list[float] = []
     disturbed_rates: list[float] = []
     for baseline in baselines:
         for run in timed_beside.get(baseline.id, [baseline]):
             factor = 1.0 if run is baseline else run.summary[TIMING_FACTOR]
-            rates = disturbed_rates if run.is_disturbed else calm_rates
-            rates.append(baseline.summary[key] / factor)
-    rate = geometric_mean(calm_rates or disturbed_rates)
-    return {baseline.id: baseline.summary[key] / rate for baseline in baselines}
+            implied_rate = baseline.summary[key] / factor
+            if run.is_disturbed:
+                disturbed_rates.append(implied_rate)
+            else:
+                calm_rates.append(implied_rate)
+    mean_rate = geometric_mean(calm_rates or disturbed_rates)
+    return {baseline.id: baseline.summary[key] / mean_rate for baseline in baselines}
 
 
 def _scale_times(run: Run, scale: float, prefix: str = "") -> Run:
     """Return a run that takes `scale` times as long, in its curves and in the summary's keys with this prefix."""
     summary = dict(run.summary)
-    for key in (*_TIMES, *_RATES):
+    for key in _TIMES:
         if key in summary and key.startswith(prefix):
-            summary[key] *= scale if key in _TIMES else 1 / scale
+            summary[key] *= scale
+    for key in _RATES:
+        if key in summary and key.startswith(prefix):
+            summary[key] *= 1 / scale
     if TIMING_FACTOR in summary:
         summary[TIMING_FACTOR] = 1.0
     return replace(run, summary=summary, time_scale=scale)

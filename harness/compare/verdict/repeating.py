@@ -15,14 +15,22 @@ DROPPED = ("seed", "sweep", "replay", "resume", "tracking.id")  # settings that 
 
 def command(cell: Cell, settings: Sequence[str]) -> str:
     """Return the command that repeats all seeds of a cell, quoted for a shell; "" if its command is unknown."""
-    recorded = next(filter(None, map(_recorded, cell.runs)), None)
+    recorded = _find_command(cell)
     if recorded is None:
         return ""
-    arguments, folder = recorded
-    replaced = {*DROPPED, *map(_key, settings)}
-    seeds = [str(seed) for seed in sorted({run.seed for run in cell.runs})]
-    kept = [each for each in arguments if _key(each) not in replaced]
-    words = shlex.join([*["-m"] * (len(seeds) > 1), *kept, f"seed={','.join(seeds)}", *settings])
+    recorded_arguments, folder = recorded
+    replaced = set(DROPPED)
+    for setting in settings:
+        replaced.add(_parse_key(setting))
+    seeds = sorted({run.seed for run in cell.runs})
+    arguments = []
+    if len(seeds) > 1:
+        arguments.append("-m")
+    for argument in recorded_arguments:
+        if _parse_key(argument) not in replaced:
+            arguments.append(argument)
+    arguments.append("seed=" + ",".join(str(seed) for seed in seeds))
+    words = shlex.join([*arguments, *settings])
     if cell.machine == "torchrun":
         return f"the same launcher with {words}"
     # Relative paths and the user's modules are resolved from that folder.
@@ -36,35 +44,52 @@ def list_sweep_commands(runs: Sequence[Run]) -> list[str]:
     from harness.settings.defaults import SWEEP_FILE  # noqa: PLC0415 - imports Hydra
     from harness.settings.saved_command import SavedCommand  # noqa: PLC0415
 
-    found = []
-    for folder in dict.fromkeys(each for run in runs for each in run.directory.absolute().parents):
+    folders: list[Path] = []
+    for run in runs:
+        folders += run.directory.absolute().parents
+    commands = []
+    for folder in dict.fromkeys(folders):
         with suppress(UserError, OSError):  # a report is still useful without its command
-            if (folder / SWEEP_FILE).is_file() and (saved := SavedCommand.read(folder, SWEEP_FILE)):
-                found.append(f"twinclock run {shlex.join(saved.arguments)}")
-    return found
+            if (folder / SWEEP_FILE).is_file():
+                saved = SavedCommand.read(folder, SWEEP_FILE)
+                if saved:
+                    commands.append(f"twinclock run {shlex.join(saved.arguments)}")
+    return commands
 
 
-def _key(argument: str) -> str:
+def _parse_key(argument: str) -> str:
     return argument.partition("=")[0].lstrip("+~")
 
 
-def _recorded(run: Run) -> tuple[list[str], Path] | None:
-    """Return the arguments of a run and the folder in which it was started; None if they were not kept."""
+def _find_command(cell: Cell) -> tuple[list[str], Path] | None:
+    """Return the arguments of the cell's first run that kept them, and the folder in which it was started."""
+    for run in cell.runs:
+        arguments, folder = _read_hydra_command(run)
+        arguments = run.manifest.get("arguments", arguments)  # a resumed run's arguments are newer than Hydra's copy
+        if arguments:
+            return arguments, folder
+    return None
+
+
+def _read_hydra_command(run: Run) -> tuple[list[str], Path]:
+    """Return Hydra's copy of a run's arguments, which is empty if it was not kept, and the run's working folder."""
     import yaml  # noqa: PLC0415 - few comparisons need it
 
     from harness.settings.nesting import check_yaml  # noqa: PLC0415
 
     try:
         file = run.directory / ".hydra" / "hydra.yaml"
-        check_yaml(text := file.read_text(encoding="utf-8"), str(file))
+        text = file.read_text(encoding="utf-8")
+        check_yaml(text, str(file))
         hydra = yaml.safe_load(text)["hydra"]
-        sources = hydra["runtime"]["config_sources"]
-        overrides = hydra["overrides"]
-        found = [f"--config-dir={each['path']}" for each in sources if each["provider"] == "command-line"]
-        found += [each for each in overrides["hydra"] if _key(each) == "hydra.searchpath"]
-        arguments, folder = [*found, *overrides["task"]], Path(hydra["runtime"]["cwd"])
-    except (OSError, LookupError, TypeError, ValueError, yaml.YAMLError):
         arguments = []
-        folder = Path()
-    arguments = run.manifest.get("arguments", arguments)  # a resumed run's arguments are newer than Hydra's copy
-    return (arguments, folder) if arguments else None
+        for source in hydra["runtime"]["config_sources"]:
+            if source["provider"] == "command-line":
+                arguments.append(f"--config-dir={source['path']}")
+        for override in hydra["overrides"]["hydra"]:
+            if _parse_key(override) == "hydra.searchpath":
+                arguments.append(override)
+        arguments += hydra["overrides"]["task"]
+        return arguments, Path(hydra["runtime"]["cwd"])
+    except (OSError, LookupError, TypeError, ValueError, yaml.YAMLError):
+        return [], Path()

@@ -36,16 +36,22 @@ class Undecided:
     def settings(self) -> list[str]:
         """The settings with which the cell's runs last until the target, or longer than any run of the leader."""
         cell = self.line.cell
-        config = self.line.cell.first_run.config
+        config = cell.first_run.config
         budget_s = MARGIN * max(*self.leader.cell.values(TARGET), *cell.values(TARGET), self.stopped_s)
         if _can_end_early(cell.first_run):
-            budget = {"seconds": _rounded_up(budget_s), "until_target": "true"}
+            budget = {"seconds": _round_up(budget_s), "until_target": "true"}
         else:
-            budget = {"epochs": _rounded_up(budget_s / min(cell.values(EPOCH)))}
-        lifted = (name for name in LIMITS if name not in budget and config.get("budget", {}).get(name) is not None)
-        target = ("metric", "value", "mode") if cell.first_run.is_retargeted else ()
-        found = [f"target.{name}={config['target'][name]}" for name in target]
-        return found + [f"budget.{name}={value}" for name, value in (dict.fromkeys(lifted, "null") | budget).items()]
+            budget = {"epochs": _round_up(budget_s / min(cell.values(EPOCH)))}
+        settings = []
+        if cell.first_run.is_retargeted:
+            for name in ("metric", "value", "mode"):
+                settings.append(f"target.{name}={config['target'][name]}")
+        for name in LIMITS:
+            if name not in budget and config.get("budget", {}).get(name) is not None:
+                settings.append(f"budget.{name}=null")
+        for name, value in budget.items():
+            settings.append(f"budget.{name}={value}")
+        return settings
 
     @property
     def command(self) -> str:
@@ -65,15 +71,24 @@ def undecided(lines: Sequence[Line]) -> list[Undecided]:
     if leader.key != TARGET or leader.time is None or leader.failed_share == 1:
         return []
     leader_s = leader.time.value
-    runs = [run for line in lines for run in line.cell.runs]
-    if not (short := {run.directory for run in runs if _is_short(run, leader_s)}):
+    runs: list[Run] = []
+    for line in lines:
+        runs += line.cell.runs
+    short = {run.directory for run in runs if _is_short(run, leader_s)}
+    if not short:
         return []
-    decided = {_training(run) for run in runs if run.directory not in short}
-    found = []
-    for line in (each for each in others if not each.cell.has_blown_up):
-        if open_runs := [run for run in line.cell.runs if run.directory in short and _training(run) not in decided]:
-            found.append(Undecided(line, leader, min(run.summary["time/run_s"] for run in open_runs)))
-    return found
+    decided = {_identify_training(run) for run in runs if run.directory not in short}
+    races = []
+    for line in others:
+        if line.cell.has_blown_up:
+            continue
+        stopped_s = []
+        for run in line.cell.runs:
+            if run.directory in short and _identify_training(run) not in decided:
+                stopped_s.append(run.summary["time/run_s"])
+        if stopped_s:
+            races.append(Undecided(line, leader, min(stopped_s)))
+    return races
 
 
 def _is_short(run: Run, leader_s: float) -> bool:
@@ -81,14 +96,16 @@ def _is_short(run: Run, leader_s: float) -> bool:
     return has_missed and run.summary.get("time/run_s", leader_s) < leader_s
 
 
-def _training(run: Run) -> tuple:
+def _identify_training(run: Run) -> tuple:
     return run.settings_id, run.machine, training(run.manifest)
 
 
 def _can_end_early(run: Run) -> bool:
     """Return False for the runs that are known to refuse an open budget (harness/runner/checks/budget.py)."""
+    if EPOCH not in run.summary:
+        return True
     config = run.config
-    return EPOCH not in run.summary or not (
+    return not (
         depends_on_length(config)
         or is_its_own_measure(run)
         or config["target"]["resolution"] is None
@@ -97,5 +114,8 @@ def _can_end_early(run: Run) -> bool:
     )
 
 
-def _rounded_up(number: float) -> str:
-    return f"{float(Context(2, ROUND_CEILING).create_decimal(f'{number:.6g}')):g}"
+def _round_up(number: float) -> str:
+    """Format a number, rounded up to two significant digits."""
+    six_digits = f"{number:.6g}"  # so that a rounding error of floats does not round the number up
+    rounded = Context(prec=2, rounding=ROUND_CEILING).create_decimal(six_digits)
+    return f"{float(rounded):g}"
