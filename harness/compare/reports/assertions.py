@@ -3,6 +3,7 @@
 Each function yields one sentence for each difference, and nothing if there is none.
 """
 
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
@@ -20,13 +21,13 @@ NUMBERS = ("_s", "_speedup", "statistical_efficiency", "_bytes", "_memory", "_er
 def unequal(first: Sequence[Run], second: Sequence[Run]) -> Iterator[str]:
     """Yield differences in history rows (except times) and in `RESULTS`. Runs are paired by name and problem."""
     if len(first) == len(second) == 1:
-        yield from _unequal(first[0], second[0])
+        yield from _compare_runs(first[0], second[0])
         return
-    ours = _named_runs(first)
-    theirs = _named_runs(second)
+    ours = _index_runs(first)
+    theirs = _index_runs(second)
     for name in {**ours, **theirs}:
         if name in ours and name in theirs:
-            yield from _unequal(ours[name], theirs[name])
+            yield from _compare_runs(ours[name], theirs[name])
         else:
             yield f"{(ours.get(name) or theirs[name]).directory} has no run of the same name on the other side"
 
@@ -37,60 +38,80 @@ def departures(now: Sequence[Record], then: Sequence[Record], tolerance: float) 
     Args:
         tolerance: the allowed relative difference. For the simulator's errors it applies to the ratio simulated / real.
     """
-    rows = {_identity(record): record for record in now}
+    rows = {_identify_row(record): record for record in now}
     for record in then:
-        if (row := rows.get(_identity(record))) is None:
-            yield f"{_named(record)}: no such row now"
-        else:
-            yield from (f"{_named(record)}: {change}" for change in _departures(row, record, tolerance))
+        row = rows.get(_identify_row(record))
+        if row is None:
+            yield f"{_describe_row(record)}: no such row now"
+            continue
+        for change in _compare_records(row, record, tolerance):
+            yield f"{_describe_row(record)}: {change}"
 
 
-def _named_runs(runs: Sequence[Run]) -> dict[tuple, Run]:
+def _index_runs(runs: Sequence[Run]) -> dict[tuple, Run]:
     """Return the runs by problem, name, and the number of earlier runs of the same name."""
-    names = [(run.problem, run.name) for run in runs]
-    return {(*name, names[:place].count(name)): run for place, (name, run) in enumerate(zip(names, runs, strict=True))}
+    runs_by_name: dict[tuple, Run] = {}
+    counts: Counter[tuple[str, str]] = Counter()
+    for run in runs:
+        name = (run.problem, run.name)
+        runs_by_name[(*name, counts[name])] = run
+        counts[name] += 1
+    return runs_by_name
 
 
-def _unequal(first: Run, second: Run) -> Iterator[str]:
+def _compare_runs(first: Run, second: Run) -> Iterator[str]:
     names = f"{first.directory} and {second.directory}"
     if len(first.rows) != len(second.rows):
         yield f"{names}: {len(first.rows)} rows and {len(second.rows)} rows"
     differing: dict[str, list[int]] = {}
-    for place, (row, other) in enumerate(zip(first.rows, second.rows, strict=False)):
-        for key in _differing(row, other):
+    for place, (first_row, second_row) in enumerate(zip(first.rows, second.rows, strict=False)):
+        for key in _list_differing_keys(first_row, second_row):
             differing.setdefault(key, []).append(place)
     for key, places in differing.items():
-        values = f"{first.rows[places[0]].get(key)} and {second.rows[places[0]].get(key)}"
-        yield f"{names}: {key} differs in {len(places)} rows, first in row {places[0]}: {values}"
-    results = [{key: run.summary[key] for key in run.summary if key.startswith(RESULTS)} for run in (first, second)]
-    for key in _differing(*results):
-        yield f"{names}: {key} of the summary: {results[0].get(key)} and {results[1].get(key)}"
+        place = places[0]
+        values = f"{first.rows[place].get(key)} and {second.rows[place].get(key)}"
+        yield f"{names}: {key} differs in {len(places)} rows, first in row {place}: {values}"
+    first_results = _select_results(first)
+    second_results = _select_results(second)
+    for key in _list_differing_keys(first_results, second_results):
+        yield f"{names}: {key} of the summary: {first_results.get(key)} and {second_results.get(key)}"
 
 
-def _differing(row: Mapping[str, Any], other: Mapping[str, Any]) -> list[str]:
-    return [key for key in {**row, **other} if not key.startswith(TIMED) and row.get(key) != other.get(key)]
+def _select_results(run: Run) -> dict[str, Any]:
+    return {key: value for key, value in run.summary.items() if key.startswith(RESULTS)}
 
 
-def _departures(now: Record, then: Record, tolerance: float) -> Iterator[str]:
+def _list_differing_keys(first: Mapping[str, Any], second: Mapping[str, Any]) -> list[str]:
+    keys = []
+    for key in {**first, **second}:
+        if not key.startswith(TIMED) and first.get(key) != second.get(key):
+            keys.append(key)
+    return keys
+
+
+def _compare_records(now: Record, then: Record, tolerance: float) -> Iterator[str]:
     for kind in ("real", "simulated"):
         if f"{kind}_missed_for_s" in now and f"{kind}_missed_for_s" not in then:
             yield f"a {kind} run misses its target, which all earlier runs reached"
     for key, old in then.items():
         if not key.endswith(NUMBERS) or key.endswith("missed_for_s"):
             continue
-        if (new := now.get(key)) is None:
-            why = ": real runs were disturbed" if "real_runs_disturbed" in now and key.endswith("_error") else ""
-            yield f"{key} was {old:.4g}, and is absent now{why}"
+        new = now.get(key)
+        if new is None:
+            sentence = f"{key} was {old:.4g}, and is absent now"
+            if "real_runs_disturbed" in now and key.endswith("_error"):
+                sentence += ": real runs were disturbed"
+            yield sentence
             continue
         base = 1.0 if key.endswith("_error") else 0.0  # an error e is the ratio 1 + e
         if abs(new - old) > tolerance * abs(base + old):
             yield f"{key} was {old:.4g}, is {new:.4g}"
 
 
-def _identity(record: Record) -> tuple:
+def _identify_row(record: Record) -> tuple:
     return tuple(record.get(key) for key in IDENTITY)
 
 
-def _named(record: Record) -> str:
+def _describe_row(record: Record) -> str:
     machines = " and ".join(str(record[key]) for key in IDENTITY[3:] if key in record)
     return f"{record['problem']}, {record['algorithm']} on {machines} with {record['num_workers']} workers"

@@ -33,7 +33,10 @@ def write_figures(runs: Sequence[Run], folder: Path, metrics: Sequence[str] = ()
     Raises:
         UserError: if Kaleido or a browser is missing.
     """
-    write_drawn(((table.problem, name_figures(drawn(table))) for table in tables(runs, metrics)), folder)
+    problems = []
+    for table in tables(runs, metrics):
+        problems.append((table.problem, name_figures(drawn(table))))
+    write_drawn(problems, folder)
 
 
 def name_figures(figures: Iterable[tuple[Plot, go.Figure]]) -> dict[str, Captioned]:
@@ -49,22 +52,33 @@ def write_drawn(problems: Iterable[tuple[str, Mapping[str, Captioned]]], folder:
     """
     named: dict[str, Captioned] = {}
     seen: Counter[str] = Counter()
-    for problem, own in problems:
+    for problem, figures in problems:
         stem = re.sub(r"[^\w.,=()-]+", "_", problem)
         seen[stem] += 1
         # A problem may have several tables, such as one without a target.
         prefix = stem if seen[stem] == 1 else f"{stem}-{seen[stem]}"
-        if own:
-            named[f"{prefix}-overview"] = OVERVIEW, overview({name: figure for name, (_, figure) in own.items()})
-        named |= {f"{prefix}-{name}": each for name, each in own.items()}
+        if figures:
+            panels = {name: figure for name, (_, figure) in figures.items()}
+            named[f"{prefix}-overview"] = OVERVIEW, overview(panels)
+        for name, captioned in figures.items():
+            named[f"{prefix}-{name}"] = captioned
     folder.mkdir(parents=True, exist_ok=True)
-    save({folder / f"{name}.{kind}": figure for name, (_, figure) in named.items() for kind in ("pdf", "svg", "png")})
-    captions = (_caption(name, *each) for name, each in named.items())
+    files = {}
+    for name, (_, figure) in named.items():
+        for suffix in ("pdf", "svg", "png"):
+            files[folder / f"{name}.{suffix}"] = figure
+    save(files)
+    captions = []
+    for name, (reading, figure) in named.items():
+        captions.append(_format_caption(name, reading, figure))
     (folder / "captions.txt").write_text("\n".join(captions), encoding="utf-8")
 
 
-def _caption(name: str, reading: str, figure: go.Figure) -> str:
-    return "\n".join([name, reading, *(omission(*each) for each in left_out(figure).items()), ""])
+def _format_caption(name: str, reading: str, figure: go.Figure) -> str:
+    lines = [name, reading]
+    for omitted in left_out(figure).items():
+        lines.append(omission(*omitted))
+    return "\n".join(lines) + "\n"
 
 
 def find_browser() -> str:
@@ -79,8 +93,10 @@ def find_browser() -> str:
     except ImportError as error:
         raise UserError("figures in files need Kaleido: pip install kaleido") from error
     browser = Chromium.find_browser(skip_local=False)
-    if not browser or not Path(browser).is_file():
-        raise UserError(f"{NEEDED}: {f'BROWSER_PATH={browser} is no file' if browser else 'none was found'}")
+    if not browser:
+        raise UserError(f"{NEEDED}: none was found")
+    if not Path(browser).is_file():
+        raise UserError(f"{NEEDED}: BROWSER_PATH={browser} is no file")
     return browser
 
 
@@ -94,22 +110,22 @@ def save(figures: Mapping[Path, go.Figure]) -> None:
     import kaleido  # noqa: PLC0415 - an optional dependency
     from choreographer.browsers import BrowserFailedError  # noqa: PLC0415 - it comes with Kaleido
 
-    asked = [
-        {"fig": _as_printed(figure), "path": path, "opts": _size(figure, path)} for path, figure in figures.items()
-    ]
+    requests = []
+    for path, figure in figures.items():
+        requests.append({"fig": _drop_hidden_lines(figure), "path": path, "opts": _choose_size(figure, path)})
     settings = {"path": browser, "mathjax": False}  # otherwise Kaleido would download MathJax
     # Choreographer logs the browser's normal exit as an error.
     logging.getLogger("choreographer").setLevel(logging.CRITICAL)
     try:
-        asyncio.run(kaleido.write_fig_from_object(asked, cancel_on_error=True, kopts=settings))
+        asyncio.run(kaleido.write_fig_from_object(requests, cancel_on_error=True, kopts=settings))
     except BrowserFailedError as error:
         raise UserError(f"{NEEDED}: {browser} does not start") from error
 
 
-def _size(figure: go.Figure, path: Path) -> dict[str, float]:
+def _choose_size(figure: go.Figure, path: Path) -> dict[str, float]:
     return {"width": figure.layout.width or WIDTH, "scale": SCALE if path.suffix == ".png" else 1}
 
 
-def _as_printed(figure: go.Figure) -> go.Figure:
+def _drop_hidden_lines(figure: go.Figure) -> go.Figure:
     """Return a figure without the lines that are hidden until a reader clicks on them."""
     return go.Figure([trace for trace in figure.data if trace.visible != "legendonly"], figure.layout)

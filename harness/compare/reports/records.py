@@ -62,11 +62,13 @@ def records(runs: Sequence[Run], metrics: Sequence[str] = ()) -> list[Record]:
     """
     flat = []
     for table in tables(runs, metrics):
-        races = [race for kind in KINDS for race in list_races(table, kind)]
+        races: list[Undecided] = []
+        for kind in KINDS:
+            races += list_races(table, kind)
         standings = _list_standings(table)
         unnamed = find_unnamed_settings(table)
         for row in table.rows:
-            record = _record(table, row, races)
+            record = _build_record(table, row, races)
             for line in row.lines:
                 record |= standings.get(id(line.cell), {})
             flat.append(record | _list_factors(table, row) | unnamed[id(row.first_cell)])
@@ -82,7 +84,12 @@ def require_known(metrics: Sequence[str], runs: Sequence[Run], option: str) -> N
     Raises:
         UserError: if a metric is unknown. The message suggests the most similar key.
     """
-    known = sorted({key for run in runs for key, value in run.summary.items() if isinstance(value, int | float)})
+    numeric_keys = set()
+    for run in runs:
+        for key, value in run.summary.items():
+            if isinstance(value, int | float):
+                numeric_keys.add(key)
+    known = sorted(numeric_keys)
     for key in metrics:
         if runs and key not in known:
             close = get_close_matches(key, known, n=1)
@@ -97,7 +104,9 @@ def write_csv(runs: Sequence[Run], path: Path, metrics: Sequence[str] = ()) -> N
 
 def write_rows(rows: Sequence[Record], path: Path) -> None:
     """Write dictionaries as CSV. Text that a spreadsheet would evaluate as a formula gets an apostrophe first."""
-    keys = list(dict.fromkeys(key for row in rows for key in row))
+    keys: dict[str, None] = {}  # an ordered set
+    for row in rows:
+        keys |= dict.fromkeys(row)
     with path.open("w", encoding="utf-8", newline="") as file:
         writer = csv.writer(file)
         writer.writerow(map(_keep_as_text, keys))
@@ -106,8 +115,9 @@ def write_rows(rows: Sequence[Record], path: Path) -> None:
 
 
 def _keep_as_text(value: Any) -> Any:
-    is_formula = isinstance(value, str) and value.lstrip().startswith(("=", "+", "-", "@"))
-    return f"'{value}" if is_formula else value
+    if isinstance(value, str) and value.lstrip().startswith(("=", "+", "-", "@")):
+        return f"'{value}"
+    return value
 
 
 def write_json(runs: Sequence[Run], path: Path, metrics: Sequence[str] = ()) -> None:
@@ -121,16 +131,18 @@ def read_records(path: Path) -> list[Record]:
     Raises:
         ValueError, OSError: if the file cannot be read.
     """
-    found = json.loads(path.read_text(encoding="utf-8"))
-    if not isinstance(found, list) or not all(isinstance(each, dict) and "algorithm" in each for each in found):
+    rows = json.loads(path.read_text(encoding="utf-8"))
+    if not isinstance(rows, list) or not all(isinstance(row, dict) and "algorithm" in row for row in rows):
         raise ValueError("it holds no list of rows")
-    return found
+    return rows
 
 
 def _list_factors(table: Table, row: Row) -> Record:
     """Return a row's values of the settings that the comparison varies, except those that its labels begin with."""
     values = {}
-    for design in filter(None, (table.overall_design, table.design)):
+    for design in (table.overall_design, table.design):
+        if not design:
+            continue
         for factor in design.factors:
             for line in row.lines:
                 value = design.get_value(line.cell, factor)
@@ -162,47 +174,79 @@ def _summarize_metrics(line: Line, keys: Sequence[str]) -> Iterator[tuple[str, f
             yield f"{key}_std", deviation
 
 
-def _record(table: Table, row: Row, races: Sequence[Undecided]) -> Record:
-    found: Record = {
+def _build_record(table: Table, row: Row, races: Sequence[Undecided]) -> Record:
+    record = _identify_row(table, row)
+    for line in row.lines:
+        entries = dict(_list_results(line))
+        entries.update(_list_rates(line, table.unit))
+        entries.update(_describe_baseline(line, table))
+        entries.update(_describe_races(line, races))
+        entries.update(_summarize_metrics(line, table.metrics))
+        for key, value in entries.items():
+            record[f"{line.cell.kind}_{key}"] = value
+    record.update(_list_errors(row))
+    if row.nearest:
+        cell = row.nearest.twins.cells[-1]
+        record["nearest_algorithm"] = cell.algorithm
+        record["nearest_hardware"] = cell.hardware
+        record["nearest_num_workers"] = cell.num_workers
+        record["nearest_error"] = row.nearest.error.signed
+        record["is_inside_measured"] = row.nearest.is_inside
+    return record
+
+
+def _identify_row(table: Table, row: Row) -> Record:
+    """Return the entries that tell which row a record is, and how it is ranked."""
+    ranked_by = table.key or "primitives"
+    if table.unit:
+        ranked_by = f"{table.unit}_per_s"
+    record: Record = {
         "problem": table.problem,
-        "ranked_by": f"{table.unit}_per_s" if table.unit else table.key or "primitives",
+        "ranked_by": ranked_by,
         "algorithm": row.name,
         "num_workers": row.first_cell.num_workers,
     }
-    found |= {"target": str(table.target)} if table.key == TARGET else {}
-    if table.key and (batch := global_batch(row.first_cell.first_run)):
-        found["global_batch"] = batch
-    found |= {"simulated_algorithm": row.alias} if row.alias else {}
-    found |= {"simulated_is_another_machine": True} if row.is_another_machine else {}
-    for line in row.lines:
-        entries = (*_line(line), *_rates(line, table.unit), *_baseline(line, table), *_undecided(line, races))
-        found |= {f"{line.cell.kind}_{key}": value for key, value in entries}
-        found |= {f"{line.cell.kind}_{key}": value for key, value in _summarize_metrics(line, table.metrics)}
-    named = {"time": row.error} if row.error and not row.errors else row.errors
-    for name, error in named.items():
-        found |= dict(_interval(f"{name}_error", error.ratio, less=1.0))
-        found |= {f"{name}_spread": error.spread} if error.spread is not None else {}
-        found |= {f"{name}_verdict": error.verdict}
-    found |= {f"{name}_cause": part for name, part in row.causes.items()}
-    if near := row.nearest:
-        cell = near.twins.cells[-1]
-        found |= {"nearest_algorithm": cell.algorithm, "nearest_hardware": cell.hardware}
-        found |= {"nearest_num_workers": cell.num_workers, "nearest_error": near.error.signed}
-        found |= {"is_inside_measured": near.is_inside}
-    return found
+    if table.key == TARGET:
+        record["target"] = str(table.target)
+    if table.key:
+        batch = global_batch(row.first_cell.first_run)
+        if batch:
+            record["global_batch"] = batch
+    if row.alias:
+        record["simulated_algorithm"] = row.alias
+    if row.is_another_machine:
+        record["simulated_is_another_machine"] = True
+    return record
 
 
-def _line(line: Line) -> Iterator[tuple[str, Any]]:
-    yield from {"hardware": line.cell.hardware, "rank": line.rank, "runs": len(line.cell.runs)}.items()
+def _list_errors(row: Row) -> Iterator[tuple[str, Any]]:
+    """Yield the simulator's errors in a row, and their causes."""
+    errors = row.errors
+    if row.error and not errors:
+        errors = {"time": row.error}
+    for name, error in errors.items():
+        yield from _flatten_interval(f"{name}_error", error.ratio, less=1.0)
+        if error.spread is not None:
+            yield f"{name}_spread", error.spread
+        yield f"{name}_verdict", error.verdict
+    for name, part in row.causes.items():
+        yield f"{name}_cause", part
+
+
+def _list_results(line: Line) -> Iterator[tuple[str, Any]]:
+    yield "hardware", line.cell.hardware
+    yield "rank", line.rank
+    yield "runs", len(line.cell.runs)
     yield "runs_reached", len(line.cell.values(line.key))
     if line.lost:
         yield "runs_lost", len(line.lost)
     if line.cell.is_disturbed:
         yield "runs_disturbed", sum(run.is_disturbed for run in line.cell.runs)
     if line.time:
-        yield from _interval("time_s", line.time)
+        yield from _flatten_interval("time_s", line.time)
     if line.key == TARGET and line.cell.values("target/uncertainty_frac"):
-        yield from {"time_uncertainty_frac": line.uncertainty, "time_is_rough": line.is_rough}.items()
+        yield "time_uncertainty_frac", line.uncertainty
+        yield "time_is_rough", line.is_rough
     if "time_to_target" in line.speedups:
         yield "speedup_is_rough", line.has_rough_speedup
     if line.has_earlier_rule:
@@ -215,42 +259,54 @@ def _line(line: Line) -> Iterator[tuple[str, Any]]:
     if line.missed_s is not None:
         yield "missed_for_s", line.missed_s
     for name, speedup in line.speedups.items():
-        yield from _interval(f"{name}_speedup" if name != "statistical_efficiency" else name, speedup)
-    if common := line.common_speedups:
-        yield from _interval("time_to_common_value_speedup", common["time_to_target"])
-        yield from _interval("statistical_efficiency_at_common_value", common["statistical_efficiency"])
+        key = name if name == "statistical_efficiency" else f"{name}_speedup"
+        yield from _flatten_interval(key, speedup)
+    common = line.common_speedups
+    if common:
+        yield from _flatten_interval("time_to_common_value_speedup", common["time_to_target"])
+        yield from _flatten_interval("statistical_efficiency_at_common_value", common["statistical_efficiency"])
         yield "common_value", line.common_value
-    yield from ((f"{name}_share", share) for name, share in line.shares.items())
-    for name in ("time_per_epoch", "bytes", "memory"):
-        if found := line.quantity(name):
-            yield from _interval(name if name != "time_per_epoch" else "time_per_epoch_s", found)
+    for name, share in line.shares.items():
+        yield f"{name}_share", share
+    for name, key in (("time_per_epoch", "time_per_epoch_s"), ("bytes", "bytes"), ("memory", "memory")):
+        mean = line.quantity(name)
+        if mean:
+            yield from _flatten_interval(key, mean)
 
 
-def _rates(line: Line, unit: str) -> Iterator[tuple[str, float]]:
+def _list_rates(line: Line, unit: str) -> Iterator[tuple[str, float]]:
     if unit and line.rate:
         yield f"{unit}_per_s", line.rate
-    if tokens := quantity(line.cell, tokens_per_s):
-        yield "tokens_per_s", tokens.value
+    token_rate = quantity(line.cell, tokens_per_s)
+    if token_rate:
+        yield "tokens_per_s", token_rate.value
 
 
-def _baseline(line: Line, table: Table) -> Iterator[tuple[str, Any]]:
-    if run := next((run for run in line.cell.runs if run.baseline), None):
-        assert run.baseline is not None
+def _describe_baseline(line: Line, table: Table) -> Iterator[tuple[str, Any]]:
+    """Yield the entries on the baseline of the line's first run that has one."""
+    for run in line.cell.runs:
+        if run.baseline is None:
+            continue
         yield "baseline", f"{run.baseline.algorithm} on {run.baseline.hardware}"
-        for each in (each for each in table.baselines if each.is_that_of(run)):
-            yield from {"baseline_settings_tried": each.tried, "baseline_is_tuned": each.is_tuned}.items()
+        for baseline in table.baselines:
+            if baseline.is_that_of(run):
+                yield "baseline_settings_tried", baseline.tried
+                yield "baseline_is_tuned", baseline.is_tuned
+        return
 
 
-def _undecided(line: Line, races: Sequence[Undecided]) -> Iterator[tuple[str, Any]]:
-    if any(line.cell is each.cell for race in races for each in (race.line, race.leader)):
+def _describe_races(line: Line, races: Sequence[Undecided]) -> Iterator[tuple[str, Any]]:
+    if any(line.cell is race.line.cell or line.cell is race.leader.cell for race in races):
         yield "undecided", True
-    for race in (race for race in races if race.line.cell is line.cell):
-        yield "deciding_settings", " ".join(race.settings)
-        if command := race.command:
-            yield "deciding_command", command
+    for race in races:
+        if race.line.cell is line.cell:
+            yield "deciding_settings", " ".join(race.settings)
+            command = race.command
+            if command:
+                yield "deciding_command", command
 
 
-def _interval(name: str, interval: Interval, less: float = 0.0) -> Iterator[tuple[str, float]]:
+def _flatten_interval(name: str, interval: Interval, less: float = 0.0) -> Iterator[tuple[str, float]]:
     yield name, interval.value - less
     if interval.is_known:
         yield f"{name}_low", interval.low - less

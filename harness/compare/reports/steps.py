@@ -48,8 +48,10 @@ class Steps:
         for event in events:
             if event["ph"] == "X":
                 self._slices[event["pid"], event["cat"]].append(event)
-        begins = {pid: [each["ts"] for each in own] for (pid, lane), own in self._slices.items() if lane == STEP}
-        self.begins_us = dict(sorted(begins.items()))
+        self.begins_us: dict[int, list[float]] = {}
+        for worker, lane in sorted(self._slices):
+            if lane == STEP:
+                self.begins_us[worker] = [event["ts"] for event in self._slices[worker, lane]]
 
     @property
     def complete(self) -> int:
@@ -58,8 +60,11 @@ class Steps:
 
     def lengths_us(self) -> list[float]:
         """Return the duration of each complete step, averaged over workers."""
-        lengths = [np.diff(begins).tolist() for begins in self.begins_us.values()]
-        return [fmean(own[step] for own in lengths if step < len(own)) for step in range(self.complete)]
+        lengths_by_step: defaultdict[int, list[float]] = defaultdict(list)
+        for begins in self.begins_us.values():
+            for step, length_us in enumerate(np.diff(begins).tolist()):
+                lengths_by_step[step].append(length_us)
+        return [fmean(lengths_by_step[step]) for step in range(self.complete)]
 
     def times_s(self, first: int, end: int) -> dict[Kind, float]:
         """Return the time per step of each kind of activity and of the `WHOLE` step, averaged over workers.
@@ -72,34 +77,49 @@ class Steps:
         for worker, begins in self.begins_us.items():
             if len(begins) > first + 1:
                 last = min(end, len(begins) - 1)
-                for kind, time_us in self._kinds_us(worker, begins[first], begins[last]):
+                for kind, time_us in self._measure_activities(worker, begins[first], begins[last]):
                     times_us[kind] += time_us
                 steps += last - first
         return {kind: time_us * 1e-6 / steps for kind, time_us in times_us.items()}
 
-    def _kinds_us(self, worker: int, begin_us: float, end_us: float) -> Iterator[tuple[Kind, float]]:
+    def _measure_activities(self, worker: int, begin_us: float, end_us: float) -> Iterator[tuple[Kind, float]]:
         """Yield the activities of a worker between two times, with their lengths."""
         yield WHOLE, end_us - begin_us
         busy = np.empty((0, 2))
         for lane in (COMPUTE, COMMUNICATION, WAIT):
-            slices = [each for each in self._slices[worker, lane] if each["dur"] and each["ts"] < end_us]
-            slices = [each for each in slices if begin_us < each["ts"] + each["dur"]]
-            slices.sort(key=lambda each: each["ts"])
-            times = np.array([(each["ts"], each["ts"] + each["dur"]) for each in slices]).reshape(-1, 2)
+            slices = self._select_slices(worker, lane, begin_us, end_us)
+            times = np.array([(event["ts"], event["ts"] + event["dur"]) for event in slices]).reshape(-1, 2)
             times = times.clip(begin_us, end_us)
-            for place, part_begin_us, part_end_us in exposed([(begin, end) for begin, end in times.tolist()], busy):
+            spans = [(begin, end) for begin, end in times.tolist()]
+            for place, part_begin_us, part_end_us in exposed(spans, busy):
                 size_bytes = slices[place].get("args", {}).get("bytes", 0)
                 yield (slices[place]["name"], size_bytes), part_end_us - part_begin_us
             busy = merged(np.concatenate([busy, times]))
 
+    def _select_slices(self, worker: int, lane: str, begin_us: float, end_us: float) -> list[Event]:
+        """Return the slices of a worker's lane that overlap the time between two moments, the earliest first."""
+        slices = []
+        for event in self._slices[worker, lane]:
+            if event["dur"] and event["ts"] < end_us and begin_us < event["ts"] + event["dur"]:
+                slices.append(event)
+        return sorted(slices, key=lambda event: event["ts"])
+
 
 def first_steady(runs: Sequence[Steps]) -> int:
     """Return the first step after step 0 that has about the usual length in all runs."""
-    lengths = [steps.lengths_us() for steps in runs]
-    longest = [STEADY * median(own) for own in lengths]
-    common = range(min(1, min(map(len, lengths)) - 1), min(map(len, lengths)))
-    steady = (step for step in common if all(own[step] <= most for own, most in zip(lengths, longest, strict=True)))
-    return next(steady, common[0])
+    num_steps = min(steps.complete for steps in runs)
+    candidates = range(min(1, num_steps - 1), num_steps)  # step 0 counts only if it is the only one
+    unsteady = set()
+    for steps in runs:
+        lengths_us = steps.lengths_us()
+        longest_us = STEADY * median(lengths_us)
+        for step in candidates:
+            if lengths_us[step] > longest_us:
+                unsteady.add(step)
+    for step in candidates:
+        if step not in unsteady:
+            return step
+    return candidates[0]
 
 
 def differences(first: Steps, second: Steps, begin: int) -> tuple[Difference, list[Difference]]:
@@ -110,10 +130,10 @@ def differences(first: Steps, second: Steps, begin: int) -> tuple[Difference, li
         together with unnamed time.
     """
     end = min(first.complete, second.complete)
-    ours = first.times_s(begin, end)
-    others = second.times_s(begin, end)
-    found = [Difference(kind, ours.get(kind, 0.0), others.get(kind, 0.0)) for kind in {**ours, **others}]
-    found.sort(key=lambda each: -abs(each.seconds))
-    whole = next(each for each in found if each.kind == WHOLE)
-    found.remove(whole)
-    return whole, found
+    first_times_s = first.times_s(begin, end)
+    second_times_s = second.times_s(begin, end)
+    by_kind = {}
+    for kind in first_times_s | second_times_s:
+        by_kind[kind] = Difference(kind, first_times_s.get(kind, 0.0), second_times_s.get(kind, 0.0))
+    whole = by_kind.pop(WHOLE)
+    return whole, sorted(by_kind.values(), key=lambda difference: -abs(difference.seconds))

@@ -70,18 +70,21 @@ class Pair:
         """
         if len(runs) != 2:
             raise UserError(f"--timeline lays two runs over each other, got {len(runs)}: name two folders of runs")
-        upper, lower = (read(run) for run in sorted(runs, key=lambda run: run.kind != "simulated"))
+        upper_run, lower_run = sorted(runs, key=lambda run: run.kind != "simulated")
+        upper = read(upper_run)
+        lower = read(lower_run)
         return cls(upper, lower, first_steady([upper.steps, lower.steps]))
 
     def events(self) -> Iterator[Event]:
         """Yield the events of both timelines, aligned, and with ids that do not collide."""
-        begins = [next(iter(each.steps.begins_us.values()))[self.step] for each in (self.upper, self.lower)]
-        processes = [max(event["pid"] for event in each.events) for each in (self.upper, self.lower)]
-        shift = 10 ** len(str(processes[0]))  # so that worker 3 is process 3 above, and 13 below
-        lanes = count(shift + processes[1] + 1)
+        upper_begin_us = _find_begin_us(self.upper, self.step)
+        lower_begin_us = _find_begin_us(self.lower, self.step)
+        begin_us = max(upper_begin_us, lower_begin_us)
+        shift = 10 ** len(str(_find_last_process(self.upper)))  # so that worker 3 is process 3 above, and 13 below
+        lanes = count(shift + _find_last_process(self.lower) + 1)
         arrows = 1 + max((event.get("bind_id", 0) for event in self.upper.events), default=0)
-        yield from _moved(self.upper, max(begins) - begins[0], 0, lanes, 0)
-        yield from _moved(self.lower, max(begins) - begins[1], shift, lanes, arrows)
+        yield from _move_events(self.upper, begin_us - upper_begin_us, 0, lanes, 0)
+        yield from _move_events(self.lower, begin_us - lower_begin_us, shift, lanes, arrows)
 
 
 def write(runs: Sequence[Run], path: Path, console: Console) -> None:
@@ -95,14 +98,26 @@ def write(runs: Sequence[Run], path: Path, console: Console) -> None:
         save(path, [*pair.events()])
     except OSError as error:
         raise UserError(f"--timeline {path} cannot be written ({error.strerror}): choose another file") from error
-    upper, lower = (f"{each.run.name} ({each.clock})" for each in (pair.upper, pair.lower))
+    upper = f"{pair.upper.run.name} ({pair.upper.clock})"
+    lower = f"{pair.lower.run.name} ({pair.lower.clock})"
     where = f"aligned where worker 0 begins step {pair.step}"
     sentence = f"\n{path}: {upper} above {lower}, {where}; open it in ui.perfetto.dev"
     console.print(sentence, highlight=False, markup=False, soft_wrap=True)
     console.print(grid(pair))
 
 
-def _moved(timeline: Timeline, later_us: float, shift: int, lanes: Iterator[int], arrows: int) -> Iterator[Event]:
+def _find_begin_us(timeline: Timeline, step: int) -> float:
+    """Return the time at which the first worker begins a step."""
+    begins_us = timeline.steps.begins_us
+    first_worker = min(begins_us)
+    return begins_us[first_worker][step]
+
+
+def _find_last_process(timeline: Timeline) -> int:
+    return max(event["pid"] for event in timeline.events)
+
+
+def _move_events(timeline: Timeline, later_us: float, shift: int, lanes: Iterator[int], arrows: int) -> Iterator[Event]:
     """Yield the events of a timeline, shifted and renumbered; the names of processes show their run and clock.
 
     Args:
@@ -154,42 +169,57 @@ def largest(pair: Pair) -> list[tuple[str, Difference]]:
     """Return the largest differences by name. Together with "everything else" they sum to the last entry."""
     whole, kinds = differences(pair.upper.steps, pair.lower.steps, pair.step)
     shown = kinds[:TOP]
-    named_s = np.sum([(each.first_s, each.second_s) for each in shown], axis=0)
-    rest = Difference(WHOLE, *(np.array([whole.first_s, whole.second_s]) - named_s).tolist())
-    return [*((_described(each.kind), each) for each in shown), ("everything else", rest), ("the whole step", whole)]
+    shown_s = np.sum([(part.first_s, part.second_s) for part in shown], axis=0)
+    rest_s = np.array([whole.first_s, whole.second_s]) - shown_s
+    rest = Difference(WHOLE, *rest_s.tolist())
+    rows = [(_describe_activity(part.kind), part) for part in shown]
+    return [*rows, ("everything else", rest), ("the whole step", whole)]
 
 
 def grid(pair: Pair) -> Grid:
     """Return the largest differences as a table."""
     rows = largest(pair)
-    whole = rows[-1][1]
+    _, whole = rows[-1]
     unit, unit_s = choose_unit(min(whole.first_s, whole.second_s), TIME_UNITS)
-    found = Grid(box=None, padding=(0, 2, 0, 0), pad_edge=False, header_style="dim")
-    found.add_column("mean time in a step")
-    for timeline, label in zip((pair.upper, pair.lower), _labels(pair.upper.run, pair.lower.run), strict=True):
-        found.add_column(f"{label}\n{'virtual ' if timeline.run.clock == 'virtual' else ''}{unit}", justify="right")
-    found.add_column("difference", justify="right")
-    found.add_column("share of it", justify="right")
-    has_shares = all(abs(each.seconds) < MOST_SHARE * abs(whole.seconds) for _, each in rows)
-    for name, each in rows:
-        share = f"{100 * each.seconds / whole.seconds:.0f}%" if has_shares else ""
-        times = (_number(seconds / unit_s) for seconds in (each.first_s, each.second_s, each.seconds))
-        found.add_row(name, *times, share)
-    return found
+    table = Grid(box=None, padding=(0, 2, 0, 0), pad_edge=False, header_style="dim")
+    table.add_column("mean time in a step")
+    labels = _choose_labels(pair.upper.run, pair.lower.run)
+    for timeline, label in zip((pair.upper, pair.lower), labels, strict=True):
+        clock_unit = f"virtual {unit}" if timeline.run.clock == "virtual" else unit
+        table.add_column(f"{label}\n{clock_unit}", justify="right")
+    table.add_column("difference", justify="right")
+    table.add_column("share of it", justify="right")
+    has_shares = all(abs(part.seconds) < MOST_SHARE * abs(whole.seconds) for _, part in rows)
+    for name, part in rows:
+        times = [_format_number(seconds / unit_s) for seconds in (part.first_s, part.second_s, part.seconds)]
+        share = f"{100 * part.seconds / whole.seconds:.0f}%" if has_shares else ""
+        table.add_row(name, *times, share)
+    return table
 
 
-def _labels(upper: Run, lower: Run) -> tuple[str, str]:
+def _choose_labels(upper: Run, lower: Run) -> tuple[str, str]:
     """Return a short label for each of two runs, from what distinguishes them."""
-    labels = ((upper.hardware, lower.hardware), (upper.algorithm, lower.algorithm), (upper.name, lower.name))
-    return next((pair for pair in labels if pair[0] != pair[1]), ("above", "below"))
+    if upper.hardware != lower.hardware:
+        return upper.hardware, lower.hardware
+    if upper.algorithm != lower.algorithm:
+        return upper.algorithm, lower.algorithm
+    if upper.name != lower.name:
+        return upper.name, lower.name
+    return "above", "below"
 
 
-def _number(value: float) -> str:
+def _format_number(value: float) -> str:
     """Format a number with three digits; a rounding error becomes 0."""
-    return ("-" if value < 0 else "") + written(abs(value)) if abs(value) > 1e-6 else "0"
+    if value > 1e-6:
+        return written(value)
+    if value < -1e-6:
+        return "-" + written(-value)
+    return "0"
 
 
-def _described(kind: Kind) -> str:
+def _describe_activity(kind: Kind) -> str:
     """Return an activity in words, such as "all_reduce, 19.2 kB"."""
     name, size_bytes = kind
-    return f"{name}, {format_quantity(size_bytes, BYTE_UNITS)}" if size_bytes else name
+    if not size_bytes:
+        return name
+    return f"{name}, {format_quantity(size_bytes, BYTE_UNITS)}"
