@@ -8,7 +8,7 @@ from hardware.simulated.network import measured
 from harness.commands.plan import answer
 from harness.commands.tune import lines
 from harness.compare.plots import style, varied
-from harness.compare.text import table
+from harness.compare.text import columns as table
 from harness.compare.text.sentences import factor
 from harness.records.accuracy import signed
 from harness.runner.evaluation.missed_target import format_epochs

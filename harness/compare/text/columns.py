@@ -1,0 +1,312 @@
+"""The columns of the ranking: which ones a table has, and the text of each line in them."""
+
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+from statistics import fmean
+
+from rich.table import Table as Grid
+
+from harness import target
+from harness.compare.grouping.machines import ANOTHER
+from harness.compare.grouping.quantities import average_bytes_to_target, global_batch, quantity, tokens_per_s
+from harness.compare.grouping.statistics import Interval
+from harness.compare.ranking.baselines import LIMIT
+from harness.compare.ranking.lines import RANKED_BY, SCRIPT_STEP, SPEEDUPS, TARGET, Line
+from harness.compare.ranking.rows import Row, Table
+from harness.compare.ranking.unnamed import find_unnamed_settings
+from harness.compare.reading.labels import drop_settings, drop_unit, find_shared_settings, format_label, format_value
+from harness.compare.text.grids import lay_out_grid
+from harness.compare.verdict.contests import KINDS, hold_contests, list_map_contests, list_races
+from harness.records.accuracy import signed
+from harness.terminal.numbers import BYTE_UNITS, TIME_UNITS, choose_unit, format_quantity, format_ratio, round_to_digits
+from harness.terminal.summary import written
+
+HEADERS = {"compute": "comp\n%", "comm": "comm\n%", "idle": "idle\n%", "data": "data\n%", "other": "other\n%"}
+LOSS = "loss at\nthe end"  # the header of the column for runs that missed their target
+BATCH = "global\nbatch"
+
+
+def lay_out_ranking(table: Table) -> Grid:
+    """Return the ranking of a table in columns, with a line for each cell."""
+    unit = _choose_time_unit(table)
+    undecided = _find_undecided_cells(table)
+    unnamed = _format_settings(table)
+    rows, ranks = _order_by_condition(table)
+    shared = find_shared_settings([format_label(row.name) for row in rows])
+    has_errors = any(row.error and not row.is_another_machine for row in rows)
+    lines = {}
+    for row in rows:
+        for line in row.lines:
+            cell_id = id(line.cell)
+            shown = line
+            if cell_id in ranks:
+                shown = replace(line, rank=ranks[cell_id])
+            texts = _format_line(row, shown, table, unit, cell_id in undecided, unnamed[cell_id])
+            texts["algorithm"] = drop_settings(format_label(texts["algorithm"]), shared).replace(",", ", ")
+            if not has_errors:  # the column has only marks
+                texts = _rename_column(texts, "error", "   ")
+            # A real cell with several twins is listed once.
+            lines[id(row.twins.real), cell_id, line.key] = texts | _format_metrics(line, table.metrics)
+    batches = {texts[BATCH] for texts in lines.values()} - {""}
+    if len(batches) < 2:
+        for texts in lines.values():
+            texts[BATCH] = ""
+    return lay_out_grid(list(lines.values()))
+
+
+def _choose_time_unit(table: Table) -> str:
+    """Return the time unit in which the shortest time of a table is at least 1."""
+    times_s = []
+    for row in table.rows:
+        for line in row.lines:
+            if line.reach.time_s:
+                times_s.append(line.reach.time_s)
+    return choose_unit(min(times_s, default=1.0), TIME_UNITS)[0]
+
+
+def _find_undecided_cells(table: Table) -> set[int]:
+    """Return the ids of the cells that stopped too early to tell whether they beat the leader."""
+    cell_ids = set()
+    for kind in KINDS:
+        for race in list_races(table, kind):
+            cell_ids.add(id(race.line.cell))
+    return cell_ids
+
+
+def _order_by_condition(table: Table) -> tuple[list[Row], dict[int, int]]:
+    """Return the rows, condition by condition if the table has a map, and then each cell's rank under its condition."""
+    ranks: dict[int, int] = {}
+    places: dict[int, int] = {}
+    for kind in KINDS:
+        if not list_map_contests(table, kind):
+            continue
+        for contest in hold_contests(table, kind):
+            for rank, line in enumerate(contest.lines, start=1):
+                ranks.setdefault(id(line.cell), rank)
+                places.setdefault(id(line.cell), len(places))
+    rows = list(table.rows)
+    if ranks:
+        rows.sort(key=lambda row: (row.real is None, places.get(id(row.first_cell), 0)))
+    return rows, ranks
+
+
+def _format_settings(table: Table) -> dict[int, dict[str, str]]:
+    """Return the columns of the settings that differ between rows and are not in their names, by the cell's id."""
+    unnamed = find_unnamed_settings(table)
+    names = sorted(set().union(*unnamed.values()))
+    columns: dict[int, dict[str, str]] = {}
+    for cell_id, values in unnamed.items():
+        columns[cell_id] = {}
+        for name in names:
+            header = re.sub("[._]", "\n", drop_unit(name).removeprefix("algorithm."), count=1)
+            value = values.get(name, "")
+            if isinstance(value, float):
+                value = round_to_digits(value, 4)
+            columns[cell_id][header] = format_value(name, value)
+    return columns
+
+
+def _rename_column(texts: dict[str, str], old: str, new: str) -> dict[str, str]:
+    """Return the texts of a line with another header for one column, which keeps its place."""
+    renamed = {}
+    for header, text in texts.items():
+        if header == old:
+            renamed[new] = text
+        else:
+            renamed[header] = text
+    return renamed
+
+
+def _format_line(
+    row: Row, line: Line, table: Table, unit: str, is_undecided: bool, settings: dict[str, str]
+) -> dict[str, str]:
+    """Return the texts of a line by the headers of their columns, from left to right."""
+    rank = ""
+    simulated_rank = ""
+    if line.cell.kind == table.rows[0].first_cell.kind:
+        rank = str(line.rank or "")
+    elif len(table.rows) > 1:
+        simulated_rank = str(line.rank or "")
+    time_header = RANKED_BY[table.key].replace(" to ", " to\n")
+    metric = table.target.metric
+    metric_header = LOSS if metric == target.LOSS else f"{metric}\nat the end"
+    sent_header = "sent\na step" if table.key == SCRIPT_STEP else "sent"
+    return {
+        "#": rank,
+        "algorithm": row.name if line.cell is row.first_cell else row.alias,
+        "workers": str(line.cell.num_workers),
+        BATCH: _format_batch(line),
+        **settings,
+        "hardware": line.cell.hardware,
+        **_format_rates(line, table.unit),
+        time_header: _format_time(line, unit),
+        " ": f"virtual {unit}" if line.cell.clock == "virtual" else unit,
+        "95%\ninterval": _format_interval(line.time, unit),
+        "  ": _format_remarks(line, is_undecided),
+        metric_header: _format_number(line.missed_loss),
+        "error": _format_error_or_mark(row, line),
+        ANOTHER.replace(" ", "\n"): _format_difference(row, line),
+        "sim.\nrank": simulated_rank,
+        "speedup =\nthroughput x stat.": _format_speedup(line),
+        "* at\nvalue": _format_number(line.common_value),
+        "    ": "short baseline" if line.cell.values(LIMIT) else "",
+        **_format_shares(line),
+        sent_header: _format_sent(line),
+        "memory": _format_bytes(line.quantity("memory")),
+        "MFU\n%": _format_percent(line.cell.values("predicted/mfu")),
+    }
+
+
+def _format_batch(line: Line) -> str:
+    if line.is_primitive:
+        return ""
+    batch = global_batch(line.cell.first_run)
+    return f"{batch:,}" if batch else ""
+
+
+def _format_rates(line: Line, unit: str) -> dict[str, str]:
+    """Return the columns with the work per second, if the table is ranked by it."""
+    if not unit:
+        return {}
+    tokens = quantity(line.cell, tokens_per_s)
+    return {
+        "tokens/s": written(tokens.value) if tokens else "",
+        f"{unit}/s": written(line.rate) if line.rate else "",
+    }
+
+
+def _format_time(line: Line, unit: str) -> str:
+    if line.time is not None:
+        marks = ""
+        if line.has_ended_too_soon:
+            marks += "^"
+        if line.is_rough:
+            marks += "~"
+        return marks + written(line.time.value / TIME_UNITS[unit])
+    if any(run.status == "diverged" for run in line.cell.runs):
+        return "diverged"
+    return f"> {written((line.missed_s or 0.0) / TIME_UNITS[unit])}"
+
+
+def _format_interval(interval: Interval | None, unit: str) -> str:
+    """Return the ends of a time's interval; "" for a single run."""
+    if interval is None or not interval.is_known:
+        return ""
+    low = written(interval.low / TIME_UNITS[unit])
+    high = written(interval.high / TIME_UNITS[unit])
+    return f"{low} - {high}"
+
+
+def _format_remarks(line: Line, is_undecided: bool) -> str:
+    """Return how many runs reached the target, and whether one blew up with a finite loss, fell back or stopped."""
+    remarks = []
+    if line.reached:
+        remarks.append(line.reached)
+    if any(run.has_blown_up and run.status == "finished" for run in line.cell.runs):
+        remarks.append("blew up")
+    elif line.lost:
+        remarks.append("not held")
+    if is_undecided:
+        remarks.append("undecided")
+    return ", ".join(remarks)
+
+
+def _format_error_or_mark(row: Row, line: Line) -> str:
+    """Return the error against the real twin or at the nearest measured case, or the mark of a disturbed line."""
+    if line.cell is row.twins.real:
+        return "disturbed" if line.cell.is_disturbed else ""
+    if row.is_another_machine:
+        return ""
+    if row.error is not None:
+        return signed(row.error.signed)
+    if row.nearest is None:
+        return ""
+    if not row.nearest.is_inside:
+        return "outside"
+    return f"{signed(row.nearest.error.signed)} at {row.nearest.num_workers}"
+
+
+def _format_difference(row: Row, line: Line) -> str:
+    """Return how far a model of another machine is from the real line, or "yes" if unknown; "" for other lines."""
+    if line.cell is not row.twins.simulated or not row.is_another_machine:
+        return ""
+    if row.error:
+        return signed(row.error.signed)
+    return "yes"
+
+
+def _format_speedup(line: Line) -> str:
+    factors = [_factor(line.speedups[name].value) for name in SPEEDUPS if name in line.speedups]
+    marks = ""
+    if any(run.has_disturbed_baseline for run in line.cell.runs):
+        marks += "!"
+    if line.doubt:
+        marks += "?"
+    if len(factors) == len(SPEEDUPS):
+        if line.has_rough_speedup:
+            marks += "~"
+        return marks + "{} = {} x {}".format(*factors)
+    if line.common_speedups:
+        speedup = line.common_speedups["time_to_target"].value
+        efficiency = line.common_speedups["statistical_efficiency"].value
+        if line.has_rough_common_value:
+            marks += "~"
+        return f"{marks}*{_factor(speedup)} = {_factor(speedup / efficiency)} x {_factor(efficiency)}"
+    if factors:
+        return f"{marks}throughput {factors[0]}"
+    return ""
+
+
+def _format_shares(line: Line) -> dict[str, str]:
+    """Return the columns with the percentage of the workers' time in each activity."""
+    texts = dict.fromkeys(HEADERS.values(), "")
+    for activity, header in HEADERS.items():
+        if activity in line.shares:
+            texts[header] = f"{100 * line.shares[activity]:.0f}"
+    return texts
+
+
+def _format_sent(line: Line) -> str:
+    """Return the bytes until the target. In a table of such bytes, those of a whole run have a mark."""
+    sent_bytes = average_bytes_to_target(line.cell)
+    if sent_bytes is not None:
+        return format_quantity(sent_bytes, BYTE_UNITS)
+    whole = _format_bytes(line.quantity("bytes"))
+    if whole and line.key == TARGET:
+        return f"{whole} in all"
+    return whole
+
+
+def _format_metrics(line: Line, keys: Sequence[str]) -> dict[str, str]:
+    """Return the means of the metrics that the user asks for."""
+    texts = {}
+    for key in keys:
+        header = key.replace("/", "/\n")
+        values = line.cell.values(key)
+        texts[header] = f"{fmean(values):.4g}" if values else ""
+    return texts
+
+
+def _format_number(value: float | None) -> str:
+    if value is None:
+        return ""
+    return f"{value:.3g}"
+
+
+def _format_percent(shares: Sequence[float]) -> str:
+    if not shares:
+        return ""
+    return f"{100 * fmean(shares):.3g}"
+
+
+def _format_bytes(interval: Interval | None) -> str:
+    if interval is None:
+        return ""
+    return format_quantity(interval.value, BYTE_UNITS)
+
+
+def _factor(value: float) -> str:
+    if value < 1:
+        return format_ratio(value, digits=2)
+    return format_ratio(value).rjust(4)
