@@ -35,7 +35,9 @@ def answer(table: Table) -> Iterator[tuple[str, str]]:
     first_lines = list(headlines(table))
     yield from first_lines
     for kind in KINDS:
-        yield from (line for line in _name_fastest(table, kind) if line not in first_lines)
+        for line in _name_fastest(table, kind):
+            if line not in first_lines:
+                yield line
     yield from caveats(table)
 
 
@@ -50,15 +52,17 @@ def headlines(table: Table) -> Iterator[tuple[str, str]]:
         conclusion = conclude(table, kind)
         if conclusion:
             yield "conclusion", conclusion
-            yield from (("limit", sentence) for sentence in describe_limits(table, kind))
+            for sentence in describe_limits(table, kind):
+                yield "limit", sentence
         if is_predicted or not conclusion:
             yield from _name_fastest(table, kind)
         across_tables = conclude_family(table, kind)
         if across_tables:
             yield "all tables", across_tables
-    yield from (("versions", sentence) for sentence in _describe_versions(table))
+    for sentence in _describe_versions(table):
+        yield "versions", sentence
     for baseline in table.baselines:
-        yield f"{baseline.cell.kind} baseline", _baseline(table, baseline)
+        yield f"{baseline.cell.kind} baseline", _describe_baseline(table, baseline)
     verdict = judge_simulator(table)
     if verdict:
         yield "simulator", verdict
@@ -74,8 +78,9 @@ def _describe_versions(table: Table) -> Iterator[str]:
         names = list(changed)
         if len(names) > NAMED_FILES:
             names[NAMED_FILES:] = [counted(len(names) - NAMED_FILES, "other file")]
-        what = "the time stamps of " if setting == PROBLEM_DATA else ""
-        change = f"{what}{join_words(names)} changed between the runs"
+        change = f"{join_words(names)} changed between the runs"
+        if setting == PROBLEM_DATA:
+            change = f"the time stamps of {change}"
         if table.first_run.roles.get(setting) == REPETITION:
             yield f"{change}, which are averaged as you asked"
         else:
@@ -89,24 +94,27 @@ def _name_fastest(table: Table, kind: str) -> Iterator[tuple[str, str]]:
     if contest is None:
         return
     races = contest.races
+    label = f"fastest {kind}"
     won = find_faster_baseline(table, kind)
     if won and all(race.stopped_s >= won.first.reach.time_s for race in races):
-        yield f"fastest {kind}", _describe_winning_baseline(won)
-        if len(contest.lines) > 1:
-            yield "next", _open_race(races) if races else _fastest(table, kind)
+        yield label, _describe_winning_baseline(won)
+        if len(contest.lines) < 2:
+            return
+        label = "next"
+    elif table.key == SCRIPT_STEP and not table.unit:
+        label += " step"  # more workers may do more in a step
+    if races:
+        yield label, _describe_open_races(races)
     else:
-        step = " step" if table.key == SCRIPT_STEP and not table.unit else ""  # more workers may do more in a step
-        yield f"fastest {kind}{step}", _open_race(races) if races else _fastest(table, kind)
+        yield label, _describe_fastest(table, kind)
 
 
-def _fastest(table: Table, kind: str) -> str:
+def _describe_fastest(table: Table, kind: str) -> str:
+    """Return the result of a clock's fastest row, with its lead and its speedup if all its runs held the target."""
     lines = table.on(kind)
     first = lines[0]
     if first.failed_share == 1:
-        last = first.missed_loss
-        name = "a loss of" if table.target.metric == LOSS else table.target.metric
-        closest = "" if last is None else f"; {described(first.cell)} came closest, with {name} {last:.3g}"
-        return f"no run {'held' if any(line.lost for line in lines) else 'reached'} the target{closest}"
+        return _describe_missed_target(table, lines)
     result = f"at {describe_rate(first, table.unit)}" if table.unit else f"in {describe_time(first)}"
     sentence = f"{described(first.cell)}, {result}"
     if first.cell.is_disturbed:
@@ -115,18 +123,40 @@ def _fastest(table: Table, kind: str) -> str:
         return f"{sentence}, but {len(first.lost)} of its {len(first.cell.runs)} runs did not hold the target"
     if first.reached:
         return f"{sentence}, but only {first.reached} reached the target"
+    lead = _describe_lead(table, kind)
+    speedup = _describe_speedup(first)
+    if lead and speedup:
+        return f"{sentence}: {lead}; {speedup}"
+    if lead or speedup:
+        return f"{sentence}: {lead or speedup}"
+    return sentence
+
+
+def _describe_missed_target(table: Table, lines: Sequence[Line]) -> str:
+    """Return that none of the ranked lines of a clock has held the target, and which came closest."""
+    sentence = "no run reached the target"
+    if any(line.lost for line in lines):
+        sentence = "no run held the target"
+    closest = lines[0]
+    if closest.missed_loss is None:
+        return sentence
+    name = "a loss of" if table.target.metric == LOSS else table.target.metric
+    return f"{sentence}; {described(closest.cell)} came closest, with {name} {closest.missed_loss:.3g}"
+
+
+def _describe_lead(table: Table, kind: str) -> str:
+    """Return the lead of a clock's fastest row over the next, or why it has none; "" if it is the only row."""
     won = winner(table, kind)
-    contest = hold_main_contest(table, kind)
-    lead = ""
     if won:
-        lead = lead_phrase(won)
-    elif contest and len(contest.lines) > 1:
-        failed = "missed or lost" if any(line.lost for line in contest.lines) else "missed"
-        lead = f"all others {failed} the target in at least one run"
-    elif len(lines) > 1:
-        lead = "no other method ran under its condition"
-    margins = "; ".join(filter(None, (lead, _speedup(first))))
-    return f"{sentence}: {margins}" if margins else sentence
+        return lead_phrase(won)
+    contest = hold_main_contest(table, kind)
+    if contest and len(contest.lines) > 1:
+        if any(line.lost for line in contest.lines):
+            return "all others missed or lost the target in at least one run"
+        return "all others missed the target in at least one run"
+    if len(table.on(kind)) > 1:
+        return "no other method ran under its condition"
+    return ""
 
 
 def _describe_winning_baseline(won: Winner) -> str:
@@ -136,33 +166,57 @@ def _describe_winning_baseline(won: Winner) -> str:
     return f"the sequential baseline, in {describe_time(won.first)}: {lead}"
 
 
-def _open_race(races: Sequence[Undecided]) -> str:
+def _describe_open_races(races: Sequence[Undecided]) -> str:
     leader = races[0].leader
     reached = f"{described(leader.cell)} reached the target in {describe_time(leader)}"
-    reached += f" ({leader.reached})" if leader.reached else ""
+    if leader.reached:
+        reached += f" ({leader.reached})"
     return f"undecided: {reached}, but {counted(len(races), 'row')} stopped earlier"
 
 
-def _speedup(line: Line) -> str:
+def _describe_speedup(line: Line) -> str:
     speedup = line.speedups.get("time_to_target")
-    about = "about " if line.has_rough_speedup else ""
-    again = " in repeated timings" if any("speedup/timings" in run.summary for run in line.cell.runs) else ""
-    doubt = " (doubtful)" if line.doubt else ""
-    return f"{about}{factor(speedup.value)} as fast as its baseline{again}{doubt}" if speedup else ""
+    if not speedup:
+        return ""
+    phrase = f"{factor(speedup.value)} as fast as its baseline"
+    if line.has_rough_speedup:
+        phrase = f"about {phrase}"
+    if line.cell.values("speedup/timings"):
+        phrase += " in repeated timings"
+    if line.doubt:
+        phrase += " (doubtful)"
+    return phrase
 
 
-def _baseline(table: Table, baseline: Baseline) -> str:
+def _describe_baseline(table: Table, baseline: Baseline) -> str:
     """Return which sequential setting the rows of a clock are compared with, and how it was chosen."""
-    line = Line(baseline.cell, table.key)
     cell = baseline.cell
+    line = Line(cell, table.key)
     sentence = format_label(f"{cell.algorithm} on {cell.hardware}")
     if table.key == TARGET:
-        sentence += f", in {describe_time(line)}" if line.time else ", which missed the target"
-        sentence += f" ({line.reached})" if line.reached else ""
-        sentence += " (not held)" if line.lost else ""
-    best = f"only the best of the {baseline.tried} sequential settings tried"
-    untuned = f"{best if baseline.tried > 1 else 'the only sequential setting tried'}; baseline=tuned tunes it"
-    sentence += f": {'tuned, and the best of the sequential settings tried' if baseline.is_tuned else untuned}"
-    compared = [[run for run in each.cell.runs if ID in run.summary] for each in table.on(cell.kind)]
-    others = sum(not all(map(baseline.is_that_of, runs)) for runs in compared)
-    return sentence + (f"; another baseline is kept for {counted(others, 'row')}" if others > 0 else "")
+        if line.time:
+            sentence += f", in {describe_time(line)}"
+        else:
+            sentence += ", which missed the target"
+        if line.reached:
+            sentence += f" ({line.reached})"
+        if line.lost:
+            sentence += " (not held)"
+    if baseline.is_tuned:
+        sentence += ": tuned, and the best of the sequential settings tried"
+    elif baseline.tried > 1:
+        sentence += f": only the best of the {baseline.tried} sequential settings tried; baseline=tuned tunes it"
+    else:
+        sentence += ": the only sequential setting tried; baseline=tuned tunes it"
+    others = _count_rows_with_another_baseline(table, baseline)
+    if others:
+        sentence += f"; another baseline is kept for {counted(others, 'row')}"
+    return sentence
+
+
+def _count_rows_with_another_baseline(table: Table, baseline: Baseline) -> int:
+    count = 0
+    for line in table.on(baseline.cell.kind):
+        if any(ID in run.summary and not baseline.is_that_of(run) for run in line.cell.runs):
+            count += 1
+    return count

@@ -48,80 +48,111 @@ def explain_scaling(lines: Sequence[Line]) -> str:
     if count == 1 or not last.shares:
         return ""
     if "throughput" in last.speedups:
+        throughput = last.speedups["throughput"].value / count
         efficiency = last.speedups.get("statistical_efficiency")
-        own = _Pace(
-            last.speedups["throughput"].value / count, efficiency.value if efficiency else 1.0, _computing(last)
-        )
-        reason = _explain_gap(last, own, _Pace(1.0, 1.0, 1.0), BASELINE)
-    elif last is not first and (measured := _measure(last)) and (fewest := _measure(first)):
-        reason = _explain_gap(last, measured, fewest, f"with {workers(first.cell)}")
-    else:
+        pace = _Pace(throughput, efficiency.value if efficiency else 1.0, _get_computing_share(last))
+        reason = _explain_gap(last, pace, _Pace(1.0, 1.0, 1.0), BASELINE)
+    elif last is first:
         return ""
-    return reason + _describe_law(lines) if reason else f"stays within {NOTABLE - 1:.0%} of the ideal speedup"
+    else:
+        last_pace = _measure_pace(last)
+        first_pace = _measure_pace(first)
+        if last_pace is None or first_pace is None:
+            return ""
+        reason = _explain_gap(last, last_pace, first_pace, f"with {workers(first.cell)}")
+    if not reason:
+        return f"stays within {NOTABLE - 1:.0%} of the ideal speedup"
+    return reason + _describe_law(lines)
 
 
 def explain_loss(line: Line, best: Line, place: str) -> str:
     """Return why a cell is slower than the best one, which lies at `place`; "" if that is unknown."""
-    own = _measure(line)
-    other = _measure(best)
-    return _explain_gap(line, own, other, f"at {place}", least=1.0) if own and other and line.shares else ""
+    pace = _measure_pace(line)
+    best_pace = _measure_pace(best)
+    if pace is None or best_pace is None or not line.shares:
+        return ""
+    return _explain_gap(line, pace, best_pace, f"at {place}", least=1.0)
 
 
-def _explain_gap(line: Line, own: _Pace, other: _Pace, reference: str, least: float = NOTABLE) -> str:
+def _explain_gap(line: Line, pace: _Pace, reference_pace: _Pace, reference: str, least: float = NOTABLE) -> str:
     """Return the largest of the three losses against a reference, and the next if it is large too."""
-    samples = other.efficiency / own.efficiency
-    waiting = other.computing / own.computing
-    computing = other.throughput / own.throughput / waiting
+    samples = reference_pace.efficiency / pace.efficiency
+    waiting = reference_pace.computing / pace.computing
+    computing = reference_pace.throughput / pace.throughput / waiting
+    more_samples = f"needs {factor(samples)} as many samples as {reference}"
+    if reference == BASELINE and _has_rate_of_baseline(line):
+        more_samples += " at the same learning rate"
+    slower_computing = f"computes {factor(computing)} as long per sample as {reference}"
+    if line.cell.values("async/conflict_frac"):
+        slower_computing += ", with the waits for the shared model's cache lines"
+    losses = [(samples, more_samples)]
+    if any("oversubscribed" in run.summary.get("run/tags", ()) for run in line.cell.runs):
+        # A worker that waits for a core seems to compute slowly, or to wait for the others.
+        losses.append((waiting * computing, "has workers that take turns on too few cores"))
+    else:
+        losses.append((waiting, _describe_waits(line)))
+        losses.append((computing, slower_computing))
+    losses.sort(reverse=True)
+    loss, reason = losses[0]
+    next_loss, next_reason = losses[1]
+    if loss <= least:
+        return ""
+    if next_loss >= ALSO:
+        return f"{reason}, and {next_reason}"
+    return reason
+
+
+def _describe_waits(line: Line) -> str:
+    """Return how a cell's workers spend most of the time in which they do not compute."""
     largest, second = sorted(_WAITS, key=lambda name: -line.shares.get(name, 0.0))[:2]
-    waits = f"{line.shares.get(largest, 0.0):.0%} of its workers' time {_WAITS[largest]}"
+    waits = f"spends {line.shares.get(largest, 0.0):.0%} of its workers' time {_WAITS[largest]}"
     if line.shares.get(second, 0.0) > line.shares.get(largest, 0.0) / 2:
         waits += f" and {line.shares[second]:.0%} {_WAITS[second]}"
     servers_computing = line.cell.values("perf/server_compute_frac")
     if servers_computing and fmean(servers_computing) >= BUSY:
         waits += f" while its servers compute for {fmean(servers_computing):.0%} of theirs"
-    shared = ", with the waits for the shared model's cache lines" * bool(line.cell.values("async/conflict_frac"))
-    rate = " at the same learning rate" * (reference == BASELINE and _has_rate_of_baseline(line))
-    losses = [
-        (samples, f"needs {factor(samples)} as many samples as {reference}{rate}"),
-        (waiting, f"spends {waits}"),
-        (computing, f"computes {factor(computing)} as long per sample as {reference}{shared}"),
-    ]
-    if any("oversubscribed" in run.summary.get("run/tags", ()) for run in line.cell.runs):
-        # A worker that waits for a core seems to compute slowly, or to wait for the others.
-        losses[1:] = [(waiting * computing, "has workers that take turns on too few cores")]
-    (loss, reason), (next_loss, next_reason) = sorted(losses, reverse=True)[:2]
-    if loss <= least:
-        return ""
-    return f"{reason}, and {next_reason}" if next_loss >= ALSO else reason
+    return waits
 
 
 def _has_rate_of_baseline(line: Line) -> bool:
     run = line.cell.first_run
-    rates = [each.manifest["config"].get("algorithm", {}).get("learning_rate") for each in (run, run.baseline) if each]
-    return len(rates) == 2 and rates[0] is not None and rates[0] == rates[1]
+    if run.baseline is None:
+        return False
+    rate = run.config.get("algorithm", {}).get("learning_rate")
+    baseline_rate = run.baseline.config.get("algorithm", {}).get("learning_rate")
+    return rate is not None and rate == baseline_rate
 
 
-def _measure(line: Line) -> _Pace | None:
+def _measure_pace(line: Line) -> _Pace | None:
     rate = quantity(line.cell, partial(value, key="perf/samples_per_s"))
-    epochs = quantity(line.cell, partial(value, key="stat/epochs_to_target")) if line.reach.reached else None
     if rate is None:
         return None
-    return _Pace(rate.value / line.cell.num_workers, 1 / epochs.value if epochs else 1.0, _computing(line))
+    efficiency = 1.0
+    if line.reach.reached:
+        epochs = quantity(line.cell, partial(value, key="stat/epochs_to_target"))
+        if epochs:
+            efficiency = 1 / epochs.value
+    return _Pace(rate.value / line.cell.num_workers, efficiency, _get_computing_share(line))
 
 
-def _computing(line: Line) -> float:
+def _get_computing_share(line: Line) -> float:
     return max(line.shares.get("compute", 1.0), 1e-9)
 
 
 def _describe_law(lines: Sequence[Line]) -> str:
     """Return a clause with the limit that Amdahl's law sets to the throughput, if the law fits; else ""."""
-    paces = {line.cell.num_workers: pace.throughput for line in lines if (pace := _measure(line))}
-    rates = [count * each for count, each in paces.items()]
-    if len(paces) < FITTED:
+    rate_by_workers = {}
+    for line in lines:
+        pace = _measure_pace(line)
+        if pace is not None:
+            rate_by_workers[line.cell.num_workers] = line.cell.num_workers * pace.throughput
+    if len(rate_by_workers) < FITTED:
         return ""
     from harness.compare.ranking.laws import amdahl  # noqa: PLC0415 - imports NumPy, which most comparisons do not need
 
-    law = amdahl([*paces], rates)
-    if law is None or not 1e-3 < law.contention < 1 or not law.is_close([*paces], rates, CLOSE):
+    counts = list(rate_by_workers)
+    rates = list(rate_by_workers.values())
+    law = amdahl(counts, rates)
+    if law is None or not 1e-3 < law.contention < 1 or not law.is_close(counts, rates, CLOSE):
         return ""
     return f" (by Amdahl's law, its throughput ends at {factor(1 / law.contention)} that of one worker)"

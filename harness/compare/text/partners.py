@@ -16,28 +16,40 @@ COMPARED = ("problem", "timed_as", "algorithm", "data", "budget", "target")  # s
 def alone(pairs: Sequence[Twins]) -> Iterator[str]:
     """Yield a sentence for each real cell and each seed without a twin, if there are simulated runs at all."""
     simulated = [pair.simulated for pair in pairs if pair.simulated]
-    lone: list[Cell] = []
-    for pair in pairs if simulated else ():
+    if not simulated:
+        return
+    never_simulated = []
+    for pair in pairs:
         if pair.real and pair.simulated:
-            yield from _seeds(pair.real, pair.simulated)
-            yield from _seeds(pair.simulated, pair.real)
-        elif pair.real and (reason := _reason(pair.real, simulated)):
-            yield f"{described(pair.real)} has no simulated twin: {reason}"
+            yield from _describe_lacking_seeds(pair.real, pair.simulated)
+            yield from _describe_lacking_seeds(pair.simulated, pair.real)
         elif pair.real:
-            lone.append(pair.real)
-    if lone:
-        yield f"never simulated: {', '.join(dict.fromkeys(cell.algorithm for cell in lone))}"
+            reason = _explain_lacking_twin(pair.real, simulated)
+            if reason:
+                yield f"{described(pair.real)} has no simulated twin: {reason}"
+            else:
+                never_simulated.append(pair.real.algorithm)
+    if never_simulated:
+        yield f"never simulated: {', '.join(dict.fromkeys(never_simulated))}"
 
 
 def versions(runs: Sequence[Run]) -> str:
     """Return the versions in which runs differ, such as "torch 2.12.0 and 2.13.0"; "" if there are none."""
-    found: dict[str, dict[str, None]] = {}
+    versions_by_name: dict[str, list[str]] = {}
     for run in runs:
-        named = {**run.manifest.get("versions", {}), "commit": run.manifest.get("git", {}).get("commit", "")[:7]}
-        for name, version in named.items():
-            found.setdefault(name, {})[version.partition("+")[0]] = None  # +cpu and +cu126 are builds of one version
-    several = {name: [each for each in seen if each] for name, seen in found.items() if len(seen) > 1}
-    return ", ".join(f"{name} {' and '.join(seen)}" for name, seen in several.items())
+        commit = run.manifest.get("git", {}).get("commit", "")[:7]
+        builds = {**run.manifest.get("versions", {}), "commit": commit}
+        for name, build in builds.items():
+            version = build.partition("+")[0]  # +cpu and +cu126 are builds of one version
+            seen = versions_by_name.setdefault(name, [])
+            if version not in seen:
+                seen.append(version)
+    phrases = []
+    for name, seen in versions_by_name.items():
+        if len(seen) > 1:
+            known = [version for version in seen if version]
+            phrases.append(f"{name} {' and '.join(known)}")
+    return ", ".join(phrases)
 
 
 def described(cell: Cell) -> str:
@@ -47,28 +59,45 @@ def described(cell: Cell) -> str:
 
 def workers(cell: Cell) -> str:
     """Return how many workers a cell has, such as "2 workers"."""
-    return f"{cell.num_workers} worker{'' if cell.num_workers == 1 else 's'}"
+    if cell.num_workers == 1:
+        return "1 worker"
+    return f"{cell.num_workers} workers"
 
 
-def _seeds(cell: Cell, twin: Cell) -> Iterator[str]:
-    if lacking := sorted({run.seed for run in cell.runs} - {run.seed for run in twin.runs}):
-        seeds = f"seed{'' if len(lacking) == 1 else 's'} {', '.join(map(str, lacking))}"
-        yield f"{described(cell)}: {seeds} not run on {twin.hardware}"
+def _describe_lacking_seeds(cell: Cell, twin: Cell) -> Iterator[str]:
+    """Yield a sentence with the seeds of a cell that its twin lacks, if there are any."""
+    lacking = sorted({run.seed for run in cell.runs} - {run.seed for run in twin.runs})
+    if lacking:
+        noun = "seed" if len(lacking) == 1 else "seeds"
+        yield f"{described(cell)}: {noun} {', '.join(map(str, lacking))} not run on {twin.hardware}"
 
 
-def _reason(cell: Cell, simulated: Sequence[Cell]) -> str:
+def _explain_lacking_twin(cell: Cell, simulated: Sequence[Cell]) -> str:
     """Return the setting in which a real cell differs from the most similar simulated one; "" if none is similar."""
-    kin = [each for each in simulated if each.option == cell.option]
-    found = min(
-        ([*differences(_settings(cell), _settings(each)), *unlike(cell, each)] for each in kin), key=len, default=[]
-    )
-    if kin and not found:
-        is_taken = {run.settings_id for run in cell.runs} & {run.settings_id for each in kin for run in each.runs}
-        return "the simulated runs are paired with other real ones" if is_taken else "no seed in common"
-    return f"{found[0][0]} is {found[0][1]} here and {found[0][2]} there" if found else ""
+    mismatches = []
+    simulated_ids = set()
+    for candidate in simulated:
+        if candidate.option != cell.option:
+            continue
+        mismatches.append([*differences(_read_settings(cell), _read_settings(candidate)), *unlike(cell, candidate)])
+        for run in candidate.runs:
+            simulated_ids.add(run.settings_id)
+    if not mismatches:
+        return ""
+    fewest = min(mismatches, key=len)
+    if fewest:
+        name, real_value, simulated_value = fewest[0]
+        return f"{name} is {real_value} here and {simulated_value} there"
+    if any(run.settings_id in simulated_ids for run in cell.runs):
+        return "the simulated runs are paired with other real ones"
+    return "no seed in common"
 
 
-def _settings(cell: Cell) -> Mapping[str, Any]:
+def _read_settings(cell: Cell) -> Mapping[str, Any]:
+    """Return the settings of a cell that its twin must share."""
     config = cell.first_run.config
-    values = {"num_workers": cell.num_workers} | {key: config[key] for key in COMPARED if key in config}
+    values: dict[str, Any] = {"num_workers": cell.num_workers}
+    for key in COMPARED:
+        if key in config:
+            values[key] = config[key]
     return values | schedule(config) | cell.first_run.manifest.get(VERSIONS, {})

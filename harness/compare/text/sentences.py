@@ -26,7 +26,9 @@ def factor(value: float) -> str:
 
 def counted(number: int, noun: str) -> str:
     """Return a number with its noun, such as "2 runs"."""
-    return f"{number} {noun}{'s' if number != 1 else ''}"
+    if number == 1:
+        return f"{number} {noun}"
+    return f"{number} {noun}s"
 
 
 def join_words(words: Sequence[str]) -> str:
@@ -52,7 +54,10 @@ def blank_details(warning: str) -> str:
 def describe_time(line: Line) -> str:
     """Return the time by which a cell is ranked, with its clock."""
     assert line.time is not None
-    return ("about " if line.is_rough else "") + seconds(line.time.value, dict(line.cell.first_run.summary))
+    duration = seconds(line.time.value, dict(line.cell.first_run.summary))
+    if line.is_rough:
+        return f"about {duration}"
+    return duration
 
 
 def describe_rate(line: Line, unit: str) -> str:
@@ -60,8 +65,10 @@ def describe_rate(line: Line, unit: str) -> str:
     tokens = quantity(line.cell, tokens_per_s)
     rate = f"{written(tokens.value)} tokens" if tokens else f"{written(line.rate or 0.0)} {unit}"
     second = "virtual second" if line.cell.clock == "virtual" else "second"
-    condition = " if each rank adds a batch to a step (--scaling weak)" if unit == "batches" else ""
-    return f"{rate} a {second}{condition}"
+    phrase = f"{rate} a {second}"
+    if unit == "batches":
+        phrase += " if each rank adds a batch to a step (--scaling weak)"
+    return phrase
 
 
 def winner_sentence(won: Winner) -> str:
@@ -101,8 +108,9 @@ def doubt_predictions(leader: Line, runner_up: Line, lead: float) -> str:
         return ", but the error of these predictions is unknown"
     too_fast = first.get("predicted/step_error_frac_low", -first[_WORST])
     too_slow = second.get("predicted/step_error_frac_high", second[_WORST])
-    is_safe = lead * (1 + too_fast) > 1 + too_slow
-    return "" if is_safe else ", but that is within the error of these predictions, so the order is unreliable"
+    if lead * (1 + too_fast) > 1 + too_slow:
+        return ""
+    return ", but that is within the error of these predictions, so the order is unreliable"
 
 
 def deciding_sentence(race: Undecided) -> str:
@@ -110,7 +118,8 @@ def deciding_sentence(race: Undecided) -> str:
 
     The sentence ends with a command to copy.
     """
-    if command := race.command:
+    command = race.command
+    if command:
         return f"run this, and compare its folder too: {command}"
     return f"repeat {described(race.line.cell)} with {' '.join(race.settings)}"
 
@@ -121,7 +130,12 @@ def rough_sentence(table: Table) -> str:
     baselines = [line for line in table.lines if line.has_rough_speedup and not line.is_rough]
     if not rough and not baselines:
         return ""
-    runs = [each for line in (*rough, *baselines) for run in line.cell.runs for each in (run, run.baseline) if each]
+    runs = []
+    for line in (*rough, *baselines):
+        for run in line.cell.runs:
+            runs.append(run)
+            if run.baseline:
+                runs.append(run.baseline)
     width = max(run.summary.get("target/uncertainty_frac", 0.0) - run.summary.get(NOISE, 0.0) for run in runs)
     whose = counted(len(rough), "row") if rough else "the baseline"
     return (
@@ -149,9 +163,12 @@ def describe_earlier_rule(table: Table) -> str:
 
 def choice_sentence(choice: Choice) -> str:
     """Return whether the simulator orders algorithms as the real machine does, and the regret of its choice."""
-    real, simulated = (line.cell for line in choice.rows[0].lines)
+    real = choice.rows[0].first_cell
+    simulated = choice.rows[0].last_cell
     over = f"{len(choice.rows)} algorithms with {workers(real)}, {simulated.hardware} against {real.hardware}"
-    order = f"Kendall's tau of their orders is {choice.correlation:.2g}; " if choice.correlation is not None else ""
+    order = ""
+    if choice.correlation is not None:
+        order = f"Kendall's tau of their orders is {choice.correlation:.2g}; "
     if choice.regret is None:
         cost = f"which misses its target on {real.hardware}"
     elif choice.chosen is choice.best:
@@ -165,9 +182,11 @@ def choice_sentence(choice: Choice) -> str:
 
 def coverage_sentence(rows: Sequence[Row]) -> Iterator[str]:
     """Yield an explanation of the word "outside", if the table shows it."""
-    near = next((row.nearest for row in rows if row.nearest and not row.nearest.is_inside), None)
-    if near is not None:
-        yield (
-            "outside: no measured case is near enough to tell the simulator's error; the nearest one "
-            f"is {described(near.twins.cells[-1])}, with an error of {signed(near.error.signed)}"
-        )
+    for row in rows:
+        nearest = row.nearest
+        if nearest and not nearest.is_inside:
+            yield (
+                "outside: no measured case is near enough to tell the simulator's error; the nearest one "
+                f"is {described(nearest.twins.cells[-1])}, with an error of {signed(nearest.error.signed)}"
+            )
+            return
