@@ -17,29 +17,48 @@ QUANTITY = "time_per_epoch"  # runs of scripts use their time per step instead
 
 def predicted_and_measured(table: Table) -> go.Figure | None:
     """Plot the simulated time per epoch against the real one. They are equal on the diagonal."""
-    known = [look for look in twins(table) if _epoch_s(look) and predicted(look.row.last_cell).runs]
+    known = []
+    times_s = {}
+    all_times_s: list[float] = []
+    for look in twins(table):
+        pair_s = _read_epoch_times(look)
+        if pair_s and predicted(look.row.last_cell).runs:
+            known.append(look)
+            times_s[id(look)] = pair_s
+            all_times_s.extend(pair_s)
     if not known:
         return None
-    times = {id(look): _epoch_s(look) for look in known}
-    name, size = unit([time_s for pair in times.values() for time_s in pair])
-    drawn = []
+    name, size = unit(all_times_s)
     are_others = all(look.is_another_machine for look in known)
+    do_workers_vary = len({look.cell.num_workers for look in known}) > 1
+    drawn = []
     for group in series(known):
-        real, simulated = ([times[id(look)][clock] / size for look in group] for clock in (0, 1))
-        labels = [_label(look, known) for look in group]
+        real = []
+        simulated = []
+        labels = []
+        for look in group:
+            real_s, simulated_s = times_s[id(look)]
+            real.append(real_s / size)
+            simulated.append(simulated_s / size)
+            labels.append(_label_point(look, do_workers_vary))
         first = group[0]
-        name_of_pair = f"{first.pair} ({ANOTHER})" if first.is_another_machine and not are_others else first.pair
+        name_of_pair = first.pair
+        if first.is_another_machine and not are_others:
+            name_of_pair += f" ({ANOTHER})"
         drawn.append(Line(real, simulated, name_of_pair, first.tint, "", "filled", labels=labels, symbol=first.symbol))
-    what = "a step" if table.period == "step" else "an epoch"
-    x = Axis(f"real time of {what} ({name})", log=True)
+    period = "a step" if table.period == "step" else "an epoch"
+    x = Axis(f"real time of {period} ({name})", log=True)
     y = Axis(f"simulated (virtual {name})", log=True)
     title = f"A model of {ANOTHER} against real time" if are_others else "Simulated against real time"
-    return _selection(table, known).noted(agreement(drawn, x, y, title))
+    return _select_cells(table, known).noted(agreement(drawn, x, y, title))
 
 
 def error_over_workers(table: Table) -> go.Figure | None:
     """Plot the signed error of the simulated time per epoch against the number of workers."""
-    known = [look for look in twins(table) if _quantity(look) in look.row.errors and not look.is_another_machine]
+    known = []
+    for look in twins(table):
+        if _choose_quantity(look) in look.row.errors and not look.is_another_machine:
+            known.append(look)
     if len({look.cell.num_workers for look in known}) < 2:
         return None
     x = workers_axis(known)
@@ -48,35 +67,58 @@ def error_over_workers(table: Table) -> go.Figure | None:
     high = [100 * TOLERANCE] * 2
     drawn = [Line(ends, [0, 0], f"right, ±{TOLERANCE:.0%}", GREY, "dot", low=low, high=high, width=1)]
     for group in series(known):
-        ratios = [look.row.errors[_quantity(look)].ratio for look in group]
-        low, mean, high = ([100 * getattr(each, end) - 100 for each in ratios] for end in ("low", "value", "high"))
-        low = [end if each.is_known else value for end, value, each in zip(low, mean, ratios, strict=True)]
-        high = [end if each.is_known else value for end, value, each in zip(high, mean, ratios, strict=True)]
-        counts = [look.cell.num_workers for look in group]
-        first = group[0]
-        drawn.append(
-            Line(
-                counts, mean, first.pair, first.tint, marks="filled", low=low, high=high, bars=True, symbol=first.symbol
-            )
-        )
-    errors = [error for line in drawn for error in line.y]
+        drawn.append(_draw_errors(group))
+    errors: list[float] = []
+    for line in drawn:
+        errors.extend(line.y)
     room = max(10, 0.3 * (max(errors) - min(errors)))
     y = Axis("error of the simulated time", limits=(min(errors) - room, max(errors) + room), suffix="%")
-    return _selection(table, known).noted(lines(drawn, x, y, "The simulator's error"))
+    return _select_cells(table, known).noted(lines(drawn, x, y, "The simulator's error"))
 
 
-def _quantity(look: Look) -> str:
+def _draw_errors(group: Sequence[Look]) -> Line:
+    """Return the errors of a series in percent, with a bar at each point whose interval is known."""
+    counts = []
+    means = []
+    low = []
+    high = []
+    for look in group:
+        ratio = look.row.errors[_choose_quantity(look)].ratio
+        mean = 100 * ratio.value - 100
+        counts.append(look.cell.num_workers)
+        means.append(mean)
+        if ratio.is_known:
+            low.append(100 * ratio.low - 100)
+            high.append(100 * ratio.high - 100)
+        else:
+            low.append(mean)
+            high.append(mean)
+    first = group[0]
+    return Line(
+        counts, means, first.pair, first.tint, marks="filled", low=low, high=high, bars=True, symbol=first.symbol
+    )
+
+
+def _choose_quantity(look: Look) -> str:
     return "time_per_step" if look.cell.first_run.is_script else QUANTITY
 
 
-def _label(look: Look, known: Sequence[Look]) -> str:
+def _label_point(look: Look, do_workers_vary: bool) -> str:
     """Return the text at a pair's point: its workers if they vary, and "!" if its real time is of disturbed runs."""
-    has_workers = any(each.cell.num_workers != look.cell.num_workers for each in known)
-    return f"{look.cell.num_workers}" * has_workers + "!" * (_quantity(look) not in look.row.errors)
+    label = ""
+    if do_workers_vary:
+        label += str(look.cell.num_workers)
+    if _choose_quantity(look) not in look.row.errors:
+        label += "!"
+    return label
 
 
-def _selection(table: Table, known: Sequence[Look]) -> Selection:
-    shown = {id(cell) for look in known for cell in look.row.twins.cells}
+def _select_cells(table: Table, known: Sequence[Look]) -> Selection:
+    """Return the selection of both cells of each drawn pair, with the reason why each other cell is left out."""
+    shown = set()
+    for look in known:
+        for cell in look.row.twins.cells:
+            shown.add(id(cell))
     chosen = Selection(table).keep(lambda look: len(look.row.lines) == 2, "there is no twin")
     chosen.keep(lambda look: id(look.cell) in shown or not look.row.is_another_machine, f"the model is of {ANOTHER}")
     chosen.keep(lambda look: id(look.cell) in shown or not look.row.first_cell.is_disturbed, "runs were disturbed")
@@ -84,10 +126,15 @@ def _selection(table: Table, known: Sequence[Look]) -> Selection:
     return chosen.keep(lambda look: id(look.cell) in shown, "no times were recorded")
 
 
-def _epoch_s(look: Look) -> tuple[float, ...]:
-    """Return the real and the simulated time per epoch, or nothing. Disturbed runs count only if there is no other."""
-    real, simulated = (line.quantity(_quantity(look)) for line in look.row.lines)
+def _read_epoch_times(look: Look) -> tuple[float, float] | None:
+    """Return the real and the simulated seconds per epoch, or None. Disturbed runs count only if there is no other."""
+    name = _choose_quantity(look)
+    real_line, simulated_line = look.row.lines
+    real = real_line.quantity(name)
+    simulated = simulated_line.quantity(name)
     if real is None or simulated is None:
-        return ()
-    error = look.row.errors.get(_quantity(look))
-    return simulated.value / error.ratio.value if error else real.value, simulated.value
+        return None
+    error = look.row.errors.get(name)
+    if error:
+        return simulated.value / error.ratio.value, simulated.value
+    return real.value, simulated.value

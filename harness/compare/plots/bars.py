@@ -48,18 +48,32 @@ def bars(
         labels: the text at the end of each bar; by default the bar's mean.
         marks: the values at which a red line crosses the bars, such as the predictions of a formula.
     """
-    rows = {name: row for row, name in enumerate(values)}
-    means = {name: statistics.fmean(own) for name, own in values.items()}
-    labels = labels or {name: f"{mean:.0f}" if mean >= 10 else f"{mean:.2g}" for name, mean in means.items()}
-    dots = [(value, rows[name]) for name, own in values.items() if len(own) > 1 for value in own]
-    colour = {"color": [colours[row % len(colours)] for row in rows.values()]}
-    hover = [f"{name}: {_hover_text(own)}" for name, own in values.items()]
-    traces = [_bar(means.values(), rows.values(), hover, marker=colour), _marks(dots, {"color": INK, "size": 4})]
+    marks = marks or {}
+    rows = {}
+    means = {}
+    ends = {}
+    bar_colours = []
+    hover = []
+    dots = []
+    for row, (name, bar_values) in enumerate(values.items()):
+        rows[name] = row
+        means[name] = statistics.fmean(bar_values)
+        ends[name] = max(*bar_values, means[name], marks.get(name, 0))
+        bar_colours.append(colours[row % len(colours)])
+        hover.append(f"{name}: {_describe_values(bar_values)}")
+        if len(bar_values) > 1:
+            for value in bar_values:
+                dots.append((value, row))
+    traces = [
+        _draw_bars(means.values(), rows.values(), hover, marker={"color": bar_colours}),
+        _draw_marks(dots, {"color": INK, "size": 4}),
+    ]
     if marks:
         across = {"symbol": "line-ns", "size": 22, "line": {"width": 2, "color": RED}}
-        traces.append(_marks([(value, rows[name]) for name, value in marks.items()], across))
-    ends = {name: max(*own, means[name], (marks or {}).get(name, 0)) for name, own in values.items()}
-    return _figure(traces, ends, labels, x, title)
+        traces.append(_draw_marks([(value, rows[name]) for name, value in marks.items()], across))
+    if not labels:
+        labels = {name: _format_mean(mean) for name, mean in means.items()}
+    return _build_figure(traces, ends, labels, x, title)
 
 
 class Bar(NamedTuple):
@@ -82,34 +96,58 @@ def paired(drawn: Sequence[Bar], x: Axis, title: str = "", baseline: float | Non
     Args:
         baseline: the value at which a line crosses all bars.
     """
-    rows = {name: row for row, name in enumerate(dict.fromkeys(bar.name for bar in drawn))}
-    kinds = sorted({bar.kind for bar in drawn})
+    rows: dict[str, int] = {}
+    bars_by_kind: dict[str, list[Bar]] = {}
+    for bar in drawn:
+        rows.setdefault(bar.name, len(rows))
+        bars_by_kind.setdefault(bar.kind, []).append(bar)
+    kinds = sorted(bars_by_kind)
     width = THICKNESS / len(kinds)
-    traces = []
+    behind = {"showarrow": False, "xanchor": "left", "xshift": 4}
+    traces: list[dict[str, Any]] = []
     notes = []
     for number, kind in enumerate(kinds):
-        own = [bar for bar in drawn if bar.kind == kind]
-        places = [rows[bar.name] + width * (number - (len(kinds) - 1) / 2) for bar in own]
-        pattern = {"shape": "/" if kind != kinds[0] else "", "bgcolor": "white", "size": 6, "solidity": 0.7}
-        style: dict[str, Any] = {"width": width, "legendgroup": kind, "name": kind}
-        if any(bar.low < bar.high for bar in own):
-            reach = {"array": [bar.high - bar.value for bar in own], "arrayminus": [bar.value - bar.low for bar in own]}
-            style["error_x"] = reach | {"color": INK, "thickness": 1, "width": 2}
-        marker = {"color": [bar.colour for bar in own], "pattern": pattern}
-        hover = [f"{bar.name}, {kind}: {bar.label}" for bar in own]
-        traces.append(_bar([bar.value for bar in own], places, hover, marker=marker, **style))
-        key = {"marker": {"color": GREY, "pattern": pattern}, "name": kind, "legendgroup": kind, "showlegend": True}
-        traces.append(_bar([0], [0], [""], **key))
-        notes += [{"x": bar.high, "y": place, "text": text(bar.label)} for bar, place in zip(own, places, strict=True)]
+        offset = width * (number - (len(kinds) - 1) / 2)
+        places = []
+        for bar in bars_by_kind[kind]:
+            place = rows[bar.name] + offset
+            places.append(place)
+            notes.append(behind | {"x": bar.high, "y": place, "text": text(bar.label)})
+        traces.extend(_draw_bars_of_clock(bars_by_kind[kind], places, width, is_hatched=number > 0))
     if baseline is not None:
         across = {"type": "scatter", "mode": "lines", "x": [baseline] * 2, "y": [-0.5, len(rows) - 0.5]}
         style = {"name": "baseline", "legendgroup": "baseline", "showlegend": True, "line": {"color": INK, "width": 1}}
         traces.append(across | style)
     longest = max(baseline or 0, *(bar.high for bar in drawn))
-    figure = _figure(traces, dict.fromkeys(rows, 0.0), {}, replace(x, limits=(0, ROOM * longest)), title, "overlay")
-    behind = {"showarrow": False, "xanchor": "left", "xshift": 4}
+    axis = replace(x, limits=(0, ROOM * longest))
+    figure = _build_figure(traces, dict.fromkeys(rows, 0.0), {}, axis, title, barmode="overlay")
     height = max(figure.layout.height, HEIGHT, 100 + BAR_PIXELS * len(drawn))
-    return figure.update_layout(annotations=[behind | each for each in notes], height=height)
+    return figure.update_layout(annotations=notes, height=height)
+
+
+def _draw_bars_of_clock(
+    drawn: Sequence[Bar], places: Sequence[float], width: float, is_hatched: bool
+) -> list[dict[str, Any]]:
+    """Return the trace with the bars of one clock, and an empty grey bar that stands for them in the legend."""
+    kind = drawn[0].kind
+    lengths = []
+    above = []
+    below = []
+    colours = []
+    hover = []
+    for bar in drawn:
+        lengths.append(bar.value)
+        above.append(bar.high - bar.value)
+        below.append(bar.value - bar.low)
+        colours.append(bar.colour)
+        hover.append(f"{bar.name}, {kind}: {bar.label}")
+    pattern = {"shape": "/" if is_hatched else "", "bgcolor": "white", "size": 6, "solidity": 0.7}
+    style: dict[str, Any] = {"width": width, "legendgroup": kind, "name": kind}
+    if any(bar.low < bar.high for bar in drawn):
+        style["error_x"] = {"array": above, "arrayminus": below, "color": INK, "thickness": 1, "width": 2}
+    trace = _draw_bars(lengths, places, hover, marker={"color": colours, "pattern": pattern}, **style)
+    key = {"marker": {"color": GREY, "pattern": pattern}, "name": kind, "legendgroup": kind, "showlegend": True}
+    return [trace, _draw_bars([0], [0], [""], **key)]
 
 
 def stacked(
@@ -123,60 +161,77 @@ def stacked(
 
     `labels` are the texts at the ends of the bars.
     """
-    parts = list(dict.fromkeys(part for own in values.values() for part in own))
-    traces = [
-        _bar(
-            [own.get(part, 0) for own in values.values()],
-            range(len(values)),
-            [f"{name}, {part}: {own.get(part, 0):.3g}" for name, own in values.items()],
-            name=text(part),
-            marker={"color": colour},
-            showlegend=True,
-        )
-        for part, colour in zip(parts, colours, strict=False)
-    ]
-    return _figure(traces, {name: sum(own.values()) for name, own in values.items()}, labels or {}, x, title)
+    parts: dict[str, None] = {}
+    ends = {}
+    for name, length_by_part in values.items():
+        parts |= dict.fromkeys(length_by_part)
+        ends[name] = sum(length_by_part.values())
+    traces = []
+    for part, colour in zip(parts, colours, strict=False):
+        lengths = []
+        hover = []
+        for name, length_by_part in values.items():
+            length = length_by_part.get(part, 0)
+            lengths.append(length)
+            hover.append(f"{name}, {part}: {length:.3g}")
+        style = {"name": text(part), "marker": {"color": colour}, "showlegend": True}
+        traces.append(_draw_bars(lengths, range(len(values)), hover, **style))
+    return _build_figure(traces, ends, labels or {}, x, title)
 
 
 def lanes(
     slices: Mapping[str, Sequence[tuple[str, float, float]]], x: Axis, title: str = "", colours: Sequence[str] = COLOURS
 ) -> go.Figure:
     """Return a timeline: `slices[kind]` are the lane, begin and end of each activity of this kind."""
-    names = list(dict.fromkeys(lane for own in slices.values() for lane, _, _ in own))
-    traces = [
-        _bar(
-            [end - begin for _, begin, end in own],
-            [names.index(lane) for lane, _, _ in own],
-            [f"{lane}, {kind}: {end - begin:.3g}" for lane, begin, end in own],
-            base=[begin for _, begin, _ in own],
-            name=text(kind),
-            marker={"color": colour},
-            showlegend=True,
-        )
-        for (kind, own), colour in zip(slices.items(), colours, strict=False)
-    ]
-    return _figure(traces, dict.fromkeys(names, 0.0), {}, x, title, barmode="overlay")
+    row_by_lane: dict[str, int] = {}
+    for activities in slices.values():
+        for lane, _, _ in activities:
+            row_by_lane.setdefault(lane, len(row_by_lane))
+    traces = []
+    for (kind, activities), colour in zip(slices.items(), colours, strict=False):
+        begins = []
+        lengths = []
+        rows = []
+        hover = []
+        for lane, begin, end in activities:
+            begins.append(begin)
+            lengths.append(end - begin)
+            rows.append(row_by_lane[lane])
+            hover.append(f"{lane}, {kind}: {end - begin:.3g}")
+        style = {"base": begins, "name": text(kind), "marker": {"color": colour}, "showlegend": True}
+        traces.append(_draw_bars(lengths, rows, hover, **style))
+    return _build_figure(traces, dict.fromkeys(row_by_lane, 0.0), {}, x, title, barmode="overlay")
 
 
-def _bar(lengths: Iterable[float], rows: Iterable[float], hover: Sequence[str], **settings: Any) -> dict[str, Any]:
+def _draw_bars(
+    lengths: Iterable[float], rows: Iterable[float], hover: Sequence[str], **settings: Any
+) -> dict[str, Any]:
     common = {"type": "bar", "orientation": "h", "width": THICKNESS, "showlegend": False, "hoverinfo": "text"}
-    return common | {"x": list(lengths), "y": list(rows), "hovertext": [text(each) for each in hover]} | settings
+    return common | {"x": list(lengths), "y": list(rows), "hovertext": [text(label) for label in hover]} | settings
 
 
-def _hover_text(values: Sequence[float]) -> str:
+def _format_mean(mean: float) -> str:
+    if mean >= 10:
+        return f"{mean:.0f}"
+    return f"{mean:.2g}"
+
+
+def _describe_values(values: Sequence[float]) -> str:
     """Return the text that a reader sees when pointing at a bar."""
-    several = f"{len(values)} values from {min(values):.3g} to {max(values):.3g}, mean "
-    return (several if len(values) > 1 else "") + f"{statistics.fmean(values):.3g}"
+    mean = f"{statistics.fmean(values):.3g}"
+    if len(values) > 1:
+        return f"{len(values)} values from {min(values):.3g} to {max(values):.3g}, mean {mean}"
+    return mean
 
 
-def _marks(places: Sequence[tuple[float, int]], marker: dict[str, Any]) -> dict[str, Any]:
+def _draw_marks(places: Sequence[tuple[float, int]], marker: dict[str, Any]) -> dict[str, Any]:
     x = [value for value, _ in places]
     y = [row for _, row in places]
     common = {"type": "scatter", "mode": "markers", "showlegend": False, "hoverinfo": "skip"}
     return common | {"x": x, "y": y, "marker": marker}
 
 
-def _figure(
+def _build_figure(
     traces: Sequence[Any],
     ends: Mapping[str, float],
     labels: Mapping[str, str],
@@ -185,38 +240,53 @@ def _figure(
     barmode: str = "stack",
 ) -> go.Figure:
     """Return a bar chart with names on the left, the first on top, and labels at the ends of the bars."""
-    names = [_wrapped(name) for name in ends]
-    rows = {"tickvals": list(range(len(ends))), "ticktext": [text(name) for name in names], "tickfont": {"color": INK}}
+    names = []
+    longest_line = 0
+    most_breaks = 0
+    for name in ends:
+        wrapped = _wrap_name(name)
+        names.append(text(wrapped))
+        most_breaks = max(most_breaks, wrapped.count("\n"))
+        for line in wrapped.split("\n"):
+            longest_line = max(longest_line, len(line))
+    rows = {"tickvals": list(range(len(ends))), "ticktext": names, "tickfont": {"color": INK}}
     rows |= {"range": [len(ends) - 0.5, -0.5], "showgrid": False, "ticks": "", "ticklabelstandoff": 5}
     layout: dict[str, Any] = {"template": TEMPLATE, "barmode": barmode, **titled(title)}
     layout |= {"xaxis": x.settings(list(ends.values())) | {"rangemode": "nonnegative"}, "yaxis": rows}
-    longest = max((len(line) for name in names for line in name.split("\n")), default=0)
-    layout["margin"] |= {"l": 14 + CHARACTER * longest}
+    layout["margin"] |= {"l": 14 + CHARACTER * longest_line}
     if labels:
         layout["margin"]["r"] = 10 + CHARACTER * max(map(len, labels.values()))
-        behind = {"showarrow": False, "xanchor": "left", "xshift": 6}
-        # Plotly hides a label that exceeds the limit even by a rounding error.
-        last = math.inf if x.limits[1] is None else x.limits[1]
-        layout["annotations"] = [
-            behind | {"x": x.place(min(end, last)), "y": row, "text": text(labels[name])}
-            for row, (name, end) in enumerate(ends.items())
-            if name in labels
-        ]
-    pitch = BAR_PIXELS + 12 * max((name.count("\n") for name in names), default=0)
+        layout["annotations"] = _place_labels(ends, labels, x)
+    pitch = BAR_PIXELS + 12 * most_breaks
     in_legend = [trace["name"] for trace in traces if "name" in trace]
     room = legend_height(in_legend, margins=sum(layout["margin"].values()))
     layout["height"] = max(MIN_HEIGHT, 100 + pitch * len(ends)) + room
     return go.Figure(traces, layout)
 
 
-def _wrapped(name: str) -> str:
+def _place_labels(ends: Mapping[str, float], labels: Mapping[str, str], x: Axis) -> list[dict[str, Any]]:
+    """Return the annotations that put each label behind the end of its bar."""
+    # Plotly hides a label that exceeds the limit even by a rounding error.
+    limit = math.inf if x.limits[1] is None else x.limits[1]
+    behind: dict[str, Any] = {"showarrow": False, "xanchor": "left", "xshift": 6}
+    annotations = []
+    for row, (name, end) in enumerate(ends.items()):
+        if name in labels:
+            annotations.append(behind | {"x": x.place(min(end, limit)), "y": row, "text": text(labels[name])})
+    return annotations
+
+
+def _wrap_name(name: str) -> str:
     """Wrap a long name into several lines, since a phone has little room next to the bars.
 
-    >>> _wrapped("ddp(optimizer=adam,bucket_bytes=1000), 8 workers, simulated").splitlines()
+    >>> _wrap_name("ddp(optimizer=adam,bucket_bytes=1000), 8 workers, simulated").splitlines()
     ['ddp(optimizer=adam,', 'bucket_bytes=1000),', '8 workers, simulated']
     """
     if len(name) <= ONE_LINE:
         return name
     first, _, rest = name.partition(", ")
     lines = textwrap.wrap(first.replace(",", ", "), ONE_LINE, break_long_words=False, break_on_hyphens=False)
-    return "\n".join([*lines[:-1], f"{lines[-1]},", rest] if rest else lines)
+    if rest:
+        lines[-1] += ","
+        lines.append(rest)
+    return "\n".join(lines)

@@ -48,7 +48,9 @@ def measure_speedup(lines: Sequence[Line]) -> Measure | None:
     if any(line.common_speedups or "time_to_target" in line.speedups for line in lines):
         axis = Axis(f"speedup{_mark_simulated(lines)}", log=True, suffix="x")
         return Measure("Speedup", axis, partial(_read_speedup, name="time_to_target"), baseline=1.0, scales=True)
-    return measure_result(lines) if lines[0].key == TARGET else None
+    if lines[0].key == TARGET:
+        return measure_result(lines)
+    return None
 
 
 def measure_throughput(lines: Sequence[Line]) -> Measure | None:
@@ -59,12 +61,14 @@ def measure_throughput(lines: Sequence[Line]) -> Measure | None:
         return Measure("Throughput", axis, partial(_read_speedup, name="throughput"), baseline=1.0, scales=scales)
     second = f"{_name_clock(lines)}second"
     if all(quantity(line.cell, tokens_per_s) for line in lines):
-        read = partial(_read, measure=tokens_per_s)
+        read = partial(_read_geometric_mean, measure=tokens_per_s)
         return Measure("Throughput", Axis(f"tokens a {second}", log=True), read, scales=True)
     if any(line.cell.values("perf/samples_per_s") for line in lines):
-        read = partial(_read, measure=partial(value, key="perf/samples_per_s"))
+        read = partial(_read_geometric_mean, measure=partial(value, key="perf/samples_per_s"))
         return Measure("Throughput", Axis(f"samples a {second}", log=True), read, scales=True)
-    return None if lines[0].key == TARGET else measure_result(lines)
+    if lines[0].key == TARGET:
+        return None
+    return measure_result(lines)
 
 
 def measure_efficiency(lines: Sequence[Line]) -> Measure | None:
@@ -85,8 +89,10 @@ def measure_result(lines: Sequence[Line]) -> Measure:
     times = [line.time.value for line in lines if line.time]
     name, size = unit(times)
     clocks = {line.cell.clock for line in lines}
-    name = f"{name}; simulated: virtual {name}" if len(clocks) > 1 else _name_clock(lines) + name
-    axis = Axis(f"{RANKED_BY[key]} ({name})", log=min(times, default=0) > 0)
+    unit_label = _name_clock(lines) + name
+    if len(clocks) > 1:
+        unit_label = f"{name}; simulated: virtual {name}"
+    axis = Axis(f"{RANKED_BY[key]} ({unit_label})", log=min(times, default=0) > 0)
     return Measure(RANKED_BY[key].capitalize(), axis, partial(_read_held, key=key, size=size))
 
 
@@ -98,78 +104,135 @@ def measure_final_value(lines: Sequence[Line], key: str) -> Measure:
 
 def measure_memory(lines: Sequence[Line]) -> Measure | None:
     """Return the memory of one worker, if it varies."""
-    sizes = [found.value for line in lines if (found := line.quantity("memory"))]
+    sizes = []
+    for line in lines:
+        memory = line.quantity("memory")
+        if memory:
+            sizes.append(memory.value)
+    if not _has_varied_values(sizes):
+        return None
     name, size = unit(sizes, BYTES)
-
-    def read(line: Line) -> Reading | None:
-        return next(filter(None, (_read(line, each, size) for each in QUANTITIES["memory"])), None)
-
     axis = Axis(f"memory of a worker ({name})", limits=(0, None))
-    return Measure("Memory", axis, read) if sizes and max(sizes) > VARIES * min(sizes) else None
+    return Measure("Memory", axis, partial(_read_memory, size=size))
 
 
 def measure_share(lines: Sequence[Line], activity: str, title: str) -> Measure | None:
     """Return the percentage of the workers' time in one of `quantities.SHARES`, if it varies."""
     read = partial(_read_mean, key=f"perf/{activity}_frac", size=0.01)
-    shares = [found.mean for line in lines if (found := read(line))]
-    axis = Axis("% of the workers' time", limits=(0, None))
-    bubble = partial(_read_mean, key="pipeline/bubble_frac", size=0.01) if activity == "idle" else None
+    shares = _list_means(lines, read)
     is_varied = bool(shares) and max(shares) - min(shares) > VARIES_PERCENT
-    return Measure(title, axis, read, read_formula=bubble) if is_varied else None
+    if not is_varied:
+        return None
+    axis = Axis("% of the workers' time", limits=(0, None))
+    if activity == "idle":
+        read_bubble = partial(_read_mean, key="pipeline/bubble_frac", size=0.01)
+        return Measure(title, axis, read, read_formula=read_bubble)
+    return Measure(title, axis, read)
 
 
 def measure_staleness(lines: Sequence[Line]) -> Measure | None:
     """Return the mean staleness of gradients, if it varies."""
     read = partial(_read_mean, key="async/staleness_mean")
-    means = [found.mean for line in lines if (found := read(line))]
-    axis = Axis("mean staleness (updates)", limits=(0, None))
-    return Measure("Staleness", axis, read) if means and max(means) > VARIES * min(means) else None
+    if not _has_varied_values(_list_means(lines, read)):
+        return None
+    return Measure("Staleness", Axis("mean staleness (updates)", limits=(0, None)), read)
+
+
+def _has_varied_values(values: Sequence[float]) -> bool:
+    return bool(values) and max(values) > VARIES * min(values)
+
+
+def _list_means(lines: Sequence[Line], read: Callable[[Line], Reading | None]) -> list[float]:
+    """Return the means of a quantity, of the cells that have it."""
+    means = []
+    for line in lines:
+        reading = read(line)
+        if reading is not None:
+            means.append(reading.mean)
+    return means
 
 
 def _mark_simulated(lines: Sequence[Line]) -> str:
     """Return the words that follow a ratio of times if all are virtual, since no dashed line says so then."""
-    return "" if any(line.cell.kind == "real" for line in lines) else " (simulated)"
+    if any(line.cell.kind == "real" for line in lines):
+        return ""
+    return " (simulated)"
 
 
 def _name_clock(lines: Sequence[Line]) -> str:
     """Return the word that stands before a unit of time: "virtual " for simulated runs."""
     clocks = {line.cell.clock for line in lines}
-    return "virtual " if clocks == {"virtual"} else "real or virtual " if "virtual" in clocks else ""
+    if clocks == {"virtual"}:
+        return "virtual "
+    if "virtual" in clocks:
+        return "real or virtual "
+    return ""
 
 
 def _read_speedup(line: Line, name: str) -> Reading | None:
     """Return one of `SPEEDUPS`. It has a * if it is taken at the common value, or if only some runs count."""
-    is_common = name in line.common_speedups
-    mean = (line.common_speedups if is_common else line.speedups).get(name)
-    needs_target = name in COMMON
-    if mean is None or (needs_target and not is_common and line.failed_share == 1):
+    marks = ""
+    if name in line.common_speedups:
+        mean = line.common_speedups[name]
+        key = COMMON[name]
+        marks = "*"
+    elif name in line.speedups:
+        mean = line.speedups[name]
+        key = SPEEDUPS[name]
+        needs_target = name in COMMON
+        if needs_target and line.failed_share == 1:
+            return None
+        if needs_target and line.failed_share > 0:
+            marks = "*"
+    else:
         return None
-    values = [mean.value, *line.cell.values((COMMON if is_common else SPEEDUPS)[name])]
-    is_disturbed = any(run.is_disturbed or run.has_disturbed_baseline for run in line.cell.runs)
-    marks = "*" * (is_common or (needs_target and line.failed_share > 0))
-    marks += "!" * (is_disturbed and name != "statistical_efficiency")
-    marks += "?" * (bool(line.doubt) and name != "statistical_efficiency")
+    if name != "statistical_efficiency":
+        if any(run.is_disturbed or run.has_disturbed_baseline for run in line.cell.runs):
+            marks += "!"
+        if line.doubt:
+            marks += "?"
+    values = [mean.value, *line.cell.values(key)]
     return Reading(mean.value, min(values), max(values), marks)
 
 
-def _read(line: Line, measure: Callable, size: float = 1.0) -> Reading | None:
+def _read_memory(line: Line, size: float) -> Reading | None:
+    """Return the memory of a worker by the first measure of it that the cell has, in units of `size`."""
+    for measure in QUANTITIES["memory"]:
+        reading = _read_geometric_mean(line, measure, size)
+        if reading is not None:
+            return reading
+    return None
+
+
+def _read_geometric_mean(line: Line, measure: Callable, size: float = 1.0) -> Reading | None:
     """Return the geometric mean of a quantity, in units of `size`."""
     mean = quantity(line.cell, measure)
     if mean is None:
         return None
-    values = [found for run in line.cell.runs if (found := measure(run.summary)) is not None]
-    return Reading(mean.value / size, min(mean.value, *values) / size, max(mean.value, *values) / size)
+    values = [mean.value]
+    for run in line.cell.runs:
+        run_value = measure(run.summary)
+        if run_value is not None:
+            values.append(run_value)
+    return Reading(mean.value / size, min(values) / size, max(values) / size)
 
 
 def _read_held(line: Line, key: str, size: float = 1.0) -> Reading | None:
     """Return a quantity at the target, if a run has held it. It has a * if not all runs have."""
-    found = _read(line, partial(value, key=key), size)
-    if found is None or line.failed_share == 1 or line.cell.has_blown_up:
+    reading = _read_geometric_mean(line, partial(value, key=key), size)
+    if reading is None or line.failed_share == 1 or line.cell.has_blown_up:
         return None
-    return found._replace(marks="*" * (line.failed_share > 0))
+    if line.failed_share > 0:
+        return reading._replace(marks="*")
+    return reading
 
 
 def _read_mean(line: Line, key: str, size: float = 1.0) -> Reading | None:
     """Return the arithmetic mean of a quantity that may be 0, in units of `size`."""
-    values = [run.summary[key] / size for run in line.cell.runs if key in run.summary and run.status == "finished"]
-    return Reading(fmean(values), min(values), max(values)) if values else None
+    values = []
+    for run in line.cell.runs:
+        if key in run.summary and run.status == "finished":
+            values.append(run.summary[key] / size)
+    if not values:
+        return None
+    return Reading(fmean(values), min(values), max(values))

@@ -34,55 +34,82 @@ class Slice(NamedTuple):
 
 def first_steps(table: Table) -> go.Figure | None:
     """Plot the first steps of the fastest run that has a timeline, above the first steps of its real twin."""
-    by_row: dict[int, list[Look]] = {}
     chosen = Selection(table)
-    for look in chosen.kept:
-        by_row.setdefault(id(look.row), []).insert(0, look)
-    runs = next((found for row in by_row.values() if (found := _timelines(row))), [])
-    if not runs:
+    timelines = _find_fastest_timelines(chosen.kept)
+    if not timelines:
         return None
-    end_s = min(slices[-1].end_s for _, slices in runs)
+    end_s = min(slices[-1].end_s for _, slices in timelines)
     name, size = unit([end_s])
     drawn: dict[str, list[tuple[str, float, float]]] = {doing: [] for doing in DOING.values()}
-    for look, slices in runs:
-        for each in sorted(each for each in slices if each.begin_s < end_s):
-            lane = f"worker {each.rank}, {look.cell.kind}"
-            drawn[each.doing].append((lane, each.begin_s / size, min(each.end_s, end_s) / size))
-    first = runs[0][0]
-    x = Axis(f"run time ({clock([look for look, _ in runs], name)})")
-    chosen.keep(lambda look: any(look is each for each, _ in runs), "only the fastest with a timeline is drawn")
+    shown = []
+    for look, slices in timelines:
+        shown.append(look)
+        for activity in sorted(slices):
+            if activity.begin_s < end_s:
+                lane = f"worker {activity.rank}, {look.cell.kind}"
+                drawn[activity.doing].append((lane, activity.begin_s / size, min(activity.end_s, end_s) / size))
+    x = Axis(f"run time ({clock(shown, name)})")
+    shown_ids = {id(look) for look in shown}
+    chosen.keep(lambda look: id(look) in shown_ids, "only the fastest with a timeline is drawn")
+    first = shown[0]
     title = f"The first steps of {first.pair} with {counted(first.cell.num_workers)}"
-    title += f"; {first.cell.hardware} models {ANOTHER}" if first.is_another_machine else ""
+    if first.is_another_machine:
+        title += f"; {first.cell.hardware} models {ANOTHER}"
     return chosen.noted(lanes(drawn, x, title, COLOURS))
 
 
-def _timelines(found: Sequence[Look]) -> list[tuple[Look, list[Slice]]]:
+def _find_fastest_timelines(looks: Sequence[Look]) -> list[tuple[Look, list[Slice]]]:
+    """Return the timelines of the first row that has any, the simulated one first; empty if no row has one."""
+    looks_by_row: dict[int, list[Look]] = {}
+    for look in looks:
+        looks_by_row.setdefault(id(look.row), []).insert(0, look)
+    for row_looks in looks_by_row.values():
+        timelines = _read_timelines(row_looks)
+        if timelines:
+            return timelines
+    return []
+
+
+def _read_timelines(looks: Sequence[Look]) -> list[tuple[Look, list[Slice]]]:
     """Return the timeline slices of these cells; empty if no worker had more than one kind of activity."""
-    read = [(look, slices) for look in found if (slices := _slices(look.cell))]
-    return read if any(len({each.doing for each in slices}) > 1 for _, slices in read) else []
+    timelines = []
+    has_several_kinds = False
+    for look in looks:
+        slices = _read_slices(look.cell)
+        if slices:
+            timelines.append((look, slices))
+        if len({activity.doing for activity in slices}) > 1:
+            has_several_kinds = True
+    if not has_several_kinds:
+        return []
+    return timelines
 
 
-def _slices(cell: Cell) -> list[Slice]:
+def _read_slices(cell: Cell) -> list[Slice]:
     """Return the first slices of a cell's first run, sorted by start time; empty if the run has no timeline."""
     path = cell.first_run.directory / FILE
     try:
         events = json.loads(gzip.decompress(path.read_bytes()))["traceEvents"]
-    except (
-        OSError,
-        EOFError,
-        ValueError,
-        KeyError,
-    ):  # the run was copied without its timeline, or killed while writing it
-        return []
-    found = [_slice(event) for event in events if event.get("ph") == "X"]
-    known = sorted((each for each in found if each and each.rank < WORKERS), key=lambda each: each.begin_s)
-    return known[: SLICES * len({each.rank for each in known})]
+    except (OSError, EOFError, ValueError, KeyError):
+        return []  # the run was copied without its timeline, or killed while writing it
+    slices = []
+    for event in events:
+        if event.get("ph") != "X":
+            continue
+        activity = _parse_event(event)
+        if activity and activity.rank < WORKERS:
+            slices.append(activity)
+    slices.sort(key=lambda activity: activity.begin_s)
+    num_workers = len({activity.rank for activity in slices})
+    return slices[: SLICES * num_workers]
 
 
-def _slice(event: Mapping[str, Any]) -> Slice | None:
+def _parse_event(event: Mapping[str, Any]) -> Slice | None:
     """Parse a trace event. Without a category, the kind of activity comes from the lane's name, such as "stream 0"."""
-    lane = f"{event.get('tid')}"
-    kind = event.get("cat") or ("compute" if lane.startswith("stream") else "communication")
+    kind = event.get("cat")
+    if not kind:
+        lane = str(event.get("tid"))
+        kind = "compute" if lane.startswith("stream") else "communication"
     if kind not in DOING or not event.get("dur"):
         return None
     return Slice(event["pid"], DOING[kind], event["ts"] / 1e6, (event["ts"] + event["dur"]) / 1e6)
