@@ -30,7 +30,7 @@ from harness.runner.identity import describe_run
 from twinclock_imports import VERSION
 
 ROOT = Path(__file__).parents[2]
-RELEASES = sorted(file.stem for file in STORED.glob("*.jsonl"))
+RELEASES = sorted((file.stem for file in STORED.glob("*.jsonl")), key=lambda name: [*map(int, name.split("."))])
 
 
 @cache

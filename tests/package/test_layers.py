@@ -85,6 +85,14 @@ def test_folders_of_the_harness_import_only_from_those_below_them():
             assert not [module for module in imports(path) if within(module, above)], path
 
 
+def test_the_steps_of_a_comparison_import_only_from_those_before_them():
+    steps = ("reading", "grouping", "ranking", "verdict", "text", "plots", "reports")
+    for index, step in enumerate(steps, 1):
+        later = [f"harness.compare.{name}" for name in steps[index:]]
+        for path in sources(f"harness/compare/{step}"):
+            assert not [module for module in imports(path) if within(module, later)], path
+
+
 def name_layer(path):
     """Return the dotted name of a file's folder. Each file of the runner itself is a layer, as its folders are."""
     is_step = path.parent == ROOT / "harness/runner" and path.stem != "__init__"

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
-from harness.compare.reading.frames import RUN, SEED, group_rows, tabulate_evaluations, tabulate_settings
+from harness.compare.reading.frames import RUN, SEED, group_rows, tabulate_histories, tabulate_settings
 from harness.compare.reading.run import REPETITION, Run
 
 if TYPE_CHECKING:
@@ -83,7 +83,7 @@ class Cell:
     @cached_property
     def evaluations(self) -> pd.DataFrame:
         """The table of evaluations of the runs, one run after the other."""
-        return tabulate_evaluations(self.runs)
+        return tabulate_histories(self.runs)
 
     def values(self, key: str) -> list[float]:
         """Return the values of a key of `summary.json`, from the runs that have the key."""

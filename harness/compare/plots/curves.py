@@ -12,7 +12,7 @@ import plotly.graph_objects as go
 
 from harness.compare.plots import facets
 from harness.compare.plots.averaging import Curve, curve, smooth_if_noisy
-from harness.compare.plots.lines import Line, lines
+from harness.compare.plots.lines import Line, Plan, plan_lines
 from harness.compare.plots.looks import Look, choose_shape, clock, foremost, legend_group, legend_keys, list_clock_keys
 from harness.compare.plots.panels import join_facets
 from harness.compare.plots.selection import Selection
@@ -23,6 +23,7 @@ from harness.compare.verdict.contests import KINDS, list_map_contests
 from harness.target import LOSS, Target
 
 MOST = 12  # the most curves of a panel; the legend of more would fill it
+MOST_IN_ALL = 120  # the most curves of all panels together
 SHOWN = 6  # the most curves that get a band; more bands would hide each other
 WIDE = 8  # an axis of times or bytes is logarithmic if the longest curve is this many times as long as the shortest
 BEYOND = 1.5  # if a loss blew up, the axis ends this factor above the initial loss
@@ -91,8 +92,9 @@ def draw_curves(table: Table, over: str, key: str = "") -> go.Figure | None:
     chosen = Selection(table)
     axes = _plan_axes(table, chosen.kept, over, key)
     panels = _split_into_panels(table, chosen)
-    shown = {id(look) for panel in panels.values() for look in foremost(panel, MOST)}
-    chosen.keep(lambda look: id(look) in shown, f"only {MOST} curves fit")
+    most = min(MOST, MOST_IN_ALL // len(panels))
+    shown = {id(look) for panel in panels.values() for look in foremost(panel, most)}
+    chosen.keep(lambda look: id(look) in shown, f"only {most} curves fit")
     if over == "bytes":
         chosen.keep(lambda look: any(look.cell.values(SENT)), "nothing was sent")
     curves = {id(look.cell): curve(look.cell, axes.over, axes.key) for look in chosen.kept}
@@ -114,12 +116,10 @@ def draw_curves(table: Table, over: str, key: str = "") -> go.Figure | None:
                 panel_lines += _draw_curve(look, curves[id(look.cell)], group, axes, has_band=len(kept) <= SHOWN)
             drawn[heading] = [*panel_lines, *baselines], keys
     y = _make_y_axis(axes, [line for panel_lines, _ in drawn.values() for line in panel_lines], chosen.kept)
-    figures = []
+    plans = []
     for heading, (panel_lines, keys) in drawn.items():
-        figures.append(_draw_panel(panel_lines, keys, axes, y, heading or axes.title))
-    if len(panels) == 1:
-        return chosen.noted(figures[0])
-    return chosen.noted(join_facets(figures, min(len(figures), facets.count_columns(len(figures))), axes.title))
+        plans.append(_draw_panel(panel_lines, keys, axes, y, heading or axes.title))
+    return chosen.noted(go.Figure(plans[0]) if len(panels) == 1 else join_facets(plans, axes.title))
 
 
 def _plan_axes(table: Table, all_looks: Sequence[Look], over: str, key: str) -> _Axes:
@@ -211,7 +211,7 @@ def _draw_baselines(table: Table, axes: _Axes) -> list[Line]:
     return drawn
 
 
-def _draw_panel(drawn: Sequence[Line], keys: Sequence[Line], axes: _Axes, y: Axis, title: str) -> go.Figure:
+def _draw_panel(drawn: Sequence[Line], keys: Sequence[Line], axes: _Axes, y: Axis, title: str) -> Plan:
     x = _make_x_axis(axes, drawn)
     keys = list(keys)
     if sum(line.group == "baseline" for line in drawn) > 1:
@@ -226,7 +226,7 @@ def _draw_panel(drawn: Sequence[Line], keys: Sequence[Line], axes: _Axes, y: Axi
             ends.reverse()  # the name stands at the last point, where no curve should pass
         guides.append(Line(ends, [axes.target.level] * 2, "target", GREY, "dot", width=1, is_guide=True))
     ordered = sorted(drawn, key=lambda line: bool(line.name))  # pale lines lie below the others
-    return lines([*ordered, *guides], x, y, title, keys=keys)
+    return plan_lines([*ordered, *guides], x, y, title, keys=keys)
 
 
 def _make_x_axis(axes: _Axes, drawn: Sequence[Line]) -> Axis:

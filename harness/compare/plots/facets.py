@@ -35,11 +35,6 @@ def split_rows(rows: Sequence[Row], design: Design, factors: Sequence[str]) -> l
     return facets
 
 
-def count_columns(num_panels: int) -> int:
-    """Return the number of panels in a row: three, unless two leave no gap."""
-    return 2 if num_panels in (2, 4) else 3
-
-
 def share_axis(axis: Axis, drawn: Sequence[Line]) -> Axis:
     """Return a y axis whose limits hold the lines of all panels. A limit that it already has stays."""
     places = []

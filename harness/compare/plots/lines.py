@@ -24,6 +24,7 @@ from harness.compare.plots.style import (
 )
 
 Numbers = Sequence[float] | np.ndarray
+Plan = dict[str, Any]  # a figure's "data" and "layout", as in Plotly's JSON
 Stroke = Literal["solid", "dash", "dot", "dashdot", ""]
 SYMBOLS = {"filled": "circle", "hollow": "circle-open", "ring": "circle-open", "cross": "x-thin-open"}
 NO_POINT = (None,)  # the coordinates of a line without points; the legend would omit an empty one
@@ -91,6 +92,13 @@ def lines(
     Args:
         keys: lines without points, which only appear in the legend. A key stands for the lines of its group.
     """
+    return go.Figure(plan_lines(drawn, x, y, title, names, keys))
+
+
+def plan_lines(
+    drawn: Sequence[Line], x: Axis, y: Axis, title: str, names: str = "legend", keys: Sequence[Line] = ()
+) -> Plan:
+    """Return the figure of `lines` as dictionaries, which take far less time to make than Plotly's objects."""
     if x.log:
         drawn = [_above_zero(line) for line in drawn if not len(line.x) or max(line.x) > 0]
     traces = []
@@ -117,7 +125,7 @@ def lines(
         layout["margin"] |= {"r": 16 + CHARACTER * max((len(line.name) for line in named), default=0)}
     else:
         layout["height"] += legend_height([trace["name"] for trace in traces if trace["showlegend"]])
-    return go.Figure(traces, layout)
+    return {"data": traces, "layout": layout}
 
 
 def note(figure: go.Figure, x: float, y: float, words: str, colour: str = GREY, anchor: str = "left") -> None:

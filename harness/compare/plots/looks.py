@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Hashable, Iterable, Sequence
 from colorsys import hls_to_rgb
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Any, Literal
 
 from harness.compare.grouping.cells import Cell
@@ -102,6 +103,7 @@ def twins(table: Table) -> list[Look]:
     return [look for look in _list_looks(table) if look.row.real and look.line is look.row.simulated]
 
 
+@lru_cache(2)  # every figure of a table, or of its family, asks for them
 def _list_looks(table: Table) -> list[Look]:
     colour_by_row = colours(table)
     method_colours = [colour_by_row[id(row)] for row in table.rows]

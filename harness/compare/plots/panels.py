@@ -9,6 +9,7 @@ from typing import Any
 
 import plotly.graph_objects as go
 
+from harness.compare.plots.lines import Plan
 from harness.compare.plots.style import CHARACTER, FONT_SIZE, SLANTED, TEMPLATE, WIDTH, text
 
 MARGIN = TEMPLATE["layout"]["margin"]
@@ -52,17 +53,22 @@ def in_two_columns(*figures: go.Figure) -> go.Figure:
     it toggles the lines of all panels.
     """
     per_row = len(figures) if len(figures) <= 3 else 2
-    return _lay_out_grid(figures, per_row, WIDTH)
+    return go.Figure(_lay_out_grid([figure.to_plotly_json() for figure in figures], per_row, WIDTH))
 
 
-def join_facets(figures: Sequence[go.Figure], per_row: int, title: str) -> go.Figure:
+def join_facets(panels: Sequence[Plan], title: str) -> go.Figure:
     """Return figures that show the same under different conditions as narrow panels, below one title."""
-    has_bars = any(trace.type == "bar" for figure in figures for trace in figure.data)
-    if has_bars:  # their names need room
-        figure = _lay_out_grid(figures, min(per_row, 2), WIDTH)
+    if "barmode" in panels[0]["layout"]:  # the names of bars need room
+        plan = _lay_out_grid(panels, min(len(panels), 2), WIDTH)
+    elif len(panels) == 1:
+        plan = _lay_out_grid(panels, 1, WIDTH)
     else:
-        figure = _lay_out_grid(figures, per_row, WIDTH if per_row == 1 else FACET_WIDTH)
-    return figure.update_layout(title_text=text(title), margin_t=ABOVE, height=figure.layout.height + ABOVE)
+        plan = _lay_out_grid(panels, 2 if len(panels) in (2, 4) else 3, FACET_WIDTH)
+    layout = plan["layout"]
+    layout["title"] = {"text": text(title)}
+    layout["margin"]["t"] = ABOVE
+    layout["height"] += ABOVE
+    return go.Figure(plan, _validate=False)  # checking hundreds of traces would take most of a report's time
 
 
 def has_panels(figure: go.Figure) -> bool:
@@ -70,9 +76,8 @@ def has_panels(figure: go.Figure) -> bool:
     return "xaxis2" in figure.layout
 
 
-def _lay_out_grid(figures: Sequence[go.Figure], per_row: int, width: float) -> go.Figure:
+def _lay_out_grid(panels: Sequence[Plan], per_row: int, width: float) -> Plan:
     """Return figures as panels of this width, row by row, above one legend."""
-    panels = [figure.to_plotly_json() for figure in figures]
     traces = _share_legend([panel["data"] for panel in panels])
     titles = [_wrap_title(panel["layout"]["title"]["text"], width) for panel in panels]
     above = ABOVE + LINE * max(title.count("<br>") for title in titles)
@@ -99,11 +104,12 @@ def _lay_out_grid(figures: Sequence[go.Figure], per_row: int, width: float) -> g
         )
         references = {"xref": f"x{suffix}", "yref": f"y{suffix}"}
         layout["annotations"] += [note | references for note in part.get("annotations", ())]
-        layout["barmode"] = part.get("barmode", layout.get("barmode"))
+        if "barmode" in part:
+            layout["barmode"] = part["barmode"]
         title = {"text": titles[number], "font": TEMPLATE["layout"]["title"]["font"], "align": "left"}
         begin = (column + (MARGIN["l"] + 10) / width) / per_row
         layout["annotations"].append(TITLE | title | {"x": begin, "y": top, "yshift": 4, "showarrow": False})
-    return go.Figure(traces, layout)
+    return {"data": traces, "layout": layout}
 
 
 def _wrap_title(title: str, width: float) -> str:

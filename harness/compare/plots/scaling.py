@@ -14,6 +14,7 @@ from harness.compare.ranking.laws import Law, amdahl, universal
 from harness.compare.ranking.lines import SPEEDUPS
 from harness.compare.ranking.rows import Table
 
+MOST = 12  # the most lines of one clock; the figures of `varied.py` have panels for all
 FITS = 1.5  # a law is drawn if it is within this factor of all values; Amdahl's cannot describe values that fall
 LAWS: tuple[tuple[Callable[..., Law | None], str, Stroke], ...] = (
     (amdahl, "Amdahl's law", "dot"),
@@ -73,7 +74,8 @@ def _count_baseline_workers(look: Look) -> int:
 
 def _group_series(chosen: Selection) -> list[list[Look]]:
     """Group the cells by series; empty unless some series has several numbers of workers."""
-    groups = series(chosen.kept)
+    pairs = list(dict.fromkeys(look.pair for look in chosen.kept))[:MOST]
+    groups = series(chosen.keep(lambda look: look.pair in pairs, f"only {MOST} lines fit").kept)
     return groups if max(map(len, groups), default=0) > 1 else []
 
 

@@ -13,7 +13,7 @@ import plotly.graph_objects as go
 
 from harness.compare.plots import facets
 from harness.compare.plots.bars import Bar, paired
-from harness.compare.plots.lines import Line, lines
+from harness.compare.plots.lines import Line, Plan, plan_lines
 from harness.compare.plots.looks import PALETTE, choose_colour, choose_shape, looks
 from harness.compare.plots.measures import Measure, Reading, measure_result
 from harness.compare.plots.panels import join_facets
@@ -72,11 +72,11 @@ def draw_sweep(table: Table, sweep: Sweep, choose: Choose) -> go.Figure | None:
     styles = _choose_styles(table, [series for panel in shown.values() for series in panel])
     if sweep.is_varied:
         title = f"{measure.title} over {sweep.word}"
-        figures = _draw_lines(sweep, shown, measure, styles, title)
+        plans = _draw_lines(sweep, shown, measure, styles, title)
     else:
         title = measure.title
-        figures = [_draw_bars(panel, measure, styles, heading or title) for heading, panel in shown.items()]
-    figure = figures[0] if len(figures) == 1 else join_facets(figures, facets.count_columns(len(figures)), title)
+        plans = [_draw_bars(panel, measure, styles, heading or title) for heading, panel in shown.items()]
+    figure = go.Figure(plans[0]) if len(plans) == 1 else join_facets(plans, title)
     return note_left_out(figure, left_out)
 
 
@@ -137,7 +137,7 @@ def _choose_styles(table: Table, shown: Sequence[Series]) -> Styles:
     return styles
 
 
-def _draw_bars(shown: Sequence[Series], measure: Measure, styles: Styles, title: str) -> go.Figure:
+def _draw_bars(shown: Sequence[Series], measure: Measure, styles: Styles, title: str) -> Plan:
     bars = []
     for series in shown:
         colour = styles[series.pair]["colour"]
@@ -147,12 +147,12 @@ def _draw_bars(shown: Sequence[Series], measure: Measure, styles: Styles, title:
             bars.append(Bar(series.pair, series.kind, reading.mean, reading.low, reading.high, colour, label))
         else:
             bars.append(Bar(series.pair, series.kind, 0, 0, 0, colour, _describe_failure(series.best)))
-    return paired(bars, replace(measure.axis, log=False), title, measure.baseline)
+    return paired(bars, replace(measure.axis, log=False), title, measure.baseline).to_plotly_json()
 
 
 def _draw_lines(
     sweep: Sweep, panels: dict[str, list[Series]], measure: Measure, styles: Styles, title: str
-) -> list[go.Figure]:
+) -> list[Plan]:
     """Return a figure for each panel. All have the same axes."""
     readings = list(filter(None, map(measure.read, sweep.lines)))
     edge = _find_edge(measure, readings)
@@ -165,11 +165,13 @@ def _draw_lines(
     for meaning in (missed, "! disturbed", "? doubtful"):
         if any(meaning[0] in reading.marks for reading in readings):
             keys.append(Line((), (), meaning, "#FFFFFF"))
-    figures = []
+    plans = []
     for heading, panel in drawn.items():
-        figure = lines([*panel, *keys], _make_axis(sweep), y, heading or title)
-        figures.append(figure.update_traces(textfont_size=FONT_SIZE + 2, selector={"mode": "lines+markers+text"}))
-    return figures
+        plans.append(plan_lines([*panel, *keys], _make_axis(sweep), y, heading or title))
+        for trace in plans[-1]["data"]:
+            if trace["mode"] == "lines+markers+text":  # a mark such as * is tiny at the usual size
+                trace["textfont"]["size"] = FONT_SIZE + 2
+    return plans
 
 
 def _make_axis(sweep: Sweep) -> Axis:

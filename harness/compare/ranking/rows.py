@@ -89,7 +89,7 @@ class Row:
         return causes(self.twins)
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, eq=False)
 class Table:
     """The rows of one problem, the fastest first; rows with a real line come before the others.
 

@@ -46,18 +46,27 @@ def tabulate_runs(runs: Sequence[Run]) -> pd.DataFrame:
     """Return a row for each run: its settings, its folder, and the numbers and texts of its summary."""
     frame = tabulate_settings(runs).infer_objects()
     frame["folder"] = [str(run.directory) for run in runs]
-    return _join_results(frame, [run.summary for run in runs])
+    summaries = []
+    for run in runs:  # lists, such as histograms, do not fit into a table
+        summaries.append({key: value for key, value in run.summary.items() if not isinstance(value, list | dict)})
+    return _join_results(frame, make_frame(summaries))
 
 
 def tabulate_evaluations(runs: Sequence[Run]) -> pd.DataFrame:
     """Return a row for each evaluation of each run: the run's settings, and the row of its history."""
     places = []
-    evaluations: list[Mapping[str, Any]] = []
     for place, run in enumerate(runs):
         places += [place] * len(run.evaluations)
-        evaluations += run.evaluations
     frame = tabulate_settings(runs).infer_objects().take(places).reset_index(drop=True)
-    return _join_results(frame, evaluations)
+    return _join_results(frame, tabulate_histories(runs))
+
+
+def tabulate_histories(runs: Sequence[Run]) -> pd.DataFrame:
+    """Return the table of evaluations without its settings, which runs of one cell share."""
+    evaluations: list[Mapping[str, Any]] = []
+    for run in runs:
+        evaluations += run.evaluations
+    return make_frame(evaluations)
 
 
 def group_rows(frame: pd.DataFrame, columns: Sequence[str]) -> list[list[int]]:
@@ -79,13 +88,9 @@ def make_frame(data: Any, dtype: Any = None) -> pd.DataFrame:
     return pd.DataFrame(data, dtype=dtype)
 
 
-def _join_results(frame: pd.DataFrame, results: Sequence[Mapping[str, Any]]) -> pd.DataFrame:
-    """Append a column for each key of the results, except for lists such as histograms."""
-    rows = []
-    for result in results:
-        rows.append({key: value for key, value in result.items() if not isinstance(value, list | dict)})
-    table = make_frame(rows)
-    return frame.join(table.rename(columns={name: f"{name}_result" for name in frame.columns}))
+def _join_results(settings: pd.DataFrame, results: pd.DataFrame) -> pd.DataFrame:
+    """Return both tables side by side. A user's metric may have the name of a setting."""
+    return settings.join(results.rename(columns={name: f"{name}_result" for name in settings.columns}))
 
 
 def _name_options(setting: str, runs: Sequence[Run]) -> dict[str, str]:

@@ -237,7 +237,7 @@ def _format_difference(row: Row, line: Line) -> str:
 
 
 def _format_speedup(line: Line) -> str:
-    factors = [_factor(line.speedups[name].value) for name in SPEEDUPS if name in line.speedups]
+    factors = [_format_factor(line.speedups[name].value) for name in SPEEDUPS if name in line.speedups]
     marks = ""
     if any(run.has_disturbed_baseline for run in line.cell.runs):
         marks += "!"
@@ -252,7 +252,8 @@ def _format_speedup(line: Line) -> str:
         efficiency = line.common_speedups["statistical_efficiency"].value
         if line.has_rough_common_value:
             marks += "~"
-        return f"{marks}*{_factor(speedup)} = {_factor(speedup / efficiency)} x {_factor(efficiency)}"
+        throughput = _format_factor(speedup / efficiency)
+        return f"{marks}*{_format_factor(speedup)} = {throughput} x {_format_factor(efficiency)}"
     if factors:
         return f"{marks}throughput {factors[0]}"
     return ""
@@ -306,7 +307,7 @@ def _format_bytes(interval: Interval | None) -> str:
     return format_quantity(interval.value, BYTE_UNITS)
 
 
-def _factor(value: float) -> str:
+def _format_factor(value: float) -> str:
     if value < 1:
         return format_ratio(value, digits=2)
     return format_ratio(value).rjust(4)

@@ -85,6 +85,8 @@ def _describe_winners(contests: Sequence[Contest]) -> list[str]:
     winners = sorted(wins, key=lambda name: -len(wins[name]))
     machines = {line.cell.machine for contest in contests for line in contest.lines}
     opening = f"On {machines.pop()}" if len(machines) == 1 else f"In {contests[0].lines[0].cell.kind} runs"
+    if not winners and all(contest.tied and not contest.races for contest in contests):
+        return [f"{opening}, the fastest methods tie {_describe_region(contests, contests)}"]
     if not winners:
         first = f"{opening}, no method wins under any of the {len(contests)} conditions"
     else:

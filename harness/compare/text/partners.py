@@ -42,13 +42,12 @@ def versions(runs: Sequence[Run]) -> str:
         for name, build in builds.items():
             version = build.partition("+")[0]  # +cpu and +cu126 are builds of one version
             seen = versions_by_name.setdefault(name, [])
-            if version not in seen:
+            if version and version not in seen:
                 seen.append(version)
     phrases = []
     for name, seen in versions_by_name.items():
         if len(seen) > 1:
-            known = [version for version in seen if version]
-            phrases.append(f"{name} {' and '.join(known)}")
+            phrases.append(f"{name} {' and '.join(seen)}")
     return ", ".join(phrases)
 
 

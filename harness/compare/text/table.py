@@ -5,6 +5,7 @@ This module decides what is printed, and in which order. `columns.py` and `error
 
 from collections.abc import Iterable, Iterator, Sequence
 
+from rich.cells import cell_len
 from rich.console import Console
 from rich.table import Table as Grid
 from rich.text import Text
@@ -159,11 +160,19 @@ def _drop_spare_columns(grid: Grid, console: Console) -> list[str]:
     left_out = []
     for name, headers in SPARE.items():
         others = [column for column in grid.columns if column.header not in headers]
-        width = console.measure(grid, options=console.options.update(width=10_000)).maximum
-        if width > console.width and len(others) < len(grid.columns):
+        if len(others) < len(grid.columns) and _measure_width(grid) > console.width:
             grid.columns = others
             left_out.append(name)
     return left_out
+
+
+def _measure_width(grid: Grid) -> int:
+    """Return the characters that a grid needs without wrapping. Rich takes seconds to measure hundreds of rows."""
+    width = 0
+    for column in grid.columns:
+        texts = [*str(column.header).split("\n"), *map(str, column.cells)]
+        width += 1 + max(map(cell_len, texts))
+    return width - 1
 
 
 def _print_heading(console: Console, text: str) -> None:

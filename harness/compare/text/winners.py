@@ -49,7 +49,7 @@ def describe_outcome(contest: Contest) -> tuple[str, str]:
         return "no result", ""
     names = [contest.design.name_method(line.cell) for line in (contest.leader, *contest.tied)]
     if len(names) > NAMED:
-        names = [names[0], f"{len(names) - 1} others"]
+        return "tie:", f"{len(names)} methods"
     return "tie:", ", ".join(names)
 
 

@@ -5,7 +5,7 @@ Only cells in which every run held the target can win. If there is no such cell 
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import cached_property, lru_cache, partial
 from typing import Any
 
 from harness.compare.grouping.design import Design
@@ -93,6 +93,7 @@ class Contest:
         return any(line.cell is race.line.cell for race in self.races)
 
 
+@lru_cache(4)  # the conclusion, the ranking and the figures of a table all ask for them
 def hold_contests(table: Table, kind: str) -> list[Contest]:
     """Return a contest for each condition on one clock, "real" or "simulated", in ascending order of the conditions."""
     lines = {id(line.cell): line for line in table.on(kind)}

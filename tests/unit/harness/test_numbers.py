@@ -8,7 +8,7 @@ from hardware.simulated.network import measured
 from harness.commands.plan import answer
 from harness.commands.tune import lines
 from harness.compare.plots import style, varied
-from harness.compare.text import columns as table
+from harness.compare.text import columns
 from harness.compare.text.sentences import factor
 from harness.records.accuracy import signed
 from harness.runner.evaluation.missed_target import format_epochs
@@ -20,7 +20,7 @@ FORMATS = {
     "seconds": partial(seconds, summary={}),
     "bytes": partial(format_quantity, units=BYTE_UNITS),
     "factor": factor,
-    "table_factor": table._factor,
+    "table_factor": columns._format_factor,
     "tuning_factor": lines._factor,
     "error": signed,
     "duration": duration,

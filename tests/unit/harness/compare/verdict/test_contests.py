@@ -2,6 +2,7 @@
 
 import re
 
+import plotly.graph_objects as go
 import pytest
 from planted_sweeps import Study
 from trained_runs import curve, write_trained
@@ -70,6 +71,12 @@ def test_curves_have_a_panel_for_each_condition_and_a_method_keeps_its_colour(co
     figure = comparison.figures["loss_over_time"]
     looks = {(line.legendgroup, line.line.color) for line in figure.data if line.legendgroup in ("ddp", "gossip")}
     assert len(figure.layout.annotations) == 6 and len(looks) == 2 and not left_out(figure)
+
+
+def test_plotly_accepts_the_figures_with_panels_which_are_made_without_its_checks(comparison):
+    for name in ("speedup_over_workers", "loss_over_time"):
+        figure = comparison.figures[name]
+        assert go.Figure(figure.to_dict()).layout.xaxis3.domain == tuple(figure.layout.xaxis3.domain)
 
 
 def test_a_role_makes_a_method_a_condition_and_an_algorithm_without_it_competes_everywhere(tmp_path):
