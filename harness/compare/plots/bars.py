@@ -28,6 +28,7 @@ BAR_PIXELS = 26  # the least height of a bar with its gap that keeps names apart
 MIN_HEIGHT = 240  # the least height in pixels, however few the bars
 ROOM = 1.25  # the axis of paired bars is this many times as long as the longest, for the labels
 ONE_LINE = 20  # the number of characters of a name that fit into one line
+LONGEST_LINE = 30  # a longer line would leave a panel no room for its bars, so even a word is broken
 
 
 def bars(
@@ -289,4 +290,10 @@ def _wrap_name(name: str) -> str:
     if rest:
         lines[-1] += ","
         lines.append(rest)
-    return "\n".join(lines)
+    short_lines = []
+    for line in lines:
+        if len(line) > LONGEST_LINE:
+            short_lines += textwrap.wrap(line.replace("(", " (", 1), LONGEST_LINE)
+        else:
+            short_lines.append(line)
+    return "\n".join(short_lines)

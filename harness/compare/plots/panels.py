@@ -95,7 +95,7 @@ def _lay_out_grid(panels: Sequence[Plan], per_row: int, width: float) -> Plan:
         suffix = _suffix(number)
         part = panel["layout"]
         margin = MARGIN | part.get("margin", {})
-        left = min(margin["l"] + 10, width / 2)  # the names of bars need more room than numbers
+        left = margin["l"] + 10  # the names of bars need more room than numbers
         across = [(column + left / width) / per_row, (column + 1 - margin["r"] / width) / per_row]
         top = 1 - (row * pitch + above) / height
         layout[f"xaxis{suffix}"] = part["xaxis"] | fixed | {"domain": across, "anchor": f"y{suffix}"}

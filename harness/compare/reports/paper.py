@@ -83,14 +83,17 @@ def write_latex(ranked: Sequence[Table]) -> str:
 
 def _write_latex_page(sheet: _Sheet, first: int) -> list[str]:
     columns = "l" * sheet.num_names + "r" * (len(sheet.headers) - sheet.num_names)
-    lines = [r"\begin{table}[htbp]", r"\centering\footnotesize\setlength{\tabcolsep}{3pt}"]
-    lines += [rf"\caption{{{_escape_latex(sheet.caption)}}}", rf"\begin{{tabular}}{{{columns}}}", r"\hline"]
+    lines = [r"\begin{table}[htbp]", r"\centering\footnotesize\setlength{\tabcolsep}{4pt}"]
+    lines += [rf"\caption{{{_escape_latex(sheet.caption)}}}\smallskip", rf"\begin{{tabular}}{{{columns}}}", r"\hline"]
     upper, lower = zip(*map(_split_header, sheet.headers), strict=True)
     for words in (upper, lower):
         lines.append(" & ".join(map(_escape_latex, words)) + r" \\")
     lines.append(r"\hline")
     for place in range(first, min(first + PAGE_ROWS, len(sheet.rows))):
         texts = list(map(_escape_latex, sheet.rows[place]))
+        condition = slice(sheet.num_names - 1)
+        if place > first and any(sheet.is_bold) and sheet.rows[place][condition] != sheet.rows[place - 1][condition]:
+            lines.append(r"\hline")
         if sheet.is_bold[place]:
             texts[sheet.num_names - 1] = rf"\textbf{{{texts[sheet.num_names - 1]}}}"
         lines.append(" & ".join(texts) + r" \\")

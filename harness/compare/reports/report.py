@@ -185,6 +185,8 @@ def _section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures: lis
     if winners:
         yield fold(WINNERS, _grid(winners), is_open=winners.row_count <= OPEN_LINES)
     yield from show_sentences(list_warnings(table), "caveats")
+    if "winners" in panels:  # the map continues the conclusion
+        panels = {"winners": panels["winners"]} | panels
     yield from show_figures(panels, figures)
     marked = [*_grid(ranking), *show_sentences(caveats(table), "caveats")]
     yield fold(heading, marked, is_open=ranking.row_count <= OPEN_LINES or not plots)
