@@ -21,12 +21,14 @@ from harness.compare.reading.frames import CLOCK, RUN, SEED, group_rows, tabulat
 from harness.compare.reading.labels import drop_unit, format_value, labelled, shorten_setting
 from harness.compare.reading.roles import get_default_role
 from harness.compare.reading.run import CHANGES, METHOD, REPETITION
-from harness.compare.reading.settings import COLUMNS, VERSIONS, WORKERS, list_swept_settings
+from harness.compare.reading.settings import COLUMNS, UNSET, VERSIONS, WORKERS, list_swept_settings
 
 if TYPE_CHECKING:
     import pandas as pd
 
 ALWAYS_FOLLOWING = ("budget.", "target.resolution", "measured.")
+# An algorithm decides these conditions itself, as a server takes a worker's core, and still meets its rivals.
+CHOSEN_BY_ALGORITHM = (WORKERS, "data", "hardware.transport", "hardware.calibration", "host.gpu")
 OF_MACHINE = ("hardware.", "host.", "loader.")
 
 
@@ -90,38 +92,47 @@ class Design:
         return is_typed and setting not in COLUMNS and len(set(self._columns[setting]) - {None}) > 1
 
     def is_numeric(self, factor: str) -> bool:
-        """Return whether a factor has several values that are all numbers, so that it can be the axis of a figure."""
-        values = set(self._columns[factor]) - {None}
+        """Return whether several values of a factor are numbers, so that it can be the axis of a figure."""
         is_count = factor.startswith("host.") or factor.endswith("_version")
-        return len(values) > 1 and not is_count and all(type(value) in (int, float) for value in values)
+        return not is_count and len(set(filter(is_number, self._columns[factor]))) > 1
+
+    def has_setting(self, cell: Cell, setting: str) -> bool:
+        """Return whether a cell's options have a setting, even if its value is null."""
+        return cell.first_run.settings.get(setting, UNSET) != UNSET
 
     def split(self, cells: Sequence[Cell], factors: Sequence[str]) -> list[Group]:
         """Group cells by their values of some factors, in ascending order of these. The cells keep their order.
 
         An algorithm that lacks a setting is in the groups of all its values.
         """
-        rows = self.frame.take([self._places[id(cell)] for cell in cells])
+        lacking = {}
+        for cell in cells:
+            names = [name for name in factors if name.startswith("algorithm.") and not self.has_setting(cell, name)]
+            if names:
+                lacking[id(cell)] = names
+        complete = [cell for cell in cells if id(cell) not in lacking]
         groups = []
-        for places in group_rows(rows, factors):
-            groups.append(Group(self.get_values(cells[places[0]], factors), [cells[place] for place in places]))
-        complete = []
-        for group in groups:
-            hosts = self._find_more_specific(group, groups)
+        for places in group_rows(self.frame.take([self._places[id(cell)] for cell in complete]), factors):
+            groups.append(Group(self.get_values(complete[places[0]], factors), [complete[place] for place in places]))
+        incomplete = [cell for cell in cells if id(cell) in lacking]
+        for cell in sorted(incomplete, key=lambda cell: len(lacking[id(cell)])):
+            values = self.get_values(cell, [name for name in factors if name not in lacking[id(cell)]])
+            hosts = [group for group in groups if values.items() <= group.values.items()]
             for host in hosts:
-                host.cells.extend(cell for cell in group.cells if not any(cell is member for member in host.cells))
+                host.cells.append(cell)
             if not hosts:
-                complete.append(group)
+                groups.append(Group(self.get_values(cell, factors), [cell]))
         order = {id(cell): place for place, cell in enumerate(cells)}
-        for group in complete:
+        for group in groups:
             group.cells.sort(key=lambda cell: order[id(cell)])
-        return sorted(complete, key=lambda group: [order_value(value) for value in group.values.values()])
+        return sorted(groups, key=lambda group: [order_value(value) for value in group.values.values()])
 
     def name_method(self, cell: Cell, without: Collection[str] = ()) -> str:
         """Return a cell's algorithm with the factors that tell it from its variants, such as "local_sgd(period=4)"."""
         shown = []
         for factor in self.method_factors:
             value = self.get_value(cell, factor)
-            is_hidden = factor == "algorithm" or factor in without or value is None
+            is_hidden = factor == "algorithm" or factor in without or not self.has_setting(cell, factor)
             if not is_hidden and (cell.option, factor) in self._varied_within_option:
                 shown.append(self.name_value(factor, value))
         if "algorithm" in self.condition_factors:
@@ -207,10 +218,22 @@ class Design:
             elif manifest.get("group") and setting in cell.first_run.settings:
                 cells_by_sweep.setdefault(manifest["group"], []).append(cell)
         for sweep, jobs in cells_by_sweep.items():
-            is_computed = len({self.get_value(cell, setting) for cell in jobs}) > 1
-            if is_computed and "experiment" not in self._swept_by_sweep[sweep]:  # a preset may choose anything
+            if self._is_computed(setting, jobs, self._swept_by_sweep[sweep]):
                 followers.update(map(id, jobs))
         return followers
+
+    def _is_computed(self, setting: str, jobs: Sequence[Cell], swept: Collection[str]) -> bool:
+        """Return whether a setting varies among a sweep's jobs because of swept ones. Conditions follow conditions."""
+        if len({self.get_value(cell, setting) for cell in jobs}) < 2 or "experiment" in swept:  # a preset is free
+            return False
+        if self._get_role(setting) == METHOD or setting.startswith(CHOSEN_BY_ALGORITHM):
+            return True
+        causes = [name for name in swept if name in self._columns and self._get_role(name) != METHOD]
+        values_by_cause: dict[tuple, set] = {}
+        for cell in jobs:
+            cause = tuple(self.get_values(cell, causes).values())
+            values_by_cause.setdefault(cause, set()).add(self.get_value(cell, setting))
+        return not setting.startswith("host.") and all(len(values) == 1 for values in values_by_cause.values())
 
     def _find_missing_factor(self, factors: Sequence[str]) -> str:
         """Return a setting that tells two cells apart which agree in all factors; "" if there are no such cells."""
@@ -220,21 +243,15 @@ class Design:
                     return setting
         return ""
 
-    def _find_more_specific(self, group: Group, groups: Sequence[Group]) -> list[Group]:
-        """Return the groups that differ from one only in settings that its algorithm lacks."""
-        settings = group.cells[0].first_run.settings
-        lacking = [factor for factor in group.values if factor.startswith("algorithm.") and factor not in settings]
-        hosts = []
-        for other in groups if lacking else ():
-            differences = {factor for factor, value in group.values.items() if other.values[factor] != value}
-            if differences and differences <= set(lacking):
-                hosts.append(other)
-        return hosts
-
 
 def count_workers(num_workers: int) -> str:
     """Return a number of workers in words, such as "1 worker"."""
     return "1 worker" if num_workers == 1 else f"{num_workers} workers"
+
+
+def is_number(value: Any) -> bool:
+    """Return whether a setting's value can stand on an axis."""
+    return type(value) in (int, float)
 
 
 def order_value(value: Any) -> tuple:

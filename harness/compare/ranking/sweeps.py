@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
-from harness.compare.grouping.design import Design, order_value
+from harness.compare.grouping.design import Design, is_number, order_value
 from harness.compare.ranking.lines import Line
 from harness.compare.ranking.rows import Row, Table
 from harness.compare.reading.settings import WORKERS, belongs_to_problem
@@ -42,7 +42,7 @@ class Series:
 
     @property
     def is_constant(self) -> bool:
-        """Whether the series lacks the setting, so that its only cell holds for all values."""
+        """Whether the series has no number for the setting, so that its only cell holds for all values."""
         return None in self.lines
 
 
@@ -74,9 +74,12 @@ class Sweep:
         series = []
         for lines in self._groups:
             best = min(lines, key=lambda line: line.rank)
-            method, conditions = self._name_parts(best)
-            pair = ", ".join([method, *conditions])
-            subject = f"{method} with {' and '.join(conditions)}" if conditions else method
+            method, machine, conditions = self._name_parts(best)
+            pair = ", ".join([method + machine, *conditions])
+            has_machines = len({line.cell.machine for line in self.lines if line.cell.kind == best.cell.kind}) > 1
+            subject = method + machine if has_machines else method
+            if conditions:
+                subject += f" with {' and '.join(conditions)}"
             name = f"{pair}, {best.cell.kind}" if has_both_clocks else pair
             ascending = sorted(lines, key=lambda line: order_value(self.get_value(line)))
             series.append(Series(pair, name, subject, {self.get_value(line): line for line in ascending}, best))
@@ -103,8 +106,9 @@ class Sweep:
         return self.design.name_factor(self.setting)
 
     def get_value(self, line: Line) -> Any:
-        """Return a cell's value of the setting; None if the cell lacks it."""
-        return self.design.get_value(line.cell, self.setting)
+        """Return a cell's value of the setting; None if the cell lacks it, or if it is no number, such as null."""
+        value = self.design.get_value(line.cell, self.setting)
+        return value if is_number(value) else None
 
     def describe_value(self, value: float) -> str:
         """Return a value of the setting in words, such as "period=16" or "4 workers"."""
@@ -119,8 +123,10 @@ class Sweep:
         others = [factor for factor in self.design.factors if factor != self.setting]
         groups: dict[tuple, list[Line]] = {}
         for line in self.lines:
-            values = self.design.get_values(line.cell, others).values()
-            groups.setdefault((line.cell.kind, self.get_value(line) is None, *values), []).append(line)
+            key = [line.cell.kind, *self.design.get_values(line.cell, others).values()]
+            if self.get_value(line) is None:
+                key.append(self.design.get_value(line.cell, self.setting))
+            groups.setdefault(tuple(key), []).append(line)
         return list(groups.values())
 
     @cached_property
@@ -137,17 +143,24 @@ class Sweep:
                 names.append(setting)
         return names
 
-    def _name_parts(self, line: Line) -> tuple[str, list[str]]:
-        """Return the method of a cell's series with its machine, and the series' other conditions."""
-        hidden = [*self.fixed, self.setting] if self.is_varied else self.fixed
+    def _name_parts(self, line: Line) -> tuple[str, str, list[str]]:
+        """Return the method of a cell's series, words such as " on sim_ethernet", and the series' other conditions."""
+        hidden = list(self.fixed)
+        named = list(self._named_conditions)
+        if self.is_varied and self.get_value(line) is not None:
+            hidden.append(self.setting)
+        elif self.is_varied and self.setting in self.design.condition_factors:
+            named.append(self.setting)
         method = self.design.name_method(line.cell, without=hidden)
+        machine = ""
         conditions = []
-        for setting, value in self.design.get_values(line.cell, self._named_conditions).items():
+        for setting, value in self.design.get_values(line.cell, named).items():
+            is_shown = self.design.has_setting(line.cell, setting) and setting not in self.fixed and value != method
             if setting == "hardware":
-                method += f" on {value}"
-            elif value is not None and setting not in self.fixed:
+                machine = f" on {value}"
+            elif is_shown and (value is not None or setting == self.setting):
                 conditions.append(self.design.name_value(setting, value))
-        return method, conditions
+        return method, machine, conditions
 
 
 def find_sweeps(table: Table) -> list[Sweep]:

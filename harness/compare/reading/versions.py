@@ -11,11 +11,11 @@ no hashes, so they are compared only between runs on the same host.
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
 
 from harness.compare.reading.run import Run
 from harness.compare.reading.settings import VERSIONS
-from harness.data_files.stamps import UNKNOWN
+from harness.data_files.stamps import UNKNOWN, file_stamp
 from harness.records.dependencies import is_code, read_stamps
 
 ALGORITHM_CODE = "algorithm.code_version"
@@ -108,7 +108,7 @@ def _sort_stamps(run: Run, methods_modules: set[str]) -> dict[str, Stamps]:
     of_method = _select_files(sources, _list_module_files(run, "algorithm", "hardware")) - of_problem
     of_any_method = _select_files(sources, methods_modules) - of_problem
     for entry in sources:
-        if entry in of_any_method and not of_method:
+        if entry in of_any_method - of_method and not (of_method and _may_be_imported(entry, sources, recorded)):
             continue
         is_method = entry in of_any_method or (bool(of_method) and not of_problem)
         stamps = by_setting[ALGORITHM_CODE if is_method else PROBLEM_CODE]
@@ -130,6 +130,21 @@ def _sort_stamps(run: Run, methods_modules: set[str]) -> dict[str, Stamps]:
             stamps = by_setting[ALGORITHM_CODE if is_method else PROBLEM_DATA]
             stamps[f"{host} {kind}", path] = {stamp}
     return by_setting
+
+
+def _may_be_imported(entry: str, sources: Iterable[str], recorded: Mapping[str, str]) -> bool:
+    """Return False only if a run's other Python files are as they were, and none of them names this module."""
+    path = PurePosixPath(entry)
+    module = path.parent.name if path.stem == "__init__" else path.stem
+    for other in sources:
+        if other == entry:
+            continue
+        file = Path(other.partition(":")[2])
+        if not recorded[other] or file_stamp(str(file)) != recorded[other]:
+            return True
+        if re.search(rf"\b{re.escape(module)}\b".encode(), file.read_bytes()):
+            return True
+    return False
 
 
 def _write_settings(run: Run, *groups: str) -> str:

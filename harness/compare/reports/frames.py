@@ -27,6 +27,7 @@ def tabulate_winners(ranked: Sequence[Table]) -> pd.DataFrame:
 
     The columns are the problem, the clock and the factors of the condition, and these:
 
+        decided_by                    the ranked time, or the throughput if no run has held the target
         winner                        the method that beats all others; empty for a tie or an undecided race
         leader, runner_up             the fastest method, and the fastest one that is no variant of the winner
         lead, lead_low, lead_high     the runner-up's time / the leader's, and the ends of its 95% interval
@@ -61,7 +62,7 @@ def list_rows(frame: pd.DataFrame) -> list[Record]:
 
 def _describe(contest: Contest) -> Record:
     name = contest.design.name_method
-    record: Record = {"winner": contest.winner or None}
+    record: Record = {"decided_by": contest.key, "winner": contest.winner or None}
     record["leader"] = name(contest.leader.cell) if contest.leader else None
     record["runner_up"] = name(contest.runner_up.cell) if contest.runner_up else None
     record |= dict.fromkeys(("lead", "lead_low", "lead_high"))

@@ -26,6 +26,7 @@ MARKS = {
     "!": "!: other programs disturbed a run or its baseline.",
     "?": "?: the timings cannot be believed.",
 }
+RATE = "rate"  # stands in place of a key for the work per second by which steps are ranked
 PAGE_ROWS = 40  # LaTeX cannot break a table across pages, so a longer one is split
 _LATEX = {"\\": r"\textbackslash{}", "~": r"\textasciitilde{}", "^": r"\textasciicircum{}", "<": "$<$", ">": "$>$"}
 _LATEX["λ"] = r"$\lambda$"  # Unicode spells it differently
@@ -124,7 +125,7 @@ def _fill_sheet(table: Table, kind: str) -> _Sheet:
     for contest in contests:
         best = {id(line) for line in (*contest.finishers[:1], *contest.tied)}
         is_decided = len(contest.lines) > 1 and not contest.races and contest.key == table.key
-        for line in contest.lines:
+        for line in contest.standing:
             names = [format_value(name, contest.condition[name]) for name in conditions]
             results = [_format_result(line, column) for column in columns]
             rows.append([*names, design.name_method(line.cell), _count_seeds(line), *results])
@@ -165,11 +166,11 @@ def _choose_columns(table: Table, lines: Sequence[Line]) -> list[_Column]:
         _Column("statistical efficiency", SPEEDUPS["statistical_efficiency"]),
         _Column(f"sent ({byte_unit})", SENT, byte_size),
     ]
+    shown = columns[:1]
     if table.unit:
-        columns.insert(1, _Column("samples/s", "perf/samples_per_s"))
-    columns += [_Column(key, key) for key in table.metrics]
-    shown = [column for column in columns[1:] if any(any(line.cell.values(column.key)) for line in lines)]
-    return [columns[0], *shown]
+        shown.append(_Column(f"{table.unit}/s", RATE))
+    shown += [column for column in columns[1:] if any(any(line.cell.values(column.key)) for line in lines)]
+    return shown + [_Column(key, key) for key in table.metrics]
 
 
 def _count_seeds(line: Line) -> str:
@@ -181,6 +182,8 @@ def _count_seeds(line: Line) -> str:
 
 
 def _format_result(line: Line, column: _Column) -> str:
+    if column.key == RATE:
+        return written(line.rate) if line.rate else ""
     spread = measure_spread(line.cell, column.key)
     is_time = column.key == line.key
     if spread.mean is None and is_time:

@@ -156,8 +156,10 @@ def _list_standings(table: Table) -> dict[int, Record]:
     standings: dict[int, Record] = {}
     for kind in KINDS:
         for contest in hold_contests(table, kind):
-            best = {id(line.cell) for line in (*contest.finishers[:1], *contest.tied)}
-            for rank, line in enumerate(contest.lines, start=1):
+            best = set()
+            if contest.key == table.key:  # otherwise no run has held the target
+                best = {id(line.cell) for line in (*contest.finishers[:1], *contest.tied)}
+            for rank, line in enumerate(contest.standing, start=1):
                 standing = {f"{kind}_rank_in_condition": rank, f"{kind}_ties_with_best": id(line.cell) in best}
                 standings.setdefault(id(line.cell), standing)
     return standings

@@ -112,7 +112,8 @@ def _name_fastest(table: Table, kind: str) -> Iterator[tuple[str, str]]:
 def _describe_fastest(table: Table, kind: str) -> str:
     """Return the result of a clock's fastest row, with its lead and its speedup if all its runs held the target."""
     lines = table.on(kind)
-    first = lines[0]
+    contest = hold_main_contest(table, kind)
+    first = contest.standing[0] if contest and lines[0].reach.reached else lines[0]
     if first.failed_share == 1:
         return _describe_missed_target(table, lines)
     result = f"at {describe_rate(first, table.unit)}" if table.unit else f"in {describe_time(first)}"
@@ -138,7 +139,7 @@ def _describe_missed_target(table: Table, lines: Sequence[Line]) -> str:
     if any(line.lost for line in lines):
         sentence = "no run held the target"
     closest = lines[0]
-    if closest.missed_loss is None:
+    if closest.missed_loss is None or closest.cell.has_blown_up:
         return sentence
     name = "a loss of" if table.target.metric == LOSS else table.target.metric
     return f"{sentence}; {described(closest.cell)} came closest, with {name} {closest.missed_loss:.3g}"

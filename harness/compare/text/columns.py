@@ -82,7 +82,7 @@ def _order_by_condition(table: Table) -> tuple[list[Row], dict[int, int]]:
         if not list_map_contests(table, kind):
             continue
         for contest in hold_contests(table, kind):
-            for rank, line in enumerate(contest.lines, start=1):
+            for rank, line in enumerate(contest.standing, start=1):
                 ranks.setdefault(id(line.cell), rank)
                 places.setdefault(id(line.cell), len(places))
     rows = list(table.rows)

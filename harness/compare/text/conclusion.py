@@ -6,12 +6,14 @@ swept number. `limits.py` explains the result.
 
 from collections.abc import Sequence
 from functools import partial
+from typing import Any
 
-from harness.compare.grouping.design import order_value
+from harness.compare.grouping.design import Design, order_value
 from harness.compare.grouping.quantities import quantity, value
 from harness.compare.ranking.lines import EPOCH, STEP, TARGET, Line
 from harness.compare.ranking.rows import Table
 from harness.compare.ranking.sweeps import Sweep, find_sweeps
+from harness.compare.reading.settings import COLUMNS
 from harness.compare.text.sentences import counted, describe_rate, describe_time, doubt_predictions, factor, join_words
 from harness.compare.verdict.contests import THROUGHPUT, Contest, hold_main_contest, is_slowdown, list_map_contests
 from harness.terminal.summary import written
@@ -60,8 +62,9 @@ def _conclude_map(table: Table, contests: Sequence[Contest]) -> list[str]:
     if not any(contest.leader for contest in contests):
         return []
     sentences = _describe_winners(contests)
-    leaders = [contest.leader for contest in contests if contest.leader]
-    best = min(leaders, key=lambda line: line.rank)
+    kind = contests[0].lines[0].cell.kind
+    main = hold_main_contest(table, kind)
+    best = main.standing[0] if main else table.on(kind)[0]
     if contests[0].key == THROUGHPUT:
         sentences.append(ONLY_THROUGHPUT)
     elif any(map(_rests_on_unsafe_predictions, contests)):
@@ -70,25 +73,27 @@ def _conclude_map(table: Table, contests: Sequence[Contest]) -> list[str]:
         sentences.append("No setting beats sequential training")
     elif "time_to_target" in best.speedups:
         design = table.design
-        condition = design.name_condition(design.get_values(best.cell, design.condition_factors))
+        condition = _describe_condition(design, design.get_values(best.cell, design.condition_factors))
         result = _describe_result(table, best, TARGET)
-        sentences.append(f"The fastest run is {design.name_method(best.cell)} at {condition}, with {result}")
+        sentences.append(f"The fastest run is {design.name_method(best.cell)} {condition}, with {result}")
     return sentences
 
 
 def _describe_winners(contests: Sequence[Contest]) -> list[str]:
     """Return a sentence on the method that wins most often, and one on all other conditions."""
     wins: dict[str, list[Contest]] = {}
+    whole_algorithms = {contest.winner for contest in contests if contest.tied}
     for contest in contests:
         if contest.winner:
-            wins.setdefault(contest.winner, []).append(contest)
+            option = contest.finishers[0].cell.option
+            wins.setdefault(option if option in whole_algorithms else contest.winner, []).append(contest)
     winners = sorted(wins, key=lambda name: -len(wins[name]))
     machines = {line.cell.machine for contest in contests for line in contest.lines}
     opening = f"On {machines.pop()}" if len(machines) == 1 else f"In {contests[0].lines[0].cell.kind} runs"
     if not winners and all(contest.tied and not contest.races for contest in contests):
         return [f"{opening}, the fastest methods tie {_describe_region(contests, contests)}"]
     if not winners:
-        first = f"{opening}, no method wins under any of the {len(contests)} conditions"
+        first = f"{opening}, no condition has a winner"
     else:
         first = f"{opening}, {_describe_wins(winners[0], wins[winners[0]], contests)}"
     others = winners[1:]
@@ -110,7 +115,7 @@ def _describe_wins(winner: str, won: Sequence[Contest], contests: Sequence[Conte
     """Return where a method wins and by how much, such as "gossip wins from 4 workers on, by 1.20x to 1.50x"."""
     sentence = f"{winner} wins {_describe_region(won, contests)}"
     leads = sorted(contest.verdict.lead.value for contest in won if contest.verdict)
-    if not leads:
+    if not leads or any(contest.winner != winner for contest in won):  # a variant's lead may be over another variant
         return sentence
     margins = dict.fromkeys([factor(leads[0]), factor(leads[-1])])
     return f"{sentence}, by {' to '.join(margins)}"
@@ -127,13 +132,22 @@ def _describe_region(won: Sequence[Contest], contests: Sequence[Contest]) -> str
         if sum(contest.condition[setting] in inside for contest in contests) > len(won):
             continue
         if len(inside) == 1:
-            preposition = "on" if setting == "hardware" else "at"
-            return f"{preposition} {design.name_condition({setting: inside[0]})}"
+            return _describe_condition(design, {setting: inside[0]})
+        if None in values:
+            continue
         if design.is_numeric(setting) and inside == values[: len(inside)]:
             return f"up to {design.name_value(setting, inside[-1])}"
         if design.is_numeric(setting) and inside == values[-len(inside) :]:
             return f"from {design.name_value(setting, inside[0])} on"
     return f"under {len(won)} of {len(contests)} conditions"
+
+
+def _describe_condition(design: Design, values: dict[str, Any]) -> str:
+    """Return a condition with its preposition, such as "at 4 workers" or "on sim_ethernet"."""
+    name = design.name_condition(values)
+    if all(value is None for value in values.values()):
+        return f"with {name}"
+    return f"on {name}" if next(iter(values)) in COLUMNS else f"at {name}"
 
 
 def _count_open_contests(contests: Sequence[Contest]) -> list[str]:
@@ -184,7 +198,7 @@ def _conclude_optimum(table: Table, contest: Contest, sweep: Sweep) -> list[str]
 
 def _describe_lead(contest: Contest) -> str:
     """Return by how much the leader beats the best other algorithm under its condition; "" if it does not."""
-    for line in contest.finishers:
+    for line in contest.finishers if "algorithm" in contest.design.method_factors else ():
         if line.cell.option != contest.finishers[0].cell.option:
             verdict = contest.judge_against(line)
             name = contest.design.name_method(line.cell)

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from harness.compare.grouping.design import order_value
 from harness.compare.ranking.rows import Table
 from harness.compare.text.sentences import factor
-from harness.compare.verdict.contests import KINDS, Contest, list_map_contests
+from harness.compare.verdict.contests import KINDS, THROUGHPUT, Contest, list_map_contests
 
 COLUMNS = 6  # a factor with more values runs down the map, since it would not fit across
 NAMED = 3  # the most methods of a tie that the map names
@@ -42,7 +42,8 @@ def map_winners(table: Table) -> WinnerMap | None:
 def describe_outcome(contest: Contest) -> tuple[str, str]:
     """Return the result of a contest as a heading and a detail, such as ("gossip", "1.31x")."""
     if contest.winner:
-        return contest.winner, factor(contest.verdict.lead.value) if contest.verdict else "alone"
+        lead = factor(contest.verdict.lead.value) if contest.verdict else "alone"
+        return contest.winner, f"{lead} in throughput" if contest.key == THROUGHPUT else lead
     if contest.races:
         return "undecided", ""
     if contest.leader is None:

@@ -37,13 +37,27 @@ class Contest:
 
     @cached_property
     def finishers(self) -> list[Line]:
-        """The cells that have a result, the fastest first."""
+        """The cells that have a result, the fastest first. There are none if a run has begun at its target."""
+        if self.key == TARGET and any(0 in line.cell.values(TARGET) for line in self.lines):
+            return []
         timed = []
         for line in self.lines:
             times = collect_times(line, self.key).by_seed
             if times:
                 timed.append((geometric_mean(list(times.values())).value, line))
-        return [line for _, line in sorted(timed, key=lambda pair: pair[0])]
+        lines = [line for _, line in sorted(timed, key=lambda pair: pair[0])]
+        # A mean over more seeds may flatter a cell that loses with the seeds that it shares with another.
+        for place in range(1, len(lines)):
+            if judge_lines(lines[place], lines[0], self.key).wins:
+                lines.insert(0, lines.pop(place))
+        return lines
+
+    @cached_property
+    def standing(self) -> list[Line]:
+        """All cells in the order of their ranks, but with the leader first unless throughput decides."""
+        if self.leader is None or self.key == THROUGHPUT:
+            return list(self.lines)
+        return sorted(self.lines, key=lambda line: line is not self.leader)
 
     @property
     def leader(self) -> Line | None:

@@ -65,7 +65,7 @@ def winner(table: Table, clock: str) -> Winner | None:
     contest = hold_main_contest(table, clock)
     if contest is None or contest.races:
         return None
-    reached = [line for line in contest.lines if line.reach.reached]
+    reached = [line for line in contest.standing if line.reach.reached]
     if len(reached) < 2:
         return None
     return Winner(reached[0], reached[1], _measure_lead(reached[0], reached[1]))

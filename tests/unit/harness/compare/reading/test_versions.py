@@ -7,6 +7,7 @@ import pytest
 from trained_runs import curve, write_trained
 
 import twinclock
+from harness.data_files.stamps import file_stamp
 from harness.records.dependencies import FILE
 from harness.records.record import Record
 
@@ -80,3 +81,16 @@ def test_a_simulation_of_other_code_is_no_twin(tmp_path):
     add(tmp_path, {"file:/s/mine.py": "old"}, MINE, kind="real")
     add(tmp_path, {"file:/s/mine.py": "new"}, MINE)
     assert "no simulated twin: algorithm.code_version is 1 here and 2 there" in repr(twinclock.compare(tmp_path))
+
+
+@pytest.mark.parametrize(("source", "rows"), [("pass", 3), ("from yours import Yours", 4)])
+def test_an_edit_of_another_own_algorithm_counts_only_if_this_one_may_import_it(tmp_path, source, rows):
+    file = tmp_path / "mine.py"
+    file.write_text(source)
+    runs = tmp_path / "runs"
+    runs.mkdir()
+    for seed, stamp in enumerate(("old", "new")):
+        stamps = {f"file:{file}": file_stamp(str(file)), "file:/s/yours.py": stamp}
+        add(runs, stamps, MINE, seed=seed)
+        add(runs, {"file:/s/yours.py": stamp}, {"algorithm": {"_target_": "yours.Yours"}}, name="yours", seed=seed)
+    assert len(list_rows(runs)) == rows

@@ -52,7 +52,7 @@ def test_means_and_deviations_are_those_of_pandas_over_the_table_of_runs(compari
     assert table[["simulated_eval/accuracy", "simulated_eval/accuracy_std"]].to_numpy() == pytest.approx(expected)
     mean, deviation = expected.loc["sign"]
     assert f"sign) | 3 | 3.50 ± 0.50 | 1.17 ± 0.17 | {mean:.3f} ± {deviation:.3f} |" in comparison.to_markdown()
-    assert r"\textbf{ddp(compression=none)} & 3 & 1.50 $\pm$ 0.50" in comparison.to_latex()
+    assert r"\textbf{ddp(compression=none)} & 3 & \textasciitilde{}1.50 $\pm$ 0.50" in comparison.to_latex()
 
 
 def test_the_command_writes_the_same_tables(compressors, comparison, tmp_path):

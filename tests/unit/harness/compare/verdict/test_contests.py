@@ -9,6 +9,7 @@ from trained_runs import curve, write_trained
 
 import twinclock
 from harness.compare.plots.selection import left_out
+from harness.records.record import Record
 
 BANDWIDTH = "hardware.network.bandwidth_bytes_per_s"
 
@@ -121,3 +122,57 @@ def test_a_sweep_over_the_problem_names_the_winners_of_all_its_tables(tmp_path):
     assert "all tables: On sim_numa2, a wins at width=8, by 2.00x. b wins at width=16" in repr(
         twinclock.compare(tmp_path)
     )
+
+
+def test_a_method_with_further_easy_seeds_loses_by_the_seeds_that_both_have(tmp_path):
+    study = Study(tmp_path)
+    for seed, epoch_s in enumerate((1.0, 0.9, 0.5, 0.5)):
+        study.add("mine", epoch_s, seed=seed)
+        if seed < 2:
+            study.add("other", 0.8 * epoch_s, seed=seed)
+    comparison = study.compare()
+    assert comparison.winners["winner"].tolist() == ["other"]
+    assert re.search("fastest simulated: other .* 1.25x as fast as mine", repr(comparison))
+
+
+def test_the_fastest_run_may_be_alone_under_its_condition(tmp_path):
+    study = Study(tmp_path)
+    for name, workers, epoch_s in (("a", 2, 0.5), ("b", 2, 1), ("a", 4, 0.25), ("b", 4, 1), ("b", 8, 0.1)):
+        study.add(name, epoch_s, workers=workers)
+    assert "The fastest run is b at 8 workers" in study.conclude()
+
+
+def test_jobs_of_one_sweep_on_different_processors_do_not_compete(tmp_path):
+    for name, needs in (("a", 2), ("b", 4)):
+        folder = write_trained(tmp_path / name, name, curve(needs), kind="real")
+        Record(folder).amend({"group": "sweep", "varied": {"algorithm": name}, "host": {"cpu": f"cpu of {name}"}})
+    assert twinclock.compare(tmp_path).winners.empty
+
+
+def test_a_map_of_throughputs_says_so(tmp_path):
+    study = Study(tmp_path)
+    for workers in (2, 4):
+        study.add("a", 0.1, needs=400, workers=workers)
+        study.add("b", 0.5, needs=11, workers=workers)
+    comparison = study.compare()
+    assert "a 5.00x in throughput" in repr(comparison) and set(comparison.winners["decided_by"]) == {
+        "perf/samples_per_s"
+    }
+    assert not comparison.to_dataframe()["simulated_ties_with_best"].any()
+
+
+@pytest.mark.parametrize(("value", "name"), [(None, "a(clip=none)"), ("inf", "a(clip=inf)")])
+def test_a_swept_value_that_is_no_number_is_a_named_level_line(tmp_path, value, name):
+    study = Study(tmp_path)
+    for clip, epoch_s in ((value, 0.25), (1, 1.0), (2, 0.5)):
+        study.add("a", epoch_s, typed={"clip": clip})
+    assert f"{name} does best" in study.conclude()
+    assert study.draw_first()[1][name] == {1: 4, 2: 4}
+
+
+def test_null_is_a_condition_like_another_value(tmp_path):
+    study = Study(tmp_path)
+    study.add("c", 0.7)
+    for clip, epoch_s in ((None, 0.5), (1, 1.0)):
+        study.add("a", epoch_s, typed={"clip": clip})
+    assert study.compare(roles={"algorithm.clip": "condition"}).winners["winner"].tolist() == ["a", "c"]
