@@ -100,7 +100,7 @@ def _expand_pattern(path: str | Path) -> list[Path]:
     if Path(path).exists() or not glob.has_magic(str(path)):
         return [Path(path)]
     matches = sorted(glob.glob(str(path), recursive=True), key=_split_numbers)
-    return list(map(Path, matches or [path]))
+    return list(map(Path, matches or [str(path)]))
 
 
 def _explain_absence(path: Path) -> str:

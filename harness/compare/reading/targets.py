@@ -63,7 +63,7 @@ def retargeted(run: Run, target: Target) -> Run:
     if evaluated_samples and target.metric.startswith("eval/") and not run.target.metric.startswith("eval/"):
         summary[TEST_SUBSET] = evaluated_samples
     return run.changed(
-        manifest={**run.manifest, "config": config | {"target": config.get("target", {}) | settings}},
+        manifest={**run.manifest, "config": dict(config) | {"target": config.get("target", {}) | settings}},
         summary={key: value for key, value in summary.items() if key not in AT_TARGET},
         is_retargeted=True,
     )

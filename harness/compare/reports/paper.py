@@ -73,7 +73,7 @@ def write_markdown(ranked: Sequence[Table]) -> str:
 
 def write_latex(ranked: Sequence[Table]) -> str:
     """Return a LaTeX `table` environment for each problem and clock."""
-    lines = []
+    lines: list[str] = []
     for sheet in _list_sheets(ranked):
         for first in range(0, len(sheet.rows), PAGE_ROWS):
             if lines:
@@ -234,7 +234,7 @@ def _escape_latex(words: str) -> str:
     """Return text that pdflatex sets as it is. A character that its default font lacks becomes its code point."""
     parts = []
     for letter in unicodedata.normalize("NFC", " ".join(words.split())):
-        base, *accents = unicodedata.normalize("NFD", letter)
+        base, *accents = list(unicodedata.normalize("NFD", letter))
         if letter in _LATEX:
             parts.append(_LATEX[letter])
         elif letter in _GREEK:
