@@ -142,6 +142,10 @@ class Server(Stateful):
         while waiting or self._training:
             waiting = [rank for rank in waiting if not self._assign_client(rank)]
             if self._training:
+                dead = self._workers.wait_for_death()
+                if dead is not None:
+                    self._left += self._training.pop(dead)[0].samples  # another client is trained in its place
+                    continue
                 source, change = self._workers.receive()
                 task, version = self._training.pop(source)
                 self._add_change(change, task, version)
@@ -152,11 +156,13 @@ class Server(Stateful):
         self._workers.close()
 
     def _assign_client(self, rank: int) -> bool:
-        """Send a worker a client and the model, or tell it to stop. Return False if no client is available."""
+        """Send a worker a client and the model, or tell it to stop. Return False if it has to wait."""
         begun, pending = divmod(self._buffered + len(self._training), self._algorithm.buffer_size)
         handed_out = self._worker.sampler.budget - self._left
         left = self._worker.program.count_samples_left(handed_out, self._version + begun)
         if not (left or pending) or self._worker.state.is_due():
+            if any(map(self._workers.may_die, self._training)):
+                return False
             self._workers.send(rank, make_message(self._model_buffers.attach(self._weights), GOODBYE))
             return True
         clients = self._find_free_clients()
@@ -169,7 +175,7 @@ class Server(Stateful):
         self._number += 1
         self._training[rank] = task, self._version
         self._workers.send(rank, make_message(self._model_buffers.attach(self._weights), task))
-        self._workers.expect()
+        self._workers.expect(rank)
         return True
 
     def _find_free_clients(self) -> np.ndarray:

@@ -303,7 +303,7 @@ class Simulated(Hardware):
             execution.metrics |= machine.models.metrics(program.attempt.counted)
         if machine.engine.died and execution.failure is None:
             execution.metrics |= death_metrics(machine, program.budget_samples)
-            if program.algorithm.needs_shared_memory:
+            if program.algorithm.needs_shared_memory or (program.algorithm.servers() and not program.observes_own):
                 look_at_the_end(execution, machine, workers)
         # a rank that failed early has no measures
         measures = [getattr(place, "measures", {}) for place in simulation.places]

@@ -42,6 +42,7 @@ class SimulatedPlace(MemoryPlace):
             self.num_memories = machine.memory.sockets
         self.device = torch.device("cpu")
         self.on_gpu = device.streams
+        self.mortal_ranks = frozenset(machine.engine.deaths)
         self.clock = VirtualClock(machine.engine)
         self._machine = machine
         self.finish_s = 0.0  # when the body of `live` ended, also after an error

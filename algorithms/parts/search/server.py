@@ -8,6 +8,7 @@ import torch.distributed as dist
 
 from algorithms.parts.search.strategies import Job, Jobs
 from algorithms.parts.servers.correspondence import Correspondence
+from harness.core.contract.deaths import PeersDied
 from harness.core.worker import Worker
 from harness.state.stateful import Stateful
 
@@ -39,6 +40,8 @@ class SearchServer(Stateful):
         # Each worker's job and receive buffer.
         self._running: dict[int, tuple[Job, torch.Tensor, dist.Work | None]] = {}
         self._waiting: list[int] = []
+        self._lost: list[Job] = []  # the jobs of dead workers, which others repeat
+        self._present = set[int]()  # the living workers that have not been told to stop
         self._best = initial
         self._score = (math.inf, 0)
         self._best_s = 0.0
@@ -54,17 +57,33 @@ class SearchServer(Stateful):
         """
         self._worker.state.track(search=self)
         for _ in self._worker.state.intervals():
-            for _ in range(self._worker.num_workers):
-                self._workers.expect()
-            while self._workers.expected:
-                source, result = self._workers.receive()
-                if source in self._running:
-                    self._record(*self._running.pop(source), *result.tolist())
-                    self._publish(settings)
-                self._waiting.append(source)
+            self._present = set(range(self._worker.num_workers))
+            for rank in range(self._worker.num_workers):
+                self._workers.expect(rank)
+            while self._present:
+                dead = self._workers.wait_for_death()
+                if dead is None:
+                    dead = self._receive_result(settings)
+                if dead is not None:
+                    self._present.remove(dead)
+                    if dead in self._running:
+                        self._lost.append(self._running.pop(dead)[0])
                 self._give_out()
             self._workers.close()
         self._conclude(settings)
+
+    def _receive_result(self, settings: Callable[[int], dict[str, float]]) -> int | None:
+        """Receive and record the next result. Return the rank of its worker if that has died before its model came."""
+        source, result = self._workers.receive()
+        if source in self._running:
+            try:
+                self._record(*self._running[source], *result.tolist())
+            except PeersDied as error:
+                return self._workers.give_up_worker(error)
+            del self._running[source]
+            self._publish(settings)
+        self._waiting.append(source)
+        return None
 
     def _record(self, job: Job, weights: torch.Tensor, work: dist.Work | None, loss: float, steps: float) -> None:
         """Record the result of a job. If it is the best one so far, its model becomes the model of the run."""
@@ -87,19 +106,23 @@ class SearchServer(Stateful):
         """
         while self._waiting:
             stops = self._jobs.over or self._worker.state.is_due()
-            job = None if stops else self._jobs.next()
-            if job is None and not stops:
+            if self._lost:
+                job: Job | None = self._lost.pop()
+            else:
+                job = None if stops else self._jobs.next()
+            if job is None and (not stops or any(map(self._workers.may_die, self._running))):
                 return
             worker = self._waiting.pop(0)
             if job is None:
                 self._workers.send(worker, torch.tensor(STOP))
+                self._present.remove(worker)
                 continue
             model = torch.empty_like(self._best)
             self._running[worker] = job, model, dist.irecv(model, worker, tag=WEIGHTS)
             self._workers.send(worker, torch.tensor([job.trial, job.begin, job.end]))
             if job.begin:
                 self._workers.send(worker, self._weights[job.trial])
-            self._workers.expect()
+            self._workers.expect(worker)
 
     def _publish(self, settings: Callable[[int], dict[str, float]]) -> None:
         """Publish all results so far. Each call writes every result, so calls become rarer as trials accumulate."""

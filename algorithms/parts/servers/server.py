@@ -18,6 +18,7 @@ from algorithms.parts.servers.correspondence import Correspondence
 from algorithms.parts.servers.statistics import ServerStatistics
 from algorithms.parts.step.gradient import clip_, squared_norm
 from algorithms.parts.sums import round_into_, upcast_for_sum
+from harness.core.contract.deaths import PeersDied
 from harness.core.contract.inner_work import inner_work
 from harness.core.worker import Worker
 from harness.state.parameters import Slot
@@ -125,13 +126,14 @@ class Server(Stateful):
         """Yield the sender of each push as it arrives, and None when a worker disconnects, until all have done so.
 
         A push that the loop's body neither applies nor collects is dropped. Its sender still waits for an answer.
+        Unless the algorithm is synchronous, a simulated worker that dies counts as one that disconnects.
         """
         self.present = set(self._ranks)
         for rank in self._ranks:
             self._expect_push(rank)
-        while self._workers.expected:
+        while self.present:
             version = self._version
-            sender = self._receive_push()
+            sender = self._receive_from_living()
             self._fewest_pushes = None
             yield sender
             if self._counts and self._version > version:  # done after the answers, so that no worker has to wait for it
@@ -229,11 +231,24 @@ class Server(Stateful):
 
     def _expect_push(self, rank: int) -> None:
         """Begin to receive one more push of any worker, and this worker's next buckets."""
-        self._workers.expect()
+        self._workers.expect(rank)
         if self._inboxes:
             self._inboxes[rank].expect_push()
         if self.statistics is not None:
             self.statistics.expect_push(rank)
+
+    def _receive_from_living(self) -> int | None:
+        """Return the result of `_receive_push`, or None if a worker has died first."""
+        dead = self._workers.wait_for_death()
+        if dead is None:
+            try:
+                return self._receive_push()
+            except PeersDied as error:  # a later part of the push has not arrived
+                dead = self._workers.give_up_worker(error)
+        self.present.remove(dead)
+        if dead in self.waiting:
+            self.waiting.remove(dead)
+        return None
 
     def _receive_push(self) -> int | None:
         """Wait for the next message, and return its sender; None if that worker has disconnected."""

@@ -7,7 +7,7 @@ begins when the last rank has arrived, and a message begins when both sides have
 """
 
 import sys
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Collection, Hashable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal
 
@@ -112,6 +112,7 @@ class Part:
         lane: exchanges of the same lane run in order on a device: a lane is the stream of an NCCL communicator.
         route: the route of a message.
         senders: the only global ranks that can fill a receive from any rank; empty if they are not known.
+        watched: the global ranks whose death interrupts the wait for a receive from any rank that is not matched yet.
         joins: whether the part is in one batch with the previous part on its lane, so that both begin together.
         buffered: whether it is a send that later exchanges of its lane do not wait for.
         gives: whether this rank only sends, so that it need not wait for values.
@@ -125,7 +126,7 @@ class Part:
 
     __slots__ = (
         "_breaks", "_why", "arrived_s", "buffered", "call_s", "description", "ended", "exchange", "gives", "joins",
-        "lane", "name", "peer", "route", "senders", "size_bytes", "skew_s", "threads", "valued",
+        "lane", "name", "peer", "route", "senders", "size_bytes", "skew_s", "threads", "valued", "watched",
     )  # fmt: skip
 
     def __init__(
@@ -158,6 +159,7 @@ class Part:
         self._breaks = breaks
         self.peer = peer
         self.senders = frozenset[int]()
+        self.watched: Collection[int] = ()
 
     def waited_for(self) -> str:
         """Describe this part and why it has not ended, for the error message of a rank that waits for it."""
@@ -173,6 +175,8 @@ class Part:
 
     def needs(self, rank: int, by_s: float) -> bool:
         """Return whether this part may still depend on `rank` at `by_s`."""
+        if self.exchange is None and rank in self.watched:
+            return True
         if self.exchange is None and self.senders:  # the receive depends on the sender that lives longest
             dying = [each for _, each in self.breaks() if each in self.senders]
             return len(dying) == len(self.senders) and rank == dying[-1]

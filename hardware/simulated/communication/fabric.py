@@ -30,7 +30,7 @@ from hardware.simulated.network.protocol import Nccl, Protocol
 from hardware.simulated.prediction.replay.links import ReservedLinks
 from hardware.simulated.prediction.symmetry import HINT, CannotCollapse, Symmetry
 from hardware.simulated.torch_backend.values import MADE_UP, Call, described, nbytes, unwatched
-from harness.core.contract.headers import get_expected_senders
+from harness.core.contract.headers import get_expected_senders, get_watched_senders
 from harness.core.contract.periods import SentLog
 from harness.errors import UserError, WorkerFailed
 
@@ -400,6 +400,7 @@ class Channel:
         part.route, part.joins = route, joins
         if peer is None:
             part.senders = get_expected_senders(tensor)
+            part.watched = get_watched_senders(tensor)
         part.buffered = sends and route in OVER_NCCL and size_bytes <= getattr(fabric.protocol, "buffer_bytes", 0)
         post = Post(sends, rank, peer, tag, tensor, part, engine.place())
         engine.at(engine.current.now(), self.ranks[rank], partial(self._mailbox.put, post))

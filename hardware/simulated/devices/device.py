@@ -83,6 +83,7 @@ class ConnectionLost(ExchangeFailed, PeersDied):
 
     def __init__(self, part: Part, by_s: float, origin_s: float = 0.0, dead: frozenset[int] = frozenset()) -> None:
         self.dead = dead
+        self.is_pending = part.is_from_anyone and part.exchange is None
         why = part.why(by_s)
         self.missing = part.missing(by_s)
         run_s = by_s - origin_s

@@ -45,13 +45,18 @@ def death_metrics(machine: Machine, budget_samples: int) -> dict[str, Any]:
 
 
 def look_at_the_end(execution: Execution, machine: Machine, workers: Sequence[Worker]) -> None:
-    """Take a final snapshot of the shared model if ranks have died before the last evaluation point."""
+    """Take a final snapshot of the common model if ranks have died before the last evaluation point."""
     samples = machine.counters["samples"]
     updates = machine.counters["updates"]
+    has_servers = workers[0].program.algorithm.servers() > 0
+    if has_servers:  # the rank that has counted last has the newest weights; a later one is a server with a shard
+        workers = sorted(workers, key=lambda worker: (-worker._observer._seen[0], worker.rank))
     models = (worker._last_observed() for worker in workers)
     model = next((each for each in models if each is not None), None)
     if model is not None and samples > max((seen.samples for seen in execution.observations), default=0):
         buffers = execution.observations[-1].buffers if execution.observations else {}
+        if has_servers:
+            buffers = workers[0].state._runtime["the models' buffers"].changed()
         last = Observation(execution.run_s, time.perf_counter(), samples, updates, model, buffers=buffers)
         sent_bytes = workers[0]._observer.sent.read_bytes(None)
         execution.observations.append(replace(last, sent_bytes=sent_bytes))

@@ -8,6 +8,8 @@ class PeersDied(RuntimeError):
 
     Attributes:
         dead: the global ranks that have died.
+        is_pending: whether it is a receive from any rank that no message has matched, and that may be awaited again.
     """
 
     dead: frozenset[int]
+    is_pending: bool = False

@@ -47,6 +47,17 @@ def get_expected_senders(buffer: torch.Tensor) -> frozenset[int]:
     return vars(buffer).get("expected_senders", frozenset())
 
 
+def watch_senders(buffer: torch.Tensor, ranks: Collection[int]) -> torch.Tensor:
+    """Let the wait for a receive from any rank fail once one of these global ranks has died. They may change later."""
+    vars(buffer)["watched_senders"] = ranks
+    return buffer
+
+
+def get_watched_senders(buffer: torch.Tensor) -> Collection[int]:
+    """Return the ranks that `watch_senders` has named for this receive buffer; none if it has not been called."""
+    return vars(buffer).get("watched_senders", ())
+
+
 def copy_in_background(tensor: torch.Tensor) -> torch.Tensor:
     """Let a GPU compute on while this message or receive buffer is copied to or from its host, and return the tensor.
 

@@ -111,6 +111,7 @@ class Place(ABC):
         num_memories: the number of NUMA nodes on which shared tensors can be placed.
         on_gpu: whether the worker computes on a GPU, real or simulated.
         runs_jobs: whether it has `run_job`.
+        mortal_ranks: the ranks that may die while the others go on.
         host_memory: the object through which a worker on a GPU reads and updates shared tensors; None on a CPU.
         loaders: the worker's loader processes; None if it has none.
         interleaving: the worker's timing-dependent decisions, recorded for replay.
@@ -124,6 +125,7 @@ class Place(ABC):
     num_memories: int = 1
     on_gpu: bool = False
     runs_jobs: bool = False
+    mortal_ranks: frozenset[int] = frozenset()
     host_memory: HostMemory | None = None
     loaders: Loaders | None = None
     device: torch.device

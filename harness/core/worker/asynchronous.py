@@ -22,6 +22,11 @@ class Asynchronous:
         self._turns = turns
         self._synchronization = synchronization
 
+    @property
+    def mortal_ranks(self) -> frozenset[int]:
+        """The ranks that `hardware.deaths` names. Real hardware has none, since its run ends when a process dies."""
+        return self._place.mortal_ranks
+
     def receive(self, tensor: torch.Tensor, tag: int = 0) -> int:
         """Receive the next message from any rank; a replayed run receives them in the order of the recorded one.
 

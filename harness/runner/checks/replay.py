@@ -19,6 +19,8 @@ def check_replay(setup: Setup) -> list[str]:
     if setup.settings.replay is None:
         return []
     field = f"replay={setup.settings.replay}"
+    if setup.algorithm.servers() and setup.hardware.known_settings.deaths:
+        raise UserError(f"{field} cannot repeat what servers do after hardware.deaths: leave out one of them")
     directory = Path(setup.settings.replay)
     read(directory / FILE)
     other = Record(directory).manifest()

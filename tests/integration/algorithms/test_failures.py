@@ -14,10 +14,10 @@ from harness.runner.program.making import make_program
 SEARCH = "hyperparameter_search"  # observes when a trial ends, and takes divergence for a result
 SERVED = ("parameter_server", "elastic_averaging", "federated")
 DEATHS = [(algorithm, 1) for algorithm in SENDING] + [(algorithm, 2) for algorithm in SERVED]  # a worker, a server
-FATAL = [each for each in DEATHS if each[0] != "ad_psgd"]  # whose simulated workers train on
+SURVIVING = ("ad_psgd", "parameter_server", "elastic_averaging", "async_diloco", "fedbuff", SEARCH)  # a worker's death
+FATAL = [(algorithm, rank) for algorithm, rank in DEATHS if rank == 2 or algorithm not in SURVIVING]
 SERVER = "server 0 (rank 2)"
 LONG = ["budget.epochs=2000", "budget.observations=2000", "hardware.timeout_s=20"]
-CONSISTENCIES = ("synchronous", "backup_workers", "bounded_staleness")
 
 
 def failing(algorithm, *extra):
@@ -40,9 +40,8 @@ def test_a_simulated_rank_that_dies_is_named(algorithm, rank):
     assert 0 < len(execution.observations) < len(well.observations)
 
 
-@pytest.mark.parametrize("consistency", CONSISTENCIES)
-def test_a_dead_worker_is_named_under_every_consistency_setting_of_the_servers(consistency):
-    chosen = ["hardware=sim_ethernet", f"algorithm.consistency={consistency}", "hardware.deaths={1: 0.004}"]
+def test_a_dead_worker_is_named_by_synchronous_servers():
+    chosen = ["hardware=sim_ethernet", "algorithm.consistency=synchronous", "hardware.deaths={1: 0.004}"]
     assert lacks(failing("parameter_server", *chosen).failure, "rank 1", "0.004 s") == []
 
 

@@ -150,10 +150,9 @@ def test_invalid_settings_are_refused_by_name(setting, field):
         setup(*SEARCH, ETHERNET, setting)
 
 
-@pytest.mark.parametrize("rank", [0, 2])
-def test_a_worker_or_server_that_dies_ends_the_run(rank):
-    done = execution(*SEARCH, ETHERNET, "hardware.num_workers=2", f"hardware.deaths={{{rank}: 0.003}}")
-    assert isinstance(done.failure, WorkerFailed) and "rank 2" in str(done.failure)  # who waits for anybody, or died
+def test_a_server_that_dies_ends_the_run():
+    done = execution(*SEARCH, ETHERNET, "hardware.num_workers=2", "hardware.deaths={2: 0.003}")
+    assert isinstance(done.failure, WorkerFailed) and "rank 2" in str(done.failure)
     assert done.observations
 
 
