@@ -12,7 +12,8 @@ it was after the worker's last step. Passive workers that have finished training
 ones have finished too.
 
 If a simulated worker dies, its neighbours drop their edges to it and train on, alone if no edge is left. The run's
-model is then the average of the living workers.
+model is then the average of the living workers. A worker that is absent keeps its weights, and both its neighbours and
+that average skip it until it returns.
 
 With `algorithm/inner` a group of workers takes the place of worker i. Its leader holds all of w_i and exchanges it, so
 that all shards see averages and steps in the same order.
@@ -138,9 +139,12 @@ class Averager:
 
     def ask(self, known: torch.Tensor) -> None:
         """Send the weights to a random neighbour and start receiving its weights, if this worker is active."""
-        if self._asked:
+        self._works = []
+        are_present = [*map(self._worker.presence.is_present, self._asked)]
+        if any(are_present):
             with unset_fake_temporarily():  # fake tensors cannot draw a neighbour
-                drawn = int(torch.multinomial(self._chances, 1, generator=self._worker.generator))
+                chances = self._chances if all(are_present) else self._chances * torch.tensor(are_present)
+                drawn = int(torch.multinomial(chances, 1, generator=self._worker.generator))
             peer = self._asked[drawn]
             request = announce(torch.cat([known, known.new_ones(1)]), 1)
             self._works = [dist.irecv(self._answer, peer, tag=ANSWER), dist.isend(request, peer, tag=REQUEST)]

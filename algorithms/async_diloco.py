@@ -9,10 +9,11 @@ No replica waits for another. If N pseudogradients arrive from the same x, their
 Nesterov momentum. The server's x is evaluated. At the end of the run, and before a checkpoint, a replica sends what it
 has learnt in the steps since its last exchange. Pseudogradients may be compressed; x is sent uncompressed. The paper's
 periods that depend on a replica's speed are not implemented.
+
+A replica ends its period early before an absence, and pulls x when it returns.
 """
 
 from dataclasses import dataclass
-from itertools import islice
 from typing import ClassVar
 
 import torch
@@ -82,7 +83,7 @@ class AsyncDiLoCo(OuterAlgorithm):
         worker.state.track(sender=sender)
 
         def exchange_with_server(weights: torch.Tensor, samples: int, leaves: bool) -> None:
-            """Send x - w, and receive the new x into `common`. Without samples, only tell the server of leaving."""
+            """Send x - w, and receive the new x into `common`. Without samples, only pull x or say goodbye."""
             server = worker.num_workers
             if samples:
                 payload = sender.encode(common - weights)
@@ -90,28 +91,32 @@ class AsyncDiLoCo(OuterAlgorithm):
                 payload = common.new_zeros(compressor.num_bytes(common), dtype=torch.uint8)
             header = torch.tensor([samples, leaves], device=worker.device)
             # Gloo sends only after the receiver has posted its receive.
-            answer = dist.irecv(common, server) if samples else None
+            answer = dist.irecv(common, server) if samples or not leaves else None
             message = buffers.attach(join_bytes(header, payload))
             dist.send(announce(message, samples, leaves), server)
             if answer is not None:
                 answer.wait()
 
+        def end_period(samples: int, leaves: bool) -> None:
+            weights = replica.gather(replica.weights.read())
+            if replica.is_leader:
+                exchange_with_server(weights, samples, leaves)
+            if samples or not leaves:
+                replica.weights.write(replica.scatter(common))
+
         for _ in worker.state.intervals():
-            batches = replica.batches()
-            leaves = False
-            while not leaves:
-                steps = 0
-                samples = 0
-                for batch in islice(batches, self.period):
-                    replica.train(batch)
-                    steps += 1
-                    samples += replica.samples(batch)
-                weights = replica.gather(replica.weights.read())
-                leaves = steps < self.period
-                if replica.is_leader:
-                    exchange_with_server(weights, samples, leaves)
-                if samples:
-                    replica.weights.write(replica.scatter(common))
+            steps = samples = 0
+            for batch in replica.batches():
+                if worker.presence.has_returned:
+                    end_period(samples, leaves=False)
+                    steps = samples = 0
+                replica.train(batch)
+                steps += 1
+                samples += replica.samples(batch)
+                if steps == self.period or worker.presence.must_leave():
+                    end_period(samples, leaves=False)
+                    steps = samples = 0
+            end_period(samples, leaves=True)
 
     @override
     def serve(self, worker: Worker, problem: Problem) -> None:
@@ -154,6 +159,9 @@ class AsyncDiLoCo(OuterAlgorithm):
                     replicas.send(source, common.clone())
                     buffers.commit()
                     worker.observe(common, int(samples))
+                elif not leaves:  # the replica has returned from an absence
+                    pulled[source] = done["updates"]
+                    replicas.send(source, common.clone())
                 if not leaves:
                     replicas.expect()
             replicas.close()

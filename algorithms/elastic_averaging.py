@@ -43,6 +43,8 @@ from twinclock import (
     announce,
 )
 
+ABSENT = 2  # in place of `leaves`: the worker is absent, so its old model must not pull the centre
+
 
 @dataclass(frozen=True)
 class ElasticAveraging(OuterAlgorithm):
@@ -98,7 +100,7 @@ class ElasticAveraging(OuterAlgorithm):
         pull = torch.zeros_like(sent.vector)
         worker.state.track(known=sent, done=done)
 
-        def send_weights(samples: int, leaves: bool) -> None:
+        def send_weights(samples: int, leaves: int) -> None:
             whole = replica.gather(weights.read())
             if replica.is_leader:
                 payload = sent.encode(whole, worker.generator)
@@ -125,7 +127,7 @@ class ElasticAveraging(OuterAlgorithm):
                     samples = 0
                 done["steps"] += 1
                 samples += replica.samples(batch)
-            send_weights(samples, leaves=True)
+            send_weights(samples, leaves=ABSENT if worker.presence.must_leave() else True)
 
     @override
     def serve(self, worker: Worker, problem: Problem) -> None:
@@ -147,10 +149,14 @@ class ElasticAveraging(OuterAlgorithm):
                 workers.expect()
             while workers.expected:
                 source, message = workers.receive()
-                message = buffers.blend(message, alpha)
+                strength = alpha
+                if worker.program.timetable is not None:  # otherwise a GPU is not synchronized before the update
+                    header = message[:header_bytes].view(find_sum_dtype(centre.dtype))
+                    strength = 0.0 if workers.read(header)[1] == ABSENT else alpha
+                message = buffers.blend(message, strength)
                 buffers.commit()
                 received[source].decode(message[header_bytes:])
-                pull = (received[source].vector - centre) * alpha
+                pull = (received[source].vector - centre) * strength
                 total += pull  # c <- c + alpha (x - c)
                 round_into_(centre, total)
                 samples, leaves = workers.read(message[:header_bytes].view(find_sum_dtype(centre.dtype)))

@@ -20,6 +20,8 @@ Each server decides alone: with several, and unless synchronous, shards of w may
 Pushes may be compressed, each server's shard by itself; pulls are not. With `max_grad_norm` the servers clip the
 average of a round, and without rounds each worker clips its push.
 
+A worker that returns from an absence pulls first. Bounded staleness and rounds treat an absent worker as a slow one.
+
 With `algorithm/inner` a group of workers takes the place of worker r. Its leader gathers the group's mean gradient,
 pushes and pulls, and scatters the weights.
 """
@@ -99,6 +101,8 @@ class ParameterServer(ServerAlgorithm):
         servers = self.connect(worker, replica, pull_every=self.pull_every)
         for _ in worker.state.intervals():
             for batch in replica.batches():
+                if worker.presence.has_returned:
+                    replica.weights.write(replica.scatter(servers.pull_weights()))
                 servers.backward(batch)  # replica.backward, during which complete buckets leave
                 gradient, unused = replica.gradient()
                 if not self.by_rounds:

@@ -8,6 +8,7 @@ defaults:
   - data: partitioned
   - tracking: wandb
   - _self_
+  - faults/availability: null  # periodic or trace: workers leave and return
   - experiment: null
   - optional experiment/by_algorithm@algorithm: ${experiment}_${algorithm}  # a preset's settings for one algorithm
   - sweep: null
@@ -54,6 +55,7 @@ faults:  # each kills a rank, and the run restarts from its last checkpoint
   detect_s: 0.0  # s until a fault is noticed; real runs add it to their own delay; assumed: none
   restart_s: 0.0  # s from noticing a fault until new ranks start; real runs add it to their own delay; assumed: none
   max_restarts: 1000  # the run fails if it has more faults than this
+  availability: null  # when workers are present, chosen by faults/availability=periodic or trace; an absence kills nobody
 measured:  # your own measurements, by which simulated hardware is scaled (docs/guides/clusters.md)
   step_s: null  # s of a step; without measured.settings, of this model and batch on one device
   settings: null  # the whole command that predicts that step, in quotes: 'algorithm=fsdp problem=transformer_8b hardware=sim_dgx'

@@ -265,6 +265,12 @@ class Hardware(Component, ABC):
         healthy: dict[str, Any] = {name: {} for name in injected if getattr(self, name)}
         return replace(self, **healthy) if healthy else self
 
+    def extend_timeout(self, seconds: float) -> "Hardware":
+        """Return this hardware with a `timeout_s` that is longer by `seconds`, if it has that setting."""
+        timeout_s = getattr(self, "timeout_s", None)
+        longer: dict[str, Any] = {} if timeout_s is None else {"timeout_s": timeout_s + seconds}
+        return replace(self, **longer)
+
     def time_averaging(self, program: Program, execution: Execution, start_s: float) -> float | None:
         """Return the seconds of averaging the replicas at a time of an execution (`averaging.py`); None if unknown."""
         return execution.metrics.get(EXCHANGE)

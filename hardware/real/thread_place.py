@@ -171,14 +171,24 @@ class ThreadPlace(HostPlace):
         return held(self._run.locks, name, f"worker {self.rank}", self.waits)
 
     @override
+    def rest(self, seconds: float) -> None:
+        super().rest(seconds)
+        if self.straggler is not None:
+            self.straggler.forget_work()
+        self._join_pause()
+
+    def _join_pause(self) -> None:
+        if self._run.flag.is_raised:
+            with self.clock.stopped():
+                self._run.flag.wait(self._run.counters, self._leave_if_stopping)
+
+    @override
     def dealt(self, num_samples: int) -> None:
         if self._is_in_job:  # the chunk only goes into a queue
             return
         if self.straggler is not None:
             self.straggler.lag()
-        if self._run.flag.is_raised:
-            with self.clock.stopped():
-                self._run.flag.wait(self._run.counters, self._leave_if_stopping)
+        self._join_pause()
         if len(self.steps) < self._events_kept:
             self.steps.append(time.perf_counter())
 

@@ -1,7 +1,7 @@
 """The `Place` of a simulated rank: the hardware services that its `Worker` uses."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from functools import cached_property, partial
 from typing import Any
 
@@ -14,8 +14,9 @@ from hardware.simulated.devices.device import Device
 from hardware.simulated.devices.host_memory import SimulatedHostMemory
 from hardware.simulated.devices.packing import Packer
 from hardware.simulated.devices.streams import StreamDevice
-from hardware.simulated.engine.activity import Signal
+from hardware.simulated.engine.activity import Signal, TimedOut
 from hardware.simulated.engine.clock import VirtualClock
+from hardware.simulated.engine.engine import USUAL_S
 from hardware.simulated.execution.run_state import Machine
 from hardware.simulated.memory_place import MemoryPlace
 from hardware.simulated.prediction.steps import Report, Steps
@@ -205,6 +206,25 @@ class SimulatedPlace(MemoryPlace):
             self.timelines.account.waited(IDLE, begin_s, activity.local_s)
         else:
             self.timelines.account.computing.add(begin_s, activity.local_s)
+
+    @override
+    def rest(self, seconds: float) -> None:
+        machine = self._machine
+        wake_up = machine.wake_up  # a call may come while the device settles
+        begin_s = machine.engine.current.now()
+        self.settle()
+        left_s = max(0.0, begin_s + seconds - machine.engine.current.now())
+        if left_s in USUAL_S:  # the engine would take it for one of torch's timeouts, and wait for ever
+            left_s /= 2
+        with self._waiting(IDLE), suppress(TimedOut):
+            machine.engine.wait(wake_up, "the end of its absence (faults.availability)", timeout_s=left_s)
+
+    @override
+    def wake_resting(self) -> None:
+        machine = self._machine
+        machine.engine.sync()
+        wake_up, machine.wake_up = machine.wake_up, Signal()
+        machine.engine.happen(wake_up)
 
     @override
     def hold_events(self) -> None:

@@ -4,6 +4,7 @@ from harness.errors import UserError
 from harness.runner.checks import (
     Check,
     Findings,
+    absences,
     algorithm,
     apply_checks,
     budget,
@@ -88,6 +89,7 @@ CHECKS: tuple[Check, ...] = (
     hardware.check_compute_model,
     algorithm.check_evaluation_place,
     checkpoints.check_checkpoint_settings,
+    absences.check_absences,
     replay.check_replay,
     data.check_shares,
     streams.check_division,

@@ -7,6 +7,7 @@ from functools import cached_property
 from typing import Any
 
 from algorithms.base import Algorithm, Preflight
+from algorithms.parts.federation.availability import Timetable, make_worker_timetable
 from algorithms.parts.optimizers.built_in import PlainSGD
 from algorithms.parts.step.gradient import GradientAlgorithm
 from hardware.base import Hardware
@@ -163,10 +164,24 @@ class Setup:
         round_samples = None if preflight.rounds is None else preflight.rounds.mean_samples
         return budget.most_epochs(problem.num_samples, step_samples, 1 if samples else None, round_samples)
 
+    @cached_property
+    def timetable(self) -> Timetable | None:
+        """When each worker is present; None if all always are.
+
+        Raises:
+            UserError: if `faults.availability` does not fit the workers, or its file cannot be read.
+        """
+        availability = self.settings.faults.availability
+        if availability is None:
+            return None
+        return make_worker_timetable(availability, self.num_workers, self.settings.seed)
+
     @property
     def machine(self) -> Hardware:
         """The hardware that executes the program, with a rank for each worker and each server."""
         machine = replace(self.hardware, num_workers=self.num_workers + self.num_servers)
+        if self.timetable is not None:
+            machine = machine.extend_timeout(self.timetable.find_longest_absence_s())
         if step := self.own_step:
             machine = step.scale_hardware(machine)
         if self.num_servers:

@@ -30,6 +30,7 @@ GROUPS = (
     "problem",
     "timed_as",
     "data",
+    "faults/availability",
     "tracking",
     "experiment",
     "sweep",

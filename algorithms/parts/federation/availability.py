@@ -3,6 +3,8 @@
 always    at all times
 periodic  for a fraction of every period, such as the night, starting at a random offset
 trace     in the intervals of a file, a line for each: client,begin_s,end_s
+
+With `faults.availability` the same policies say when workers are present (`harness/core/worker/presence.py`).
 """
 
 from abc import ABC, abstractmethod
@@ -23,6 +25,12 @@ from harness.rules import Component, Fraction, Within
 _STREAM = 6_700_417  # a salt that separates this random stream from others with the same seed
 _LATEST_S = 1e12
 _US = 1e6  # microseconds per second; times are integers, so that comparing them has no rounding error
+_WORKER_WORDS = {
+    "algorithm.availability": "faults.availability",
+    "algorithm.num_clients must be above client": "hardware.num_workers must be above worker",
+    "client,begin_s": "rank,begin_s",
+    "with client >=": "with rank >=",
+}
 
 
 @dataclass(frozen=True)
@@ -108,7 +116,7 @@ class Trace(Availability):
         return np.array(rows)
 
     def _is_interval(self, number: int, line: str) -> bool:
-        return bool(line.strip()) and not (number == 1 and line.startswith("client"))
+        return bool(line.strip()) and not (number == 1 and line.startswith(("client", "worker", "rank")))
 
     def _interval(self, number: int, line: str) -> tuple[float, float, float]:
         try:
@@ -151,6 +159,28 @@ class Timetable:
         ahead_us = ahead_us[ahead_us > 0] if self.repeat_us is None else ahead_us + self.repeat_us
         return (now_us + int(ahead_us.min())) / _US if len(ahead_us) else inf
 
+    def find_leaving_s(self, client: int, time_s: float) -> float:
+        """Return when the intervals end in which a client is available at `time_s`; `time_s` if there is none."""
+        now_us = round(time_s * _US)
+        elapsed_us = self._since_us(now_us)
+        left_us = (self.ends_us - self.begins_us - elapsed_us)[(self.clients == client) & (elapsed_us >= 0)]
+        most_us = int(left_us.max(initial=0))
+        return (now_us + most_us) / _US if most_us else time_s
+
+    def find_return_s(self, client: int, time_s: float) -> float:
+        """Return the next time at which a client that has been unavailable is available; infinity for never."""
+        clients = np.array([client])
+        return time_s if len(self.among(clients, time_s)) else self.opening_s(clients, time_s)
+
+    def find_last_s(self, clients: Sequence[int]) -> float:
+        """Return the time after which none of these clients is ever available; infinity if there is none."""
+        ends_us = self.ends_us[find_contained(self.clients, clients)]
+        return inf if len(ends_us) and self.repeat_us is not None else int(ends_us.max(initial=0)) / _US
+
+    def find_longest_absence_s(self) -> float:
+        """Return an upper bound for the time that a client is unavailable before it returns."""
+        return (self.repeat_us or int(self.begins_us.max(initial=0))) / _US
+
     def wait(self, worker: Worker, clients: np.ndarray) -> float:
         """Wait until one of the clients is available, and return that time. A replayed run gets the same time.
 
@@ -171,6 +201,21 @@ class Timetable:
         """Return the time since each interval last began; negative if it never has."""
         elapsed_us = now_us - self.begins_us
         return elapsed_us if self.repeat_us is None else elapsed_us % self.repeat_us
+
+
+def make_worker_timetable(availability: Availability, num_workers: int, seed: int) -> Timetable | None:
+    """Return when each worker is present, or None if all always are.
+
+    Raises:
+        UserError: that of `Availability.timetable`, with the names of the workers' settings.
+    """
+    try:
+        return availability.timetable(num_workers, seed)
+    except UserError as error:
+        message = str(error)
+        for of_clients, of_workers in _WORKER_WORDS.items():
+            message = message.replace(of_clients, of_workers)
+        raise UserError(message) from error
 
 
 def find_contained(clients: np.ndarray, others: Sequence[int] | np.ndarray) -> np.ndarray:

@@ -16,7 +16,6 @@ from algorithms.parts.servers.buckets import (
     make_blank_message,
 )
 from algorithms.parts.servers.client import ServerConnection, Works, wait_for_messages
-from algorithms.parts.servers.server import LEAVES
 from harness.core.contract.headers import announce, copy_in_background
 from harness.core.worker import Worker
 from harness.problems.batch import Samples
@@ -68,10 +67,10 @@ class BucketedConnection(ServerConnection):
         return weights
 
     @override
-    def leave(self) -> Works:
+    def _push_blank(self, code: int) -> Works:
         for bucket in self._buckets:
             self._send_bucket(bucket, is_blank=True)
-        return self._send_headers(LEAVES)
+        return self._send_headers(code)
 
     @override
     def _send_shards(self, code: int, gradient: torch.Tensor) -> Works:

@@ -8,7 +8,7 @@ import torch.distributed as dist
 from algorithms.parts.compression.bits import join_bytes
 from algorithms.parts.compression.compressor import Compressor
 from algorithms.parts.replica.replica import Replica
-from algorithms.parts.servers.server import GOES_ON, LEAVES, LISTS_UNUSED, SKIPS_PULL, UNUSED_TAG
+from algorithms.parts.servers.server import GOES_ON, LEAVES, LISTS_UNUSED, ONLY_PULLS, SKIPS_PULL, UNUSED_TAG
 from algorithms.parts.servers.statistics import WorkerStatistics
 from harness.core.contract.headers import announce
 from harness.core.worker import Worker
@@ -59,6 +59,7 @@ class ServerConnection:
         self._gradient = weights  # the last gradient
         self._parts = self._weights  # its view for each server
         self._in_flight: Works = []
+        self._only_pulls = False
         self.statistics: WorkerStatistics | None = None  # set by `ServerAlgorithm.connect` if a server keeps them
         worker.state.track(sent=self._sent, **{f"sender{server}": each for server, each in self._senders.items()})
 
@@ -89,6 +90,20 @@ class ServerConnection:
             self.statistics.load_answer()
         return self._whole
 
+    def pull_weights(self) -> torch.Tensor:
+        """Return the weights of asynchronous servers without pushing a gradient, as after `presence.has_returned`.
+
+        The request has the size of any other push. `Server.receive_pushes` answers it at once, and does not yield it.
+        """
+        self._headers[ONLY_PULLS] = self._whole.new_full((1,), ONLY_PULLS)
+        self._only_pulls = True
+        pulls = self.pull() if self._pull_every == 1 else []
+        statistics = [] if self.statistics is None else [self.statistics.push(), self.statistics.pull()]
+        self._in_flight = statistics + self._push_blank(ONLY_PULLS) + pulls
+        weights = self.receive_weights()
+        self._only_pulls = False
+        return weights
+
     def disconnect(self) -> None:
         """Tell the servers that this worker pushes no more in this interval of `worker.state.intervals()`."""
         statistics = [] if self.statistics is None else [self.statistics.push()]
@@ -113,12 +128,16 @@ class ServerConnection:
 
         This push bypasses the `Sender`s, so that error feedback is unchanged.
         """
-        return [self._send_push(LEAVES, self._make_filler(part), server) for server, part in self._weights.items()]
+        return self._push_blank(LEAVES)
+
+    def _push_blank(self, code: int) -> Works:
+        """Begin to send each server a push of which only the header counts."""
+        return [self._send_push(code, self._make_filler(part), server) for server, part in self._weights.items()]
 
     @property
     def _is_pull_due(self) -> bool:
         """Whether the servers answer the last push."""
-        return self._counts["pushes"] % self._pull_every == 0
+        return self._only_pulls or self._counts["pushes"] % self._pull_every == 0
 
     def _send_shards(self, code: int, gradient: torch.Tensor) -> Works:
         """Begin to send each server a header and its shard of the gradient."""

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 LEAVES = 0
 GOES_ON = 1
 LISTS_UNUSED = 2
+ONLY_PULLS = 3  # the push has no gradient, and is answered at once
 SKIPS_PULL = 4  # is added to the header of a push that wants no answer
 UNUSED_TAG = 1
 NORM_TAG = 2
@@ -105,6 +106,7 @@ class Server(Stateful):
         self._pushes = dict.fromkeys(self.present, 0)
         self._fewest_pushes: int | None = None  # of the workers that are present; None until `lead` needs it
         self.waiting: list[int] = []
+        self._puller: int | None = None  # the sender of the latest message, if that only pulls
         self.num_collected = 0
         self._counts = worker.rank == worker.num_workers  # only the first server counts updates
         self.statistics: ServerStatistics | None = None
@@ -134,6 +136,9 @@ class Server(Stateful):
         while self.present:
             version = self._version
             sender = self._receive_from_living()
+            if self._puller is not None:
+                self._answer_pull(self._puller)
+                continue
             self._fewest_pushes = None
             yield sender
             if self._counts and self._version > version:  # done after the answers, so that no worker has to wait for it
@@ -210,6 +215,14 @@ class Server(Stateful):
             self._workers.send(rank, weights)
             self._send_statistics(rank)
 
+    def _answer_pull(self, rank: int) -> None:
+        """Send the current weights to a worker that has asked for them without a push."""
+        self._puller = None
+        self.waiting.append(rank)
+        self.answer([rank])
+        self._own_steps[rank] = 0
+        self._expect_push(rank)
+
     def _send_statistics(self, rank: int) -> None:
         if self.statistics is not None:
             self.statistics.answer(self._workers, rank)
@@ -251,7 +264,7 @@ class Server(Stateful):
         return None
 
     def _receive_push(self) -> int | None:
-        """Wait for the next message, and return its sender; None if that worker has disconnected."""
+        """Wait for the next message, and return its sender; None if that worker has disconnected or only pulls."""
         self._sender, push = self._workers.receive()
         header, self._payload = self._split_push(push)
         self._skips_pull, code = divmod(self._workers.read(header)[0].real, SKIPS_PULL)
@@ -261,6 +274,9 @@ class Server(Stateful):
             self.statistics.receive_push(self._sender)
         if code == LEAVES:
             self.present.remove(self._sender)
+            return None
+        if code == ONLY_PULLS:
+            self._puller = self._sender
             return None
         if code == LISTS_UNUSED:
             self._receive_unused(self._sender)

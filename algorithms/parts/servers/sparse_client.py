@@ -10,7 +10,7 @@ from typing_extensions import override
 from algorithms.parts.compression.compressor import Uncompressed
 from algorithms.parts.replica.replica import Replica
 from algorithms.parts.servers.client import ServerConnection, Works, wait_for_messages
-from algorithms.parts.servers.server import LEAVES, ROWS_TAG
+from algorithms.parts.servers.server import ROWS_TAG
 from algorithms.parts.servers.sparse_shard import SparseShard
 from algorithms.parts.sparse.gradient import SparseGradient
 from harness.core.worker import Worker
@@ -41,8 +41,8 @@ class SparseConnection(ServerConnection):
         return [dist.irecv(head, server) for server, head in self._heads.items()]
 
     @override
-    def leave(self) -> Works:
-        return [self._send_push(LEAVES, head, server) for server, head in self._heads.items()]
+    def _push_blank(self, code: int) -> Works:
+        return [self._send_push(code, head, server) for server, head in self._heads.items()]
 
     @override
     def _send_shards(self, code: int, gradient: torch.Tensor) -> Works:

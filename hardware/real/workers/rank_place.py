@@ -202,13 +202,23 @@ class RankPlace(HostPlace):
         return held(self._own_locks if name == self._turn else self._locks, name, self._name, self.waits)
 
     @override
-    def dealt(self, num_samples: int) -> None:
+    def rest(self, seconds: float) -> None:
+        super().rest(seconds)
         if self.straggler is not None:
-            self.straggler.lag()
+            self.straggler.forget_work()
+        self._join_pause()
+
+    def _join_pause(self) -> None:
         if self.flag.is_raised:
             self.settle()
             with self.clock.stopped():
                 self.flag.wait(self._counters, self._during_pause)
+
+    @override
+    def dealt(self, num_samples: int) -> None:
+        if self.straggler is not None:
+            self.straggler.lag()
+        self._join_pause()
         if self._has_background:
             gloo_threads.give_way()  # otherwise a background activity would answer only after the worker's time slice
         if len(self.steps) < self._events_kept:

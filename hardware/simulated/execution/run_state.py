@@ -77,6 +77,7 @@ class Machine:
         self.store = SimulatedStore(self.engine)
         self.start = ClockStart(self.engine)
         self.meeting = Meeting(self.engine)
+        self.wake_up = Signal()  # the next call of `Place.wake_resting`
         self.locks = Locks(self.engine, self.transfer_s)
 
     def compute_of(self, rank: int) -> Compute:

@@ -10,6 +10,7 @@ reported at once, as a deadlock; one with any other timeout times out.
 """
 # mypy: disable-error-code="call-arg, override"
 
+import math
 import re
 from collections.abc import Callable, Sequence
 from datetime import timedelta
@@ -376,7 +377,7 @@ def _create(options: Any, backend_options: object) -> SimulatedGroup:
     world = current_world()
     ranks = tuple(options.global_ranks_in_group) or tuple(range(options.group_size))
     channel = world.fabric.channel((options.group_id, ranks), options.group_rank)
-    timeout_s = options.timeout.total_seconds()
+    timeout_s = options.timeout.total_seconds() if world.fabric.engine.has_timeouts else math.inf
     return SimulatedGroup(channel, world.device, options.group_rank, timeout_s, world.fabric.direct_pairs)
 
 

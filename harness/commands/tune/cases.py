@@ -29,7 +29,7 @@ from harness.tuning.trials import RATE, Settings
 WORKERS = "hardware.num_workers"
 CHEAPEST = ("hardware=sim_ethernet", "hardware/compute=fixed")  # the hardware that is quickest to simulate
 MOST_ROWS = 1000
-_NOT_FOR_TUNING = ("baseline", "replay", "checkpoint.", "faults.", "sweep", "budget.seconds")
+_NOT_FOR_TUNING = ("baseline", "replay", "checkpoint.", "faults.", "faults/", "sweep", "budget.seconds")
 
 
 @dataclass(frozen=True)

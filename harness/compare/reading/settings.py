@@ -110,8 +110,8 @@ def training(manifest: Mapping[str, Any]) -> frozenset:
 
 
 def schedule(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return when a run saves checkpoints and has faults. Settings that are off, or that the run lacks, are None."""
-    values = {}
+    """Return when a run saves checkpoints and has faults or absences. Settings that are off or lacking are None."""
+    values = dict(_flatten("faults.availability", config.get("faults", {}).get("availability")))
     for name in SCHEDULE:
         group, _, key = name.partition(".")
         values[name] = _make_hashable(config.get(group, {}).get(key) or None)

@@ -7,11 +7,12 @@ memory, each rank counts as a host. If workers are threads, a fault ends all of 
 import heapq
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 import numpy as np
 
 from harness.core.checkpoints.attempt import Fault
-from harness.rules import Component, Natural, NonNegative, Positive
+from harness.rules import Component, Natural, NonNegative, Positive, optional
 
 _FAULTS = 7_368_787  # a salt that separates the faults' random numbers from others with the same seed
 
@@ -27,6 +28,7 @@ class Faults(Component):
             takes.
         restart_s: the time from detection until new ranks start. Real hardware adds it to the real start-up time.
         max_restarts: the number of faults that the run survives; the next fault ends it.
+        availability: the `Availability` that says when workers are present (`worker/presence.py`); None for always.
     """
 
     times_s: list[Positive] = field(default_factory=list)
@@ -34,10 +36,11 @@ class Faults(Component):
     detect_s: NonNegative = 0.0
     restart_s: NonNegative = 0.0
     max_restarts: Natural = 1000
+    availability: Any = optional(None)
 
     @property
     def is_on(self) -> bool:
-        """Whether the run may have any faults."""
+        """Whether the run may have any faults that kill a rank."""
         return bool(self.times_s) or self.mtbf_s is not None
 
     def schedule(self, seed: int, hosts: Sequence[int]) -> Iterator[Fault]:

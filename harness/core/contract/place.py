@@ -22,6 +22,7 @@ from harness.kernels.merge import merge
 from harness.sampling.policies import Share
 from harness.state.buffers import Buffers
 
+REST_S = 0.005  # a real worker that is absent looks this often whether it is needed
 # These count samples handed out, samples processed, updates applied, and samples that only advance the progress bar.
 COUNTERS: tuple[str, ...] = ("dealt", "samples", "updates", "advanced")
 COUNTERS += ("paused",)  # workers that have stopped for an evaluation
@@ -33,6 +34,7 @@ COUNTERS += (
 )  # the counters by which ranks agree on checkpoints and the end, see `harness.core.worker.state`
 COUNTERS += ("paths",)  # whether workers have used the same modules, see `harness.core.worker.model_watch`
 COUNTERS += ("writes",)  # the updates that torch has made to a shared model
+COUNTERS += ("absent",)  # the workers that wait for their return, see `harness.core.worker.presence`
 COUNTERS += ("compilations",)  # those of all real workers, see `harness.core.worker.compile_pauses`
 COUNTERS += ("killed_ns",)  # the host time at which a fault has killed a real worker
 COUNTERS += ("ready", "setup_ns")  # the real ranks whose set-up has ended, and the time that it took
@@ -62,7 +64,7 @@ class Observation:
         of_replica: whether `part` is a shard of one of several replicas, which are averaged.
         metrics: the model's metrics, if the workers have evaluated it; `parameters` is then empty.
         initial_metrics: the initial model's metrics; set only in the first observation that the workers evaluate.
-        has_died: whether the worker has died before this point. It then has no model, and the others' are averaged.
+        has_died: whether the worker is dead or absent at this point. Only the others' models are averaged.
         sent_bytes: the payload sent so far by all ranks, or by the `member`; None if it is not known.
         shared_probe: the index of a probe for which this snapshot of an evaluation point serves too, or None.
     """
@@ -298,6 +300,13 @@ class Place(ABC):
         Args:
             idle: whether the worker waits meanwhile; otherwise the time counts as computing.
         """
+
+    def rest(self, seconds: float) -> None:
+        """Idle for at most `seconds`, which may be infinite, and return soon after a rank calls `wake_resting`."""
+        self.spend(min(seconds, REST_S), idle=True)
+
+    def wake_resting(self) -> None:  # noqa: B027 - by default they wake up by themselves
+        """End the `rest` of all ranks."""
 
     def hold_events(self) -> None:  # noqa: B027 - not all hardware has such events
         """Hold back what is due at a given run time, such as a fault, until `start_clock` or `keep_clock` is called."""

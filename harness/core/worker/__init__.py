@@ -26,6 +26,7 @@ from harness.core.worker.kernels import Kernels
 from harness.core.worker.memory import SharedMemory
 from harness.core.worker.model_watch import ModelWatch
 from harness.core.worker.observer import Observed, Observer
+from harness.core.worker.presence import Presence
 from harness.core.worker.program import Program
 from harness.core.worker.progress import Progress
 from harness.core.worker.sampler import Sampler
@@ -56,6 +57,7 @@ class Worker:
         kernels: runs native kernels.
         asynchronous: receives from any rank, and runs background activities.
         timing: reads the clock for decisions, synchronizes the device, and adds artificial delays.
+        presence: says which workers are absent, and whether this one has just returned.
         state: what the rank saves in checkpoints.
         watch: checks that the model behaves in training as it did in its dry runs.
         progress: reports progress between calls of `observe`.
@@ -70,6 +72,7 @@ class Worker:
         self.generator = torch.Generator().manual_seed(program.seed * 1_000_003 + place.rank)
         self._synchronization = Synchronization(place, self.num_workers)
         can_replay = program.attempt.folder is None and not program.algorithm.needs_shared_memory
+        can_replay = can_replay and program.timetable is None
         place.interleaving = Interleaving(unrecorded=None if can_replay else {})
         place.measures = {}
         recording = self.rank, place.interleaving, program.replay
@@ -86,7 +89,8 @@ class Worker:
         if program.evaluates_on_workers:
             self._observer = EvaluatingObserver(place, program, self.watch.finish)
         self.state = State(place, program, self._observer)
-        self.sampler = Sampler(place, program, self.state, self.watch)
+        self.presence = Presence(place, program, self.state, self._observer)
+        self.sampler = Sampler(place, program, self.state, self.watch, self.presence)
         counting = self.state._tracked.counting
         self._observer.sent.served_bytes = lambda: counting.served_bytes()
         self.memory = SharedMemory(place)
@@ -203,7 +207,12 @@ class Worker:
         self.state._finish()
         self.sampler._close()
         self._observer.sent.finish()
-        self._observer.finish_early() if self.state.has_ended else self._observer.finish()
+        if not self.state.has_ended:
+            self._observer.finish()
+        elif self.presence._is_left_out():
+            self._observer.skip_early_end()
+        else:
+            self._observer.finish_early()
         self.watch.finish()
 
     def _finish_serving(self) -> None:

@@ -22,6 +22,7 @@ from harness.sampling.policies import Share
 
 if TYPE_CHECKING:
     from harness.core.contract.place import Place
+    from harness.core.worker.presence import Presence
 
 IsDue = Callable[[float], bool]  # takes the epochs elapsed before a step; returns whether a checkpoint is due
 # how many samples a worker claims at once: by default, and in a long run
@@ -59,10 +60,12 @@ class IndexSampler:
     asynchronous ones take the next batch of their pool as soon as they ask.
     """
 
-    def __init__(self, place: "Place", program: Program) -> None:
+    def __init__(self, place: "Place", program: Program, presence: "Presence | None" = None) -> None:
         self._place = place
+        self.presence = None if program.timetable is None else presence
         self._data = program.data if program.division is None else Sharded("storage")
         self._first_index = 0 if program.division is None else (place.rank + 1) * SHARE_INDICES
+        self._program = program
         self._seed = program.seed
         self._index, self._num_workers = program.share(place)
         self._parts = program.parts(self._num_workers) if program.division is None else None
@@ -187,11 +190,17 @@ class IndexSampler:
         share = self._share(num_samples, self._index)
         end = (epoch + 1) * num_samples
         while True:
+            if self._claim_left is None and self.presence is not None:
+                self._wait_for_return(share, min(end, share.budget), saves=False)
             if self._claim_left is None and (claim := self._claim(share, batch_size, self._cut)):
                 self._claim_left = claim
                 self._cut = self._cut + claim[2]
                 self._place.dealt(claim[2])
+                if self.presence is not None:
+                    self.presence._begin_batch()
             if self._claim_left is None or self._claim_left[0] >= end:
+                if self.presence is not None:
+                    self.presence._wake_others()
                 return
             start, own, size = self._claim_left
             taken = min(size, end - start)
@@ -289,6 +298,8 @@ class IndexSampler:
             if is_due(start / num_samples):
                 self._cut = start
                 return
+            if self.presence is not None:
+                self.presence._wait_for_step()
             most = batch_size.after(start) if isinstance(batch_size, ChunkSize) else batch_size
             position, size = self._round(share, start, most)
             yield start / num_samples, position, size
@@ -300,9 +311,11 @@ class IndexSampler:
         return start // self._num_workers * share.workers + share.index * size, size
 
     def _claims(self, share: Share, batch_size: int, is_due: IsDue) -> Iterator[tuple[float, int, int]]:
-        while not is_due(0.0) and (claim := self._claim(share, batch_size, self._cut)):
+        while claim := self._claim_in_interval(share, batch_size, is_due):
             start, position, size = claim
             self._cut += size
+            if self.presence is not None:
+                self.presence._begin_batch()
             yield start / share.extent, position, size
 
     def _claims_together(
@@ -311,12 +324,14 @@ class IndexSampler:
         """Yield this worker's equal part of each step that the first worker claims. The last batch is rounded up."""
         while True:
             if self._place.rank == workers.ranks[0]:
-                claim = None if is_due(0.0) else self._claim(share, batch_size * workers.batches, self._cut)
+                claim = self._claim_in_interval(share, batch_size * workers.batches, is_due)
                 workers.send(start := None if claim is None else claim[0])
             else:
                 start = workers.receive()
             if start is None:
                 return
+            if self.presence is not None:
+                self.presence._begin_batch()
             size = min(batch_size, -(-(share.budget - start) // workers.batches))
             own = self._cut
             self._cut += size
@@ -325,6 +340,35 @@ class IndexSampler:
                 own if share.workers == 1 else start + self._index % workers.batches * size,
                 size,
             )
+
+    def _claim_in_interval(self, share: Share, batch_size: int, is_due: IsDue) -> tuple[int, int, int] | None:
+        """Claim the next batch once the worker is present, as `_claim` does; None if the interval ends first."""
+        if self.presence is None:
+            return None if is_due(0.0) else self._claim(share, batch_size, self._cut)
+        claim = None
+        while not is_due(0.0):
+            if self._wait_for_return(share, share.budget, saves=True):
+                claim = self._claim(share, batch_size, self._cut)
+                break
+        if claim is None or claim[0] + claim[2] >= share.budget:
+            self.presence._wake_others()
+        return claim
+
+    def _wait_for_return(self, share: Share, end: int, saves: bool) -> bool:
+        """Wait until the worker is present, or its pool has handed out `end` samples; see `Presence`."""
+        assert self.presence is not None
+
+        def list_workers() -> list[int]:
+            num_ranks = self._program.workers(self._place.num_workers)
+            indices = [self._program.preflight.batch_of(rank, num_ranks)[0] for rank in range(num_ranks)]
+            return [
+                rank for rank in range(num_ranks) if self._share(self._num_samples, indices[rank]).pool == share.pool
+            ]
+
+        def has_work() -> bool:
+            return self._place.add(counter(share.pool), 0) < end
+
+        return self.presence._wait_for_claim(list_workers, has_work, saves)
 
     def _claim(self, share: Share, batch_size: int, own: int) -> tuple[int, int, int] | None:
         """Claim the next batch: the replayed one, or the first that no worker has claimed.

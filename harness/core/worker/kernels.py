@@ -99,7 +99,8 @@ class Kernels(Stateful):
         program = self._program
         is_in_lockstep = program.algorithm.synchronous and self._place.num_workers > 1
         saves_permuted_rows = program.data.order == "permuted" and program.attempt.folder is not None
-        return not (is_in_lockstep or program.observes_own or saves_permuted_rows)
+        has_absences = program.timetable is not None
+        return not (is_in_lockstep or program.observes_own or saves_permuted_rows or has_absences)
 
     def run_all(
         self,

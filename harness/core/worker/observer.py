@@ -130,11 +130,35 @@ class Observer:
 
     def report_death(self, time_s: float) -> None:
         """Report that this worker has no model for the remaining points, so that they do not wait for one."""
+        self._report_no_model(
+            time_s, range(self._reached, len(self._milestones)), range(self._probed, len(self._probes))
+        )
+
+    def count_points(self) -> tuple[int, int]:
+        """Return the numbers of milestones and of probes that this worker has passed."""
+        return self._reached, self._probed
+
+    def skip_points(self, time_s: float, samples: float) -> None:
+        """Report that this worker, which left at `time_s`, has no model for the points up to these samples."""
+        reached = max(self._reached, bisect_right(self._milestones, samples))
+        probed = max(self._probed, bisect_right(self._probes, samples))
+        needed = max(self._probed, bisect_left(self._probes, self._place.probes_from))
+        self._report_no_model(time_s, range(self._reached, reached), range(needed, probed))
+        self._reached = reached
+        self._probed = probed
+
+    def skip_early_end(self) -> None:
+        """Report that this worker has no model for the point at which the run has ended early."""
+        self._report_no_model(0.0, [len(self._milestones)], ())
+
+    def _report_no_model(self, time_s: float, milestones: Sequence[int], probes: Sequence[int]) -> None:
+        if not (milestones or probes):
+            return
         absence = Observation(time_s, time.perf_counter(), *self._seen, _NOTHING, self._place.rank, has_died=True)
         absence = replace(absence, sent_bytes=self.sent.read_bytes(self._place.rank))
-        for number in range(self._probed, len(self._probes)):
+        for number in probes:
             self._place.report(replace(absence, milestone=number, is_probe=True))
-        for number in range(self._reached, len(self._milestones)):
+        for number in milestones:
             self._place.report(replace(absence, milestone=number))
 
     def last(self) -> torch.Tensor | None:

@@ -11,6 +11,7 @@ import numpy as np
 import torch
 
 from harness.core.checkpoints.attempt import Attempt
+from harness.core.contract.attendance import Attendance
 from harness.core.contract.interleaving import Interleaving
 from harness.core.contract.loading import Loader
 from harness.core.contract.memory_use import MemoryUse, Saving
@@ -96,6 +97,7 @@ class Program:
         division: how the workers divide a stream; None if there is no stream, or if each reads all of it.
         steering_metrics: the metrics that all workers wait for at each evaluation point; see `feedback.py`.
         round_limit: the limit that ends a run of rounds, in place of `budget_samples`; None if the samples end it.
+        timetable: when each worker is present; None if all always are.
     """
 
     algorithm: "Algorithm"
@@ -124,6 +126,7 @@ class Program:
     logs_folder: Path | None = field(default=None, kw_only=True)
     steering_metrics: Sequence[str] = field(default=(), kw_only=True)
     round_limit: RoundLimit | None = field(default=None, kw_only=True)
+    timetable: Attendance | None = field(default=None, kw_only=True, compare=False)
 
     def count_samples_left(self, samples: int, rounds: int) -> int:
         """Return what is left of the budget after these samples and rounds; 0 if no further round may begin."""

@@ -9,6 +9,7 @@ from harness.core.contract.place import Place
 from harness.core.worker.index_sampler import IndexSampler
 from harness.core.worker.lockstep import Lockstep
 from harness.core.worker.model_watch import ModelWatch
+from harness.core.worker.presence import Presence
 from harness.core.worker.program import Program
 from harness.core.worker.reader import Reader
 from harness.core.worker.state import State
@@ -32,10 +33,12 @@ class Sampler:
         position: the offset, within its epoch, of the latest batch that `epochs` has yielded.
     """
 
-    def __init__(self, place: Place, program: Program, state: State, watch: ModelWatch) -> None:
+    def __init__(
+        self, place: Place, program: Program, state: State, watch: ModelWatch, presence: Presence | None = None
+    ) -> None:
         self._watch = watch
         self._place = place
-        self._indices = IndexSampler(place, program)
+        self._indices = IndexSampler(place, program, presence)
         self.budget = program.budget_samples
         self.total_epochs = program.budget_samples / program.problem.num_samples
         self.elapsed_epochs = 0.0
@@ -118,6 +121,8 @@ class Sampler:
             batches: the number of different batches in one step of the replica, as declared in `Preflight.axes`.
         """
         self._indices.lockstep = Lockstep(ranks, batches, self._place.device, self._sees_values)
+        if self._indices.presence is not None:
+            self._indices.presence._lockstep = self._indices.lockstep
 
     def _batches(self, problem: Problem, batch_size: int) -> Iterator[Samples]:
         self._indices.check_unmoved()

@@ -62,6 +62,7 @@ class State:
         self._epochs = self._due_epochs = self._due_s = self._poll_host_s = 0.0
         self._cuts = self._step = 0  # the intervals cut short so far; the last decision of the ranks in lockstep
         self._load_s = self._save_s = 0.0
+        self._saved_samples = 0  # the run's samples at the last checkpoint
 
     def track(self, **objects: Any) -> None:
         """Save these objects in every checkpoint. If the run resumes, restore them in place now.
@@ -181,6 +182,26 @@ class State:
         samples = epochs * self._program.problem.num_samples - self._place.add("samples", 0)
         return samples, end_s - self._place.clock.now()
 
+    @property
+    def _has_time_limit(self) -> bool:
+        return self._ending is not None and self._ending.seconds < math.inf
+
+    def _find_rest_s(self, saves: bool) -> float:
+        """Return how long an absent worker may wait; 0 if the interval ends, so that `is_due` returns True.
+
+        Args:
+            saves: whether a checkpoint ends the wait too. While all workers are absent, none is saved twice.
+        """
+        if not self._has_intervals:
+            return math.inf
+        is_cut = saves and self._place.add("cuts", 0) > self._cuts
+        if is_cut or self._is_over(self._counted_epochs) or (self._folder is not None and self._is_told_to_stop()):
+            return 0.0
+        end_s = math.inf if self._ending is None else self._ending.seconds - self.start_s
+        if saves and self._folder is not None and self._place.add("samples", 0) > self._saved_samples:
+            end_s = min(end_s, self._due_s)
+        return max(0.0, end_s - self._place.clock.now())
+
     def _intervals_of_batches(self) -> Iterator[None]:
         """Return the intervals of `worker.batches`.
 
@@ -226,11 +247,16 @@ class State:
             return True
         if self._folder is None:
             return False
+        is_stopping = self._is_told_to_stop()
+        by_epochs = self._settings.every_epochs is not None and epochs() >= self._due_epochs
+        return is_stopping or by_epochs or self._place.clock.now() >= self._due_s
+
+    def _is_told_to_stop(self) -> bool:
+        assert self._folder is not None
         if time.perf_counter() >= self._poll_host_s:
             self._poll_host_s = time.perf_counter() + POLL_S
             self._is_stopping = self._place.add("stops", self._folder.stop_file.exists()) > 0
-        by_epochs = self._settings.every_epochs is not None and epochs() >= self._due_epochs
-        return self._is_stopping or by_epochs or self._place.clock.now() >= self._due_s
+        return self._is_stopping
 
     def _is_over(self, epochs: Callable[[], float]) -> bool:
         if self._ending is None:
@@ -298,6 +324,7 @@ class State:
 
     def _schedule(self, samples: int) -> None:
         """Set when the next checkpoint is due."""
+        self._saved_samples = samples
         every_epochs = self._settings.every_epochs
         every_s = self._settings.every_s
         if every_epochs is not None:

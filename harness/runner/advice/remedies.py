@@ -112,6 +112,8 @@ def _suggest_one_worker(setup: Setup) -> list[str]:
     except UserError:
         return []
     healthy = [*_empty_mappings(setup, FAULTS), *_remove_delay("faults", setup)]
+    if setup.settings.faults.availability is not None:
+        healthy.append("faults.availability=null")
     return ["hardware.num_workers=1", *healthy]
 
 

@@ -169,5 +169,6 @@ def _can_repeat(setup: Setup) -> bool:
     """Return whether both runs can be executed again at little cost. The ranks of a launcher run only one program."""
     settings = setup.settings
     is_plain = not (settings.checkpoint.is_on or settings.faults.is_on or settings.replay or setup.problem.is_large)
+    is_plain = is_plain and setup.timetable is None
     knows_baseline = settings.baseline in (*FOUND, "tuned") and setup.algorithm.compared_with == "sgd"
     return setup.hardware.clock_kind == "wall" and not setup.hardware.joins_world and is_plain and knows_baseline

@@ -10,6 +10,7 @@ from typing import Any, cast
 from omegaconf import DictConfig, OmegaConf
 
 from algorithms.base import Algorithm
+from algorithms.parts.federation.availability import Availability
 from hardware.base import Hardware
 from harness.budget import Budget
 from harness.calibration.in_use import describe_calibration, is_calibrated, open_calibration, prepare_calibration
@@ -96,6 +97,8 @@ def build_components(config: DictConfig, problem: Problem | None = None) -> Setu
     top["evaluate_on"] = config.get("evaluate_on", "auto")
     top["evaluate_replicas"] = config.get("evaluate_replicas", False)
     top |= {key: instantiate(cls, _resolve_group(config, key), key) for key, cls in SECTIONS.items() if key in config}
+    if "faults" in top and top["faults"].availability is not None:
+        top["faults"] = replace(top["faults"], availability=_build_availability(config.faults.availability))
     settings = instantiate(Settings, top, "")
     if settings.weights.load is not None and not components["problem"].is_fake:
         given = Path(settings.weights.load).expanduser().absolute(), components["problem"], Path(settings.runs_dir)
@@ -139,6 +142,14 @@ def _build_component(config: DictConfig, group: str, base: type) -> Any:
         path = f"{base.__module__}.{base.__name__}"
         raise UserError(f"{group}._target_={node['_target_']} is of another kind: derive it from {path}")
     return component
+
+
+def _build_availability(node: Any) -> Availability:
+    availability = build(node, "faults.availability") if isinstance(node, DictConfig) and "_target_" in node else None
+    if not isinstance(availability, Availability):
+        fix = "choose one with a slash, as faults/availability=periodic or faults/availability=trace"
+        raise UserError(f"faults.availability={node} names no Availability: {fix}")
+    return availability
 
 
 def _resolve_group(config: DictConfig, key: str) -> dict[str, Any]:

@@ -45,6 +45,7 @@ def make_program(setup: Setup, probes: bool = False) -> Program:
         division=divide_stream(setup),
         steering_metrics=list_steering_metrics(setup),
         round_limit=setup.round_limit,
+        timetable=setup.timetable,
     )
     if setup.timed_as is not None:
         program = replace(program, timed_as=make_program(setup.large()))

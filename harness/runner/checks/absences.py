@@ -1,0 +1,40 @@
+"""Refuses `faults.availability` in runs whose workers cannot leave and return."""
+
+from harness.errors import UserError
+from harness.runner.setup import Setup
+
+
+def check_absences(setup: Setup) -> list[str]:
+    """Refuse absences that cannot work, and return a warning about workers that are never present.
+
+    Raises:
+        UserError: naming the setting.
+    """
+    timetable = setup.timetable
+    if timetable is None:
+        return []
+    algorithm = setup.algorithm
+    name = f"algorithm={setup.choices['algorithm']}"
+    averages_groups = algorithm.decentralised and not algorithm.synchronous and setup.preflight.replica_size > 1
+    leave_out = "leave out one of them"
+    refusals = (
+        (setup.problem.is_fake, f"problem={setup.choices['problem']} has only a few steps predicted", leave_out),
+        (setup.timed_as is not None, "timed_as has no times for a worker's return", leave_out),
+        (algorithm.compared_with == "nothing", f"{name} trains no model", leave_out),
+        (setup.preflight.rounds is not None, f"the workers of {name} play clients", "use algorithm/availability"),
+        (algorithm.takes == "own", f"the workers of {name} do not ask for batches", leave_out),
+        (setup.data.servers() > 0, f"data={setup.choices['data']} claims batches ahead", "use data=partitioned"),
+        (averages_groups, f"{name} cannot leave a group out of its average", "use algorithm/inner=none"),
+        (setup.settings.replay is not None, "replay= repeats a run without absences", leave_out),
+        (bool(setup.hardware.known_settings.deaths), "hardware.deaths is not in the workers' timetable", leave_out),
+    )
+    for applies, reason, fix in refusals:
+        if applies:
+            raise UserError(f"faults.availability cannot be set, since {reason}: {fix}")
+    missing = sorted(set(range(setup.num_workers)) - set(timetable.clients.tolist()))
+    if not missing:
+        return []
+    never = f"faults.availability has no interval for worker {missing[0]}"
+    if algorithm.synchronous:
+        raise UserError(f"{never}, for which {name} would wait for ever: add one, or lower hardware.num_workers")
+    return [f"{never}, so it never trains ({len(missing)} of {setup.num_workers} workers have none)"]
