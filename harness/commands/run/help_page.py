@@ -79,7 +79,7 @@ def help_page(arguments: Sequence[str]) -> str:
 
 def _first_screen() -> str:
     text = (CONF / "config.yaml").read_text("utf-8")
-    chosen = {group: name or "null" for group, name in _defaults(text) if group in GROUPS}
+    chosen = {group: name or "null" for group, name in _defaults(text) if group in GROUPS and "/" not in group}
     chosen["problem"] = problem_for(chosen["algorithm"])
     groups: Rows = {group: (None, " ".join(dict.fromkeys([name, *_files(group)]))) for group, name in chosen.items()}
     commands = {"run": typed("run"), "compare": f"{typed('compare')} runs"}

@@ -1,15 +1,18 @@
 """Asynchronous servers finish without a simulated worker that has died."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import pytest
 import torch
 import torch.distributed as dist
 from composed import execution, setup
+from own_models import executed
 from small_runs import EASY
+from sparse_models import Mixed, make_problem
 
 from harness.errors import UserError, WorkerFailed
 from harness.runner.program.making import make_program
+from tests.integration.algorithms.test_running_statistics import PROBLEM as WITH_STATISTICS
 from twinclock import Algorithm, Correspondence
 
 MACHINE = ["hardware=sim_ethernet", "hardware/compute=fixed", "hardware.num_workers=3", "budget.observations=2"]
@@ -22,7 +25,7 @@ CASES = {
     "buckets": [SERVER, "algorithm.push_buckets=2", "algorithm.pull_every=2"],
     "diloco": ["algorithm=async_diloco", "algorithm.period=3"],
     "elastic": ["algorithm=elastic_averaging", "algorithm.period=3"],
-    "fedbuff": ["algorithm=fedbuff", "algorithm.num_clients=10", "algorithm.buffer_size=5"],
+    "fedbuff": ["algorithm=fedbuff", "algorithm.num_clients=10", "algorithm.buffer_size=5", "algorithm.local_epochs=1"],
 }
 
 
@@ -37,15 +40,15 @@ def test_the_living_spend_the_budget_and_their_last_model_is_evaluated(case):
     assert done.observations[-1].parameters.shape == (5,)  # the whole model, and no server's shard
 
 
-@pytest.mark.slow
-def test_a_death_at_any_moment_of_an_exchange_is_survived():
-    """BatchNorm's statistics follow a push in a message of their own, and the slow link keeps both in flight."""
-    model = ["problem=digits_mlp", "problem.batch_norm=true", "budget.steps=12", "algorithm.push_buckets=2"]
-    for moment in range(16):
-        deaths = f"hardware.deaths={{1: {0.003 + moment * 1.5e-4}}}"
-        done = execution(SERVER, *model, *MACHINE, "hardware=sim_ethernet_1g", deaths)
-        assert done.failure is None, deaths
-        assert done.observations[-1].buffers
+@pytest.mark.slow(all_cases=True)
+@pytest.mark.parametrize("problem", [WITH_STATISTICS, make_problem(Mixed)], ids=["statistics", "sparse"])
+def test_a_death_at_any_moment_of_an_exchange_is_survived(problem):
+    """BatchNorm's statistics and sparse rows follow a push in messages of their own."""
+    chosen = [SERVER, "hardware/compute=fixed", "hardware=sim_ethernet", "algorithm.batch_size=2"]
+    for moment in range(20):
+        done, (model,) = executed(problem, *chosen, f"hardware.deaths={{1: {1.5e-4 + moment * 2e-5}}}")
+        if problem is WITH_STATISTICS:
+            assert model[0].num_batches_tracked >= done.observations[-1].samples // 2
 
 
 @pytest.mark.slow
@@ -87,8 +90,7 @@ class Counting(Algorithm):
 
 def count_with(deaths):
     composed = setup(SERVER, *SQUARES, *MACHINE, f"hardware.deaths={deaths}")
-    program = make_program(composed)
-    object.__setattr__(program, "algorithm", Counting(0.1, 5))
+    program = replace(make_program(composed), algorithm=Counting(0.1, 5))
     return composed.machine.execute(program, lambda samples: None)
 
 

@@ -8,7 +8,9 @@ import pytest
 import torch
 from commands import command
 from composed import execution, setup
+from own_models import by_twinclock
 from small_runs import EASY
+from sparse_models import Mixed, make_problem
 
 from algorithms.flat import flat_parameters
 from algorithms.parts.servers.client import ServerConnection
@@ -20,6 +22,7 @@ from harness.runner.baselines.origin import run_key
 from harness.runner.baselines.setups import make_baseline
 from harness.runner.program.making import make_program
 from harness.state.parameters import load_parameters_
+from tests.integration.algorithms.test_running_statistics import PROBLEM as WITH_STATISTICS
 
 SIMULATED = ["hardware=sim_ethernet", "hardware/compute=fixed"]
 SQUARES = [*EASY, "problem.dtype=float64", "algorithm.batch_size=5", "algorithm.learning_rate=0.05"]
@@ -89,12 +92,27 @@ def test_asynchronous_algorithms_go_on_with_fresh_weights(tmp_path, case):
     assert done.metrics.get("async/staleness_max", 0) <= 3
 
 
+@pytest.mark.slow(all_cases=True)
+@pytest.mark.parametrize("kind", ["statistics", "sparse"])
+def test_a_pull_on_returning_keeps_statistics_and_sparse_rows_right(kind):
+    """A single worker is sequential SGD, however often it is absent."""
+    problem = WITH_STATISTICS if kind == "statistics" else make_problem(Mixed)
+    chosen = [SERVER, *SIMULATED, "algorithm.batch_size=4", "algorithm.num_servers=2"]
+    often = [PERIODIC, "faults.availability.period_s=0.003", "faults.availability.share=0.3"]
+    expected = by_twinclock(problem, *chosen, workers=1)
+    torch.testing.assert_close(by_twinclock(problem, *chosen, *often, workers=1), expected, rtol=0, atol=0)
+    if kind == "statistics":
+        assert by_twinclock(problem, *chosen, *often, workers=3)["0.num_batches_tracked"] == 15
+
+
 def test_neighbours_and_evaluations_skip_an_absent_worker(tmp_path):
     intervals = [(0, 0, 1e5), (1, 0, 1e5), (2, 0.004, 0.009)]  # worker 1 asks the two others
     done = execution("algorithm=ad_psgd", *SMALL, *write_trace(tmp_path, intervals))
     times_s = {seen.milestone: seen.time_s for seen in done.observations if seen.member == 0}
     skipped = {seen.milestone: seen.has_died for seen in done.observations if seen.member == 2}
-    assert skipped == {number: not 0.004 < time_s < 0.0095 for number, time_s in times_s.items()}
+    for number, time_s in times_s.items():
+        if not 0.009 < time_s < 0.0105:  # it finishes its last step, and the snapshots of a point are a step apart
+            assert skipped[number] == (not 0.004 < time_s < 0.009)
     assert set(skipped.values()) == {True, False} and done.run_s < 0.03
     alone = execution("algorithm=ad_psgd", *SMALL, *write_trace(tmp_path, intervals[:2]))
     assert alone.workers[2].sent_bytes == 0
@@ -113,7 +131,7 @@ def test_a_time_limit_ends_a_run_whose_workers_are_all_absent(tmp_path, algorith
     trace = write_trace(tmp_path, [(rank, 0, 0.002) for rank in range(3)])
     done = execution(f"algorithm={algorithm}", *SMALL, *trace, "budget.seconds=1")
     assert done.failure is None and 1 <= done.run_s < 1.01
-    assert not all(seen.has_died for seen in done.observations if seen.time_s >= 1)
+    assert not any(seen.has_died for seen in done.observations if seen.milestone == 6)  # the early end
     failure = execution(f"algorithm={algorithm}", *SMALL, *trace).failure
     assert "faults.availability has no worker" in str(failure) and "repeat_s" in str(failure)
 
@@ -184,6 +202,7 @@ def run_and_read(folder, *arguments):
 def test_an_absence_delays_neither_checkpoints_nor_a_resumed_run(tmp_path, algorithm, hardware):
     trace = write_trace(tmp_path, [(0, 0, 1e5), (1, 0, 0.002), (1, 0.01, 0.015), (1, LATE_S, 1e5)])
     chosen = [f"algorithm={algorithm}", *EASY, f"hardware={hardware}", "hardware.num_workers=2", *trace]
+    chosen += ["algorithm.period=3"] if algorithm == "async_diloco" else []
     saving = ["checkpoint.every_epochs=2", "checkpoint.keep=1", "baseline=none", "tracking=files"]
     runs = tmp_path / "runs"
     first = run_and_read(runs, *chosen, *saving, "budget.epochs=7", "budget.observations=4")

@@ -28,6 +28,7 @@ SUBGROUPS = (
     "algorithm/partition",
     "algorithm/devices",
     "algorithm/availability",
+    "faults/availability",
     "hardware/compute",
     "hardware/memory",
     "hardware/protocol",
