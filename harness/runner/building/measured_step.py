@@ -228,6 +228,8 @@ def _read_run(setup: Setup) -> _Step:
     reference = build_unscaled_setup(config, kept=settings)
     stragglers = {int(rank): factor for rank, factor in (stored["hardware"].get("stragglers") or {}).items()}
     require(not stragglers, "its hardware.stragglers", "must be empty: name a run with even workers", stragglers)
+    absences = stored.get("faults", {}).get("availability")
+    require(not absences, "its faults.availability", "must be null: name a run whose workers stay", absences)
     choices = reference.choices | {"algorithm": manifest["tags"][0], "problem": manifest["tags"][2]}
     reference = replace(reference, hardware=reference.hardware.even(), choices=choices)
     origin = f"in the run {manifest['name']} (as {measured.settings or ' '.join(own) or 'this hardware'})"
@@ -287,7 +289,7 @@ def _strip_run(setup: Setup, scaling: Scaling) -> Setup:
         problem = replace(problem, **fake) if hasattr(problem, "fake") else without_values(problem)
     rule = "must be one that this algorithm and hardware can predict, as algorithm=ddp hardware=sim_dgx can"
     require(can_be_fake or not problem.is_fake, "problem", rule, setup.choices["problem"])
-    setup.machine.check(setup.num_servers)
+    replace(setup, settings=settings).machine.check(setup.num_servers)
     setup = replace(setup, algorithm=name_embeddings(setup.algorithm, problem))
     hardware = scaling.scale_hardware(setup.hardware)
     return replace(setup, problem=problem, hardware=hardware, data=Partitioned("index"), settings=settings)
