@@ -3,7 +3,7 @@ defaults:
   - cnn
   - _self_
 
-path: fashion-mnist  # a folder with the four IDX files; problem.download=true fetches them
+path: fashion-mnist  # a folder with the four IDX files, or torchvision's root; problem.download=true fetches them
 channels: 16  # channels of the first convolution; the second one has twice as many
 learning_rate: 0.003  # learning rate of per-sample SGD
 minibatch_size: 32  # samples per worker and step
@@ -18,3 +18,4 @@ recipe:  # gives every algorithm its defaults, and the baseline its settings (do
   epochs: 0.4  # the budget for batches of minibatch_size; it grows with the global batch
 training_hints:  # further defaults for algorithms (docs/reference/options.md)
   measured_on: {path: fashion-mnist}  # the data that the rates suit; on others, trial steps find a stable rate
+  torchvision_name: FashionMNIST  # the data set to take if path is torchvision's root

@@ -21,6 +21,7 @@ from harness.environment.seals import is_cut_off
 from harness.errors import UserError
 
 _DEBIAN = Path("/usr/share/datasets")  # where packages such as dataset-fashion-mnist put their folders
+_TORCHVISION = {"mnist": "MNIST/raw", "fashion-mnist": "FashionMNIST/raw"}  # the folders below its root
 
 
 def find(path: str, download: bool, field: str = "problem.path") -> Path:
@@ -64,6 +65,8 @@ def _find_or_fetch(path: str, download: bool, field: str) -> Path:
 def find_folder(path: str, field: str = "problem.path", download: bool = False) -> Path:
     """Return the path of a folder of data: as given, in the folders of TWINCLOCK_DATA, in the cache, or Debian's.
 
+    The current folder and those of TWINCLOCK_DATA may also be roots of torchvision.
+
     Args:
         download: whether to download the missing files of a folder of `published.py`.
 
@@ -74,6 +77,8 @@ def find_folder(path: str, field: str = "problem.path", download: bool = False) 
     names = [name for name in SOURCES if name.startswith(f"{path}/")]
     if names:
         places.insert(-1, _DEBIAN / path)
+    if path in _TORCHVISION:
+        places += _places(_TORCHVISION[path])[:-1]
     found = next((place for place in places if place.is_dir()), None)
     if names and found in (None, cache() / path):  # a download may have ended between two files
         if found is None and not download:

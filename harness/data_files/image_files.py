@@ -2,11 +2,13 @@
 
 IDX      Fashion-MNIST (Xiao et al., arXiv:1708.07747) and MNIST: train-images-idx3-ubyte, train-labels-idx1-ubyte,
          t10k-images-idx3-ubyte, t10k-labels-idx1-ubyte, each plain or compressed. Debian's package
-         dataset-fashion-mnist puts them under /usr/share/datasets/fashion-mnist
+         dataset-fashion-mnist puts them under /usr/share/datasets/fashion-mnist, and torchvision under
+         MNIST/raw, FashionMNIST/raw or KMNIST/raw of its root
 CIFAR-10 (Krizhevsky, 2009), the binary version: data_batch_1.bin to data_batch_5.bin, and test_batch.bin. The
          Python version consists of pickles, which may run any program, and is refused
 """
 
+import os
 from dataclasses import dataclass
 from functools import cache
 from importlib.util import find_spec
@@ -69,17 +71,29 @@ def _load_digits() -> tuple[np.ndarray, np.ndarray]:
     return load_digits(return_X_y=True)
 
 
-def files_in(folder: Path) -> list[Path]:
-    """Return the files of a folder's data set, in the order that `read` expects.
+def files_in(folder: Path, name: str | None = None) -> list[Path]:
+    """Return the files of a folder's data set, in the order that `read` expects. The folder may be torchvision's root.
+
+    Args:
+        name: the subfolder of such a root that has the data set; None if any data set will do.
 
     Raises:
-        UserError: if the folder has no complete data set of a known format.
+        UserError: if the folder has no complete data set of a known format, or if its subfolders leave a choice.
     """
-    for names in (_IDX, _CIFAR):
-        found = [_spelling(folder / name) for name in names]
-        if None not in found:
-            return cast(list[Path], found)
-    if (folder / "data_batch_1").is_file():
+    if files := _find_files(folder):
+        return files
+    below = {}
+    for subfolder in sorted(filter(os.path.isdir, folder.glob("*"))):
+        if files := _find_files(subfolder):
+            below[subfolder.name] = files
+    if name in below or (name is None and len(below) == 1):
+        return below[name or next(iter(below))]
+    pickles = folder / "cifar-10-batches-py"
+    if below and not (name == "cifar-10-batches-bin" and pickles.is_dir()):
+        held = f"no complete {name}" if name else "several data sets"
+        paths = " or ".join(str(files[0].parent) for files in below.values())
+        raise UserError(f"{folder} has {held}: set problem.path to the folder that you mean, such as {paths}")
+    if (folder / "data_batch_1").is_file() or (pickles.is_dir() and name in (None, "cifar-10-batches-bin")):
         raise UserError(
             f"{folder} has the Python version of CIFAR-10, whose pickles can run arbitrary code: take the binary "
             f"version, {_CIFAR[0]} and so on"
@@ -88,6 +102,16 @@ def files_in(folder: Path) -> list[Path]:
         f"{folder} has neither all of {', '.join(_IDX)} (Fashion-MNIST or MNIST, plain or compressed) nor all of "
         f"{_CIFAR[0]} to {_CIFAR[4]} and {_CIFAR[5]} (CIFAR-10): problem.path must name a folder that has one of them"
     )
+
+
+def _find_files(folder: Path) -> list[Path]:
+    """Return the files of a data set that lie in a folder or in its subfolder `raw`; [] if some are missing."""
+    for place in (folder, folder / "raw"):
+        for names in (_IDX, _CIFAR):
+            files = [_spelling(place / name) for name in names]
+            if None not in files:
+                return cast(list[Path], files)
+    return []
 
 
 def read(files: list[Path]) -> tuple[Images, Images]:
@@ -115,7 +139,7 @@ def _spelling(file: Path) -> Path | None:
     """Find a file, plain or compressed, even if its name has a period before "idx", as in some copies."""
     names = (file.name, file.name.replace("-idx", ".idx"))
     places = [file.with_name(name + suffix) for name in names for suffix in ("", *SUFFIXES)]
-    return next((place for place in places if place.is_file()), None)
+    return next((place for place in places if os.path.isfile(place)), None)  # a folder may be unreadable
 
 
 def _idx_pair(images: Path, classes: Path) -> Images:

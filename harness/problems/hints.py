@@ -42,12 +42,14 @@ class Hints(Component):
         algorithms: settings of algorithms, by their option. They also hold for the options that extend it.
         measured_on: the settings of the data that the problem's rates were measured on, each as a value or as
             [lowest, highest]. With other values, trial steps find a stable rate.
+        torchvision_name: the folder of the problem's images below a root of torchvision, such as "MNIST".
     """
 
     scaling: BatchScaling | None = None
     learning_rates: dict[str, Positive] | None = None
     algorithms: dict[str, dict[str, Any]] | None = None
     measured_on: dict[str, Any] | None = None
+    torchvision_name: str | None = None
 
     def find_rate(self, optimizer: str) -> float | None:
         """Return the rate for the name of an optimizer's class, in any case; None if there is none."""

@@ -16,6 +16,7 @@ from harness.data_files import datasets, image_files
 from harness.data_files.image_files import Images
 from harness.problems.evaluation.classes import AT_ONCE, MeanProbability, evenly, measure
 from harness.problems.evaluation.tested_samples import count_tested_samples, note_untested_samples
+from harness.problems.hints import get_hints
 from harness.problems.layered import Layered
 from harness.rules import Count, Natural, ProperFraction, optional
 
@@ -120,9 +121,10 @@ class ImageClassification(Layered):
 
     @cached_property
     def _files(self) -> list[Path]:
-        return (
-            [] if self.path is None else image_files.files_in(datasets.find_folder(self.path, download=self.download))
-        )
+        if self.path is None:
+            return []
+        folder = datasets.find_folder(self.path, download=self.download)
+        return image_files.files_in(folder, get_hints(self).torchvision_name)
 
     @cached_property
     def _sets(self) -> tuple[Images, Images, tuple[torch.Tensor, torch.Tensor]]:
