@@ -28,6 +28,7 @@ from algorithms.parts.optimizers.schedules import Schedule
 from algorithms.parts.pipeline.balance import Balance
 from algorithms.parts.pipeline.chain_checks import check_chain, check_cuts
 from algorithms.parts.pipeline.held_stages import CutModel, HeldStages
+from algorithms.parts.pipeline.nesting import open_nested_layers
 from algorithms.parts.pipeline.stages import check_layered, check_stages
 from algorithms.parts.pipeline.stashing import InFlight, StashingStage
 from algorithms.parts.split_models.checks import check_no_hooks, notes_of_stages
@@ -71,7 +72,7 @@ class PipeDream(SplitAlgorithm):
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         check_no_hooks(problem)
-        problem = check_layered(problem)
+        problem = open_nested_layers(check_layered(problem), num_workers)
         check_stages(problem, num_workers, 1, "hardware.num_workers")
         rule = "must be {} with algorithm=pipedream, whose stages each take their own step after every batch{}"
         fix = " (algorithm=pipeline has it)"

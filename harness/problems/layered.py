@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, Protocol, Self
+from typing import Any, ClassVar, Protocol, Self
 
 import torch
 from torch import nn
@@ -43,6 +43,13 @@ class Layered(Problem):
     `gather` returns two tensors: the model's input, and the targets that `objective` compares the outputs with.
     docs/guides/splitting.md says which models pipelines and tensor parallelism take.
     """
+
+    opened_layers: ClassVar[frozenset[str]] = frozenset()  # see algorithms/parts/pipeline/nesting.py
+    may_open_layers: ClassVar[bool] = True  # False to ask whether the outermost layers suffice for a pipeline
+
+    def with_opened_layers(self, names: frozenset[str]) -> Self:
+        """Return a copy of the problem whose chain has the layers of these nested `nn.Sequential`s."""
+        return self.with_findings({"opened_layers": names, "outlines": {}})
 
     @cached_property
     def outlines(self) -> dict[int, list[Outline]]:

@@ -94,29 +94,33 @@ def outlines(problem: "Layered", samples: int, autocast: str | None = None) -> l
         autocast: the dtype of `torch.autocast`; None without it.
     """
     known = {} if autocast else problem.outlines
+    opened = problem.opened_layers
     if samples not in known:
         if problem.is_fake and not autocast:
-            known[samples] = _on_meta(problem, samples)
+            known[samples] = _on_meta(problem, samples, opened)
         else:
-            known[samples] = [_extrapolated(*pair, samples) for pair in _of_two_and_three(problem, autocast)]
+            known[samples] = [_extrapolated(*pair, samples) for pair in _of_two_and_three(problem, autocast, opened)]
     return known[samples]
 
 
-def _on_meta(problem: "Layered", samples: int) -> list[Outline]:
+@cached_on_problem
+def _on_meta(problem: "Layered", samples: int, opened: frozenset[str]) -> list[Outline]:
     shape, dtype = problem.layout(torch.zeros(samples, dtype=torch.int32))[0]
     with _disable_current_modes():
-        return _traced(shapes_of(problem), torch.zeros(shape, dtype=dtype, device=META), skips_equal=True)
+        return _traced(shapes_of(problem), torch.zeros(shape, dtype=dtype, device=META), True, opened)
 
 
 @cached_on_problem
-def _of_two_and_three(problem: "Layered", autocast: str | None) -> list[tuple[Outline, Outline]]:
+def _of_two_and_three(
+    problem: "Layered", autocast: str | None, opened: frozenset[str]
+) -> list[tuple[Outline, Outline]]:
     """Return each layer's outlines for batches of two and three samples, from a dry run that may read values."""
     # The flop counter misses the CPU's fused attention.
     with dry_run_model(problem) as model, sdpa_kernel(SDPBackend.MATH):
         inputs = problem.gather(first_samples(problem, 3))[0]
         precision = torch.autocast(inputs.device.type, getattr(torch, autocast)) if autocast else nullcontext()
         with precision, torch.set_grad_enabled(problem.traits.differentiates):
-            two, three = (_traced(model, each, problem.is_large) for each in (inputs[:2].clone(), inputs))
+            two, three = (_traced(model, each, problem.is_large, opened) for each in (inputs[:2].clone(), inputs))
             return list(zip(two, three, strict=True))
 
 
@@ -145,10 +149,10 @@ def _keeps_shape(inputs: Outline, outputs: Outline) -> bool:
     return (inputs.shape, inputs.dtype) == (outputs.shape, outputs.dtype)
 
 
-def _traced(model: nn.Module, inputs: Any, skips_equal: bool) -> list[Outline]:
+def _traced(model: nn.Module, inputs: Any, skips_equal: bool, opened: frozenset[str]) -> list[Outline]:
     found: list[Outline] = []
     before = None
-    for layer in chain_of(model, inputs.shape[1:]):
+    for layer in chain_of(model, inputs.shape[1:], opened):
         kind, before = before, kind_of(layer) if skips_equal and isinstance(inputs, torch.Tensor) else None
         if before is not None and kind == before and len(found) > 1 and _keeps_shape(*found[-2:]):
             found.append(found[-1])  # an equal layer with an equal input has the same outline

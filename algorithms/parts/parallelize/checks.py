@@ -10,6 +10,7 @@ from algorithms.parts.parallelize.compiling import list_eager_parts
 from algorithms.parts.parallelize.settings import Parallelism, optimizer_of
 from algorithms.parts.pipeline.chain_checks import check_chain, check_cuts
 from algorithms.parts.pipeline.micro_batch_counts import check_batch_norm, check_micro_batches
+from algorithms.parts.pipeline.nesting import open_nested_layers
 from algorithms.parts.pipeline.schedules import OneFOneB
 from algorithms.parts.pipeline.stages import check_costs, check_layered, check_stages
 from algorithms.parts.split_models.checks import (
@@ -80,14 +81,16 @@ def _check_pipeline(algorithm: GradientAlgorithm, problem: Problem, settings: Pa
     assert schedule is not None
     names = settings.names
     depth = settings.sizes.pipeline
+    num_stages = depth * schedule.stages_per_worker
     problem = check_layered(problem)
+    if not settings.uses_axis("tensor") and settings.sizes.context == 1:  # these split the outermost layers' outputs
+        problem = open_nested_layers(problem, num_stages)
     check_stages(problem, depth, schedule.stages_per_worker, settings.setting_of("pipeline"), names)
     check_chain(problem, optimizer_of(algorithm), depth, algorithm.autocast)
     no_ties = ""
     if settings.uses_fsdp and schedule.stages_per_worker > 1:
         fix = f"set {names.prefix}.shard_data=false, or {names.pipeline_schedule}=one_f_one_b"
         no_ties = f"and torch's FSDP cannot shard it for two stages of a worker: {fix}"
-    num_stages = depth * schedule.stages_per_worker
     check_cuts(problem, settings.balance, settings.micro_batch_size(algorithm), num_stages, no_ties)
     notes = notes_of_stages(optimizer_of(algorithm), depth)
     if problem.is_fake and schedule.holds_more:

@@ -60,7 +60,7 @@ def check_chain(problem: Layered, optimizer: Optimizer, num_workers: int, autoca
         if term.is_injected:
             where = f"the auxiliary loss in {site.file} line {site.line}"
             raise UserError(f"{where} is not a mean over samples, and a pipeline stage cannot weight it: {_UNCUT}")
-    if not optimizer.is_plain and (name := _cut_off_parameter(problem)):
+    if not optimizer.is_plain and (name := _cut_off_parameter(problem, problem.opened_layers)):
         reason = "a later layer detaches its input, which a pipeline stage cannot distinguish from a zero gradient"
         raise UserError(f"the parameter {name} gets no gradient because {reason}: freeze it, or {_UNCUT}")
     if autocast:
@@ -77,7 +77,7 @@ def check_cuts(problem: Layered, balance: str, samples: int, num_stages: int, no
     if num_stages == 1 or not (changed or no_ties):
         return
     model = model_to_look_at(problem)
-    stages: Sequence[nn.Module] = (parts := find_units(chain := chain_of(model)))
+    stages: Sequence[nn.Module] = (parts := find_units(chain := chain_of(model, opened=problem.opened_layers)))
     if balance != "measured":  # with measured costs, a stage may end after any unit
         stages = split_into_stages(chain, num_stages, count_costs(parts, balance, problem, samples))
     held_by = find_holders(stages)
@@ -90,14 +90,14 @@ def check_cuts(problem: Layered, balance: str, samples: int, num_stages: int, no
 
 
 @cached_on_problem
-def _cut_off_parameter(problem: Layered) -> str:
+def _cut_off_parameter(problem: Layered, opened: frozenset[str]) -> str:
     """Return a trainable parameter that gets no gradient because a later layer detaches its input; "" if none does."""
     if not problem.traits.unused:
         return ""
     with dry_run_model(problem) as model:
         outputs, targets = problem.gather(first_samples(problem))
         boundaries = []
-        for unit in find_units(chain_of(model, outputs.shape[1:])):
+        for unit in find_units(chain_of(model, outputs.shape[1:], opened)):
             outputs = unit(outputs.clone())
             if outputs.requires_grad:
                 outputs.retain_grad()

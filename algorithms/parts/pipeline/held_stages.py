@@ -8,6 +8,7 @@ from itertools import compress
 import torch
 from torch import nn
 
+from algorithms.parts.pipeline.nesting import open_nested_layers
 from algorithms.parts.pipeline.schedules import PipelineSchedule
 from algorithms.parts.pipeline.stage_shapes import StageShapes
 from algorithms.parts.pipeline.stages import (
@@ -113,6 +114,7 @@ class CutModel:
         numbers: Sequence[int],
         autocast: str | None,
     ) -> None:
+        problem = open_nested_layers(problem, num_stages)
         self._problem = problem
         self._autocast = autocast
         measured = _measure_costs(problem, worker, samples, autocast) if balance == "measured" else None
@@ -121,7 +123,7 @@ class CutModel:
         with worker.clock.paused():
             mark_head_(problem, self.model)
             with self._meta_model.with_zeros() if self._meta_model else nullcontext():
-                chain = chain_of(self.model, inputs_like(problem, 1, META).shape[1:])
+                chain = chain_of(self.model, inputs_like(problem, 1, META).shape[1:], problem.opened_layers)
             stages = split_into_stages(
                 chain, num_stages, measured or count_costs(find_units(chain), balance, problem, samples)
             )
@@ -178,11 +180,10 @@ def _measure_costs(problem: Layered, worker: Worker, samples: int, autocast: str
     """
     with worker.clock.paused(), unwatched():
         if worker.rank == 0:
-            chain = chain_of(
-                throw_away_model(problem, worker.device, worker.seed), inputs_like(problem, 1, META).shape[1:]
-            )
+            model = throw_away_model(problem, worker.device, worker.seed)
+            chain = chain_of(model, inputs_like(problem, 1, META).shape[1:], problem.opened_layers)
         else:
-            chain = chain_of(shapes_of(problem))
+            chain = chain_of(shapes_of(problem), opened=problem.opened_layers)
     with (
         forked_generators(),
         torch.autocast(worker.device.type, getattr(torch, autocast)) if autocast else nullcontext(),

@@ -57,6 +57,8 @@ def check_stages(
     """
     problem = check_layered(problem)
     layers = most_stages(problem)
+    if problem.opened_layers:
+        layers = len(find_units(chain_of(shapes_of(problem), opened=problem.opened_layers)))
     most = layers // stages_per_worker
     needed = num_workers * stages_per_worker
     if needed > layers:
@@ -75,7 +77,7 @@ def check_stages(
 
 @cached_on_problem
 def most_stages(problem: Problem) -> int:
-    """Return the largest number of stages into which the model can be cut; 0 if it is not a chain."""
+    """Return the most stages into which the model can be cut between its outermost layers; 0 if it is not a chain."""
     if not isinstance(problem, Layered):
         return 0
     model = shapes_of(problem)

@@ -9,6 +9,7 @@ A decoder's blocks also take a causal mask and positions. These depend only on t
 once from the model's own `forward`, and stages send only hidden states.
 """
 
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
@@ -78,14 +79,26 @@ def is_chain(model: nn.Module) -> bool:
     return isinstance(model, nn.Sequential) or decoder_of(model) is not None
 
 
-def chain_of(model: nn.Module, sample_shape: tuple[int, ...] | None = None) -> nn.Sequential:
+def list_layers(model: nn.Sequential, opened: Collection[str], prefix: str = "") -> Iterator[tuple[str, Any]]:
+    """Yield the names and layers of an `nn.Sequential`, with the layers of the `opened` containers in their places."""
+    for key, layer in model._modules.items():  # named_children() would leave out a module that occurs twice
+        if prefix + key in opened and isinstance(layer, nn.Sequential):
+            yield from list_layers(layer, opened, f"{prefix}{key}.")
+        else:
+            yield prefix + key, layer
+
+
+def chain_of(
+    model: nn.Module, sample_shape: tuple[int, ...] | None = None, opened: Collection[str] = ()
+) -> nn.Sequential:
     """Return the model as a chain of its own modules.
 
     Args:
         sample_shape: the shape of one sample's input; None if the chain is only inspected, and never called.
+        opened: the names of nested `nn.Sequential`s whose layers become layers of the chain.
     """
     if isinstance(model, nn.Sequential):
-        return model
+        return nn.Sequential(*[layer for _, layer in list_layers(model, opened)]) if opened else model
     decoder = decoder_of(model)
     assert decoder is not None
     arguments = {} if sample_shape is None else block_arguments(model, decoder.blocks, sample_shape)

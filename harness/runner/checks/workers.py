@@ -3,6 +3,7 @@
 import os
 from dataclasses import replace
 
+from algorithms.parts.pipeline.nesting import has_needed_nested_layers
 from hardware.real.world.world import find_world
 from harness.errors import UserError
 from harness.runner.checks import Findings
@@ -14,12 +15,21 @@ def fit_workers_to_layers(setup: Setup) -> Findings:
     """Return the setup with the most workers that can split its model, and a note if these are fewer than offered."""
     offered = setup.num_workers
     whole = setup.with_workers(offered)
-    if not setup.has_default_workers or not _refuses_workers(whole):
+    if not setup.has_default_workers:
         return [whole]
-    for num_workers in reversed(range(2, offered)):
-        fewer = setup.with_workers(num_workers)
-        if not _refuses_workers(fewer):
-            return [fewer, f"{WORKERS}={num_workers} replaces the default, since {offered} cannot split this model"]
+    is_refused = _refuses_workers(whole)
+    if not is_refused and not has_needed_nested_layers(setup.problem):
+        return [whole]
+    # By default a pipeline cuts inside of nested layers only if it cannot cut between the outermost ones at all.
+    for problem in (setup.problem.with_findings({"may_open_layers": False}), setup.problem):
+        for num_workers in reversed(range(2, offered + 1)):
+            if _refuses_workers(replace(setup, problem=problem).with_workers(num_workers)):
+                continue
+            if num_workers == offered:
+                return [whole]
+            reason = "cannot split this model" if is_refused else "would cut inside of its nested nn.Sequentials"
+            fewer = setup.with_workers(num_workers)
+            return [fewer, f"{WORKERS}={num_workers} replaces the default, since {offered} {reason}"]
     return [whole]
 
 
