@@ -8,7 +8,7 @@ metrics: {}  # further metrics by name, such as +problem.metrics.f1=sklearn.metr
 collate_fn: null  # a class or function that makes a batch of a list of samples; null to stack them
 inputs: []  # the keys or positions of a sample that the model takes; empty for all but the target and text
 target: null  # the key or position of the target; null for the last of a tuple, or label, labels, target, targets or y
-user: null  # a function that returns the user of a sample, for algorithm/partition=by_user and data=by_user
+user: null  # for algorithm/partition=by_user and data=by_user: the key or position of a sample's user, which is then neither input nor target; or a function that returns it
 counting: auto  # whether ignored labels are counted: auto if inspected samples have some; always; forward: always, and micro-batches by an extra forward pass; never: weight parts by their samples, as torch's DDP does (docs/reference/models.md)
 tensor_plan: {}  # for tensor parallelism: {module name: style}, with styles such as column or row (docs/guides/splitting.md)
 evaluated_samples: 1024  # losses are measured on at most this many samples of each dataset, a fixed random subset; of a stream, the first; a target on eval/* uses up to 64 times as many of the test set

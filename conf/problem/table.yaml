@@ -2,7 +2,7 @@
 _target_: harness.problems.users.table.problem.Table
 path: null  # a CSV, Parquet or JSON Lines file, or its http(s) address
 label: null  # the column to predict: its name, or its position from 0; -1 is the last
-user: null  # the column that says whose row it is, for algorithm/partition=by_user and data=by_user; it is no feature
+user: null  # the column that says whose row it is, for algorithm/partition=by_user and data=by_user; it is no feature, and training rows without one are left out
 header: null  # whether a CSV file has a header; null to tell it from the first rows
 task: auto  # classification, regression, or auto: classification if the labels are text or at most 20 different integers
 ignore: []  # the names or positions of columns to leave out, such as [id]

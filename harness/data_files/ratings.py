@@ -17,6 +17,7 @@ from harness.data_files.known_ratings import Ratings, numbered
 from harness.data_files.table import NOTHING, Layout, layout
 from harness.data_files.text import blocks
 from harness.data_files.text_ids import not_a_rating, read_text_ids
+from harness.data_files.user_names import note_doubtful_users
 from harness.errors import UserError
 
 _COLUMNS = {"users": np.int64, "items": np.int64, "values": np.float64}
@@ -32,8 +33,14 @@ def read(path: Path) -> Ratings:
         UserError: if the file cannot be read or is empty, if a line is not a rating, or if a user rates an item twice;
             the message names file and line.
     """
-    arrays = kept(path, "ratings", _parse)
-    return Ratings(arrays["users"], arrays["items"], arrays["values"])
+    return read_with_notes(path)[0]
+
+
+def read_with_notes(path: Path) -> tuple[Ratings, list[str]]:
+    """Return the result of `read`, and warnings about the names of the users."""
+    arrays = kept(path, "ratings and notes", _parse)
+    notes = arrays["notes"].tobytes().decode().splitlines() if "notes" in arrays else []
+    return Ratings(arrays["users"], arrays["items"], arrays["values"]), notes
 
 
 def _parse(path: Path) -> Arrays:
@@ -42,7 +49,8 @@ def _parse(path: Path) -> Arrays:
     if _THOUSANDS.search(with_commas) and not _DECIMALS.search(with_commas):
         raise UserError(f"{path} has numbers such as 1,234, which may be 1234 or 1.234: write them without the comma")
     _check_pairs(path, ratings, names)
-    return vars(ratings)
+    notes = "\n".join(note_doubtful_users(names[0])) if names else ""
+    return vars(ratings) | ({"notes": np.frombuffer(notes.encode(), np.uint8)} if notes else {})
 
 
 def _read_integer_ids(path: Path, form: Layout) -> tuple[Ratings, None, str] | None:

@@ -399,7 +399,10 @@ class Problem(Component, ABC):
 
     @cached_property
     def user_of_sample(self) -> np.ndarray | None:
-        """The user that each training sample comes from, as numbers or texts, shape (samples,); None if unknown."""
+        """The user that each training sample comes from, as numbers or texts, shape (samples,); None if unknown.
+
+        A sample without a user has "", None or NaN, and cannot be split by user.
+        """
         return None
 
     @cached_property

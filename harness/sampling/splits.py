@@ -19,6 +19,7 @@ from typing import ClassVar
 import numpy as np
 from typing_extensions import override
 
+from harness.data_files.user_names import note_doubtful_users
 from harness.errors import UserError, require
 from harness.problems.base import Problem
 from harness.rules import Component, Count, Positive
@@ -42,6 +43,10 @@ class Split(Component, ABC):
         Raises:
             UserError: naming the option.
         """
+
+    def list_notes(self, problem: Problem) -> list[str]:
+        """Return warnings about how the rule divides a problem's samples, one line each."""
+        return []
 
     @abstractmethod
     def split(self, problem: Problem, num_parts: int, seed: int) -> list[np.ndarray]:
@@ -148,6 +153,14 @@ class ByUser(Split):
         if problem.user_of_sample is None:
             fix = f"set problem.user in problem=table or custom, or use {instead}"
             raise UserError(f"{group}=by_user needs the user of every sample, which this problem lacks: {fix}")
+        check_users(problem.user_of_sample, f"{group}=by_user")
+
+    @override
+    def list_notes(self, problem: Problem) -> list[str]:
+        users = problem.user_of_sample
+        if users is None or np.asarray(users).dtype.kind in "biuf":
+            return []
+        return note_doubtful_users(map(str, np.asarray(users).tolist()))
 
     @override
     def split(self, problem: Problem, num_parts: int, seed: int) -> list[np.ndarray]:
@@ -162,6 +175,23 @@ class ByUser(Split):
             heapq.heapreplace(loads, (load + sizes[user], part))
         parts = part_of_user[users]
         return np.split(np.argsort(parts, kind="stable"), np.bincount(parts, minlength=num_parts).cumsum()[:-1])
+
+
+def check_users(users: np.ndarray, option: str) -> None:
+    """Refuse samples without a user, which would together become one user.
+
+    Args:
+        option: the override that needs the users.
+    """
+    users = np.asarray(users)
+    if users.dtype.kind in "biu":
+        return
+    # Only NaN differs from itself.
+    missing = [sample for sample, user in enumerate(users.tolist()) if user in (None, "") or user != user]
+    if missing:
+        count = f"{len(missing):,} of {len(users):,} are without a user, first sample {missing[0]}"
+        fix = "leave them out of the dataset, or give them a user"
+        raise UserError(f"{option} needs the user of every sample, and {count}: {fix}")
 
 
 def _random(seed: int) -> np.random.Generator:

@@ -209,6 +209,16 @@ class MatrixCompletion(NativeLoss):
         stat = self._file.stat()
         return f"{stat.st_size} {stat.st_mtime_ns}"
 
+    @override
+    def notices(self) -> list[str]:
+        _ = self._sets
+        return [*self._file_notes]
+
+    @cached_property
+    def _file_notes(self) -> list[str]:
+        """The warnings about the file, which `_sets` adds as it reads it."""
+        return []
+
     def _mean_square(self, each: Sequence[torch.Tensor], rows: torch.Tensor, values: torch.Tensor) -> float:
         predicted = torch.stack([predictions(rows, weights, self.rank).double() for weights in each])
         errors = predicted.mean(0) - values.double()
@@ -223,7 +233,8 @@ class MatrixCompletion(NativeLoss):
     def _sets(self) -> _Sets:
         """The numbers of users and items, then the training and held-out ratings, each as rows of [L; R] and values."""
         if self.path is not None:
-            return self._divide_ratings(ratings.read(self._file))
+            known, self._file_notes[:] = ratings.read_with_notes(self._file)
+            return self._divide_ratings(known)
 
         def generate() -> Arrays:
             num_users, num_items, train, test = self._divide_ratings(self._generate())

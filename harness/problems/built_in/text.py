@@ -25,6 +25,7 @@ from harness.problems.tokens.next_token import LanguageModel
 from harness.rules import Count, Natural, ProperFraction, Several
 
 _SPEAKER = re.compile(r"(?:\A|\n\r?\n)([^\r\n:]{1,40}):\r?\n")
+_PREFACE = "before the first speech:"  # no speaker has this name, since it has a colon
 
 
 @dataclass(frozen=True)
@@ -73,16 +74,17 @@ class CharacterTransformer(LanguageModel):
     def user_of_sample(self) -> np.ndarray | None:
         """The speaker in the middle of each window of a play; None for another text.
 
-        A speech begins with a line such as "ROMEO:", at the start of the text or after an empty line.
+        A speech begins with a line such as "ROMEO:", at the start of the text or after an empty line. What
+        precedes the first speech, such as a preface, has a user of its own.
         """
         if self.path is None:
             return None
         speeches = [(each.start(1), each[1]) for each in _SPEAKER.finditer("".join(pieces(self._file)))]
         if not speeches:
             return None
-        starts, speakers = zip(*speeches, strict=True)
+        starts, speakers = zip((0, _PREFACE), *speeches, strict=True)
         middles = self.context * np.arange(self.num_samples) + self.context // 2
-        return np.array(speakers)[np.maximum(np.searchsorted(starts, middles, side="right") - 1, 0)]
+        return np.array(speakers)[np.searchsorted(starts, middles, side="right") - 1]
 
     def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
         """Return the input characters, and the character after each; int64, shape (batch, context) each."""

@@ -13,7 +13,7 @@ from harness.errors import UserError
 from harness.runner.defaults.keys import replace_setting_
 from harness.runner.settings import WORKERS
 from harness.runner.setup import Setup
-from harness.sampling.splits import ByUser
+from harness.sampling.splits import ByUser, check_users
 from harness.settings.build import build
 from harness.settings.defaults import Defaults
 
@@ -30,6 +30,7 @@ def choose_clients_(defaults: Defaults, setup: Setup) -> Setup:
         return setup
     num_clients = algorithm.num_clients
     if defaults.has(CLIENTS) and setup.problem.user_of_sample is not None:  # the algorithm refuses data without users
+        check_users(setup.problem.user_of_sample, "algorithm/partition=by_user")
         num_clients = len(np.unique(setup.problem.user_of_sample))
         setup = replace_setting_(defaults, setup, CLIENTS, num_clients, "the data have this number of users")
     if not defaults.has(PARTICIPATION):

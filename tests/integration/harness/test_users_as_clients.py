@@ -1,12 +1,14 @@
 """Clients and workers can have the samples of the data's own users, or those of a partition that a user has written."""
 
+from collections import namedtuple
 from dataclasses import dataclass
 
 import numpy as np
 import pytest
 import torch
-from composed import execution, setup
+from composed import checked, execution, setup, unchecked
 
+from harness.data_files.ratings import read_with_notes
 from harness.errors import UserError
 from twinclock import Split
 
@@ -128,3 +130,92 @@ def test_simulated_workers_do_not_each_divide_the_samples(table, monkeypatch):
     ]
     assert execution(*CLIENTS, *table, *clients, "budget.rounds=1", "seed=3").failure is None
     assert seeds.count(3) == 1
+
+
+Row = namedtuple("Row", "site x label")
+
+
+def build_samples(form):
+    """Return samples whose labels alternate, and whose users are 7 and 8."""
+    rows = [Row((7, 7.0, 8)[index % 3], torch.tensor([float(index)]), index % 2) for index in range(6)]
+    forms = {
+        "named": rows,
+        "dict": [row._asdict() for row in rows],
+        "last": [(row.x, row.label, row.site) for row in rows],
+        "bare": [(row.x, row.label) for row in rows],
+        "missing": [(row.x, row.label, user) for row, user in zip(rows, [1, 1, None, 2, np.nan, ""], strict=True)],
+        "tensors": torch.utils.data.TensorDataset(
+            *torch.utils.data.default_collate([(*row[1:], row[0]) for row in rows])
+        ),
+    }
+    return forms[form]
+
+
+def name_site(sample):
+    *_, site = sample
+    return f"site {site:g}"
+
+
+def drop_sites(samples):
+    return torch.utils.data.default_collate([sample[1:] for sample in samples])
+
+
+def custom(form, *overrides):
+    named = [f"problem.model={__name__}.build_model", "problem.loss=torch.nn.CrossEntropyLoss"]
+    dataset = f"+problem.dataset={{_target_:{__name__}.build_samples,form:{form}}}"
+    return [*CLIENTS, "problem=custom", *named, dataset, "algorithm.learning_rate=0.01", *overrides]
+
+
+@pytest.mark.parametrize(
+    ("form", "overrides"),
+    [
+        ("last", ["problem.user=2"]),
+        ("tensors", ["problem.user=-1"]),
+        ("dict", ["problem.user=site"]),
+        ("named", ["problem.user=site", f"+problem.test_dataset={{_target_:{__name__}.build_samples,form:bare}}"]),
+        ("named", ["problem.user=0", f"problem.collate_fn={__name__}.drop_sites"]),
+    ],
+)
+def test_a_part_of_the_sample_names_the_clients_and_is_neither_input_nor_target(form, overrides):
+    run = setup(*custom(form, *overrides))
+    assert list_clients(run) == [[0, 1, 3, 4], [2, 5]]
+    inputs, labels = run.problem.gather(torch.arange(6))
+    assert (inputs.flatten().tolist(), labels.tolist()) == ([*range(6)], [0, 1] * 3)
+
+
+@pytest.mark.parametrize(
+    ("form", "overrides", "words"),
+    [
+        ("last", [f"problem.user={__name__}.name_site"], r"set problem\.user=2.*problem\.target"),
+        ("last", ["problem.user=3"], r"problem\.user must name a part of a sample \(0, 1, 2\).*got 3"),
+        ("dict", ["problem.user=shop"], r"\(site, x, label\).*got 'shop'"),
+        ("last", ["problem.user=2", "problem.target=2"], r"problem\.user must not .*problem\.target"),
+        ("missing", ["problem.user=2"], "3 of 6 are without a user, first sample 2"),
+    ],
+)
+def test_a_doubtful_user_is_refused(form, overrides, words):
+    with pytest.raises(UserError, match=words):
+        setup(*custom(form, *overrides))
+
+
+def test_users_of_a_table_are_read_as_people_save_them(table, tmp_path):
+    cells = ["7", "7.0", '"7,0"', " 7 ", "Ann", "ann", "", "NA", "#N/A", "Nan"]
+    rows = "".join(f"{cell},{index},{index % 2}\n" for index, cell in enumerate(cells))
+    (tmp_path / "rows.csv").write_text(f"writer,size,kind\n{rows}")
+    run, notes = checked(*CLIENTS, *table, "problem.user=writer", "algorithm.learning_rate=0.01")
+    assert run.problem.user_of_sample.tolist() == ["7"] * 4 + ["Ann", "ann", "Nan"]
+    assert run.problem.num_samples == 7
+    assert any("without a user" in note and "3 of 10" in note and "line 8" in note for note in notes)
+    assert any("'Ann' and 'ann'" in note for note in notes)
+
+
+def test_similar_users_of_ratings_are_noted(tmp_path):
+    (tmp_path / "ratings.csv").write_text("user,item,rating\nAnn,1,3\nann,2,4\n7,1,2\n7.0,2,5\n")
+    notes = read_with_notes(tmp_path / "ratings.csv")[1]
+    assert len(notes) == 1 and "'Ann' and 'ann' count as two:" in notes[0]
+
+
+def test_the_preface_of_a_play_belongs_to_no_speaker(tmp_path):
+    (tmp_path / "play").write_text(f"{'So. ' * 16}\n\nROMEO:\n{'Ay. ' * 150}\n")
+    problem = unchecked("algorithm=sgd", "problem=transformer", f"problem.path={tmp_path}/play").problem
+    assert problem.user_of_sample[1] != problem.user_of_sample[2] == "ROMEO"

@@ -27,6 +27,7 @@ from harness.inspection.own_generators import generators_in_use, reseed_
 from harness.problems.named.targets import reported
 from harness.problems.streams.samples import copied
 from harness.problems.streams.stream import SHARE_INDICES, Stream
+from harness.problems.users.custom.sample_users import UserPart
 from harness.state.batch_objects import is_batch_object, wrap_object
 from harness.state.random_streams import forked_generators
 
@@ -48,6 +49,7 @@ class Batches:
         target: the key, position or attribute of the target; None for the last position or a usual key.
         dtype: the dtype to which floating-point data are converted.
         has_own_loss: whether the model takes the target too, and returns the loss. Samples then need no target.
+        user: the part that holds the sample's user, which is left out; None if there is none.
     """
 
     dataset: Any
@@ -57,6 +59,7 @@ class Batches:
     target: int | str | None
     dtype: torch.dtype
     has_own_loss: bool = False
+    user: UserPart | None = None
 
     def __post_init__(self) -> None:
         kind = type(self.dataset)
@@ -167,12 +170,13 @@ class Batches:
         """Return the inputs, by key or position, and the target of a sample or a batch."""
         if isinstance(sample, Mapping):
             parts = dict(sample)
-            usual = [key for key in _TARGETS if key in sample]
         elif is_batch_object(sample):
             return self._split_object(sample)
         else:
             parts = dict(enumerate(sample if isinstance(sample, tuple | list) else [sample]))
-            usual = [*parts][-1:]
+        if self.user is not None:
+            self.user.remove_from_(parts)
+        usual = [key for key in _TARGETS if key in parts] if isinstance(sample, Mapping) else [*parts][-1:]
         target = usual[0] if self.target is None and len(usual) == 1 else self.target
         inputs = self.inputs or [key for key, part in parts.items() if key != target and not _is_text(part)]
         if self.has_own_loss and parts.keys() >= {*inputs} and (target in parts or self.target is None):
@@ -187,6 +191,8 @@ class Batches:
         """Return the inputs and the target of an object, whose parts are its attributes."""
         names = [*self.inputs, *(_TARGETS if self.target is None else [self.target])]
         parts: dict = {name: getattr(batch, str(name)) for name in names if getattr(batch, str(name), None) is not None}
+        if self.user is not None:
+            self.user.remove_from_(parts)
         usual = [name for name in _TARGETS if name in parts]
         target = usual[0] if self.target is None and len(usual) == 1 else self.target
         rule = f"must name an attribute of the {type(batch).__name__} that is a batch"

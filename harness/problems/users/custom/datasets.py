@@ -36,23 +36,26 @@ def open_dataset(node: dict[str, Any], field: str, seed: int, head_samples: int,
     return dataset
 
 
-def extreme_targets(dataset: Any) -> torch.Tensor:
+def extreme_targets(dataset: Any, column: int = -1) -> torch.Tensor:
     """Return the samples with the smallest and the largest target; none unless the dataset lists its targets.
 
     Labels that a loss ignores, such as -100 or 255, are among these extremes, however rare they are.
+
+    Args:
+        column: the position of the targets among the tensors of a `TensorDataset`.
     """
     with suppress(TypeError, ValueError, RuntimeError, IndexError):  # the targets are not numbers, or differ in length
-        targets = _listed_targets(dataset)
+        targets = _listed_targets(dataset, column)
         targets = targets.reshape(len(dataset), -1)
         return torch.stack([targets.amin(1).argmin(), targets.amax(1).argmax()])
     return torch.empty(0, dtype=torch.int64)
 
 
-def _listed_targets(dataset: Any) -> torch.Tensor:
+def _listed_targets(dataset: Any, column: int) -> torch.Tensor:
     if isinstance(dataset, Subset):
-        return _listed_targets(dataset.dataset)[dataset.indices]
+        return _listed_targets(dataset.dataset, column)[dataset.indices]
     if isinstance(dataset, TensorDataset):
-        return dataset.tensors[-1]
+        return dataset.tensors[column]
     listed = (getattr(dataset, name, None) for name in ("targets", "labels", "y"))
     return torch.as_tensor(next((each for each in listed if isinstance(each, list | torch.Tensor)), None))
 

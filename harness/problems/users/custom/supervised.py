@@ -4,7 +4,7 @@ import copy
 import warnings
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any, ClassVar, Literal, Self
 
@@ -41,6 +41,7 @@ from harness.problems.users.custom.datasets import extreme_targets, open_dataset
 from harness.problems.users.custom.evaluation import measure
 from harness.problems.users.custom.modules import build_loss, build_on_cpu, build_on_meta
 from harness.problems.users.custom.own_loss import OWN, own_loss
+from harness.problems.users.custom.sample_users import UserPart, check_last_part, find_user_part, list_users
 from harness.rules import Count, Natural, optional
 from harness.state.batch_objects import find_tensors, refuse_objects, unwrap_row
 from harness.state.building import unwatched
@@ -77,7 +78,7 @@ class Supervised(Layered):
     evaluated_samples: Count
     seed: Natural
     epoch_samples: Count | None = optional(None)
-    user: Target = optional(None)
+    user: Target | int = optional(None)
     metrics: dict[str, Any] = optional({})
     counting: Literal["auto", "always", "forward", "never"] = optional("auto")
 
@@ -95,6 +96,7 @@ class Supervised(Layered):
     @cached_property
     @override
     def num_samples(self) -> int:
+        self._check_user()
         for name in () if self.is_fake else ("dataset", "test_dataset") if self.test_dataset else ("dataset",):
             self._try_a_batch(name)
         return len(self._batches().dataset) if self.training_stream is None else self.training_stream.num_samples
@@ -185,7 +187,9 @@ class Supervised(Layered):
     @override
     def samples_to_inspect(self) -> torch.Tensor:
         usual = super().samples_to_inspect()
-        unusual = extreme_targets(self._batches().dataset)
+        user = self._batches().user
+        is_user_last = user is not None and user.key == (user.num_parts or 0) - 1
+        unusual = extreme_targets(self._batches().dataset, -2 if is_user_last else -1)
         return usual if len(usual) == self.num_samples else torch.cat([usual[:4], unusual, usual[4:]])
 
     @override
@@ -234,13 +238,41 @@ class Supervised(Layered):
     @cached_property
     @override
     def user_of_sample(self) -> np.ndarray | None:
-        if not self.user or self.training_stream is not None:
+        if not self._has_user or self.training_stream is not None:
             return None
-        find_user = make_function(imported(self.user, "problem.user"), "problem.user")
-        dataset = self._batches().dataset
+        batches = self._batches()
+        find_user = batches.user or self._make_user_function()
         with forked_generators(self.seed), reported("problem.user has failed", "let it return a sample's user"):
-            users = (find_user(dataset[index]) for index in range(self.num_samples))
-            return np.array([str(each.tolist() if torch.is_tensor(each) else each) for each in users])
+            return np.array(list_users(batches.dataset, find_user))
+
+    @property
+    def _has_user(self) -> bool:
+        return self.user == 0 or bool(self.user)
+
+    def _make_user_function(self) -> Callable:
+        assert not isinstance(self.user, int)
+        return make_function(imported(self.user, "problem.user"), "problem.user")
+
+    @cached_on_problem
+    def _check_user(self) -> None:
+        """Refuse a function `problem.user` that reads the part of a sample which would become the target."""
+        if not self._has_user or self.target is not None or self.loss_ == OWN or self.is_fake:
+            return
+        with unwatched():
+            batches = self._batches()
+        if batches.user is None:
+            find_user = self._make_user_function()
+            with forked_generators(self.seed):
+                check_last_part(batches.dataset, find_user, batches.collate_fn)
+
+    def _find_user_part(self, name: str, dataset: Any) -> UserPart | None:
+        """Return the part that `problem.user` names. The training set decides, since a test set may lack it."""
+        if name != "dataset":
+            return self._batches().user
+        results = get_dry_run_results(self)  # so that a dataset for loader processes stays unread
+        if ("user part",) not in results:
+            results["user part",] = find_user_part(self.user, dataset, [*self.inputs, self.target])
+        return results["user part",]
 
     def _shape_lazy_layers_(self, model: nn.Module) -> None:
         args, kwargs, _ = self._nest_rows([each.clone() for each in self._first_row])
@@ -332,9 +364,10 @@ class Supervised(Layered):
                 if dataset is None:  # otherwise reuse the parent process's stream, which knows the first samples
                     epoch = self.epoch_samples if name == "dataset" else None
                     dataset = open_dataset(node, field, self.seed, self.evaluated_samples, epoch)
-                self._made[name] = Batches(
-                    dataset, field, collate_fn, self.inputs, self.target, dtype, self.loss_ == OWN
-                )
+                batches = Batches(dataset, field, collate_fn, self.inputs, self.target, dtype, self.loss_ == OWN)
+                if self._has_user:
+                    batches = replace(batches, user=self._find_user_part(name, dataset))
+                self._made[name] = batches
         return self._made[name]
 
     def _loss_on(self, device: torch.device) -> Callable:

@@ -5,7 +5,7 @@ Means, standard deviations and categories come from the training rows alone.
 Numbers are standardised. They may have one unit, as `71 kg` has, and brackets mean a negative number. A missing one
 becomes the column's mean, with a flag. Text becomes one-hot categories, and a category that no training row has is all
 zeros. Names, ids and dates are left out: columns with more than 1,000 different texts, or with more than both 20 and
-half the rows. So are columns without a name, and rows without a label.
+half the rows. So are columns without a name, rows without a label, and training rows without a user.
 
 The loss of a regression is the mean squared error of standardised labels, while `eval/rmse` has the label's unit.
 """
@@ -19,7 +19,9 @@ from unicodedata import normalize
 import numpy as np
 import torch
 
-from harness.data_files.cells import MISSING, folded, listed, numbered_texts
+from harness.data_files.cells import MISSING, TEXT, folded, listed, numbered_texts
+from harness.data_files.columns import Columns
+from harness.data_files.user_names import name_user
 from harness.environment.limits import free_bytes
 from harness.errors import UserError
 from harness.problems.users.table.reading import Reading, has_quantities, read
@@ -41,7 +43,7 @@ class Encoded(NamedTuple):
         notices: notes for the user about how the file was read.
         choices: see `Reading`.
         mean: the mean that was subtracted from regression labels.
-        users: the cells of `problem.user` in the training rows.
+        users: the users of the training rows.
     """
 
     train: tuple[torch.Tensor, ...]
@@ -52,6 +54,15 @@ class Encoded(NamedTuple):
     choices: Sequence[str] = ()
     mean: float = 0.0
     users: np.ndarray | None = None
+
+
+class _Users(NamedTuple):
+    """The training rows that have a user, their users, and notes and choices as in `Encoded`."""
+
+    rows: np.ndarray
+    names: np.ndarray | None = None
+    notices: Sequence[str] = ()
+    choices: Sequence[str] = ()
 
 
 def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
@@ -66,6 +77,8 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
     first_rows = len(reading.files[0].lines)
     known = ~np.isnan(labels) if _is_numeric(labels) else np.array([each.lower() not in MISSING for each in labels])
     train, test = _split(problem, np.flatnonzero(known), first_rows)
+    users = _find_users(problem, reading.files[0], train)
+    train = users.rows
     rows = np.concatenate([train, test])
     count = len(train)
     targets, num_outputs, scale = _targets(problem, labels[rows], count)
@@ -89,15 +102,34 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
     if doubtful := [name for name, values in guessed.items() if name not in ids and has_quantities(values)]:
         reason = "since they also have text, several units or few values"
         notices.append(f"columns with numbers are read as categories, {reason}: {listed(doubtful)}")
-    notices += [*reading.notices, *unseen]
+    notices += [*reading.notices, *unseen, *users.notices]
     notices += [] if _is_numeric(labels) else _similar_classes(labels[rows])
     if not known.all():
         notices.append(f"rows without a label are left out: {(~known).sum():,} of {len(known):,}")
     sets = ((features[part], targets[part]) for part in (slice(count), slice(count, None)))
     mean = float(labels[rows][:count].mean()) if targets.is_floating_point() else 0.0
-    table = reading.files[0]
-    users = None if problem.user is None else table.cells[table.name(problem.user, "problem.user")][train]
-    return Encoded(next(sets), next(sets), num_outputs, scale, notices, reading.choices, mean, users)
+    choices = [*reading.choices, *users.choices]
+    return Encoded(next(sets), next(sets), num_outputs, scale, notices, choices, mean, users.names)
+
+
+def _find_users(problem: "Table", table: Columns, train: np.ndarray) -> _Users:
+    """Return the users of the training rows, and leave out the rows that have none."""
+    if problem.user is None:
+        return _Users(train)
+    cells = table.cells[table.name(str(problem.user), "problem.user")][train]
+    spellings, index = numbered_texts(cells)
+    names = [*map(name_user, spellings)]
+    users = np.array(names, TEXT)[index]
+    is_missing = users == ""
+    choices = ["users as numbers"] if len(set(names)) < len(names) else []
+    if not is_missing.any():
+        return _Users(train, users, choices=choices)
+    if is_missing.all():
+        raise UserError(f"problem.user={problem.user} is empty in all training rows: name another column")
+    written = listed(map(repr, sorted(set(cells[is_missing].tolist()))))
+    count = f"{is_missing.sum():,} of {len(train):,}, first at {table.place(train[is_missing][0])}"
+    notice = f"training rows without a user ({written}) are left out: {count}"
+    return _Users(train[~is_missing], users[~is_missing], [notice], [*choices, "only rows with users"])
 
 
 def _split(problem: "Table", rows: np.ndarray, first_rows: int) -> tuple[np.ndarray, np.ndarray]:

@@ -46,7 +46,7 @@ def read(problem: "Table", files: Sequence[Path]) -> Reading:
     label = table.name(str(problem.label), "problem.label")
     ignored = set(table.names(problem.ignore, "problem.ignore"))
     if problem.user is not None:
-        ignored.add(table.name(problem.user, "problem.user"))
+        ignored.add(table.name(str(problem.user), "problem.user"))
     texts = set(table.names(problem.categorical, "problem.categorical"))
     names = [name for name, cells in table.cells.items() if name == label or (name not in ignored and any(cells != ""))]
     numbers, styles, units = _numbers(table, [name for name in names if name not in texts], problem.decimal)

@@ -1,0 +1,62 @@
+"""Reads the name of a sample's user as people save it, and finds users that may be one."""
+
+import re
+from collections.abc import Iterable
+from unicodedata import normalize
+
+from harness.data_files.cells import NO_NUMBER, cleaned, folded
+
+# pandas writes ids as 7.0 if some are missing. Three zeros may be a group of thousands.
+_WHOLE = re.compile(r"(-?\d+)[.,](00?|0{4,})")
+_PLAIN_NUMBER = re.compile(r"\d+(\.0+)?")
+_ROUNDED = re.compile(r"\d([.,]\d{1,5})?E\+\d\d")  # a spreadsheet shows long ids with six digits at most
+_GIVEN_NAMES = ("Na", "Nan")
+
+
+def name_user(value: object) -> str:
+    """Return the name of the user that a cell or a part of a sample holds; "" if the user is missing.
+
+    >>> [name_user(value) for value in (7, 7.0, " 7,0", "7.10", "007", None, float("nan"), "N/A", "Nan")]
+    ['7', '7', '7', '7.10', '007', '', '', '', 'Nan']
+    """
+    if hasattr(value, "tolist"):  # a tensor, or an array or a scalar of NumPy
+        value = value.tolist()
+    if isinstance(value, list) and len(value) == 1:
+        return name_user(value[0])
+    name = cleaned(str(value))
+    if name.lower() in NO_NUMBER and name not in _GIVEN_NAMES:
+        return ""
+    whole = _WHOLE.fullmatch(name)
+    return whole[1] if whole else name
+
+
+def note_doubtful_users(names: Iterable[str]) -> list[str]:
+    """Return warnings about different names that may be one user, and about ids that may stand for several.
+
+    Such names stay as they are, since many ids do differ only in case.
+
+    >>> note_doubtful_users(["ann", "bo", "Ann"])
+    ["the users 'Ann' and 'ann' count as two: spell them the same if they are one"]
+    """
+    distinct = sorted(set(names))
+    first_spellings: dict[str, str] = {}
+    pairs = []
+    for name in distinct:
+        first = first_spellings.setdefault(_simplify(name), name)
+        if first != name:
+            pairs.append(f"{first!r} and {name!r}")
+    notes = []
+    if pairs:
+        more = f" ({len(pairs):,} pairs are that similar)" if len(pairs) > 1 else ""
+        notes.append(f"the users {pairs[0]} count as two{more}: spell them the same if they are one")
+    rounded = next(filter(_ROUNDED.fullmatch, distinct), None)
+    if rounded:
+        notes.append(f"a spreadsheet has rounded the user {rounded!r}, which may be several: export long ids as text")
+    return notes
+
+
+def _simplify(name: str) -> str:
+    """Return a name without what typing and spreadsheets change: its case, its blanks, and the zeros of a number."""
+    if _PLAIN_NUMBER.fullmatch(name):
+        return name.partition(".")[0].lstrip("0")
+    return folded(normalize("NFKC", name))

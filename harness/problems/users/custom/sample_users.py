@@ -1,0 +1,131 @@
+"""Finds the user of each sample of `problem=custom`: `problem.user` names a part of a sample, or a function of it."""
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from torch.utils.data import TensorDataset
+
+from harness.data_files.user_names import name_user
+from harness.errors import UserError, require
+from harness.problems.named.targets import Target, reported
+from harness.state.batch_objects import is_batch_object
+
+_FIELD = "problem.user"
+_PROBED = 32  # the number of samples on which a function is tried
+
+
+class UserPart(NamedTuple):
+    """The part of a sample that holds its user, and is neither an input nor the target.
+
+    Args:
+        key: the part's key or attribute, or its position from 0.
+        num_parts: the length of a training sample, if `key` is a position.
+    """
+
+    key: int | str
+    num_parts: int | None = None
+
+    def remove_from_(self, parts: dict) -> None:
+        """Remove the user from the parts of a sample or a batch. A test set or a `collate_fn` may leave it out."""
+        if self.num_parts in (None, len(parts)):
+            parts.pop(self.key, None)
+
+    def read(self, sample: Any) -> Any:
+        """Return the user of a sample; None if the sample lacks that part."""
+        if isinstance(sample, Mapping):
+            return sample.get(self.key)
+        if isinstance(self.key, str):
+            return getattr(sample, self.key, None)
+        return sample[self.key] if len(sample) == self.num_parts else None
+
+
+def find_user_part(user: Target | int, dataset: Any, taken: Sequence[int | str | None]) -> UserPart | None:
+    """Return the part of the training samples that `problem.user` names; None if it names a function.
+
+    Args:
+        taken: the parts that `problem.inputs` and `problem.target` name.
+
+    Raises:
+        UserError: if the first sample has no such part, or if it is also an input or the target.
+    """
+    if not isinstance(user, int | str):
+        return None
+    with reported("sample 0 of problem.dataset cannot be read", "correct the dataset or its files"):
+        sample = dataset[0]
+    part = _find_part(user, sample)
+    if part is None and "." in str(user):
+        return None
+    if part is None:
+        rule = f"must name a part of a sample ({_list_parts(sample)}), or a function as module.name"
+        raise UserError(f"{_FIELD} {rule}, got {user!r}", _FIELD)
+    rule = "must not be in problem.inputs or be problem.target, unless it names a function that returns that part"
+    require(part.key not in taken, _FIELD, rule, user)
+    return part
+
+
+def _find_part(user: int | str, sample: Any) -> UserPart | None:
+    if isinstance(sample, Mapping):
+        return UserPart(user) if user in sample else None
+    if not isinstance(sample, tuple | list):
+        return UserPart(user) if is_batch_object(sample) and hasattr(sample, str(user)) else None
+    names = getattr(sample, "_fields", ())
+    position = names.index(user) if user in names else user
+    if isinstance(position, int) and -len(sample) <= position < len(sample):
+        return UserPart(position % len(sample), len(sample))
+    return None
+
+
+def _list_parts(sample: Any) -> str:
+    if isinstance(sample, Mapping):
+        return ", ".join(map(str, sample))
+    if isinstance(sample, tuple | list):
+        return ", ".join(map(str, range(len(sample))))
+    return f"an attribute of the {type(sample).__name__}"
+
+
+def list_users(dataset: Any, find_user: Callable[[Any], Any] | UserPart) -> list[str]:
+    """Return the name of each sample's user, or "" for a sample without one."""
+    if isinstance(find_user, UserPart):
+        if type(dataset) is TensorDataset:
+            return [*map(name_user, dataset.tensors[int(find_user.key)].tolist())]
+        find_user = find_user.read
+    return [name_user(find_user(dataset[index])) for index in range(len(dataset))]
+
+
+def check_last_part(dataset: Any, find_user: Callable[[Any], Any], collate_fn: Callable | None) -> None:
+    """Refuse samples such as (x, label, user), whose last part would be the target although it gives the user.
+
+    Of two parts the last is the only possible target, and a user may well follow from the label.
+    """
+    samples = []
+    with reported(f"{_FIELD} has failed", "let it return a sample's user"):
+        for number in range(_PROBED + 1):
+            samples.append(dataset[number * (len(dataset) - 1) // _PROBED])
+        first = samples[0]
+        if not isinstance(first, tuple | list) or len(first) < 3 or not _reads_last_part(samples, find_user):
+            return
+    if collate_fn is not None:
+        with reported("the values do not form a batch", "correct the data, or problem.collate_fn"):
+            batch = collate_fn(samples[:2])
+        if not isinstance(batch, tuple | list) or len(batch) != len(first):
+            return
+    last = len(first) - 1
+    raise UserError(
+        f"{_FIELD} reads part {last} of a sample, which would also be the target: set {_FIELD}={last}, so that this "
+        "part is neither input nor target, or name the target with problem.target and the inputs with problem.inputs"
+    )
+
+
+def _reads_last_part(samples: Sequence[Any], find_user: Callable[[Any], Any]) -> bool:
+    """Return whether the user of the first sample is its last part, or changes with that part."""
+    first = samples[0]
+    user = name_user(find_user(first))
+    if all(name_user(find_user(sample)) == name_user(sample[-1]) for sample in samples):
+        return True
+    rebuild = getattr(first, "_make", type(first))
+    for sample in samples:
+        with suppress(Exception):  # the function need not work on a mix of two samples
+            if name_user(find_user(rebuild([*first[:-1], sample[-1]]))) != user:
+                return True
+    return False
