@@ -15,6 +15,7 @@ from harness.errors import Diverged, TwinclockError, Unexpected
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary, rates, retarget, summarise
 from harness.records.outcome import Outcome
+from harness.runner.advice.shard_sizes import revise_target_advice
 from harness.runner.checks.streams import suggest_stream_length
 from harness.runner.evaluation.failures import (
     find_diverged_search,
@@ -179,7 +180,7 @@ def _finish_summary(
             summary = drop_crossing(summary)
     if failure is None:
         advice = summarize_advice(summary, rows, setup.algorithm, setup.settings.budget.until_target)
-        summary = summary | _lift_other_limits(advice, setup)
+        summary = summary | _lift_other_limits(revise_target_advice(advice, setup), setup)
     if info.mixes_clocks:  # virtual and wall seconds do not add up
         summary = {key: value for key, value in summary.items() if not key.startswith(_TIMED)}
     return summary

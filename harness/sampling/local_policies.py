@@ -9,19 +9,22 @@ A worker goes through its own samples again and again, in a fresh permutation ev
 rank and the number of the pass. All workers share one budget: synchronous workers take equal batches, however many
 samples they have; asynchronous ones claim the next batch as soon as they ask, so that a fast worker visits its own
 samples more often. A single worker has all samples.
+
+So a sample of a small shard counts more than one of a large shard, while `train/loss` pools them all. With
+`weights: size` training minimises that pooled loss (harness/core/worker/size_weights.py).
 """
 
 from abc import abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import ClassVar, Literal
 
 import numpy as np
 from typing_extensions import override
 
 from harness.errors import UserError
 from harness.problems.base import Problem
-from harness.rules import Count, Positive
+from harness.rules import Count, Positive, optional
 from harness.sampling import splits
 from harness.sampling.policies import DataPolicy, Share, Unpermuted
 from harness.sampling.splits import IID, Split
@@ -29,12 +32,22 @@ from harness.sampling.splits import IID, Split
 
 @dataclass(frozen=True)
 class LocalData(DataPolicy):
-    """A data policy under which every worker has samples of its own."""
+    """A data policy under which every worker has samples of its own.
+
+    Args:
+        weights: whether the workers' gradients count equally, or in proportion to the sizes of their shards.
+    """
 
     option: ClassVar[str]  # the override that selects this policy
     remedy: ClassVar[str] = "use fewer workers (hardware.num_workers)"  # the advice if a worker has no samples
 
     order: Unpermuted
+    weights: Literal["equal", "size"] = optional("equal")
+
+    @property
+    @override
+    def weighs_by_size(self) -> bool:
+        return self.weights == "size"
 
     @property
     @abstractmethod

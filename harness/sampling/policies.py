@@ -89,6 +89,11 @@ class DataPolicy(Component, ABC):
         """Whether rows are copied before they are visited."""
         return self.per_node or self.order == "permuted"
 
+    @property
+    def weighs_by_size(self) -> bool:
+        """Whether each worker's gradients are weighted by the number of samples that `parts` gives it."""
+        return False
+
     def servers(self) -> int:
         """Return the number of data servers: ranks beyond the workers and the algorithm's servers."""
         return 0

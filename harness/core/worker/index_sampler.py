@@ -13,6 +13,7 @@ from harness.core.contract.rows import PermutedRows, Rows, StoredRows, within_ep
 from harness.core.worker.chunks import ChunkSize
 from harness.core.worker.lockstep import Lockstep
 from harness.core.worker.program import Program
+from harness.core.worker.size_weights import estimate_batch_fraction
 from harness.errors import UserError
 from harness.kernels.base import Kernel
 from harness.problems.streams.stream import SHARE_INDICES
@@ -214,6 +215,25 @@ class IndexSampler:
             return ((position, size),)
         self._in_flight.claim(self._place.rank, size)
         return [(position + offset, piece) for offset, piece in batch_size.cut_pieces(size)]
+
+    def find_size_weight(self, elapsed_epochs: float, batch_size: int) -> float:
+        """Return the factor of the latest batch's gradient with `data.weights=size`; see `size_weights.py`."""
+        if self._synchronous:
+            return self._sample_fraction * self._num_workers
+        claimed = elapsed_epochs * self._num_samples
+        own_before = max(0, self._cut - batch_size)
+        return self._sample_fraction / estimate_batch_fraction(own_before, claimed, batch_size, self._num_workers)
+
+    @cached_property
+    def _sample_fraction(self) -> float:
+        """The fraction of all shards' samples that this worker has."""
+        assert self._parts is not None
+        return len(self._parts[self._index]) / sum(map(len, self._parts))
+
+    @property
+    def needs_size_weight(self) -> bool:
+        """Whether this worker's gradients are to be weighted by the size of its shard."""
+        return self._data.weighs_by_size and self._parts is not None and self._num_workers > 1 and not self._fake
 
     def check_unmoved(self) -> None:
         """Refuse a data policy that moves rows in memory.

@@ -282,7 +282,7 @@ class Program:
         reading = read_by(worker.sampler._reader)
         with models.watching(), worker._observer.point.collecting(), worker.watch.parameters.watching(), reading:
             if worker.rank < worker.num_workers:
-                self.algorithm.train(worker, self.problem)
+                self.algorithm.train(worker, worker.sampler._weigh(self.problem))
                 worker._finish()
             elif worker.rank < worker.num_workers + self.algorithm.servers():
                 self.algorithm.serve(worker, self.problem)

@@ -12,6 +12,7 @@ from harness.core.worker.model_watch import ModelWatch
 from harness.core.worker.presence import Presence
 from harness.core.worker.program import Program
 from harness.core.worker.reader import Reader
+from harness.core.worker.size_weights import weigh_gradients
 from harness.core.worker.state import State
 from harness.core.worker.stream_share import open_share
 from harness.errors import UserError
@@ -45,7 +46,8 @@ class Sampler:
         self.epoch = self.position = 0
         self._reader = Reader(place, program, self._indices)
         batches = program.preflight.batches_of_update(program.workers(place.num_workers), program.algorithm.synchronous)
-        self.step_samples = program.algorithm.count_batch_samples(program.problem) * batches
+        self._batch_size = program.algorithm.count_batch_samples(program.problem)
+        self.step_samples = self._batch_size * batches
         self._data = program.data
         self._stream = None
         self._sees_values = not program.problem.is_fake
@@ -123,6 +125,13 @@ class Sampler:
         self._indices.lockstep = Lockstep(ranks, batches, self._place.device, self._sees_values)
         if self._indices.presence is not None:
             self._indices.presence._lockstep = self._indices.lockstep
+
+    def _weigh(self, problem: Problem) -> Problem:
+        """Return the problem that this worker trains on, whose gradients have the weight of the data policy."""
+        if not self._indices.needs_size_weight:
+            return problem
+        batch_size = self._batch_size
+        return weigh_gradients(problem, lambda: self._indices.find_size_weight(self.elapsed_epochs, batch_size))
 
     def _batches(self, problem: Problem, batch_size: int) -> Iterator[Samples]:
         self._indices.check_unmoved()

@@ -6,6 +6,7 @@ than the baseline's, so the run needs as many of them, whatever the algorithm.
 
 from harness.records.metrics import Summary
 from harness.runner.baselines.setups import FOUND, make_baseline
+from harness.runner.checks.shard_sizes import describe_unequal_shards
 from harness.runner.setup import Setup
 
 ABOUT = 1.4  # an efficiency counts as 1 / workers if it is within this factor of it
@@ -17,7 +18,7 @@ def warn_about_fixed_rate(setup: Setup, summary: Summary) -> str:
     workers = setup.num_workers
     if efficiency is None or workers == 1 or not 1 / ABOUT <= efficiency * workers <= ABOUT:
         return ""
-    if not _averages_at_baseline_rate(setup):
+    if not _averages_at_baseline_rate(setup) or describe_unequal_shards(setup):
         return ""
     cause = "since the workers average their steps at the learning rate of one worker"
     fair = summary.get("speedup/tune_command")

@@ -23,6 +23,7 @@ from harness.records.metrics import Summary
 from harness.runner.advice.loading import suggest_more_loaders
 from harness.runner.baselines.setups import FOUND, make_baseline
 from harness.runner.checks.loader import why_no_loaders
+from harness.runner.checks.shard_sizes import BY_SIZE, describe_unequal_shards, find_obstacle
 from harness.runner.identity import find_changed_settings
 from harness.runner.setup import Setup
 from harness.settings.arguments import of_hydra
@@ -72,6 +73,8 @@ def suggest_remedy(
     """
     if kind == "disturbance":
         return []
+    if (kind == "epochs" or not reached) and describe_unequal_shards(setup) and not find_obstacle(setup):
+        return [BY_SIZE]
     found = _remove_delay(kind, setup) or (reached and _suggest_parallel_run(kind, setup, cost, run or {}))
     return found or _suggest_sequential_run(setup, is_faster_alone)
 

@@ -5,6 +5,7 @@ from harness.records.manifest import RunInfo
 from harness.records.outcome import Outcome
 from harness.runner.advice.fixed_rate import warn_about_fixed_rate
 from harness.runner.advice.loading import advise_on_loading
+from harness.runner.advice.shard_sizes import warn_about_efficiency
 from harness.runner.advice.slowdown import explain_slowdown
 from harness.runner.advice.tune_command import summarize_tuning
 from harness.runner.advice.twin_command import summarize_twin
@@ -29,5 +30,5 @@ def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: Refer
         if is_measured and references.baseline and has_cheaper_step(info.config, references.baseline.summary):
             summary[CHEAPER_STEP] = True
         summary.update(explain_slowdown(setup, summary, references))
-        if warning := warn_about_fixed_rate(setup, summary):
+        if warning := warn_about_efficiency(setup, summary) or warn_about_fixed_rate(setup, summary):
             summary["run/warning"] = "; ".join(filter(None, [summary.get("run/warning"), warning]))

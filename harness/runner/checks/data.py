@@ -7,6 +7,7 @@ from harness.runner.checks import Findings
 from harness.runner.program.stream_division import is_divided
 from harness.runner.setup import Setup
 from harness.sampling.local_policies import LocalData
+from harness.sampling.splits import Split
 
 
 def check_own_samples(setup: Setup) -> list[str]:
@@ -53,8 +54,15 @@ def load_data(setup: Setup) -> Findings:
 def check_shares(setup: Setup) -> list[str]:
     """Refuse a data policy that cannot divide the samples among the workers."""
     if not is_divided(setup):
-        setup.data.parts(setup.problem, setup.num_workers, setup.settings.seed)
+        num_shards = setup.preflight.batch_of(0, setup.num_workers)[1]  # workers that split a model share one
+        setup.data.parts(setup.problem, num_shards, setup.settings.seed)
     return []
+
+
+def list_partition_notes(setup: Setup) -> list[str]:
+    """Return the warnings of the rule that divides the samples among clients or workers."""
+    rule = setup.data.rule if isinstance(setup.data, LocalData) else setup.algorithm.known_settings.partition
+    return rule.list_notes(setup.problem) if isinstance(rule, Split) else []
 
 
 def list_problem_notes(setup: Setup) -> list[str]:

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from harness.core.contract.measures import UNEQUAL
 from harness.problems.streams.stream import Stream
 from harness.records.metrics import Row, Summary
+from harness.runner.advice.shard_sizes import blame_unequal_shards
 from harness.runner.program.stream_division import divide_stream, get_stream, is_divided
 from harness.runner.setup import Setup
 from harness.target import BLEW_UP, Target
@@ -41,7 +42,9 @@ def _describe_result(
     setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples: int | None, stall: str
 ) -> str:
     if unsteady := stall or _describe_rise(rows, BLEW_UP in summary) or _warn_about_lost_target(summary, rows):
-        return f"{unsteady}: try {', or '.join(setup.algorithm.suggest_steadier_settings())}"
+        ways = ", or ".join(setup.algorithm.suggest_steadier_settings())
+        blame = "" if BLEW_UP in summary else blame_unequal_shards(setup)
+        return f"{unsteady}; {blame}; if that does not help, try {ways}" if blame else f"{unsteady}: try {ways}"
     if budget_samples is None:
         return ""
     return _warn_about_no_exchange(setup, summary) or _warn_about_miscount(setup, summary, budget_samples)

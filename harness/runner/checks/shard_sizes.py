@@ -1,0 +1,98 @@
+"""Says when workers with shards of unequal sizes minimise another loss than `train/loss`, and checks `data.weights`."""
+
+import torch
+
+from algorithms.parts.optimizers.built_in import Momentum, Optimizer, PlainSGD
+from algorithms.parts.optimizers.torch_optimizers import TorchOptimizer, optimizer_class
+from algorithms.parts.servers.algorithm import ServerAlgorithm
+from harness.errors import UserError
+from harness.problems.dry_runs import get_dry_run_results
+from harness.runner.program.stream_division import is_divided
+from harness.runner.setup import Setup
+from harness.sampling.local_policies import LocalData, Sharded
+
+BY_SIZE = "data.weights=size"
+UNEQUAL = 0.05  # sizes matter if equal weights give this fraction of the total weight to the wrong workers
+LONG_STEPS = 2.0  # a note names a worker whose own steps grow by more than this factor
+
+
+def check_shard_sizes(setup: Setup) -> list[str]:
+    """Refuse weights by size where they cannot work, and return a warning if the sizes of the shards matter."""
+    if not setup.data.weighs_by_size:
+        cause = describe_unequal_shards(setup)
+        return [f"{cause}: {suggest_weights(setup)}"] if cause else []
+    if is_divided(setup):
+        raise UserError(f"{BY_SIZE} needs the sizes of the shards, which a stream lacks: set data.weights=equal")
+    sizes = _list_sizes(setup)
+    if len(sizes) < 2:
+        return []
+    if obstacle := find_obstacle(setup):
+        raise UserError(f"{BY_SIZE} cannot work, since {obstacle[0]}: {obstacle[1]}, or set data.weights=equal")
+    largest = max(sizes) * len(sizes) / sum(sizes)
+    if largest <= LONG_STEPS or _averages_gradients(setup):
+        return []
+    longer = f"{BY_SIZE} makes the steps on the largest shard {largest:.3g} times as long"
+    return [f"{longer}: lower algorithm.learning_rate if the loss is unsteady"]
+
+
+def describe_unequal_shards(setup: Setup) -> str:
+    """Return a phrase that says why training does not minimise `train/loss`; "" if the shards' sizes do not matter."""
+    if setup.data.weighs_by_size or isinstance(setup.data, Sharded):
+        return ""
+    sizes = _list_sizes(setup)
+    if not sizes or max(sizes) - min(sizes) <= 1:
+        return ""
+    total = sum(sizes)
+    misplaced = sum(abs(size / total - 1 / len(sizes)) for size in sizes) / 2
+    if misplaced < UNEQUAL:
+        return ""
+    shards = f"the workers' shards are unequal, with {min(sizes):,} to {max(sizes):,} samples"
+    return f"{shards}, and count the same, so training minimises another loss than train/loss, which pools the samples"
+
+
+def suggest_weights(setup: Setup) -> str:
+    """Return the advice that makes a run with unequal shards minimise `train/loss`."""
+    obstacle = find_obstacle(setup)
+    return f"{obstacle[1]} and set {BY_SIZE}" if obstacle else f"set {BY_SIZE}"
+
+
+def find_obstacle(setup: Setup) -> tuple[str, str] | None:
+    """Return why weighted gradients would not minimise the pooled loss, and the fix; None if they would."""
+    algorithm = setup.algorithm
+    if algorithm.releases_gil(setup.problem):
+        return "a native kernel takes the steps", "use minibatches (algorithm.batch_size)"
+    if any(term.is_injected for term in setup.problem.loss_terms.terms.values()):
+        return "the model adds the gradient of an auxiliary loss itself", "return that loss from the model"
+    if _averages_gradients(setup):
+        return None
+    if getattr(algorithm, "max_grad_norm", None) is not None:
+        return "clipping each worker's gradient would undo its weight", "use algorithm.max_grad_norm=null"
+    optimizer = algorithm.known_settings.optimizer
+    if optimizer is not None and not _is_linear(optimizer) and not isinstance(algorithm, ServerAlgorithm):
+        reason = f"each worker's own {type(optimizer).__name__} may rescale its gradients"
+        return reason, "use algorithm/optimizer=sgd or momentum"
+    return None
+
+
+def _list_sizes(setup: Setup) -> list[int]:
+    """Return the samples of each shard; [] if there are no shards. Workers that split a model have the same one."""
+    if not isinstance(setup.data, LocalData) or is_divided(setup):
+        return []
+    num_shards = setup.preflight.batch_of(0, setup.num_workers)[1]
+    results = get_dry_run_results(setup.problem)
+    key = "sizes of shards", repr(setup.data.rule), num_shards, setup.settings.seed
+    if key not in results:
+        results[key] = [len(part) for part in setup.data.parts(setup.problem, num_shards, setup.settings.seed)]
+    return results[key]
+
+
+def _averages_gradients(setup: Setup) -> bool:
+    """Return whether all workers' gradients are averaged before they are clipped and the optimizer gets them."""
+    return setup.algorithm.synchronous and not setup.algorithm.decentralised
+
+
+def _is_linear(optimizer: Optimizer) -> bool:
+    """Return whether an optimizer's steps are known to be proportional to its gradients."""
+    if isinstance(optimizer, TorchOptimizer):
+        return optimizer_class(optimizer.name) is torch.optim.SGD
+    return type(optimizer).over in (PlainSGD.over, Momentum.over)
