@@ -15,7 +15,6 @@ from harness.errors import Diverged, TwinclockError, Unexpected
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary, rates, retarget, summarise
 from harness.records.outcome import Outcome
-from harness.runner.advice.shard_sizes import revise_target_advice
 from harness.runner.checks.streams import suggest_stream_length
 from harness.runner.evaluation.failures import (
     find_diverged_search,
@@ -27,7 +26,7 @@ from harness.runner.evaluation.failures import (
 )
 from harness.runner.evaluation.live import Live
 from harness.runner.evaluation.measurements import summarize_measurements
-from harness.runner.evaluation.missed_target import summarize_advice
+from harness.runner.evaluation.missed_target import revise_target_advice, summarize_advice
 from harness.runner.evaluation.replicas import add_exchanges_
 from harness.runner.evaluation.snapshots import Evaluator, Point, join_snapshots
 from harness.runner.evaluation.stalling import describe_lost_patience

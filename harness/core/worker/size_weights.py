@@ -16,6 +16,7 @@ from typing import Any
 import torch
 
 from harness.problems.base import Problem
+from harness.problems.native_loss import NativeLoss
 
 # Until its own batches show otherwise, an asynchronous worker is taken to be as fast as the others.
 PRIOR_BATCHES = 10
@@ -40,6 +41,8 @@ def weigh_gradients(problem: Problem, find_weight: Callable[[], float]) -> Probl
     for name in ("loss", "objective", "objective_of_part"):
         if hasattr(problem, name):
             vars(weighted)[name] = partial(_compute_loss, getattr(problem, name), find_weight)
+    if isinstance(problem, NativeLoss):  # this shortcut has no loss to weight; the native pass still runs in `loss`
+        vars(weighted)["add_gradient_natively"] = lambda model, samples: False
     return weighted
 
 

@@ -5,6 +5,7 @@ import torch
 from algorithms.parts.optimizers.built_in import Momentum, Optimizer, PlainSGD
 from algorithms.parts.optimizers.torch_optimizers import TorchOptimizer, optimizer_class
 from algorithms.parts.servers.algorithm import ServerAlgorithm
+from algorithms.parts.step.gradient import GradientAlgorithm
 from harness.errors import UserError
 from harness.problems.dry_runs import get_dry_run_results
 from harness.runner.program.stream_division import is_divided
@@ -19,8 +20,8 @@ LONG_STEPS = 2.0  # a note names a worker whose own steps grow by more than this
 def check_shard_sizes(setup: Setup) -> list[str]:
     """Refuse weights by size where they cannot work, and return a warning if the sizes of the shards matter."""
     if not setup.data.weighs_by_size:
-        cause = describe_unequal_shards(setup)
-        return [f"{cause}: {suggest_weights(setup)}"] if cause else []
+        blame = blame_unequal_shards(setup)
+        return [blame] if blame else []
     if is_divided(setup):
         raise UserError(f"{BY_SIZE} needs the sizes of the shards, which a stream lacks: set data.weights=equal")
     sizes = _list_sizes(setup)
@@ -39,6 +40,8 @@ def describe_unequal_shards(setup: Setup) -> str:
     """Return a phrase that says why training does not minimise `train/loss`; "" if the shards' sizes do not matter."""
     if setup.data.weighs_by_size or isinstance(setup.data, Sharded):
         return ""
+    if setup.algorithm.takes == "samples" and not isinstance(setup.algorithm, GradientAlgorithm):
+        return ""  # coordinate descent has the same optimum however often it visits a sample
     sizes = _list_sizes(setup)
     if not sizes or max(sizes) - min(sizes) <= 1:
         return ""
@@ -50,22 +53,27 @@ def describe_unequal_shards(setup: Setup) -> str:
     return f"{shards}, and count the same, so training minimises another loss than train/loss, which pools the samples"
 
 
-def suggest_weights(setup: Setup) -> str:
-    """Return the advice that makes a run with unequal shards minimise `train/loss`."""
+def blame_unequal_shards(setup: Setup) -> str:
+    """Return the cause and the fix if training minimises another loss than `train/loss`; else ""."""
+    cause = describe_unequal_shards(setup)
+    if not cause:
+        return ""
     obstacle = find_obstacle(setup)
-    return f"{obstacle[1]} and set {BY_SIZE}" if obstacle else f"set {BY_SIZE}"
+    return f"{cause}: {obstacle[1]}, and set {BY_SIZE}" if obstacle else f"{cause}: set {BY_SIZE}"
 
 
 def find_obstacle(setup: Setup) -> tuple[str, str] | None:
     """Return why weighted gradients would not minimise the pooled loss, and the fix; None if they would."""
     algorithm = setup.algorithm
     if algorithm.releases_gil(setup.problem):
-        return "a native kernel takes the steps", "use minibatches (algorithm.batch_size)"
+        has_minibatches = isinstance(algorithm, GradientAlgorithm)
+        instead = "algorithm.batch_size=2 or more" if has_minibatches else "algorithm=all_reduce"
+        return "a native kernel takes the steps", f"use {instead}"
     if any(term.is_injected for term in setup.problem.loss_terms.terms.values()):
         return "the model adds the gradient of an auxiliary loss itself", "return that loss from the model"
     if _averages_gradients(setup):
         return None
-    if getattr(algorithm, "max_grad_norm", None) is not None:
+    if isinstance(algorithm, GradientAlgorithm) and algorithm.max_grad_norm is not None:
         return "clipping each worker's gradient would undo its weight", "use algorithm.max_grad_norm=null"
     optimizer = algorithm.known_settings.optimizer
     if optimizer is not None and not _is_linear(optimizer) and not isinstance(algorithm, ServerAlgorithm):

@@ -12,6 +12,8 @@ from statistics import correlation, linear_regression
 
 from algorithms.base import Algorithm
 from harness.records.metrics import Row, Summary
+from harness.runner.checks.shard_sizes import blame_unequal_shards
+from harness.runner.setup import Setup
 from harness.target import LOSS, STOPPED, Target
 from harness.terminal.numbers import round_to_digits
 
@@ -49,6 +51,13 @@ def summarize_advice(
     else:
         found = advise_on_curve(rows, summary["target/value"], algorithm, summary["run/num_workers"])
     return {"target/advice": found} if found else {}
+
+
+def revise_target_advice(advice: Summary, setup: Setup) -> Summary:
+    """Return the advice on a missed target with unequal shards as its cause, unless more epochs reach the target."""
+    if not advice or "reaches the target" in advice["target/advice"]:
+        return advice
+    return {"target/advice": blame_unequal_shards(setup) or advice["target/advice"]}
 
 
 def advise_on_curve(rows: Sequence[Row], target_loss: float, algorithm: Algorithm, num_workers: int) -> str:

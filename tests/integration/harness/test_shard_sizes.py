@@ -12,7 +12,8 @@ from torch import nn
 from harness.errors import UserError
 from harness.runner.advice.fixed_rate import warn_about_fixed_rate
 from harness.runner.advice.remedies import suggest_remedy
-from harness.runner.advice.shard_sizes import revise_target_advice, warn_about_efficiency
+from harness.runner.advice.shard_sizes import warn_about_efficiency
+from harness.runner.evaluation.missed_target import revise_target_advice
 from harness.runner.evaluation.snapshots import average_snapshots
 from harness.runner.program.making import make_program
 
@@ -20,6 +21,8 @@ SIZES = [24, 8, 4, 4]
 VALUES = [0.0, 1.0, 2.0, 3.0]  # all samples of a user have this target, so that gradients have no noise
 POOLED = np.average(VALUES, weights=SIZES)
 BY_SIZE = "data.weights=size"
+SPARSE = ["problem=logistic_regression", "problem.synthetic_samples=300", "problem.synthetic_features=40"]
+SPARSE += ["problem.synthetic_nonzeros_per_sample=9"]
 
 
 def build_dataset():
@@ -45,7 +48,11 @@ def command(*overrides):
 
 
 def train(*overrides):
-    run = setup(*command(*overrides))
+    return execute(setup(*command(*overrides)))
+
+
+def execute(run):
+    """Return the initial and the final weights of a run."""
     execution = run.machine.execute(make_program(run), lambda samples: None)
     assert execution.failure is None
     seen, _ = average_snapshots(execution.observations, run.num_workers)
@@ -53,7 +60,7 @@ def train(*overrides):
     return nn.utils.parameters_to_vector(initial.parameters()).detach(), seen[-1].parameters
 
 
-@pytest.mark.slow(except_for=["algorithm=all_reduce", "algorithm=local_sgd algorithm.period=1"], all_cases=True)
+@pytest.mark.slow(except_for=["algorithm=all_reduce"], all_cases=True)
 @pytest.mark.parametrize(
     "overrides",
     [
@@ -108,6 +115,22 @@ def test_workers_that_split_a_model_share_a_weight(mesh):
 
 
 @pytest.mark.slow
+def test_a_native_pass_has_the_weight_that_autograd_has():
+    problem = [
+        *SPARSE,
+        "problem.dtype=float64",
+        "data=dirichlet",
+    ]
+    steps = ["algorithm.batch_size=8", "algorithm.learning_rate=0.5", "budget.steps=3", "budget.observations=2"]
+    machine = ["hardware=sim_ethernet", "hardware.num_workers=2", "tracking=none"]
+    weights = []
+    for overrides in (["algorithm=all_reduce", BY_SIZE], ["algorithm=ddp", BY_SIZE], ["algorithm=all_reduce"]):
+        weights.append(execute(setup(*problem, *steps, *machine, *overrides))[1])
+    torch.testing.assert_close(weights[0], weights[1], rtol=1e-12, atol=1e-15)
+    assert not torch.allclose(weights[0], weights[2])
+
+
+@pytest.mark.slow
 def test_a_resumed_run_keeps_its_weights(tmp_path):
     saving = command("algorithm=all_reduce", BY_SIZE, "checkpoint.keep=1", "tracking=files")
     for steps in (2, 4):
@@ -145,4 +168,4 @@ def test_weights_are_refused_where_a_workers_own_step_would_undo_them(override, 
 @pytest.mark.slow
 def test_weights_are_refused_for_a_native_kernel():
     with pytest.raises(UserError, match=f"{BY_SIZE} cannot work.*native kernel"):
-        setup("algorithm=hogwild", "problem=logistic_regression", "hardware=sim_cpu", "data=dirichlet", BY_SIZE)
+        setup("algorithm=hogwild", *SPARSE, "hardware=sim_cpu", "data=dirichlet", BY_SIZE)
