@@ -6,8 +6,8 @@ than the baseline's, so the run needs as many of them, whatever the algorithm.
 
 from harness.records.metrics import Summary
 from harness.runner.baselines.setups import FOUND, make_baseline
-from harness.runner.checks.shard_sizes import describe_unequal_shards
 from harness.runner.setup import Setup
+from harness.runner.shard_sizes import describe_unequal_shards
 
 ABOUT = 1.4  # an efficiency counts as 1 / workers if it is within this factor of it
 

@@ -23,9 +23,9 @@ from harness.records.metrics import Summary
 from harness.runner.advice.loading import suggest_more_loaders
 from harness.runner.baselines.setups import FOUND, make_baseline
 from harness.runner.checks.loader import why_no_loaders
-from harness.runner.checks.shard_sizes import BY_SIZE, describe_unequal_shards, find_obstacle
 from harness.runner.identity import find_changed_settings
 from harness.runner.setup import Setup
+from harness.runner.shard_sizes import BY_SIZE, describe_unequal_shards, find_obstacle
 from harness.settings.arguments import of_hydra
 from harness.settings.build import class_path
 from harness.settings.folders import shown

@@ -1,8 +1,8 @@
 """Names unequal shards as the cause of a low efficiency, which would otherwise be put down to the learning rate."""
 
 from harness.records.metrics import Summary
-from harness.runner.checks.shard_sizes import blame_unequal_shards
 from harness.runner.setup import Setup
+from harness.runner.shard_sizes import blame_unequal_shards
 
 LOW_EFFICIENCY = 0.7  # a statistical efficiency below this needs an explanation
 

@@ -6,8 +6,17 @@ from harness.errors import UserError
 from harness.runner.checks import Findings
 from harness.runner.program.stream_division import is_divided
 from harness.runner.setup import Setup
+from harness.runner.shard_sizes import (
+    BY_SIZE,
+    averages_gradients,
+    blame_unequal_shards,
+    find_obstacle,
+    list_shard_sizes,
+)
 from harness.sampling.local_policies import LocalData
 from harness.sampling.splits import Split
+
+LONG_STEPS = 2.0  # a note says if weights make a worker's own steps longer by more than this factor
 
 
 def check_own_samples(setup: Setup) -> list[str]:
@@ -57,6 +66,25 @@ def check_shares(setup: Setup) -> list[str]:
         num_shards = setup.preflight.batch_of(0, setup.num_workers)[1]  # workers that split a model share one
         setup.data.parts(setup.problem, num_shards, setup.settings.seed)
     return []
+
+
+def check_shard_sizes(setup: Setup) -> list[str]:
+    """Refuse weights by size where they cannot work, and return a warning if the sizes of the shards matter."""
+    if not setup.data.weighs_by_size:
+        blame = blame_unequal_shards(setup)
+        return [blame] if blame else []
+    if is_divided(setup):
+        raise UserError(f"{BY_SIZE} needs the sizes of the shards, which a stream lacks: set data.weights=equal")
+    sizes = list_shard_sizes(setup)
+    if len(sizes) < 2:
+        return []
+    if obstacle := find_obstacle(setup):
+        raise UserError(f"{BY_SIZE} cannot work, since {obstacle[0]}: {obstacle[1]}, or set data.weights=equal")
+    largest = max(sizes) * len(sizes) / sum(sizes)
+    if largest <= LONG_STEPS or averages_gradients(setup):
+        return []
+    longer = f"{BY_SIZE} makes the steps on the largest shard {largest:.3g} times as long"
+    return [f"{longer}: lower algorithm.learning_rate if the loss is unsteady"]
 
 
 def list_partition_notes(setup: Setup) -> list[str]:

@@ -12,8 +12,8 @@ from statistics import correlation, linear_regression
 
 from algorithms.base import Algorithm
 from harness.records.metrics import Row, Summary
-from harness.runner.checks.shard_sizes import blame_unequal_shards
 from harness.runner.setup import Setup
+from harness.runner.shard_sizes import blame_unequal_shards
 from harness.target import LOSS, STOPPED, Target
 from harness.terminal.numbers import round_to_digits
 

@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from harness.core.contract.measures import UNEQUAL
 from harness.problems.streams.stream import Stream
 from harness.records.metrics import Row, Summary
-from harness.runner.checks.shard_sizes import blame_unequal_shards
 from harness.runner.program.stream_division import divide_stream, get_stream, is_divided
 from harness.runner.setup import Setup
+from harness.runner.shard_sizes import blame_unequal_shards
 from harness.target import BLEW_UP, Target
 
 _EVEN = 0.02  # shares count as equal if they differ from an equal part of an epoch by at most this fraction

@@ -1,4 +1,4 @@
-"""Says when workers with shards of unequal sizes minimise another loss than `train/loss`, and checks `data.weights`."""
+"""Says when workers with shards of unequal sizes minimise another loss than `train/loss`, and what helps."""
 
 import torch
 
@@ -6,7 +6,6 @@ from algorithms.parts.optimizers.built_in import Momentum, Optimizer, PlainSGD
 from algorithms.parts.optimizers.torch_optimizers import TorchOptimizer, optimizer_class
 from algorithms.parts.servers.algorithm import ServerAlgorithm
 from algorithms.parts.step.gradient import GradientAlgorithm
-from harness.errors import UserError
 from harness.problems.dry_runs import get_dry_run_results
 from harness.runner.program.stream_division import is_divided
 from harness.runner.setup import Setup
@@ -14,26 +13,6 @@ from harness.sampling.local_policies import LocalData, Sharded
 
 BY_SIZE = "data.weights=size"
 UNEQUAL = 0.05  # sizes matter if equal weights give this fraction of the total weight to the wrong workers
-LONG_STEPS = 2.0  # a note names a worker whose own steps grow by more than this factor
-
-
-def check_shard_sizes(setup: Setup) -> list[str]:
-    """Refuse weights by size where they cannot work, and return a warning if the sizes of the shards matter."""
-    if not setup.data.weighs_by_size:
-        blame = blame_unequal_shards(setup)
-        return [blame] if blame else []
-    if is_divided(setup):
-        raise UserError(f"{BY_SIZE} needs the sizes of the shards, which a stream lacks: set data.weights=equal")
-    sizes = _list_sizes(setup)
-    if len(sizes) < 2:
-        return []
-    if obstacle := find_obstacle(setup):
-        raise UserError(f"{BY_SIZE} cannot work, since {obstacle[0]}: {obstacle[1]}, or set data.weights=equal")
-    largest = max(sizes) * len(sizes) / sum(sizes)
-    if largest <= LONG_STEPS or _averages_gradients(setup):
-        return []
-    longer = f"{BY_SIZE} makes the steps on the largest shard {largest:.3g} times as long"
-    return [f"{longer}: lower algorithm.learning_rate if the loss is unsteady"]
 
 
 def describe_unequal_shards(setup: Setup) -> str:
@@ -42,7 +21,7 @@ def describe_unequal_shards(setup: Setup) -> str:
         return ""
     if setup.algorithm.takes == "samples" and not isinstance(setup.algorithm, GradientAlgorithm):
         return ""  # coordinate descent has the same optimum however often it visits a sample
-    sizes = _list_sizes(setup)
+    sizes = list_shard_sizes(setup)
     if not sizes or max(sizes) - min(sizes) <= 1:
         return ""
     total = sum(sizes)
@@ -71,7 +50,7 @@ def find_obstacle(setup: Setup) -> tuple[str, str] | None:
         return "a native kernel takes the steps", f"use {instead}"
     if any(term.is_injected for term in setup.problem.loss_terms.terms.values()):
         return "the model adds the gradient of an auxiliary loss itself", "return that loss from the model"
-    if _averages_gradients(setup):
+    if averages_gradients(setup):
         return None
     if isinstance(algorithm, GradientAlgorithm) and algorithm.max_grad_norm is not None:
         return "clipping each worker's gradient would undo its weight", "use algorithm.max_grad_norm=null"
@@ -82,7 +61,7 @@ def find_obstacle(setup: Setup) -> tuple[str, str] | None:
     return None
 
 
-def _list_sizes(setup: Setup) -> list[int]:
+def list_shard_sizes(setup: Setup) -> list[int]:
     """Return the samples of each shard; [] if there are no shards. Workers that split a model have the same one."""
     if not isinstance(setup.data, LocalData) or is_divided(setup):
         return []
@@ -94,7 +73,7 @@ def _list_sizes(setup: Setup) -> list[int]:
     return results[key]
 
 
-def _averages_gradients(setup: Setup) -> bool:
+def averages_gradients(setup: Setup) -> bool:
     """Return whether all workers' gradients are averaged before they are clipped and the optimizer gets them."""
     return setup.algorithm.synchronous and not setup.algorithm.decentralised
 
