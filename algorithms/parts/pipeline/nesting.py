@@ -43,11 +43,13 @@ def _find_openable(problem: Layered) -> frozenset[str]:
     for name, module in model.named_modules():
         if name and _only_calls_layers(module) and _has_separate_layers(model, name, trace):
             opened.add(name)
-    while (closed := _find_uncuttable(problem, model, frozenset(opened))) is not None:
-        if closed not in opened:
+    while True:
+        uncuttable = _find_uncuttable(problem, model, frozenset(opened))
+        if uncuttable is None:
+            return frozenset(opened)
+        if uncuttable not in opened:  # the outermost chain itself passes on several tensors there
             return frozenset()
-        opened.remove(closed)
-    return frozenset(opened)
+        opened.remove(uncuttable)
 
 
 def _only_calls_layers(module: nn.Module) -> bool:
