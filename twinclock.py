@@ -19,6 +19,7 @@ if TYPE_CHECKING:  # for editors and type checkers
     from algorithms.base import Algorithm, Axis, KnownSettings, Preflight
     from algorithms.flat import flatten_
     from algorithms.parts.compression.averaging import Averaging
+    from algorithms.parts.compression.bits import join_bytes, pack_bits, split_bytes, unpack_bits
     from algorithms.parts.compression.compressor import Compression, LossyCompressor
     from algorithms.parts.mixing.matrices import Mixing
     from algorithms.parts.mixing.neighbours import Neighbours
@@ -63,6 +64,7 @@ _NAMES = {
     "algorithms.base": ("Algorithm", "Axis", "KnownSettings", "Preflight"),
     "algorithms.flat": ("flatten_",),
     "algorithms.parts.compression.averaging": ("Averaging",),
+    "algorithms.parts.compression.bits": ("join_bytes", "pack_bits", "split_bytes", "unpack_bits"),
     "algorithms.parts.compression.compressor": ("Compression", "LossyCompressor"),
     "algorithms.parts.mixing.matrices": ("Mixing",),
     "algorithms.parts.mixing.neighbours": ("Neighbours",),

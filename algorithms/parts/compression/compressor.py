@@ -111,11 +111,16 @@ class Compressor(Compression):
 
     @abstractmethod
     def num_bytes(self, vector: torch.Tensor) -> int:
-        """Return the size in bytes of the message for a vector of this shape and dtype."""
+        """Return the size in bytes of the message for a vector of this shape and dtype, whatever its values are.
+
+        Receivers allocate this size, and the network is charged for it. A message of another size is refused.
+        """
 
     @abstractmethod
     def encode(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
         """Return the message, uint8, shape (num_bytes,). It may be a view of the vector.
+
+        `pack_bits` packs values of a few bits, and `join_bytes` makes one message of two tensors of any dtypes.
 
         Args:
             vector: the values to compress, of a floating-point dtype, shape (n,).
@@ -125,6 +130,25 @@ class Compressor(Compression):
     @abstractmethod
     def decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
         """Return the vector in a message, shaped like `like`. It may be a view of the message."""
+
+    def _encode_as_declared(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+        """Return the result of `encode`. Every message that is sent is made here.
+
+        Raises:
+            UserError: unless the message consists of `num_bytes` bytes.
+        """
+        message = self.encode(vector, generator)
+        size = self.num_bytes(vector)
+        if isinstance(message, torch.Tensor) and message.dtype == torch.uint8 and message.shape == (size,):
+            return message
+        returned = f"a {type(message).__name__}"
+        if isinstance(message, torch.Tensor):
+            returned = f"{message.nbytes} bytes ({message.dtype}, shape {tuple(message.shape)})"
+        raise UserError(
+            f"algorithm/compression: {type(self).__name__}.encode must return a uint8 vector of the {size} bytes that "
+            f"num_bytes declares for {len(vector)} values, got {returned}: pack the message with twinclock.pack_bits, "
+            "join_bytes or .view(torch.uint8), and let num_bytes return its length (docs/guides/algorithms.md)"
+        )
 
     def check_send_recv(self, algorithm: str) -> None:
         """Refuse settings that work only in an all-reduce, for an algorithm that uses send/recv."""

@@ -54,7 +54,7 @@ class KnownByDifferences(Known):
 
     @override
     def encode(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
-        message = self._compressor.encode(vector - self.vector, generator)
+        message = self._compressor._encode_as_declared(vector - self.vector, generator)
         self.decode(message)
         return message
 
@@ -82,7 +82,7 @@ class KnownWhole(Known):
 
     @override
     def encode(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
-        return self._compressor.encode(vector, generator)
+        return self._compressor._encode_as_declared(vector, generator)
 
     @override
     def decode(self, message: torch.Tensor) -> torch.Tensor:

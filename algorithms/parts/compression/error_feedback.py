@@ -80,9 +80,9 @@ class Sender(Stateful):
     def encode(self, vector: torch.Tensor) -> torch.Tensor:
         """Return the next message, uint8. The vector is not changed."""
         if self.feedback is None:
-            return self._compressor.encode(vector, self._generator)
+            return self._compressor._encode_as_declared(vector, self._generator)
         corrected = self.feedback.corrected(vector)
-        message = self._compressor.encode(corrected, self._generator)
+        message = self._compressor._encode_as_declared(corrected, self._generator)
         self.feedback.record(corrected, self._compressor.decode(message, corrected))
         return message
 

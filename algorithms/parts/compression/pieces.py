@@ -87,6 +87,12 @@ class Piecewise(LossyCompressor):
         return _joined([self._of_pieces._encode(piece, generator) for piece in pieces], vector)
 
     @override
+    def _encode_as_declared(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+        if _has_own_messages(self):
+            return super()._encode_as_declared(vector, generator)
+        return self.encode(vector, generator)  # counting would cut the vector again, which a simulated clock charges
+
+    @override
     def decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
         if self._is_whole(len(like)):
             return self._decode(message, like)
@@ -197,7 +203,7 @@ class MeanOfPieces(CollectiveAveraging):
 
 def _has_own_messages(compressor: Piecewise) -> bool:
     """Return whether a user's subclass overrides a public method, which must then get whole vectors."""
-    names = "encode", "decode", "sender"
+    names = "num_bytes", "encode", "decode", "sender"
     return any(getattr(type(compressor), name) is not getattr(Piecewise, name) for name in names)
 
 
