@@ -18,6 +18,7 @@ from twinclock_imports.shared_names import claim
 if TYPE_CHECKING:  # for editors and type checkers
     from algorithms.base import Algorithm, Axis, KnownSettings, Preflight
     from algorithms.flat import flatten_
+    from algorithms.parts.combining.rules import Combining, Mean, Median, TrimmedMean
     from algorithms.parts.compression.averaging import Averaging
     from algorithms.parts.compression.bits import join_bytes, pack_bits, split_bytes, unpack_bits
     from algorithms.parts.compression.compressor import Compression, LossyCompressor
@@ -63,6 +64,7 @@ if TYPE_CHECKING:  # for editors and type checkers
 _NAMES = {
     "algorithms.base": ("Algorithm", "Axis", "KnownSettings", "Preflight"),
     "algorithms.flat": ("flatten_",),
+    "algorithms.parts.combining.rules": ("Combining", "Mean", "Median", "TrimmedMean"),
     "algorithms.parts.compression.averaging": ("Averaging",),
     "algorithms.parts.compression.bits": ("join_bytes", "pack_bits", "split_bytes", "unpack_bits"),
     "algorithms.parts.compression.compressor": ("Compression", "LossyCompressor"),

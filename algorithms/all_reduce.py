@@ -9,7 +9,7 @@ batch of P * b samples. With the learning rate of a batch of b samples it takes 
 scaling rule (section 2.1) makes up for that while P * b is small, after a warm-up (section 2.2; see `schedule`).
 
 Gradients may be compressed. With error feedback every worker follows EF-SGD (Karimireddy et al., ICML 2019, Algorithm
-2).
+2). `algorithm/combining` replaces the mean by another rule, such as the median, and the all-reduce by an all-gather.
 """
 
 from dataclasses import dataclass
@@ -18,29 +18,35 @@ from typing import ClassVar
 import torch.distributed as dist
 from typing_extensions import override
 
-from twinclock import DataParallel, Problem, Worker
+from twinclock import Combining, DataParallel, Mean, Problem, Worker, optional
 
 
 @dataclass(frozen=True)
 class AllReduce(DataParallel):
-    """Average the gradients of all workers at every step, in one buffer."""
+    """Average the gradients of all workers at every step, in one buffer.
+
+    Args:
+        combining: the rule that makes one gradient of those of all workers.
+    """
 
     tracks_state: ClassVar[bool] = True
     uses_standard_step: ClassVar[bool] = True
     supports_sparse_gradients: ClassVar[bool] = True  # `gradient` has only the used rows of a sparse embedding
 
+    combining: Combining = optional(Mean())
+
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         replica = self.replica(worker, problem)
-        compressed = replica.averaging(self.compression)
-        worker.state.track(averaging=compressed)
+        averaging = replica.averaging(self.compression, self.combining)
+        worker.state.track(averaging=averaging)
         for batch in replica.batches():
             replica.backward(batch)
             gradient, _ = replica.gradient()
-            if self.compression.is_off:
+            if self.compression.is_off and self.combining.is_mean:
                 dist.all_reduce(gradient)
                 gradient /= replica.count
             else:
-                compressed.average_(gradient)
+                averaging.average_(gradient)
             replica.step()
             replica.observe(batch)

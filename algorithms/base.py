@@ -110,7 +110,10 @@ class Algorithm(Component, ABC):
     max_workers: ClassVar[int | None] = None
     tracks_state: ClassVar[bool] = False  # whether all state is registered with `worker.state.track`; not inherited
     reshards: ClassVar[bool] = False
-    """Whether a resume may change the layout. It follows from the other flags, unless a class sets it."""
+    """Whether a resume may change the layout.
+
+    By default it follows from `synchronous`, `tracks_state`, `uses_standard_step` and `observes_optimizer`.
+    """
     # whether the algorithm plans the run from the budget and the learning rate, so that a resume cannot change them
     plans_by_budget: ClassVar[bool] = False
     observes_optimizer: ClassVar[bool] = False  # whether only `optimizer` changes the weights that are evaluated

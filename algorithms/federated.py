@@ -18,6 +18,8 @@ server sums in the order of clients, so that the weights depend neither on the n
 first. The changes x - y_k are compressed. The corrections d_k are sent uncompressed, and are computed from a client's
 exact change, not from its compressed message. A client that drops out is sent nothing. The round in which the budget
 ends is finished, since a part of its clients would get the weight of all.
+
+`algorithm/combining` replaces the mean of the changes by another rule, as a strategy's `aggregate_fit` does in Flower.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -29,6 +31,7 @@ import torch
 from typing_extensions import override
 
 from algorithms.flat import flat_parameters
+from algorithms.parts.combining.combiner import Combiner
 from algorithms.parts.compression.bits import join_bytes, split_bytes
 from algorithms.parts.federation.client_states import ClientStates
 from algorithms.parts.federation.clients import Clients, ClientTrainer, WithClients
@@ -39,7 +42,7 @@ from harness.core.contract.preflight import Rounds
 from harness.rules import BelowOne
 from harness.state.parameters import layout_of
 from harness.state.stateful import Stateful
-from twinclock import FlatOptimizer, Fraction, Preflight, Problem, Worker, optional, require
+from twinclock import Combining, FlatOptimizer, Fraction, Mean, Preflight, Problem, Worker, optional, require
 
 _SAMPLING = 4_230_119  # a salt that separates this random stream from others with the same seed
 
@@ -53,6 +56,7 @@ class Federated(WithClients):
         dropout: the probability that a sampled client drops out. At least one client always takes part.
         control_variates: whether clients correct their drift, as in SCAFFOLD. This needs a plain `optimizer`.
         queue_clients: whether a simulated cluster keeps fewer workers than sampled clients, as a real machine does.
+        combining: the rule that makes one update of the changes of a round's clients.
     """
 
     tracks_state: ClassVar[bool] = True
@@ -63,6 +67,7 @@ class Federated(WithClients):
     dropout: BelowOne
     control_variates: bool
     queue_clients: bool = optional(False)
+    combining: Combining = optional(Mean())
 
     @property
     def sampled(self) -> int:
@@ -99,13 +104,16 @@ class Federated(WithClients):
         rule = "must be false unless algorithm/optimizer=sgd, without weight decay, and the schedule cycles no momentum"
         plain = self.optimizer.is_plain or not self.control_variates
         require(plain, "algorithm.control_variates", rule, self.control_variates)
+        rule = "must be false unless algorithm/combining=mean, since the control variate is a mean over all clients"
+        require(self.combining.is_mean or not self.control_variates, "algorithm.control_variates", rule, True)
+        notes = self.combining.check(self.sampled) if self.sampled > 1 else []
         stay = self.sampled * (1 - self.dropout)
         taking_part = min(self.sampled, self.count_owners(problem)) * (1 - self.dropout)
         rounds = Rounds(max(1.0, taking_part) * self.mean_work(problem))
         if stay >= 0.99:
-            return Preflight(period=1, rounds=rounds)
+            return Preflight(notes=notes, period=1, rounds=rounds)
         few = f"algorithm.dropout={self.dropout:g} leaves {stay:.2g} of {self.sampled} sampled clients on average"
-        return Preflight(notes=[f"{few}: each round keeps at least one client"], period=1, rounds=rounds)
+        return Preflight(notes=[*notes, f"{few}: each round keeps at least one client"], period=1, rounds=rounds)
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
@@ -153,7 +161,7 @@ class Server(Stateful):
         model: the global model x, and with SCAFFOLD also the control variate c, shape (1 or 2, parameters).
     """
 
-    stateful = ("model", "_flat_optimizer", "_buffers")
+    stateful: tuple[str, ...] = ("model", "_flat_optimizer", "_buffers")
 
     def __init__(self, algorithm: Federated, worker: Worker, problem: Problem) -> None:
         self._algorithm = algorithm
@@ -171,6 +179,9 @@ class Server(Stateful):
         self._flat_optimizer = FlatOptimizer(
             algorithm.server, self.model[0], self._means[0], algorithm.server_learning_rate, layout
         )
+        self._combiner = Combiner(algorithm.combining, worker)
+        if not algorithm.combining.is_mean:  # the mean needs no combiner, and earlier checkpoints have none
+            self.stateful = (*self.stateful, "_combiner")
 
     @override
     def state_dict(self) -> dict[str, Any]:
@@ -203,13 +214,17 @@ class Server(Stateful):
         return [Task(number, client, self._clients.work(client), left) for client in sampled]
 
     def run_round(self, tasks: Sequence[Task]) -> None:
-        """Run one round: send the tasks to the workers, and take a step on the mean of the clients' updates."""
+        """Run one round: send the tasks to the workers, and take a step along the clients' combined updates."""
         sizes = [int(self._clients.sizes[task.client]) for task in tasks]
         all_samples = int(self._clients.sizes.sum())
         self._sums.zero_()
-        for size, (change, correction) in zip(sizes, self._collect_changes(tasks), strict=True):
-            self._sums[0].add_(change, alpha=size / sum(sizes))
-            self._sums[1:].add_(correction, alpha=size / all_samples)
+        if self._algorithm.combining.is_mean:
+            for size, (change, correction) in zip(sizes, self._collect_changes(tasks), strict=True):
+                self._sums[0].add_(change, alpha=size / sum(sizes))
+                self._sums[1:].add_(correction, alpha=size / all_samples)
+        else:
+            changes = torch.stack([change for change, _ in self._collect_changes(tasks)])
+            self._sums[0] = self._combiner.combine(changes, sizes)
         round_into_(self._means, self._sums)
         self._flat_optimizer.step()
         self._buffers.commit()

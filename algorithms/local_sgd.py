@@ -13,7 +13,7 @@ optimizer. With plain outer steps of learning rate 1, x becomes the average of t
                 al., ICLR 2020, appendix on hierarchical local SGD)
 
 Changes may be compressed, which with error feedback is Qsparse-local-SGD (Basu et al., NeurIPS 2019, Algorithm 1);
-groups average uncompressed models.
+groups average uncompressed models. `algorithm/combining` replaces the mean of the changes, for example by their median.
 
 The model that is evaluated is the mean of all w_i. The harness computes it with the clock stopped; the algorithm sends
 nothing for it, and no worker has it. `stat/consensus_distance` tells how far the models are apart. With evaluate=outer
@@ -33,9 +33,11 @@ from typing_extensions import override
 
 from twinclock import (
     Axis,
+    Combining,
     Compression,
     Count,
     FlatOptimizer,
+    Mean,
     Natural,
     NonNegative,
     Optimizer,
@@ -68,6 +70,7 @@ class LocalSGD(OuterAlgorithm):
         outer: the optimizer that updates x with the pseudogradient, which is the average change.
         outer_learning_rate: the learning rate of `outer`; 1 gives the average if `outer` is plain SGD.
         evaluate: which model is evaluated: the mean of the replicas, or the outer weights x.
+        combining: the rule that makes the pseudogradient of the changes of all replicas.
     """
 
     synchronous: ClassVar[bool] = True
@@ -86,13 +89,14 @@ class LocalSGD(OuterAlgorithm):
     outer: Optimizer
     outer_learning_rate: Positive
     evaluate: Literal["mean", "outer"] = optional("mean")
+    combining: Combining = optional(Mean())
 
     @property
     @override
     def is_sgd(self) -> bool:  # type: ignore[override]
         """Whether outer steps are plain averages of uncompressed changes, and every step is evaluated."""
         averages = self.compression.is_exact and self.outer.is_plain and self.outer_learning_rate == 1
-        return averages and self.evaluate == "mean"
+        return averages and self.combining.is_mean and self.evaluate == "mean"
 
     def steps(self, rounds: int, epoch: float) -> int:
         """Return H, the number of local steps until the next averaging.
@@ -111,7 +115,7 @@ class LocalSGD(OuterAlgorithm):
         common = weights.read().clone()  # x
         pseudogradient = torch.zeros_like(common)
         outer = FlatOptimizer(self.outer, common, pseudogradient, self.outer_learning_rate, weights.layout)
-        averaging = replica.averaging(self.compression)
+        averaging = replica.averaging(self.compression, self.combining)
         done = {"rounds": 0, "local_steps": 0}
         worker.state.track(common=common, outer=outer, averaging=averaging, done=done)
         for batch in replica.batches():
@@ -123,7 +127,7 @@ class LocalSGD(OuterAlgorithm):
                     done["rounds"] += 1
                 if group is None or done["rounds"] % self.group_rounds == 0:
                     torch.sub(common, weights.read(), out=pseudogradient)
-                    averaging.average_(pseudogradient)  # an all-reduce, unless compression is on
+                    averaging.average_(pseudogradient)  # an all-reduce, unless it compresses or has a rule
                     outer.step()
                     weights.write(common)
                 else:
@@ -144,6 +148,8 @@ class LocalSGD(OuterAlgorithm):
     def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         if problem.is_fake:
             self._require_one_period()
+        rule = "must be 1 unless algorithm/combining=mean, since groups would average without the rule"
+        require(self.group_size == 1 or self.combining.is_mean, "algorithm.group_size", rule, self.group_size)
         unused = {"group_rounds": "algorithm.group_size=1"} if self.group_size == 1 else {}
         period = self.period * (self.group_rounds if self.group_size > 1 else 1)
         notes = self._list_warnings(problem, num_workers, epochs) if num_workers > 1 else []

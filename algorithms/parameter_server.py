@@ -32,8 +32,10 @@ from typing import ClassVar, Literal
 from typing_extensions import override
 
 from twinclock import (
+    Combining,
     Compression,
     Count,
+    Mean,
     Natural,
     Optimizer,
     Preflight,
@@ -61,6 +63,7 @@ class ParameterServer(ServerAlgorithm):
         compression: how pushes are compressed.
         optimizer: updates the weights on the servers.
         pull_every: the number of pushes n for each pull.
+        combining: the rule that makes one gradient of the pushes of a round.
     """
 
     tracks_state: ClassVar[bool] = True
@@ -74,6 +77,7 @@ class ParameterServer(ServerAlgorithm):
     compression: Compression
     optimizer: Optimizer
     pull_every: Count = optional(1)
+    combining: Combining = optional(Mean())
 
     @property
     @override
@@ -89,7 +93,7 @@ class ParameterServer(ServerAlgorithm):
     @override
     def answers_buckets(self) -> bool:
         are_independent = self.optimizer.is_elementwise and self.max_grad_norm is None
-        return self.synchronous and self.push_buckets > 1 and are_independent
+        return self.synchronous and self.push_buckets > 1 and are_independent and self.combining.is_mean
 
     @override
     def count_stale_updates(self, num_workers: int) -> int:
@@ -164,6 +168,7 @@ class ParameterServer(ServerAlgorithm):
         self._check_exchanges()
         if self.consistency == "backup_workers":
             self._check_backups(num_workers)
+        notes += self._check_combining(num_workers)
         used = {"staleness": "bounded_staleness", "backups": "backup_workers"}
         unused = [name for name, policy in used.items() if self.consistency != policy]
         if self.by_rounds:
@@ -183,6 +188,13 @@ class ParameterServer(ServerAlgorithm):
         if self.consistency == "bounded_staleness":
             rule = f"must be at most algorithm.staleness + 1 = {self.staleness + 1}, as workers wait only at pulls"
             require(self.pull_every <= self.staleness + 1, "algorithm.pull_every", rule, self.pull_every)
+
+    def _check_combining(self, num_workers: int) -> list[str]:
+        """Refuse a rule where there are no rounds to combine, and return its warnings."""
+        rule = "must be synchronous or backup_workers unless algorithm/combining=mean, as a rule needs several pushes"
+        require(self.by_rounds or self.combining.is_mean, "algorithm.consistency", rule, self.consistency)
+        pushes = self.num_replicas(num_workers) - (self.backups if self.consistency == "backup_workers" else 0)
+        return self.combining.check(pushes) if pushes > 1 else []
 
     def _check_backups(self, num_workers: int) -> None:
         """Refuse settings that cannot work if late pushes are dropped."""

@@ -1,6 +1,7 @@
 # Synchronous data parallel SGD: gradients averaged by all-reduce at every step (Goyal et al., 2017).
 defaults:
   - compression: none
+  - combining: mean
   - optimizer: sgd
   - schedule: constant
   - _self_

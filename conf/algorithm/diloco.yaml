@@ -1,6 +1,7 @@
 # DiLoCo: AdamW on every worker, and an outer Nesterov step on the averaged pseudogradient (Douillard et al., 2023).
 defaults:
   - compression: none
+  - combining: mean
   - inner: none
   - optimizer: adamw
   - optimizer@outer: nesterov

@@ -7,6 +7,7 @@ defaults:
   - devices: equal
   - availability: always
   - compression: none
+  - combining: mean
   - _self_
 
 _target_: algorithms.federated.Federated

@@ -1,6 +1,7 @@
 # Local SGD: models averaged every `period` steps (Stich, 2019); also post-local, growing, hierarchical.
 defaults:
   - compression: none
+  - combining: mean
   - inner: none
   - optimizer: sgd
   - optimizer@outer: sgd

@@ -1,6 +1,7 @@
 # Parameter servers: push gradients, pull weights; synchronous, asynchronous, bounded staleness (Li et al., 2014).
 defaults:
   - compression: none
+  - combining: mean
   - inner: none
   - optimizer: sgd
   - schedule: constant

@@ -8,12 +8,14 @@ from typing import Any
 import torch
 from torch import nn
 
+from algorithms.parts.combining.rules import find_combining
 from algorithms.parts.optimizers.built_in import FlatOptimizer
 from algorithms.parts.step.averages import passes_then_average
 from algorithms.parts.step.flat_model import Average, FlatModel
 from algorithms.parts.step.gradient import Block
 from harness.core.worker import Worker
 from harness.deprecated.subclasses import AVERAGED, defines_member, find_bases, needs_adapter
+from harness.errors import require
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
 
@@ -39,6 +41,9 @@ def _divert_train(base: Any) -> None:
 
 def train(self: Any, worker: Worker, problem: Problem) -> None:
     """Train with the mean gradients that the algorithm's `averaged` computes."""
+    combining = find_combining(self)
+    rule = f"must be mean with {type(self).__name__}, whose old hooks average by themselves: override train instead"
+    require(combining.is_mean, "algorithm/combining", rule, type(combining).__name__)
     model, optimizer = _find_hook(self, model_and_optimizer)(worker, problem)
     average = _find_hook(self, average_of)(model, worker, problem)
     model.track(worker, optimizer)

@@ -27,6 +27,7 @@ ADDED: dict[str, dict[str, Any]] = {
 _INNER = {"inner": {"_target_": "algorithms.parts.replica.inner.SingleWorker"}}
 _CONSTANT = {"_target_": "algorithms.parts.optimizers.schedules.Constant", "warmup_epochs": 0.0, "warmup_start": 0.1}
 _PLAIN_SGD = {"_target_": "algorithms.parts.optimizers.built_in.PlainSGD", "weight_decay": 0.0, "groups": []}
+_COMBINING = {"combining": {"_target_": "algorithms.parts.combining.rules.Mean"}}
 _FLOAT8: dict[str, Any] = {"float8": False, "float8_skip": []}
 _EXPERTS = {"expert_dispatch": "per_token", "expert_skew": 1.0}
 _IN_A_MESH = {"context_attention": "ring", "float8_cache": False, "shard_size": 0, "prefetch": 0} | _EXPERTS | _FLOAT8
@@ -34,7 +35,9 @@ _EXCHANGES = {"servers_on": "devices", "push_buckets": 1, "pull_every": 1}
 _IN_A_MESH |= {"all_reduce_gradients": False, "overlap_gradients": False}
 _CHECKPOINTING = {"checkpointing": False, "checkpoint_early_stop": True}
 ADDED_TO_ALGORITHM: dict[str, dict[str, Any]] = {
+    "algorithms.all_reduce.AllReduce": _COMBINING,
     "algorithms.ddp.DDP": _FLOAT8,
+    "algorithms.federated.Federated": _COMBINING,
     "algorithms.fsdp.FSDP": _FLOAT8 | {"min_block_parameters": 0},
     "algorithms.hogwild.Hogwild": {"optimizer": _PLAIN_SGD},
     "algorithms.inner.InnerFSDP": _FLOAT8,
@@ -44,11 +47,11 @@ ADDED_TO_ALGORITHM: dict[str, dict[str, Any]] = {
     "algorithms.gossip.Gossip": _INNER,
     "algorithms.gossip.StochasticGradientPush": _INNER,
     "algorithms.choco.ChocoSGD": _INNER,
-    "algorithms.local_sgd.LocalSGD": _INNER | {"evaluate": "mean"},
+    "algorithms.local_sgd.LocalSGD": _INNER | _COMBINING | {"evaluate": "mean"},
     "algorithms.parallel_3d.Parallel3D": {"attention_kernel": None} | _IN_A_MESH,
     "algorithms.pipeline.Pipeline": _CHECKPOINTING | _FLOAT8,
     "algorithms.tensor_parallel.TensorParallel": _CHECKPOINTING | _FLOAT8,
-    "algorithms.parameter_server.ParameterServer": _INNER | _EXCHANGES | {"schedule": _CONSTANT},
+    "algorithms.parameter_server.ParameterServer": _INNER | _EXCHANGES | _COMBINING | {"schedule": _CONSTANT},
     "algorithms.parts.optimizers.torch_optimizers.TorchOptimizer": {"per_tensor": False},
     "algorithms.parts.optimizers.torch_schedulers.TorchSchedule": {"metric": None},
     "algorithms.parts.split_models.mesh.Mesh": {"context": 1, "expert": 1},

@@ -5,6 +5,7 @@ from contextlib import suppress
 from dataclasses import MISSING, Field, fields, is_dataclass
 from typing import Any, cast
 
+from algorithms.parts.combining.rules import find_combining
 from harness.records.canonical import digest, plain
 from harness.records.manifest import RunInfo, new_run_id, pair_id, run_name
 from harness.runner.setup import Setup, describe_component
@@ -26,6 +27,9 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
     cast(dict, algorithm[1]).pop("queue_clients", None)  # it only decides the number of workers, and twins differ in it
     for key in ("all_reduce_gradients", "overlap_gradients"):  # they change no value, and a recipe has gained them
         cast(dict, algorithm[1]).pop(key, None)
+    rule = find_combining(setup.algorithm)
+    if not rule.is_mean:  # many rules have no settings, so only their classes tell them apart
+        cast(dict, algorithm[1])["combining"] = _describe_value(rule)
     kind = setup.hardware.kind
     choices = setup.choices
     seed = setup.settings.seed

@@ -7,6 +7,7 @@ from omegaconf import DictConfig, OmegaConf
 from omegaconf.errors import OmegaConfBaseException
 
 from algorithms.base import Algorithm
+from algorithms.parts.combining.rules import Combining, find_combining
 from harness.problems.base import Problem
 from harness.rules import given_settings
 from harness.settings.build import class_path, torch_part
@@ -30,7 +31,20 @@ def changed_settings(algorithm: Algorithm, problem: Problem, option: str, source
             changed |= {f"{key}.{name}": each for name, each in _differing(value, _usual(usual, key) or {}).items()}
         elif _usual(usual, key) != value:
             changed[key] = value
+    _name_wrapped_rules_(find_combining(algorithm), "combining", changed)
     return _changed_inner(sources, algorithm.known_settings.inner, changed)
+
+
+def _name_wrapped_rules_(rule: Combining, key: str, changed: dict[str, Any]) -> None:
+    """Show each rule within a rule by its class, followed by its settings."""
+    for name, wrapped in vars(rule).items():
+        if isinstance(wrapped, Combining):
+            changed.pop(f"{key}.{name}", None)
+            target = class_path(wrapped).replace(Combining.__module__, "twinclock")
+            changed[f"{key}.{name}._target_"] = target
+            for setting, value in given_settings(wrapped).items():
+                changed[f"{key}.{name}.{setting}"] = value
+            _name_wrapped_rules_(wrapped, f"{key}.{name}", changed)
 
 
 def _changed_part(sources: Any, key: str, part: dict[str, Any], usual: dict[str, Any]) -> dict[str, Any]:

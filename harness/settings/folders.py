@@ -20,6 +20,7 @@ GROUPS = (
     "algorithm/pipeline_schedule",
     "algorithm/mixing",
     "algorithm/compression",
+    "algorithm/combining",
     "algorithm/partition",
     "algorithm/devices",
     "algorithm/availability",

@@ -83,6 +83,35 @@ def test_own_outer_algorithm_is_predicted_as_diloco_is(tmp_path):
     assert own["predicted/step_s"] == pytest.approx(built_in["predicted/step_s"], rel=0.01)  # one more copy of a shard
 
 
+def run_for_summary(line, folder, *more):
+    """Run a command of the guide to algorithms, and return its summary."""
+    write_study(ALGORITHMS, folder)
+    outcome = command(*arguments(line, folder), *QUICK, *more, runs_dir=folder / "runs")
+    assert outcome.returncode == 0, outcome.stderr
+    return json.loads(next(folder.glob("runs/2*/*/summary.json")).read_text())
+
+
+@pytest.mark.slow
+def test_own_compressor_sends_the_guides_bytes_and_is_sign(tmp_path):
+    (line,) = shown(f"{ALGORITHMS}#Write a compressor")
+    mine = run_for_summary(line, tmp_path / "mine", "budget.steps=3")
+    built_in = run_for_summary(line.replace("=signs", "=sign"), tmp_path / "built_in", "budget.steps=3")
+    assert mine["comm/bytes_per_update"] == 606 * mine["run/num_workers"]
+    assert mine["train/loss"] == built_in["train/loss"]
+
+
+@pytest.mark.slow
+def test_own_rules_end_as_the_guide_says(tmp_path):
+    (line,) = shown(f"{ALGORITHMS}#Combine updates")
+    assert run_for_summary(line, tmp_path / "median")["train/loss"] == pytest.approx(0.35, abs=0.02)
+    mean = run_for_summary(
+        line, tmp_path / "mean", "algorithm.combining.rule._target_=twinclock.Mean", "budget.steps=40"
+    )
+    assert mean["train/loss"] > 2.4  # it begins at 2.32
+    noisy = line.replace("algorithm/combining=faulty", "algorithm.combining._target_=rules.ClippedWithNoise")
+    assert run_for_summary(noisy, tmp_path / "noisy", "budget.steps=40")["train/loss"] < 2.0
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("line", shown(STREAMS))
 def test_own_stream_runs_from_its_own_folder(tmp_path, line):

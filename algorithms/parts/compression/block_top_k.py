@@ -36,6 +36,7 @@ from typing_extensions import override
 from algorithms.parts.compression.bins import dequantize_bins, quantize_to_bins, quantized_bytes
 from algorithms.parts.compression.bits import pack_bits, unpacked_rows, viewed_rows
 from algorithms.parts.compression.buckets import PIECE, cut_shapes
+from algorithms.parts.compression.compressor import Compressor
 from algorithms.parts.compression.pieces import PerTensor
 from algorithms.parts.sums import find_sum_dtype
 from harness.errors import require
@@ -66,6 +67,12 @@ class BlockTopK(PerTensor):
     def check_send_recv(self, algorithm: str) -> None:
         rule = f"must be workers with algorithm={algorithm}, whose receivers decode each message by itself"
         require(self.mean_over == "workers", "algorithm.compression.mean_over", rule, self.mean_over)
+
+    @override
+    def require_gathering(self) -> Compressor:
+        rule = "must be workers unless algorithm/combining=mean, since the rule takes the place of that mean"
+        require(self.mean_over == "workers", "algorithm.compression.mean_over", rule, self.mean_over)
+        return super().require_gathering()
 
     @override
     def _pieces(self, size: int, shapes: Sequence[torch.Size] | None = None) -> Sequence[torch.Size]:

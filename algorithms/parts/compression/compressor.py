@@ -99,6 +99,21 @@ class Compression(Component, ABC):
         require(compressor.is_contraction, "algorithm.compression.unbiased", rule, True)
         return compressor
 
+    def require_gathering(self) -> "Compressor":
+        """Return this compression as a `Compressor`, for workers that gather all messages and combine them by a rule.
+
+        Raises:
+            UserError: if the compression has its own way to average, which the rule would replace.
+        """
+        cls = type(self)
+        keeps_averaging = cls.averaging is Compression.averaging and cls.averaging_of is Compression.averaging_of
+        if isinstance(self, Compressor) and keeps_averaging:
+            return self
+        raise UserError(
+            f"algorithm/compression must leave each worker's update to algorithm/combining, got {cls.__name__}, which "
+            "averages by itself: use algorithm/combining=mean, or algorithm/compression=none|half|qsgd|sign"
+        )
+
 
 @dataclass(frozen=True)
 class Compressor(Compression):
@@ -160,6 +175,12 @@ class Compressor(Compression):
             generator: the sender's random number generator.
         """
         return Sender(self, generator, error_feedback=False)
+
+    def sender_of(
+        self, shapes: Sequence[torch.Size], generator: torch.Generator, group: dist.ProcessGroup | None
+    ) -> Sender:
+        """Return a `sender` that compresses vectors of tensors with these shapes as `averaging_of` does."""
+        return self.sender(generator)
 
     @override
     def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:

@@ -86,6 +86,10 @@ class Sender(Stateful):
         self.feedback.record(corrected, self._compressor.decode(message, corrected))
         return message
 
+    def decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+        """Return the vector in a message of this sender, or of an equal one on another rank."""
+        return self._compressor.decode(message, like)
+
 
 def require_contraction(unbiased: bool, error_feedback: bool) -> None:
     """Refuse to feed back the errors of an unbiased compressor, which would grow.

@@ -23,8 +23,10 @@ from typing_extensions import override
 from algorithms.parts.compression.averaging import Averaging, CollectiveAveraging
 from algorithms.parts.compression.bits import join_bytes, pack_bits, unpack_bits
 from algorithms.parts.compression.buckets import InBuckets, count_elements, cut_shapes
+from algorithms.parts.compression.compressor import Compressor
 from algorithms.parts.compression.pieces import PieceSender, Piecewise
 from harness.core.worker import Worker
+from harness.errors import require
 from harness.rules import Count
 
 _POWERS = 7
@@ -76,6 +78,12 @@ class Float4(Piecewise):
         return InBuckets(
             cut_shapes(count_elements(shapes), 2**29), 1, lambda one: MeanOfSlices(self, one[0][0], worker, group)
         )
+
+    @override
+    def require_gathering(self) -> Compressor:
+        rule = "must be all_gather unless algorithm/combining=mean, since every worker applies the rule to all messages"
+        require(self.collective == "all_gather", "algorithm.compression.collective", rule, self.collective)
+        return super().require_gathering()
 
     def _num_blocks(self, piece: torch.Tensor) -> int:
         return -(-len(piece) // self.block_size)

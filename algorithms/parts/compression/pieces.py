@@ -96,8 +96,12 @@ class Piecewise(LossyCompressor):
     def decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
         if self._is_whole(len(like)):
             return self._decode(message, like)
+        return self._decode_pieces(message, like, self._pieces(len(like)))
+
+    def _decode_pieces(self, message: torch.Tensor, like: torch.Tensor, shapes: Sequence[torch.Size]) -> torch.Tensor:
+        """Decode the joined messages of pieces with these shapes."""
         vector = torch.empty_like(like)
-        pieces = _views(vector, self._pieces(len(like)))
+        pieces = _views(vector, shapes)
         for piece, part in zip(pieces, _parts(self, message, pieces), strict=True):
             piece.copy_(self._of_pieces._decode(part, piece))
         return vector
@@ -105,6 +109,15 @@ class Piecewise(LossyCompressor):
     @override
     def sender(self, generator: torch.Generator) -> Sender:
         return PieceSender(self, generator)
+
+    @override
+    def sender_of(
+        self, shapes: Sequence[torch.Size], generator: torch.Generator, group: dist.ProcessGroup | None
+    ) -> Sender:
+        size = count_elements(shapes)
+        if self._is_whole(size, group) or _has_own_messages(self):
+            return self.sender(generator)
+        return PieceSender(self, generator, self._pieces(size, shapes))
 
     @override
     def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
@@ -168,6 +181,12 @@ class PieceSender(Sender):
             if self.feedback is not None:
                 compressor._of_pieces._add_(piece, messages[-1], piece, alpha=-1)
         return _joined(messages, vector)
+
+    @override
+    def decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+        if self._pieces is None:
+            return super().decode(message, like)
+        return self._compressor._decode_pieces(message, like, self._pieces)
 
 
 class MeanOfPieces(CollectiveAveraging):

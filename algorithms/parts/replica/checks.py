@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from algorithms.base import Axis
+from algorithms.parts.combining.rules import Combining
 from algorithms.parts.compression.compressor import Compression
 from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.split_models.trace import trace_of
@@ -30,6 +31,11 @@ def check_composition(algorithm: GradientAlgorithm, problem: Problem, axes: Sequ
             _check_elementwise(name, setting)
         if isinstance(setting, Compression) and not setting.is_exact:
             _check_copies(f"algorithm/{name}", problem, used, cuts_flat)
+        if isinstance(setting, Combining) and not setting.is_elementwise:
+            raise UserError(
+                f"algorithm/{name} must be elementwise if each worker of a replica combines a shard, got "
+                f"{type(setting).__name__}, which does not declare is_elementwise: use algorithm/inner=none"
+            )
 
 
 def _check_elementwise(name: str, optimizer: Optimizer) -> None:

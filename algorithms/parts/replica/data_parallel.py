@@ -7,6 +7,8 @@ from typing import ClassVar
 from typing_extensions import override
 
 from algorithms.base import Algorithm, Axis, Preflight
+from algorithms.parts.combining.gathering import check_gathering
+from algorithms.parts.combining.rules import find_combining
 from algorithms.parts.compression.averaging import Averaging, WholeMean
 from algorithms.parts.compression.compressor import Compression
 from algorithms.parts.optimizers.built_in import Optimizer
@@ -88,16 +90,16 @@ class DataParallel(GradientAlgorithm, Replicated, ABC):
     @property
     @override
     def is_sgd(self) -> bool:  # type: ignore[override]
-        return self.compression.is_exact
+        return self.compression.is_exact and find_combining(self).is_mean
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        return Preflight([Axis(num_workers, alike=True)])
+        return Preflight([Axis(num_workers, alike=True)], notes=check_gathering(self, num_workers))
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         replica = self.replica(worker, problem)
-        averaging = replica.averaging(self.compression)
+        averaging = replica.averaging(self.compression, find_combining(self))
         worker.state.track(averaging=averaging)
         _train_on_mean(replica, averaging)
 

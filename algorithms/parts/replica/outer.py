@@ -33,6 +33,7 @@ from torch import nn
 from typing_extensions import override
 
 from algorithms.base import Axis, KnownSettings, Preflight
+from algorithms.parts.combining.gathering import check_gathering
 from algorithms.parts.replica.buffers import SentBuffers
 from algorithms.parts.replica.inner import Inner, SingleWorker
 from algorithms.parts.replica.replica import Replica
@@ -137,6 +138,7 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
         if self.updates_a_copy:
             problem.traits.refuse_constraints("this algorithm")
         inner = self.inner.preflight(self, problem, size, epochs)
+        rule_notes = [] if self.servers() else check_gathering(self, num_workers // size)
         if self._inherits_preflight():
             outer = replace(outer, axes=(), period=None)
         across = [replace(axis, name="replica") for axis in outer.axes or [Axis(num_workers // size)]]
@@ -145,7 +147,7 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
             outer,
             axes=[*across, *inside],
             metrics={**inner.metrics, **outer.metrics},
-            notes=[*outer.notes, *inner.notes, *self._notes_of_size(size, num_workers)],
+            notes=[*outer.notes, *inner.notes, *rule_notes, *self._notes_of_size(size, num_workers)],
             compute_dtype=inner.compute_dtype,
             float8=inner.float8,
             eager_parts=inner.eager_parts,

@@ -8,6 +8,9 @@ import torch.distributed as dist
 from torch import nn
 from typing_extensions import override
 
+from algorithms.parts.combining.combiner import Combiner
+from algorithms.parts.combining.gathering import CombinedMessages
+from algorithms.parts.combining.rules import Combining
 from algorithms.parts.compression.averaging import Averaging
 from algorithms.parts.compression.compressor import Compression
 from algorithms.parts.replica.buffers import SentBuffers
@@ -128,8 +131,17 @@ class Replica(ABC):
         """Return an object that reads and writes the statistics of the model's BatchNorm layers."""
         return RunningStatistics(self._peek_at_module())
 
-    def averaging(self, compression: Compression) -> Averaging:
-        """Return an object that averages vectors like `weights.read()` over the replicas, in compressed messages."""
+    def averaging(self, compression: Compression, combining: Combining | None = None) -> Averaging:
+        """Return an object that averages vectors like `weights.read()` over the replicas, in compressed messages.
+
+        Args:
+            combining: the rule that takes the place of the mean. Keep it in the algorithm's field `combining`, which is
+                checked before the run, and track the result for checkpoints.
+        """
+        if combining is not None and not combining.is_mean:
+            keeps_marks = compression.is_exact and not self._algorithm.decentralised
+            combiner = Combiner(combining, self._worker, keeps_marks)
+            return CombinedMessages(combiner, compression, self.weights.shapes, self._worker, self.group)
         if self.size == 1:  # a user's compression may look at the model's names and dtypes
             return compression.averaging(self._peek_at_module(), self._worker)
         return compression.averaging_of(self.weights.shapes, self._worker, self.group)

@@ -11,6 +11,7 @@ from typing_extensions import override
 
 from algorithms.base import Preflight
 from algorithms.flat import flat_parameters
+from algorithms.parts.combining.rules import find_combining
 from algorithms.parts.optimizers.coupling import notes_of_coupling, takes_whole_model
 from algorithms.parts.optimizers.schedules import Constant, Schedule
 from algorithms.parts.replica.flat import FlatReplica
@@ -20,6 +21,7 @@ from algorithms.parts.replica.replica import Replica
 from algorithms.parts.servers.bucketed_client import BucketedConnection
 from algorithms.parts.servers.buckets import MOST_BUCKETS, Pieces, lay_out_pieces
 from algorithms.parts.servers.client import ServerConnection
+from algorithms.parts.servers.combining_server import CombiningServer
 from algorithms.parts.servers.pipelined import PipelinedConnection, PipelinedServer
 from algorithms.parts.servers.server import Server, find_compressor, find_optimizer
 from algorithms.parts.servers.sparse_client import SparseConnection
@@ -40,8 +42,8 @@ from harness.state.parameters import Slot, layout_of, whole_parameter_shards
 class ServerAlgorithm(OuterAlgorithm, ABC):
     """An algorithm with parameter servers. Its `train` calls `connect`, and its `serve` calls `build_server`.
 
-    A field named `optimizer` configures the servers' steps, and one named `compression` the pushes. The defaults are
-    plain SGD and no compression.
+    A field named `optimizer` configures the servers' steps, one named `compression` the pushes, and one named
+    `combining` the rule of `Server.apply_mean`. The defaults are plain SGD, no compression and the mean.
 
     Args:
         num_servers: the number of servers, each with an equal shard of the weights. Shards consist of whole parameters
@@ -82,6 +84,9 @@ class ServerAlgorithm(OuterAlgorithm, ABC):
         require(
             self.push_buckets == 1 or self.inner.has_whole_models, "algorithm.push_buckets", rule, self.push_buckets
         )
+        combining = find_combining(self)
+        rule = f"must be 1 with algorithm/combining={type(combining).__name__}, which does not declare is_elementwise"
+        require(self.num_servers == 1 or combining.is_elementwise, "algorithm.num_servers", rule, self.num_servers)
         return super().preflight(problem, num_workers, epochs)
 
     def connect(self, worker: Worker, replica: Replica, *, pull_every: int = 1) -> ServerConnection:
@@ -139,7 +144,8 @@ class ServerAlgorithm(OuterAlgorithm, ABC):
         elif self.answers_buckets:
             server = PipelinedServer(self, worker, weights, layout, len(shards), push_epochs, pieces)
         else:
-            server = Server(self, worker, weights, lay_out_pieces(layout, pieces), len(shards), push_epochs, pieces)
+            kind = Server if find_combining(self).is_mean else CombiningServer
+            server = kind(self, worker, weights, lay_out_pieces(layout, pieces), len(shards), push_epochs, pieces)
         if number == 0 and statistics.buffers and self._keeps_statistics(worker):
             server.statistics = ServerStatistics(statistics, self.leaders(worker.num_workers))
         worker.state.track(server=server)

@@ -170,7 +170,8 @@ class Server(Stateful):
     def apply_mean(self, learning_rate: float) -> None:
         """Take a step along the mean of the collected pushes, if any, at `learning_rate` times the schedule.
 
-        With `max_grad_norm` all servers clip the mean together, so they must have collected the same pushes.
+        With `max_grad_norm` all servers clip the mean together, so they must have collected the same pushes. A rule in
+        the algorithm's field `combining` takes the place of the mean.
         """
         if self.num_collected:
             self._run_arithmetic(self._step_along_mean, learning_rate)
@@ -190,14 +191,21 @@ class Server(Stateful):
         if self._has_old_gradient:  # `apply_push` does not clear the memory that it may share with the sum
             self._sum.zero_()
             self._has_old_gradient = False
-        self._sum += self._decode_push()
+        self._keep_push(self._decode_push())
         unused = self._unused_by[self._sender]
         self._unused = self._unused & unused if self.num_collected else unused
         self.num_collected += 1
 
-    def _step_along_mean(self, learning_rate: float) -> None:
+    def _keep_push(self, gradient: torch.Tensor) -> None:
+        self._sum += gradient
+
+    def _combine_pushes(self) -> None:
+        """Write the mean of the collected pushes into the optimizer's gradient."""
         self._sum /= self.num_collected
         round_into_(self._gradient, self._sum)
+
+    def _step_along_mean(self, learning_rate: float) -> None:
+        self._combine_pushes()
         if self._algorithm.max_grad_norm is not None:
             self._clip_mean(self._algorithm.max_grad_norm)
         self._take_step(learning_rate, self.num_collected)

@@ -11,6 +11,7 @@ import torch
 from torch import nn
 
 from algorithms.base import Algorithm, KnownSettings
+from algorithms.parts.combining.rules import find_combining
 from algorithms.parts.sparse.gradient import SparseGradient
 from algorithms.parts.step.weighing import Weighing
 from harness.core.contract.repeats import equal_passes
@@ -55,6 +56,8 @@ class GradientAlgorithm(Algorithm, ABC):
     @property
     def why_dense_gradients(self) -> str:
         """Why a setting rules out sparse gradients in spite of `supports_sparse_gradients`, with the fix; or ""."""
+        if not find_combining(self).is_mean:
+            return "a rule other than the mean needs dense gradients: use algorithm/combining=mean"
         compression = getattr(self, "compression", None)
         if compression is None or compression.is_off:
             return ""

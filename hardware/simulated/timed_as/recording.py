@@ -119,7 +119,8 @@ class Recorder(Follower):
 
     @override
     def of_rank(self, place: SimulatedPlace) -> AbstractContextManager[object]:
-        is_plain = not _is_compressed(self._algorithm)  # an uncompressed average is one collective, which is simulated
+        is_mean = getattr(getattr(self._algorithm, "combining", None), "is_mean", True)
+        is_plain = is_mean and not _is_compressed(self._algorithm)  # such an average is one collective, and simulated
 
         def watcher(name: str) -> AbstractContextManager[object]:
             return nullcontext() if name == "average_" and is_plain else self._ranks[place.rank].working(name)

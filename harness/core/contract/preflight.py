@@ -73,8 +73,10 @@ class Preflight:
         unused: maps each setting that has no effect to the setting that disables it, as a user types it, such as
             {"staleness": "algorithm.consistency=asynchronous"}.
         compute_dtype: the dtype of the model's matmuls, if it is not the problem's.
-        direct_pairs: pairs of ranks whose untagged messages keep NCCL's order (docs/guides/algorithms.md), and go
-            from GPU to GPU. All other messages between GPUs pass through the host.
+        direct_pairs: pairs of ranks whose untagged messages go from GPU to GPU by NCCL. All other messages between
+            GPUs pass through the host. NCCL has three rules. The tensor is on `worker.device`, and the receiver names
+            the sender. Both ranks issue their messages in the same order, and messages that cross go into one
+            `dist.batch_isend_irecv`. A message is in such a batch on both sides, or on neither.
         period: the number of steps after which a worker's communication repeats. A prediction is the mean over whole
             periods. With None, a prediction detects the period in the steps that it runs.
         startup_steps: the number of initial steps that differ from later periods. A prediction skips them.

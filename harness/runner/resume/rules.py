@@ -7,6 +7,7 @@ from dataclasses import dataclass, fields, is_dataclass
 from functools import cached_property
 from typing import Any
 
+from algorithms.parts.combining.rules import Mean
 from algorithms.parts.compression.compressor import Uncompressed
 from harness.core.checkpoints.folder import Checkpoint, CheckpointFolder
 from harness.errors import UserError, require
@@ -268,7 +269,8 @@ def _has_setting(config: Any, key: str) -> bool:
 def _is_off(value: Any) -> bool:
     """Return whether a setting is turned off, so that it equals an algorithm without that setting."""
     if value and isinstance(value, Mapping):
-        return is_same_class(value.get("_target_", ""), f"{Uncompressed.__module__}.{Uncompressed.__name__}")
+        target = value.get("_target_", "")
+        return any(is_same_class(target, f"{cls.__module__}.{cls.__name__}") for cls in (Uncompressed, Mean))
     return not value
 
 

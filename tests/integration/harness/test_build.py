@@ -25,6 +25,7 @@ SUBGROUPS = (
     "algorithm/optimizer",
     "algorithm/mixing",
     "algorithm/compression",
+    "algorithm/combining",
     "algorithm/partition",
     "algorithm/devices",
     "algorithm/availability",
