@@ -1,7 +1,7 @@
 """Old hooks take effect wherever a class gets them from, and old manifests compare like today's."""
 
 import json
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
 
 import composed
@@ -83,7 +83,8 @@ def test_the_average_of_a_mixin_is_used_by_the_inherited_loop(base, option):
             super().train(worker, problem)
 
     setup = composed.setup(f"algorithm={option}", *SMALL)
-    setup = replace(setup, algorithm=OwnTrain(**vars(setup.algorithm)))
+    own_settings = {field.name: getattr(setup.algorithm, field.name) for field in fields(base)}
+    setup = replace(setup, algorithm=OwnTrain(**own_settings))
     setup.machine.execute(make_program(setup), lambda samples: None)
     assert sorted(calls) == ["average"] * 4 + ["train"] * 2
 

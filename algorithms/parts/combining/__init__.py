@@ -7,5 +7,8 @@ updates side by side. Workers without a server all-gather them, so that each rec
 all-reduce has fewer than 2, and each applies the rule (`gathering.py`). A server receives the same bytes as for the
 mean, and keeps P vectors. The rule runs on the clock.
 
+`comm/bytes_total` counts the payload, which stays the same. The further bytes show in a simulated run's `facts.links`,
+and in the time. Small vectors may still be gathered sooner than all-reduced, since a ring has more latencies.
+
 Buffers, such as BatchNorm's statistics, bypass the rule.
 """

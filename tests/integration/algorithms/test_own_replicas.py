@@ -3,7 +3,7 @@
 import ast
 import subprocess
 import sys
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
 
 import pytest
@@ -51,6 +51,11 @@ def train_variant(problem, make_variant, *overrides, workers=2):
     return model.state_dict()
 
 
+def read_settings(algorithm):
+    """Return the settings of `all_reduce` that any `DataParallel` has."""
+    return {field.name: getattr(algorithm, field.name) for field in fields(DataParallel)}
+
+
 class WithTorchOptimizer(DataParallel):
     def train(self, worker, problem):
         replica = self.replica(worker, problem)
@@ -67,7 +72,7 @@ class WithTorchOptimizer(DataParallel):
 
 def test_the_module_of_a_replica_keeps_its_flat_gradient_after_zero_grad():
     problem = problem_of(EVERYTHING)
-    found = train_variant(problem, lambda usual: WithTorchOptimizer(**vars(usual)), "algorithm=all_reduce")
+    found = train_variant(problem, lambda usual: WithTorchOptimizer(**read_settings(usual)), "algorithm=all_reduce")
     assert_equal(found, by_pytorch(problem, "adamw"))
 
 
@@ -80,7 +85,7 @@ class WithPlainBaseline(DataParallel):
 def test_the_optimizer_of_the_baseline_does_not_change_the_step():
     problem = problem_of(Architecture())
     chosen = "algorithm=all_reduce", "algorithm/optimizer=momentum"
-    found = train_variant(problem, lambda usual: WithPlainBaseline(**vars(usual)), *chosen)
+    found = train_variant(problem, lambda usual: WithPlainBaseline(**read_settings(usual)), *chosen)
     assert_equal(found, train_variant(problem, lambda usual: usual, *chosen))
 
 

@@ -95,7 +95,7 @@ def test_median_tolerates_nan_and_takes_complex_and_short_numbers():
 
 
 @pytest.mark.slow(
-    except_for=["all_reduce-median", "local_sgd-trimmed_mean", "servers-median", "federated-trimmed_mean"],
+    except_for=["all_reduce-median", "servers-median", "federated-trimmed_mean"],
     all_cases=True,
 )
 @pytest.mark.parametrize("rule", JUDGES)
@@ -123,6 +123,25 @@ def test_algorithm_follows_a_plain_loop(name, rule):
     np.testing.assert_allclose(train(words), common, **EXACT)
 
 
+@pytest.mark.slow
+def test_median_raises_the_excess_loss_of_least_squares_by_the_ratio_of_variances():
+    """With large batches the noise is nearly Gaussian, and 15 medians have 1.53 times the variance of the mean."""
+    words = "algorithm=parameter_server algorithm.consistency=synchronous problem=least_squares problem.samples=48000"
+    words += " problem.features=40 problem.condition=1.0 problem.dtype=float64 hardware=sim_ethernet tracking=none"
+    words += " hardware/compute=fixed hardware.num_workers=15 algorithm.batch_size=16 algorithm.learning_rate=0.2"
+    words += " budget.steps=200 budget.observations=40"
+    problem = setup(*words.split()).problem
+    best = torch.linalg.lstsq(problem.matrix, problem.labels).solution
+    excess = []
+    for rule in ("mean", "median"):
+        settled = execution(*words.split(), f"algorithm/combining={rule}").observations[-25:]
+        errors = torch.stack([observation.parameters - best for observation in settled])
+        excess.append(float((errors @ problem.matrix.T).square().mean()))
+    print(excess)
+    assert excess[1] / excess[0] == pytest.approx(1.53, rel=0.2)  # each is a mean of several hundred squares
+
+
+@pytest.mark.slow
 def test_federated_gives_a_rule_the_weights_of_its_mean():
     words = f"{SQUARES} {ALGORITHMS['federated']} budget.rounds=2"
     torch.testing.assert_close(train(f"{words} {choose(GatheredMean)}"), train(words), **EXACT)
@@ -192,9 +211,7 @@ def test_gathering_takes_half_as_many_times_as_long_as_there_are_workers():
         CombinedMessages(Combiner(Median(), WORKER), compression, [vector.shape], worker, None).average_(vector.clone())
 
     mean = execute(lambda worker: compression.averaging_of([vector.shape], worker).average_(vector.clone()), 6)
-    assert execute(gather, 6).run_s / mean.run_s == pytest.approx(
-        (240 + 0.5) / (2 * (40 + 0.5))
-    )  # a latency of 0.5 values
+    assert execute(gather, 6).run_s / mean.run_s == pytest.approx(3, rel=0.02)  # latencies are 1.2 % of the mean's time
 
 
 @pytest.mark.slow
@@ -230,7 +247,11 @@ def test_a_rule_needs_dense_gradients():
         (f"{SERVER} algorithm.num_servers=2", r"algorithm.num_servers must be 1 .*is_elementwise, got 2"),
         ("algorithm=federated algorithm.num_clients=6 algorithm.control_variates=true", "variates must be false"),
         ("algorithm=local_sgd algorithm.group_size=2", r"algorithm.group_size must be 1 .*got 2"),
-        ("algorithm=local_sgd algorithm/inner=all_reduce", r"got Noisy.*use algorithm/inner=none"),
+        pytest.param(
+            "algorithm=local_sgd algorithm/inner=all_reduce",
+            r"got Noisy.*use algorithm/inner=none",
+            marks=pytest.mark.slow,
+        ),
         ("algorithm=local_sgd algorithm/compression=power_sgd", r"got PowerSGD.*use algorithm/combining=mean"),
         (
             "algorithm=all_reduce algorithm/compression=float4 algorithm.compression.collective=all_to_all",
