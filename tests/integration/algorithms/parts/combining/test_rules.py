@@ -137,8 +137,9 @@ def test_median_raises_the_excess_loss_of_least_squares_by_the_ratio_of_variance
         settled = execution(*words.split(), f"algorithm/combining={rule}").observations[-25:]
         errors = torch.stack([observation.parameters - best for observation in settled])
         excess.append(float((errors @ problem.matrix.T).square().mean()))
-    print(excess)
-    assert excess[1] / excess[0] == pytest.approx(1.53, rel=0.2)  # each is a mean of several hundred squares
+    # A mean of 16 products of Gaussians has an excess kurtosis of 6 / 16, which raises its density at the median.
+    expected = 1.53 / (1 + 6 / 16 / 8) ** 2
+    assert excess[1] / excess[0] == pytest.approx(expected, rel=0.15)  # each is a mean of several hundred squares
 
 
 @pytest.mark.slow
