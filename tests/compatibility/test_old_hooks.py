@@ -96,3 +96,15 @@ def test_an_upgraded_manifest_has_the_added_settings_and_its_old_ids():
     assert stored == json.loads(text) == upgraded | {"config": stored["config"]}
     assert normalize_manifest(upgraded) == upgraded
     assert "loader" not in stored["config"] and settings(upgraded, "hardware")["loader.seed_by"] == "position"
+
+
+@pytest.mark.slow
+def test_an_old_average_refuses_a_rule_that_it_would_bypass():
+    class Averaging(AllReduce):
+        def averaged(self, *arguments):
+            return super().averaged(*arguments)
+
+    setup = composed.setup("algorithm=all_reduce", "algorithm/combining=median", *SMALL)
+    setup = replace(setup, algorithm=Averaging(**vars(setup.algorithm)))
+    failure = setup.machine.execute(make_program(setup), lambda samples: None).failure
+    assert "algorithm/combining must be mean with Averaging" in str(failure)
