@@ -42,6 +42,7 @@ class Limit(NamedTuple):
 RANKS = Limit(2**19, "ranks")
 SIMULATED_RANKS = Limit(2**14, "ranks that are simulated one by one")  # each rank is a thread
 MIXED_WORKERS = Limit(2**12, "workers in a mixing matrix")  # finding its eigenvalues takes cubic time
+MIXED_GRAPHS = Limit(10_000, "graphs in a period of gossip")  # all are drawn and multiplied before the run
 PROCESSES = Limit(256, "processes")  # per core
 THREADS = Limit(1024, "threads")  # per core
 SOCKETS = Limit(1024, "sockets")

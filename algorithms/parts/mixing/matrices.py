@@ -3,7 +3,7 @@
     w_i  <-  sum_j W[i, j] w_j          W[i, j] > 0 only where worker j sends to worker i
 
     weighting=metropolis  W[i, j] = 1 / (1 + max(degree of i, degree of j)), and W[i, i] is what is left of 1; doubly
-                          stochastic on every graph here (Xiao, Boyd and Lall, IPSN 2005)
+                          stochastic on undirected and regular graphs (Xiao, Boyd and Lall, IPSN 2005)
     weighting=uniform     a sender's column is 1 / (1 + its degree) everywhere: column stochastic, as push-sum asks for;
                           doubly stochastic too where all have the same degree
 
@@ -12,10 +12,12 @@ average shrinks by at least 1 - gap at every step. Graphs that change with time 
 lambda_2 is then taken from their product, and normalised to one step.
 """
 
+import math
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from functools import lru_cache, reduce
+from functools import cached_property
+from itertools import chain
 from typing import Literal
 
 import numpy as np
@@ -54,6 +56,29 @@ class Row:
         return Row(self.own, receives, tuple(map(rank_of, self.sends)))
 
 
+class _SparseMatrix:
+    """The nonzero entries of one step's matrix, which take little memory and give a row quickly."""
+
+    def __init__(self, matrix: np.ndarray) -> None:
+        self._size = len(matrix)
+        self._rows, self._columns = np.nonzero(matrix)
+        self._weights = matrix[self._rows, self._columns]
+        self._row_starts = np.searchsorted(self._rows, np.arange(self._size + 1))
+        senders, self._receivers = np.nonzero(matrix.T)
+        self._column_starts = np.searchsorted(senders, np.arange(self._size + 1))
+
+    def make_dense(self) -> np.ndarray:
+        matrix = np.zeros((self._size, self._size))
+        matrix[self._rows, self._columns] = self._weights
+        return matrix
+
+    def make_row(self, rank: int) -> Row:
+        entries = slice(self._row_starts[rank], self._row_starts[rank + 1])
+        receives = dict(zip(self._columns[entries].tolist(), self._weights[entries].tolist(), strict=True))
+        receivers = self._receivers[self._column_starts[rank] : self._column_starts[rank + 1]].tolist()
+        return Row(receives.pop(rank, 0.0), receives, tuple(other for other in receivers if other != rank))
+
+
 @dataclass(frozen=True)
 class Mixing(Component, ABC):
     """A graph of workers, and the weights of its edges.
@@ -78,20 +103,20 @@ class Mixing(Component, ABC):
 
     def matrices(self, num_workers: int) -> list[np.ndarray]:
         """Return W of every step of a period, float64, shape (workers, workers)."""
-        MIXED_WORKERS.check(num_workers, "hardware.num_workers")
-        return [_matrix(self, num_workers, step) for step in range(self.period(num_workers))]
+        return [matrix.make_dense() for matrix in self._weigh_graphs(num_workers)]
 
     def rows(self, num_workers: int, rank: int) -> list[Row]:
         """Return one worker's `Row` for every step of a period."""
-        return [_row(matrix, rank) for matrix in self.matrices(num_workers)]
+        return [matrix.make_row(rank) for matrix in self._list_sparse(num_workers)]
 
     def is_doubly_stochastic(self, num_workers: int) -> bool:
         """Return whether the rows of W sum to 1 as its columns do, which averaging without push-sum needs."""
-        return all(np.allclose(matrix.sum(axis=1), 1) for matrix in self.matrices(num_workers))
+        return all(np.allclose(matrix.sum(axis=1), 1) for matrix in self._iterate_dense(num_workers))
 
     def is_symmetric(self, num_workers: int) -> bool:
         """Return whether the matrix is symmetric and the same at every step."""
-        matrix, *others = self.matrices(num_workers)
+        first, *others = self._list_sparse(num_workers)
+        matrix = first.make_dense()
         return not others and np.allclose(matrix, matrix.T)
 
     def count_effective_neighbours(self, num_workers: int) -> float:
@@ -100,7 +125,7 @@ class Mixing(Component, ABC):
         This is n_W(gamma) of Vogels, Hendrikx and Jaggi (NeurIPS 2022), where gamma is the factor by which the variance
         of a step's noise decays in each later step. It is 1 without edges, and `num_workers` on the complete graph.
         """
-        matrices = self.matrices(num_workers)
+        matrices = [matrix.make_dense() for matrix in self._list_sparse(num_workers)[:_REMEMBERED_STEPS]]
         product = np.eye(num_workers)[:, :: -(-num_workers // _FOLLOWED_WORKERS)]  # (workers, followed workers)
         variances = []
         for step in range(_REMEMBERED_STEPS):
@@ -110,12 +135,12 @@ class Mixing(Component, ABC):
 
     def preflight(self, num_workers: int) -> Preflight:
         """Return a `Preflight` with the graph's spectral gap, warnings, edges and period."""
-        matrices = self.matrices(num_workers)
-        gap = spectral_gap(matrices)
-        edges = frozenset((i, j) for i, j in np.argwhere(sum(matrices)).tolist() if i != j)
+        period = len(self._list_sparse(num_workers))
+        gap = spectral_gap(self._iterate_dense(num_workers))
+        edges = frozenset((i, j) for i, j in np.argwhere(sum(self._iterate_dense(num_workers))).tolist() if i != j)
         metrics = {"mixing/spectral_gap": gap}
         notes = self.notices(num_workers)
-        return Preflight(metrics=metrics, notes=notes, direct_pairs=edges, period=len(matrices))
+        return Preflight(metrics=metrics, notes=notes, direct_pairs=edges, period=period)
 
     def require_symmetric(self, num_workers: int) -> None:
         """Refuse a matrix that is not symmetric, or that changes from step to step.
@@ -126,6 +151,7 @@ class Mixing(Component, ABC):
         if not self.is_symmetric(num_workers):
             rule = f"must be symmetric and the same at every step, got {self}"
             fix = "algorithm/mixing=ring|torus|random_regular|complete|star algorithm.mixing.weighting=metropolis"
+            fix += ", or an undirected graph with algorithm.mixing.graphs=1" if hasattr(self, "graphs") else ""
             raise UserError(f"algorithm/mixing {rule}: use {fix}", "algorithm/mixing")
 
     def require_doubly_stochastic(self, num_workers: int) -> None:
@@ -137,12 +163,56 @@ class Mixing(Component, ABC):
         rule = f"must be metropolis on this graph of {num_workers} workers, or use algorithm=stochastic_gradient_push"
         require(self.is_doubly_stochastic(num_workers), "algorithm.mixing.weighting", rule, self.weighting)
 
+    @cached_property
+    def _weighed(self) -> dict[int, list[_SparseMatrix]]:
+        """The results of `_weigh_graphs` by the number of workers, which all workers of a run share."""
+        return {}
 
-def spectral_gap(matrices: Sequence[np.ndarray]) -> float:
-    """Return 1 - |lambda_2|, per step, of the product of a period's matrices; 1 for a single worker."""
-    moduli = np.sort(np.abs(np.linalg.eigvals(reduce(lambda product, matrix: matrix @ product, matrices))))
-    second = moduli[-2] if len(moduli) > 1 and moduli[-2] > ZERO else 0.0
-    return float(1 - second ** (1 / len(matrices)))
+    def _weigh_graphs(self, num_workers: int) -> list[_SparseMatrix]:
+        """Return the matrices of the graphs that `receivers` gives for a period."""
+        if num_workers not in self._weighed:
+            MIXED_WORKERS.check(num_workers, "hardware.num_workers")
+            steps = range(self.period(num_workers))
+            self._weighed[num_workers] = [_SparseMatrix(_matrix(self, num_workers, step)) for step in steps]
+        return self._weighed[num_workers]
+
+    def _list_sparse(self, num_workers: int) -> list[_SparseMatrix]:
+        """Return what `matrices` does, which a subclass with weights of its own may have overridden."""
+        if type(self).matrices is Mixing.matrices:
+            return self._weigh_graphs(num_workers)
+        return [_SparseMatrix(matrix) for matrix in self.matrices(num_workers)]
+
+    def _iterate_dense(self, num_workers: int) -> Iterator[np.ndarray]:
+        for matrix in self._list_sparse(num_workers):
+            yield matrix.make_dense()
+
+
+def spectral_gap(matrices: Iterable[np.ndarray]) -> float:
+    """Return 1 - |lambda_2|, per step, of the product of a period's matrices; 1 for a single worker.
+
+    In a long product lambda_2 would drown in the rounding errors of lambda_1 = 1. So the product has its mean removed,
+    which leaves lambda_2 as its largest eigenvalue, and is rescaled after each step.
+    """
+    remaining = iter(matrices)
+    first = next(remaining)
+    second = next(remaining, None)
+    if second is None:
+        moduli = np.sort(np.abs(np.linalg.eigvals(first)))
+        return float(1 - moduli[-2]) if len(moduli) > 1 and moduli[-2] > ZERO else 1.0
+    product = np.eye(len(first))
+    log_scales = []
+    for matrix in chain([first, second], remaining):
+        product = matrix @ product
+        product -= product.mean(axis=0)
+        scale = float(np.linalg.norm(product))
+        if scale <= ZERO:
+            return 1.0
+        product /= scale
+        log_scales.append(math.log(scale))
+    modulus = float(np.abs(np.linalg.eigvals(product)).max())
+    if modulus <= ZERO:
+        return 1.0
+    return max(0.0, 1 - math.exp((math.log(modulus) + sum(log_scales)) / len(log_scales)))
 
 
 class Exchange:
@@ -179,7 +249,6 @@ def begin_messages(sent: dict[int, torch.Tensor], received: dict[int, torch.Tens
     return dist.batch_isend_irecv(operations) if operations else []
 
 
-@lru_cache(maxsize=64)
 def _matrix(mixing: Mixing, num_workers: int, step: int) -> np.ndarray:
     edges = np.zeros((num_workers, num_workers))
     for sender, receivers in enumerate(mixing.receivers(num_workers, step)):
@@ -189,8 +258,3 @@ def _matrix(mixing: Mixing, num_workers: int, step: int) -> np.ndarray:
         return (edges + np.eye(num_workers)) / (1 + degrees)
     weights = edges / (1 + np.maximum(degrees[:, None], degrees))
     return weights + np.diag(1 - weights.sum(axis=1))
-
-
-def _row(matrix: np.ndarray, rank: int) -> Row:
-    receives = {int(j): float(matrix[rank, j]) for j in np.flatnonzero(matrix[rank]) if j != rank}
-    return Row(float(matrix[rank, rank]), receives, tuple(int(i) for i in np.flatnonzero(matrix[:, rank]) if i != rank))
