@@ -21,7 +21,7 @@ from hardware.real.workers.crew import Background
 from hardware.real.workers.messages import Arrived
 from hardware.timeline import IDLE, MEETING
 from harness.core.contract.kernel_job import KernelJob
-from harness.core.contract.place import Observation
+from harness.core.contract.place import MeasuredNote, Observation
 from harness.core.contract.rows import Rows
 from harness.core.contract.spool import hold_or_spool
 from harness.kernels.access import Access
@@ -196,6 +196,10 @@ class ThreadPlace(HostPlace):
     def report(self, observation: Observation) -> None:
         monitor = self._run.monitor
         self._run.observations.append(monitor.keep(hold_or_spool(observation, monitor.folder)))
+
+    @override
+    def note_measured(self, note: MeasuredNote) -> None:
+        self._run.monitor.add_note(note)
 
     @override
     def publish(self) -> None:

@@ -25,7 +25,7 @@ from hardware.simulated.torch_backend import torch_world
 from hardware.simulated.torch_backend.process_group import BACKEND, SimulatedGroup
 from hardware.timeline import IDLE, LOCK, MEETING
 from harness.core.checkpoints.counts import SENT, THROUGH_HOST
-from harness.core.contract.place import Observation, SentNote
+from harness.core.contract.place import MeasuredNote, Observation, SentNote
 from harness.core.contract.spool import hold_or_spool
 from harness.environment.torch_private import _disable_current_modes
 from harness.kernels.minibatch import allowing_passes
@@ -134,6 +134,21 @@ class SimulatedPlace(MemoryPlace):
     @override
     def note_sent(self, note: SentNote) -> None:
         self._machine.monitor.sent_notes.add_note(note)
+
+    @override
+    def note_measured(self, note: MeasuredNote) -> None:
+        self._machine.monitor.add_note(note)
+
+    @override
+    def peek_samples(self) -> int:
+        return self._machine.counters["samples"]
+
+    @contextmanager
+    @override
+    def off_the_clock(self) -> Iterator[None]:
+        """Charge nothing in a block. Values do not wait for a simulated device, so that is not synchronized."""
+        with self.clock.paused(), self._machine.untimed.entered():
+            yield
 
     @override
     def swap(self, counter: str, expected: int, desired: int) -> int:

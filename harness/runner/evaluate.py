@@ -118,6 +118,7 @@ def _summarize_execution(
     add_exchanges_(setup, program, execution, live.rows, live.probes.rows)
     data_servers = setup.data.servers()
     summary = summarise(execution, live.rows, num_samples, setup.num_workers, target, live.probes.rows, data_servers)
+    summary = live.measured.summarize(live.rows) | summary
     if execution.failure is None:
         summary = _summarize_attempts(summary, attempts, num_samples)
     if unevaluated and not summary.get("target/reached"):

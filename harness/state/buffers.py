@@ -47,6 +47,18 @@ class ChangedBuffers:
         changed = {name: copy for name, copy in copies.items() if not _equal(copy, self._initial.get(name))}
         return changed | {name: _copy(each) for name, (each, then) in self._frozen.items() if checksum(each) != then}
 
+    @contextmanager
+    def kept(self) -> Iterator[None]:
+        """Run a block whose forward passes update copies of the buffers."""
+        originals = [(table, dict(table)) for table in self._tables.values() if table]
+        for table, buffers in originals:
+            table.update({name: buffer.clone() for name, buffer in buffers.items() if buffer is not None})
+        try:
+            yield
+        finally:
+            for table, buffers in originals:
+                table.update(buffers)
+
     def load_(self, copies: Buffers, device: torch.device) -> None:
         """Restore the result of `copies` in place. A buffer whose shape or dtype differs is replaced, on `device`."""
         for name, copy in copies.items():

@@ -9,7 +9,7 @@
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from contextvars import ContextVar
 from functools import wraps
 from typing import Any
@@ -114,6 +114,18 @@ def changed_buffers() -> dict[int, Buffers]:
     """Return `BuiltModels.changed` of the calling rank."""
     models = _of_this_rank.get()
     return {} if models is None else models.changed()
+
+
+@contextmanager
+def keep_built_models() -> Iterator[None]:
+    """Run a block that leaves the buffers of the calling rank's models as they are. Its own models are unwatched."""
+    models = _of_this_rank.get()
+    with ExitStack() as stack:
+        for watched in () if models is None else models._by_seed.values():
+            for buffers in watched:
+                stack.enter_context(buffers.kept())
+        stack.enter_context(unwatched())
+        yield
 
 
 def run_elsewhere(paths: Iterable[str]) -> None:

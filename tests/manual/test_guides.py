@@ -3,6 +3,7 @@
 import json
 import re
 import shlex
+import textwrap
 
 import pytest
 from commands import command, module
@@ -148,11 +149,11 @@ def test_a_run_takes_the_guides_disturbances_and_ends_with_the_death(tmp_path):
 
 
 def test_own_metrics_are_recorded(tmp_path):
-    """That of the page's problem, and the line that it adds to the algorithm of another page."""
+    """That of the page's problem, and the diagnostic that the page of algorithms adds to its own."""
     write_study(ALGORITHMS, tmp_path)
     write_study(PROBLEMS, tmp_path)
-    (call,) = re.findall(r"`(worker\.measure\(.*)`", page(PROBLEMS))
-    measure = f"            {call}\n"
+    (block,) = re.findall(r"```python\n(.*?)```", page(f"{ALGORITHMS}#Measure a quantity"), re.S)
+    measure = textwrap.indent(block, " " * 12)
     file = tmp_path / "my_study/my_local_sgd.py"
     file.write_text(
         file.read_text().replace("            gradient.zero_()\n", f"{measure}            gradient.zero_()\n")
@@ -163,7 +164,7 @@ def test_own_metrics_are_recorded(tmp_path):
     assert outcome.returncode == 0, outcome.stderr
     (found,) = (tmp_path / "runs").rglob("summary.json")
     summary = json.loads(found.read_text())
-    assert summary["train/weight_norm"] > 0 and summary["train/gradient_norm_mean"] > 0
+    assert summary["train/weight_norm"] > 0 and summary["stat/dissimilarity"] >= 0
 
 
 def executed(line):

@@ -38,6 +38,7 @@ from hardware.real.timing.stopwatch import stopwatch_of
 from hardware.real.transport.group import SharedGroup
 from hardware.real.transport.progress import Progress
 from hardware.real.workers import gloo_threads
+from harness.core.contract.place import NO_UNTIMED_MESSAGES
 from harness.errors import UserError
 
 LOOPBACK = "127.0.0.1"
@@ -274,6 +275,8 @@ class MeteredGroup(dist.ProcessGroup):
 
     def _start(self, name: str, tensors: list[Tensor], peer: int | None, tag: int) -> int:
         """Record that a message begins, and return its place in the log."""
+        if self._meter.get_untimed_block() is not None:
+            raise UserError(NO_UNTIMED_MESSAGES)
         size_bytes = count_bytes(tensors)
         other = ANYONE if peer is None else peer
         sends = name == "send"
@@ -285,6 +288,9 @@ class MeteredGroup(dist.ProcessGroup):
         meter = self._meter
         log = self._log
         arguments = tuple(map(unwrap_tensors, arguments))
+        if (block := meter.get_untimed_block()) is not None:
+            block.join_group(self._group, self._find_maximum)
+            return self._run_unmetered(name, opts, arguments)
         size_bytes = count_bytes(sent)
         place = meter.start(log, 0 if self._alone else size_bytes, (name, size_bytes))
         work = self._run_shared(self._shared, name, place, opts, arguments) if self._shared else None
@@ -303,6 +309,28 @@ class MeteredGroup(dist.ProcessGroup):
             work.wait()
         meter.finish(log, place)
         return work
+
+    def _run_unmetered(self, name: str, opts: Any, arguments: Any) -> dist.Work:
+        """Run a collective to its end, by its usual route, and record nothing."""
+        handle = self._shared.start_collective(name, opts, arguments, True) if self._shared else None
+        if handle is not None:
+            return staging.DoneWork(handle.result())
+        library = self._gloo if self.nccl is None or is_on_cpu(arguments) else self.nccl
+        call = library.collective(name)
+        if self._on_gpu and library is self._gloo:
+            return staging.collective(call, *arguments, opts)
+        work = call(*arguments, opts)
+        if work is not None:
+            work.wait()
+        return work
+
+    def _find_maximum(self, value: float) -> float:
+        """Return the largest value that a rank of the group has passed, unmetered."""
+        tensor = torch.tensor([value], dtype=torch.float64, device="cpu")
+        options = dist.AllreduceOptions()
+        options.reduceOp = dist.ReduceOp.MAX
+        self._run_unmetered("allreduce", options, ([tensor],))
+        return tensor.item()
 
     def _run_shared(self, shared: SharedGroup, name: str, place: int, opts: Any, arguments: Any) -> Any:
         """Run a collective in shared memory and return its `Work`, or return None if it is left to gloo."""

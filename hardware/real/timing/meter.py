@@ -13,6 +13,7 @@ import torch
 from hardware.real.timing.message_routes import TAGS, RouteLog
 from hardware.real.timing.stopwatch import HostStopwatch, Stopwatch
 from hardware.real.timing.thinning import Conversion, Thinned, Thinner, describe_thinning
+from hardware.real.timing.untimed_block import UntimedBlock
 
 STARTED, BLOCKED, RELEASED, COMPLETED = range(COLUMNS := 4)  # columns of a log: readings of a stopwatch
 NEVER = float("nan")  # no wait for the operation was recorded
@@ -95,6 +96,7 @@ class Meter:
         host_bytes: the part of `sent_bytes` that a worker on a GPU has sent through the host.
         shown_bytes: its one element is the payload that other ranks read, which leaves out what a restart sent again.
         calls_left: how many more operations are recorded by name. It is set once, while all logs are empty.
+        untimed: the block of `worker.off_the_clock()` that the worker is in, or None.
         before_start: is called before each operation, if it is set.
         to_common_clock: converts host times to the clock that all ranks share.
     """
@@ -111,6 +113,7 @@ class Meter:
         self._distinct: dict[Call, Call] = {}  # one copy of each distinct call, so that repeated calls take no memory
         self._from_anyone: dict[int, tuple[Any, int, int]] = {}  # group, tag and target of such receives, by place
         self.before_start: Callable[[], None] | None = None
+        self.untimed: UntimedBlock | None = None
         self._thread = get_ident()
         self.to_common_clock: Conversion = np.asarray
         self._writing = Lock()
@@ -138,6 +141,10 @@ class Meter:
                 self.calls_left -= 1
                 log.calls.append(self._distinct.setdefault(call, call))
         return place
+
+    def get_untimed_block(self) -> UntimedBlock | None:
+        """Return the caller's block off the clock, or None. Background activities stay on the clock meanwhile."""
+        return self.untimed if self.untimed is not None and self._holds_worker_up() else None
 
     def count_host_bytes(self, size_bytes: int) -> None:
         """Count payload that passes through the host."""

@@ -25,7 +25,7 @@ from hardware.real.workers.rank_place import RankPlace, say_failed
 from hardware.real.workers.rendezvous import Rendezvous
 from hardware.real.workers.snapshot_log import SnapshotLog
 from harness.core.contract.codec import Decoder, encode
-from harness.core.contract.place import Observation, SentNote
+from harness.core.contract.place import MeasuredNote, Observation, SentNote
 from harness.core.contract.spool import Packer, TensorFile
 
 _VALUES = "the values of worker.memory.put"  # the name of their lock
@@ -100,6 +100,11 @@ class ProcessPlace(RankPlace):
 
     @override
     def note_sent(self, note: SentNote) -> None:
+        with self.untimed(), self._packing:
+            self._launch.snapshots.append(note)
+
+    @override
+    def note_measured(self, note: MeasuredNote) -> None:
         with self.untimed(), self._packing:
             self._launch.snapshots.append(note)
 

@@ -37,7 +37,7 @@ from hardware.real.workers.snapshot_log import SnapshotLog
 from harness.core.checkpoints.attempt import Killed
 from harness.core.contract.measures import Measures, so_far
 from harness.core.contract.monitor import Monitor
-from harness.core.contract.place import COUNTERS, Observation, SentNote
+from harness.core.contract.place import COUNTERS, Note, Observation
 from harness.core.contract.spool import Unpacker
 from harness.core.worker.program import Program
 from harness.data_files import reads
@@ -223,8 +223,8 @@ class _Parent:
     def _take_snapshots(self) -> None:
         for log, unpacker in zip(self._snapshots, self._unpackers, strict=True):
             for message in log.take():
-                if isinstance(message, SentNote):
-                    self._monitor.sent_notes.add_note(message)
+                if isinstance(message, Note):
+                    self._monitor.add_note(message)
                 else:
                     self._observations.append(self._monitor.keep(unpacker.unpack(message.packed, message.files)))
 

@@ -2,8 +2,8 @@
 
 import time
 from array import array
-from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import Any
 
 import torch
@@ -18,6 +18,7 @@ from hardware.real.pauses import PauseFlag
 from hardware.real.timing.meter import Meter
 from hardware.real.timing.spending import spend
 from hardware.real.timing.stopwatch import HostStopwatch, Stopwatch
+from hardware.real.timing.untimed_block import UntimedBlock
 from hardware.real.timing.waits import Waits
 from hardware.real.workers import gloo_threads
 from hardware.real.workers.crew import Background, Crew, as_failure
@@ -94,6 +95,26 @@ class RankPlace(HostPlace):
     def untimed(self) -> AbstractContextManager[object]:
         """Return a context in which the run's clock is paused. The clock need not have started yet."""
         return self.clock.paused() if hasattr(self, "clock") else nullcontext()
+
+    @contextmanager
+    @override
+    def off_the_clock(self) -> Iterator[None]:
+        assert self.meter is not None
+        if self.straggler is not None:
+            self.straggler.lag()
+        self.settle_model()
+        with self.clock.paused():
+            block = self.meter.untimed = UntimedBlock(self.clock)
+            try:
+                yield
+            finally:
+                self.meter.untimed = None
+            self.settle_model()
+            block.leave_groups()
+
+    @override
+    def peek_samples(self) -> int:
+        return self._counters.value("samples")
 
     def ask(self, arrived: Arrived) -> Any:
         """Wait until all workers have reached this barrier, and return the answer."""

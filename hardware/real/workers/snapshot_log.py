@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from hardware.real.cores.segment import Segment
 from hardware.real.workers.messages import Observed
-from harness.core.contract.place import SentNote
+from harness.core.contract.place import Note
 
 _LENGTH = struct.Struct("q")
 
@@ -25,7 +25,7 @@ class SnapshotLog:
         self._segment = Segment()
         self._offset = 0  # where this process writes or reads next
 
-    def append(self, message: Observed | SentNote) -> None:
+    def append(self, message: Observed | Note) -> None:
         """Add a snapshot or a note."""
         content = pickle.dumps(message)
         rest = memoryview(_LENGTH.pack(len(content)) + content)
@@ -39,7 +39,7 @@ class SnapshotLog:
         """Whether a snapshot was added since the last `take`."""
         return os.fstat(self._segment.fd).st_size > self._offset
 
-    def take(self) -> Iterator[Observed | SentNote]:
+    def take(self) -> Iterator[Observed | Note]:
         """Yield the snapshots that were completely written since the last call, and free their memory."""
         descriptor = self._segment.fd
         first = self._offset // mmap.PAGESIZE * mmap.PAGESIZE

@@ -94,7 +94,7 @@ class _Leader:
         """Run until all ranks have finished or one has failed."""
         threads = torch.get_num_threads()
         wait_s = LOOK_S
-        keep_note = self._monitor.sent_notes.add_note
+        keep_note = self._monitor.add_note
         receiver = SnapshotReceiver(self._store, self._monitor.folder, self._keep, self._lose_snapshots, keep_note)
         arguments = self._job, 0, self._line, self._store, lambda job: self._program
         thread = threading.Thread(target=work, args=arguments, name="rank 0", daemon=True)

@@ -46,7 +46,7 @@ from hardware.real.world.shared_tensors import share
 from hardware.real.world.snapshots import send_note, wait_for_snapshots
 from hardware.real.world.world_clock import WorldClock
 from hardware.real.world.world_store import StoreCounters, StoreLocks, WorldStore
-from harness.core.contract.place import Observation, SentNote
+from harness.core.contract.place import MeasuredNote, Observation, SentNote
 from harness.core.contract.spool import MAPPED_BYTES
 from harness.core.worker.program import Program
 from harness.environment.system import pin
@@ -151,6 +151,16 @@ class WorldPlace(RankPlace):
     def note_sent(self, note: SentNote) -> None:
         with self.untimed():
             send_note(self._store, note)
+
+    @override
+    def note_measured(self, note: MeasuredNote) -> None:
+        with self.untimed():
+            send_note(self._store, note)
+
+    @override
+    def peek_samples(self) -> int:
+        with self.untimed():  # the counter may be on another host
+            return super().peek_samples()
 
     def report(self, observation: Observation) -> None:
         """Send a snapshot to rank 0, with a provisional time on rank 0's clock."""

@@ -21,7 +21,7 @@ from typing_extensions import override
 from hardware.real.pauses import PauseFlag
 from hardware.real.world.world_store import WorldStore
 from harness.core.contract.codec import bytes_of
-from harness.core.contract.place import Observation, SentNote
+from harness.core.contract.place import Note, Observation
 from harness.core.contract.spool import Packer, TensorFile, Unpacker
 
 CHUNK_BYTES = 2**21  # smaller than the largest value that the store accepts
@@ -49,8 +49,8 @@ class SnapshotSender:
             self._store.put(f"{key} chunk {number}", bytes(chunk))
 
 
-def send_note(store: WorldStore, note: SentNote) -> None:
-    """Send rank 0 a note of this rank's bytes, in turn with the snapshots."""
+def send_note(store: WorldStore, note: Note) -> None:
+    """Send rank 0 a note of this rank's bytes or measures, in turn with the snapshots."""
     store.put(f"snapshot {store.add('snapshots', 1) - 1}", note)
 
 
@@ -68,7 +68,7 @@ class SnapshotReceiver:
     Args:
         keep: takes a rank and its snapshot.
         fail: takes the error that has ended the thread.
-        keep_note: takes a note of a rank's bytes.
+        keep_note: takes a note of a rank's bytes or measures.
     """
 
     def __init__(
@@ -77,7 +77,7 @@ class SnapshotReceiver:
         folder: Path | None,
         keep: Callable[[int, Observation], None],
         fail: Callable[[Exception], None],
-        keep_note: Callable[[SentNote], None] = lambda note: None,
+        keep_note: Callable[[Note], None] = lambda note: None,
     ) -> None:
         self._store = store
         self._folder = folder
@@ -99,7 +99,7 @@ class SnapshotReceiver:
             for key in map("snapshot {}".format, count()):
                 if (message := self._store.take(key)) is None:
                     return
-                if isinstance(message, SentNote):
+                if isinstance(message, Note):
                     self._keep_note(message)
                 else:
                     rank, packed, layouts = message

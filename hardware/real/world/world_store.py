@@ -25,7 +25,7 @@ from hardware.real.world.starts import agreed_start
 from hardware.real.world.world import LOOPBACK, World
 from harness.core.contract.codec import Decoder, NoData, encode
 from harness.core.contract.measures import Conclusion
-from harness.core.contract.place import SentNote
+from harness.core.contract.place import MeasuredNote, SentNote
 from harness.core.contract.tally import Tally
 from harness.errors import TwinclockError, WorkerFailed
 
@@ -38,7 +38,7 @@ FULL_UPDATES = 2**28  # from a quarter of what that counter holds, updates and s
 FULL_SAMPLES = 2**31
 FIRST_WAIT_S, LONGEST_WAIT_S = 2e-4, 2e-2  # seconds between two attempts to take a lock
 
-MESSAGES = Decoder(Card, Job, Message, SentNote, Conclusion, Tally, TwinclockError)
+MESSAGES = Decoder(Card, Job, Message, SentNote, MeasuredNote, Conclusion, Tally, TwinclockError)
 
 
 class WorldStore:

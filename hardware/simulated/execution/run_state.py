@@ -18,6 +18,7 @@ from hardware.simulated.execution.real_values import RealValues
 from hardware.simulated.shared_memory.memory import SharedMemory
 from hardware.simulated.shared_memory.shared_models import SharedModels
 from hardware.simulated.torch_backend.store import SimulatedStore
+from hardware.simulated.torch_backend.untimed import UntimedCollectives
 from hardware.simulated.torch_backend.values import described
 from harness.core.contract.monitor import Monitor
 from harness.core.contract.place import COUNTERS, Observation
@@ -78,6 +79,7 @@ class Machine:
         self.start = ClockStart(self.engine)
         self.meeting = Meeting(self.engine)
         self.wake_up = Signal()  # the next call of `Place.wake_resting`
+        self.untimed = UntimedCollectives(self.engine)
         self.locks = Locks(self.engine, self.transfer_s)
 
     def compute_of(self, rank: int) -> Compute:

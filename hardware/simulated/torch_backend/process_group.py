@@ -30,7 +30,10 @@ from hardware.simulated.torch_backend import arguments, values
 from hardware.simulated.torch_backend.messages import Messages, Rules
 from hardware.simulated.torch_backend.named_group import NamedGroup
 from hardware.simulated.torch_backend.torch_world import current_world
+from hardware.simulated.torch_backend.untimed import get_untimed_collectives
 from hardware.simulated.torch_backend.values import Call, Reduction
+from harness.core.contract.place import NO_UNTIMED_MESSAGES
+from harness.errors import UserError
 
 BACKEND = python_groups.SIMULATED
 _WITH_TENSORS = re.compile("all|broadcast|reduce|gather|scatter|send|recv")  # how those methods' names begin
@@ -303,6 +306,8 @@ class SimulatedGroup(NamedGroup):
                     if not tensor.is_contiguous() or tensor.dtype not in arguments.GLOO_DTYPES:
                         arguments.check_memory(kind, tensor, self._library)
         self._check_owner(kind)
+        if (untimed := get_untimed_collectives()) is not None:
+            return untimed.meet(self._channel, self._my_rank, self._num_ranks, call, combine)
         end_kernel(*call.inputs, *call.outputs)
         number, self._calls = self._calls, self._calls + 1
         part = self._channel.meet(number, self._my_rank, call, combine, kind, payload_bytes, root, unequal)
@@ -310,6 +315,8 @@ class SimulatedGroup(NamedGroup):
 
     def _post(self, sends: bool, tensors: list[Tensor], peer: int | None, tag: int) -> dist.Work:
         (tensor,) = tensors
+        if get_untimed_collectives() is not None:
+            raise UserError(NO_UNTIMED_MESSAGES)
         self._check_owner("send" if sends else "recv")
         arguments.check_peer(peer, tag, self._num_ranks)
         arguments.check_place("send" if sends else "recv", tensor)

@@ -33,11 +33,13 @@ class Counts:
         totals: sums and histograms by name; a name that ends in "_max" is a maximum.
         batches: the number of batches that each rank has claimed.
         measures: for each key of `worker.measure`, pairs of a value and how often it was measured.
+        curves: the sample count, key, sum and number of measured values, from which rows get their means.
     """
 
     totals: Mapping[str, Any] = field(default_factory=dict)
     batches: list[int] = field(default_factory=list)
     measures: Mapping[str, list[Any]] = field(default_factory=dict)
+    curves: list[list[Any]] = field(default_factory=list)
 
     @classmethod
     def of_rank(cls, rank: int, totals: Mapping[str, Any], batches: int, measures: Measures) -> Self:
@@ -72,11 +74,12 @@ class Counts:
             key: count_pairs(Tally(each.measures.get(key, [])) for each in (self, other))
             for key in {**self.measures, **other.measures}
         }
-        return Counts(totals, _sum(self.batches, other.batches), measures)
+        return Counts(totals, _sum(self.batches, other.batches), measures, self.curves + other.curves)
 
     def in_another_layout(self) -> "Counts":
         """Return the counts without the batches per rank and the one-time measures, which depend on the layout."""
-        return Counts(self.totals, [], {key: each for key, each in self.measures.items() if not key.startswith(ONCE)})
+        measures = {key: pairs for key, pairs in self.measures.items() if not key.startswith(ONCE)}
+        return Counts(self.totals, [], measures, self.curves)
 
     def values(self) -> Measures:
         """Return the measures with each (value, count) pair expanded into repeated values."""

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from harness.core.contract.place import Observation
+from harness.core.contract.place import Note, Observation, SentNote
 from harness.core.contract.sent_notes import SentNotes
 
 
@@ -47,6 +47,11 @@ class Monitor:
     def keep(self, observation: Observation) -> Observation:
         """Receive a snapshot, in any thread, and return the entry to store in `Execution.observations`."""
         return observation
+
+    def add_note(self, note: Note) -> None:
+        """Receive a rank's note, in any thread. The base class keeps only those of sent bytes."""
+        if isinstance(note, SentNote):
+            self.sent_notes.add_note(note)
 
     def is_due(self) -> bool:
         """Return whether a pause is due, provided that the hardware holds snapshots that it has not passed on."""

@@ -1,8 +1,8 @@
 """The backend interface: what the hardware provides to one worker."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Hashable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -38,6 +38,10 @@ COUNTERS += ("absent",)  # the workers that wait for their return, see `harness.
 COUNTERS += ("compilations",)  # those of all real workers, see `harness.core.worker.compile_pauses`
 COUNTERS += ("killed_ns",)  # the host time at which a fault has killed a real worker
 COUNTERS += ("ready", "setup_ns")  # the real ranks whose set-up has ended, and the time that it took
+
+NO_UNTIMED_MESSAGES = (
+    "worker.off_the_clock() takes collectives, but no send or recv: use dist.all_gather or dist.broadcast in it"
+)
 
 
 def turn_of(rank: int) -> str:
@@ -102,6 +106,24 @@ class SentNote:
     samples: int
     worker_bytes: int
     server_bytes: int
+
+
+@dataclass(frozen=True)
+class MeasuredNote:
+    """What a rank has passed to `worker.measure` for one row of the history; see `harness/core/worker/curves.py`.
+
+    Args:
+        samples: the values belong to the first row with at least this many samples.
+        sums: by key, the sum of the values and their number.
+        unlogged: a key whose value in `wandb.log` is no number, or "".
+    """
+
+    samples: int
+    sums: Mapping[str, tuple[float, int]]
+    unlogged: str = ""
+
+
+Note = SentNote | MeasuredNote
 
 
 class Place(ABC):
@@ -353,6 +375,21 @@ class Place(ABC):
 
     def note_sent(self, note: SentNote) -> None:  # noqa: B027 - not all workers send messages
         """Pass a note to `Monitor.sent_notes`. This takes no run time."""
+
+    def note_measured(self, note: MeasuredNote) -> None:  # noqa: B027 - the history then has no such curves
+        """Pass a note to `Monitor.add_note`. This takes no run time."""
+
+    def peek_samples(self) -> int:
+        """Return the samples that the run has counted. This takes no run time, and changes no order of events."""
+        return self.add("samples", 0)
+
+    @contextmanager
+    def off_the_clock(self) -> Iterator[None]:
+        """Stop the clock for a block. Hardware with process groups also leaves its collectives out of all counts."""
+        self.settle_model()
+        with self.clock.paused():
+            yield
+            self.settle_model()
 
     def publish(self) -> None:  # noqa: B027 - the simulator reads its ranks directly
         """Send the measures so far to the harness."""

@@ -2,13 +2,16 @@
 
 An evaluation after n samples writes `logged/n.json`, and its pictures go to `logged/media/`. So it may take place in
 any process, and before the W&B run has begun.
+
+What an algorithm passes to `wandb.log` goes to its worker instead, which measures the numbers.
 """
 
 import json
 import shutil
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar
 from dataclasses import asdict, dataclass, field
 from functools import cache, partial
 from pathlib import Path
@@ -22,6 +25,7 @@ FOLDER = "logged"
 
 # This has one function while `catch_logs` is active. It is global, as `wandb.log` is.
 _redirections: list[Callable[[ModuleType], None]] = []
+_rank_log: ContextVar[Callable[[Mapping[str, Any]], None] | None] = ContextVar("the rank's log", default=None)
 
 
 @dataclass(frozen=True)
@@ -58,6 +62,19 @@ def catch_logs(folder: Path | None = None, samples: int | None = None) -> Iterat
         yield
 
 
+@contextmanager
+def send_logs_to(log: Callable[[Mapping[str, Any]], None]) -> Iterator[None]:
+    """Pass to `log` what this thread gives to `wandb.log` in the block, outside of evaluations."""
+    _watch_import()
+    if "wandb" in sys.modules:
+        _route_log(sys.modules["wandb"])
+    token = _rank_log.set(log)
+    try:
+        yield
+    finally:
+        _rank_log.reset(token)
+
+
 def read_logged(folder: Path | None, samples: object) -> Logged:
     """Return what was logged in a run's folder at the evaluation after this number of samples, which may be nothing."""
     try:
@@ -80,9 +97,29 @@ def copy_logged_files(folder: Path | None, samples: object, destination: Path) -
 
 @cache
 def _watch_import() -> None:
-    """Prepare for a metric that imports wandb inside its function."""
+    """Prepare for a metric or an algorithm that imports wandb inside its function."""
     if "wandb" not in sys.modules:
-        after_import("wandb", _redirect_if_active)
+        after_import("wandb", _prepare_wandb)
+
+
+def _prepare_wandb(wandb: ModuleType) -> None:
+    _route_log(wandb)
+    _redirect_if_active(wandb)
+
+
+def _route_log(wandb: ModuleType) -> None:
+    """Let `wandb.log` find the calling rank. This lasts, since ranks that share a process end at different times."""
+    if getattr(wandb, "run", "absent") is None and getattr(wandb.log, "func", None) is not _log_for_rank:
+        vars(wandb)["log"] = partial(_log_for_rank, wandb.log)
+
+
+def _log_for_rank(original: Callable[..., None], data: Mapping[str, Any], *more: Any, **options: Any) -> None:
+    """Log for the calling rank, whose rows have axes of their own in place of `step`. Other callers see no change."""
+    log = _rank_log.get()
+    if log is None:
+        original(data, *more, **options)
+    else:
+        log(data)
 
 
 def _redirect_if_active(wandb: ModuleType) -> None:

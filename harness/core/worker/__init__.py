@@ -7,10 +7,11 @@ grouped in attributes such as `memory`, each with a module in this folder.
 What differs between a pinned thread, a process and a simulated rank is behind `Place`.
 """
 
-from collections.abc import Hashable, Iterator, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
+import numpy as np
 import torch
 
 from harness.core.contract.clock import Clock
@@ -36,9 +37,11 @@ from harness.core.worker.state import State
 from harness.core.worker.synchronization import Synchronization
 from harness.core.worker.timing import Timing
 from harness.core.worker.waiting_observer import WaitingObserver
+from harness.errors import UserError, require
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
-from harness.state.random_streams import GlobalGenerators
+from harness.state.building import keep_built_models
+from harness.state.random_streams import GlobalGenerators, forked_generators
 
 
 class Worker:
@@ -93,6 +96,8 @@ class Worker:
         self.sampler = Sampler(place, program, self.state, self.watch, self.presence)
         counting = self.state._tracked.counting
         self._observer.sent.served_bytes = lambda: counting.served_bytes()
+        counting.list_curves = self._observer.curves.list_sums
+        self._is_off_the_clock = False
         self.memory = SharedMemory(place)
         self._compile_pauses = CompilePauses(place)
         self.progress = Progress(place)
@@ -154,20 +159,67 @@ class Worker:
         Raises:
             Diverged: if a parameter is not finite, at an evaluation point or at one of up to 1,000 checks in a run.
         """
+        self._require_clock("worker.observe")
         if samples:
             self.state._start.skip_setup()
         self._observer.observe(model, samples, updates, part)
 
     def measure(self, key: str, value: float) -> None:
-        """Record one value of a distribution; the summary reports its mean, 95th percentile and maximum.
+        """Record one value of a quantity, which becomes a curve of the history and of W&B.
+
+        Each row has under `key` the mean of the values of all ranks since the row before. A value belongs to the step
+        that this worker observes next. The summary has the last mean, and the mean, 95th percentile and maximum of all
+        values; integers get a histogram too. `wandb.log` in an algorithm calls this method for each number.
 
         Args:
-            key: a key of docs/reference/metrics.md, such as "async/staleness"; integers get a histogram too.
+            key: a name such as "train/gradient_norm". If the harness or an evaluation uses it, as "train/loss", the
+                curve is "measured/train/loss". The keys of `curves.WITHOUT_CURVE` are only in the summary.
+            value: a number, or a tensor whose elements all count. Reading a tensor waits for its device.
+
+        Raises:
+            UserError: if the value is no number.
         """
+        if not isinstance(value, float | int):
+            numbers = self._read_numbers(value)
+            require(numbers is not None, f"worker.measure({key!r}, ...)", "must be given a number", value)
+            for number in numbers or ():
+                self.measure(key, number)
+            return
         check_kind(self._place.measures, key, Tally)
         if key not in self._place.measures:
             self._place.measures[key] = Tally()
         self._place.measures[key].append(value)
+        self._observer.curves.add_value(key, value)
+
+    @contextmanager
+    def off_the_clock(self) -> Iterator[None]:
+        """Run diagnostics in a block that is charged neither time nor bytes, and leaves training as it is.
+
+        All ranks of a collective's group must call it in such a block. It has ended when its call returns. The ranks
+        meet there, so one that was ahead of the others may lose its lead. Wait for the algorithm's own messages
+        outside the block.
+
+        Afterwards the random generators and the buffers of the models are as before. Weights and `.grad` are the
+        caller's to keep, so take gradients with `torch.autograd.grad`.
+
+        On real hardware with one common model, the clock of a synchronous run is that of rank 0. So let rank 0 have a
+        block whenever another rank has one, and let it do as much work or join a collective.
+
+        Raises:
+            UserError: in a background activity, and for `send`, `recv`, `observe` or `barrier` in the block.
+        """
+        self._synchronization.check_thread("off_the_clock()")
+        if self._is_off_the_clock:
+            yield
+            return
+        with self._place.off_the_clock(), forked_generators(), keep_built_models():
+            drawn = self.generator.get_state()
+            self._is_off_the_clock = True
+            try:
+                yield
+            finally:
+                self._is_off_the_clock = False
+                self.generator.set_state(drawn)
 
     def conclude(self, key: str, value: Any) -> None:
         """Set one value in the run's summary. Only one rank of a run may set a key; its last call counts.
@@ -185,6 +237,7 @@ class Worker:
         Raises:
             UserError: if called in a background activity, or if another worker exits without reaching the barrier.
         """
+        self._require_clock("worker.barrier")
         self._synchronization.barrier()
 
     def lock(self, name: str) -> AbstractContextManager[None]:
@@ -194,6 +247,35 @@ class Worker:
             UserError: if the caller holds this lock already.
         """
         return self._synchronization.lock(name)
+
+    def _require_clock(self, name: str) -> None:
+        if self._is_off_the_clock and not self._synchronization.in_background():
+            raise UserError(f"{name} is part of training, but is called in worker.off_the_clock(): call it outside")
+
+    def _read_numbers(self, value: Any) -> list[float] | None:
+        """Return the numbers in a tensor, an array or a list; None for anything else. A fake tensor has none."""
+        if isinstance(value, torch.Tensor):
+            if not self.sees_values:
+                return []
+            if self._place.on_gpu and not self._is_off_the_clock:
+                self._place.settle_model()  # a simulated GPU does not see the read
+            value = value.tolist()
+        try:
+            array = np.asarray(value)
+        except (ValueError, TypeError, RuntimeError):
+            return None
+        return array.ravel().tolist() if array.dtype.kind in "biuf" else None
+
+    def _log(self, data: Mapping[str, Any], prefix: str = "") -> None:
+        """Measure the numbers that the algorithm has passed to `wandb.log`. Nested keys are joined as W&B does."""
+        for key, value in data.items():
+            if isinstance(value, Mapping):
+                self._log(value, f"{prefix}{key}.")
+            elif (numbers := self._read_numbers(value)) is None:
+                self._observer.curves.note_unlogged(f"{prefix}{key}")
+            else:
+                for number in numbers:
+                    self.measure(f"{prefix}{key}", float(number))  # a step counter needs no histogram
 
     def _serve_rows(self, problem: Problem) -> None:
         """Send rows to the workers, as a data server, until all of them have finished. The harness calls this."""

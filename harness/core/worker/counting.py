@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 from harness.core.checkpoints.counts import REPEATED, SENT, THROUGH_HOST, Counts
 from harness.core.contract.measures import Conclusion
@@ -16,6 +17,7 @@ class Counting:
 
     Attributes:
         served_bytes: returns the bytes that data servers have sent to this rank; they save no counts themselves.
+        list_curves: returns this rank's part of `Counts.curves`.
     """
 
     def __init__(self, place: Place, program: Program) -> None:
@@ -23,6 +25,7 @@ class Counting:
         self._attempt = program.attempt
         self._repeated = Counter[str]()
         self.served_bytes: Callable[[], int] = lambda: 0
+        self.list_curves: Callable[[], list[list[Any]]] = list
 
     def resume(self) -> None:
         """Exclude the bytes that a resumed rank sent during setup, since the first execution has counted them."""
@@ -46,7 +49,7 @@ class Counting:
         sent.subtract(self._repeated)
         claims = place.interleaving.num_claims
         measures = earlier.new_of(place.measures)
-        own = Counts.of_rank(place.rank, place.totals() | sent, claims, measures)
+        own = Counts.of_rank(place.rank, place.totals() | sent, claims, measures) + Counts(curves=self.list_curves())
         (own if place.rank else earlier + own).write(folder, place.rank)
 
     def _sent(self) -> Counter[str]:

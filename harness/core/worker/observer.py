@@ -17,6 +17,7 @@ from torch import nn
 
 from harness.core.contract.interleaving import Decisions
 from harness.core.contract.place import Observation, Place
+from harness.core.worker.curves import MeasuredCurves
 from harness.core.worker.feedback import Feedback
 from harness.core.worker.program import Program
 from harness.core.worker.sent_bytes import SentBytes
@@ -70,6 +71,7 @@ class Observer:
         self._unchecked = 0  # updates of this worker since its last check
         self.point = EvaluationPoint()
         self.sent = SentBytes(place, program)
+        self.curves = MeasuredCurves(place, program)
         self.feedback = Feedback(program.steering_metrics, None if program.ending is None else program.ending.patience)
 
     def observe(self, model: Observed, samples: int, updates: int, part: Part | None) -> None:
@@ -77,6 +79,7 @@ class Observer:
         rank = self._place.rank
         if self._synchronous:
             self.sent.count_step(samples)
+            self.curves.count_step(self.curves.samples, self.curves.samples + samples * self._shares)
             if rank > 0 and (self._fake or not self._counts_all):
                 return
             samples *= self._shares
@@ -85,6 +88,8 @@ class Observer:
         else:
             before, updates_before = self._counted(samples, updates)
         self._seen = (before + samples, updates_before + updates)
+        if not self._synchronous:
+            self.curves.count_step(before, before + samples)
         self._model = model
         self._part = part
         self.point.keep()

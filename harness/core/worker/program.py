@@ -16,6 +16,7 @@ from harness.core.contract.interleaving import Interleaving
 from harness.core.contract.loading import Loader
 from harness.core.contract.memory_use import MemoryUse, Saving
 from harness.core.contract.preflight import Preflight
+from harness.core.evaluation.logged import send_logs_to
 from harness.core.worker.feedback import Patience
 from harness.core.worker.in_flight import InFlight
 from harness.core.worker.warm_up import load_data, pass_of_one_layer, whole_pass
@@ -280,7 +281,14 @@ class Program:
         models = BuiltModels(worker.clock.paused, frozen_too=not self.algorithm.splits_model, attributes_too=saves)
         worker.state._runtime["the models' buffers"] = models
         reading = read_by(worker.sampler._reader)
-        with models.watching(), worker._observer.point.collecting(), worker.watch.parameters.watching(), reading:
+        logging = send_logs_to(worker._log)
+        with (
+            models.watching(),
+            worker._observer.point.collecting(),
+            worker.watch.parameters.watching(),
+            reading,
+            logging,
+        ):
             if worker.rank < worker.num_workers:
                 self.algorithm.train(worker, worker.sampler._weigh(self.problem))
                 worker._finish()
@@ -289,6 +297,7 @@ class Program:
                 worker._finish_serving()
             else:
                 worker._serve_rows(self.problem)
+        worker._observer.curves.finish()
         self._finish_stream(worker)
 
     def _finish_stream(self, worker: "Worker") -> None:

@@ -22,13 +22,14 @@ from typing_extensions import override
 from hardware.real.signals import deferred
 from harness.core.checkpoints.attempt import Attempt
 from harness.core.contract.monitor import Monitor
-from harness.core.contract.place import Observation
+from harness.core.contract.place import MeasuredNote, Note, Observation
 from harness.core.worker.feedback import Feedback
 from harness.errors import TwinclockError, Unexpected
 from harness.records.metrics import Row, SteadyRates, first_divergence, next_row
 from harness.runner.evaluation.cancelling import Cancelled, Cancelling
 from harness.runner.evaluation.curves import Curves
 from harness.runner.evaluation.evaluated_points import EvaluatedPoints
+from harness.runner.evaluation.measured import MeasuredColumns
 from harness.runner.evaluation.probes import Probes
 from harness.runner.evaluation.replicas import evaluate_replicas
 from harness.runner.evaluation.snapshots import CPU, Evaluator, Point, group_by_point, stamp_point
@@ -55,6 +56,7 @@ class Live(Monitor):
     Attributes:
         rows: the rows of executions that have ended.
         probes: the evaluations that locate the target.
+        measured: the values of `worker.measure`, for the rows.
         last: the snapshots of the last complete evaluation point.
         diverged: the first snapshot with a metric that is not finite, or None.
         began_host_s: the host time at which the wall clock of the last execution started; None if it is virtual.
@@ -85,6 +87,7 @@ class Live(Monitor):
         self._start_host_s = time.perf_counter()
         self._initial = [Observation(0.0, self._start_host_s, 0, 0, _NOTHING, milestone=-1)]
         self.rows: list[Row] = []
+        self.measured = MeasuredColumns(self.show_note)
         self.last: Point = []
         self.diverged: Observation | None = None
         self.began_host_s: float | None = None
@@ -149,6 +152,7 @@ class Live(Monitor):
         self._attempt = attempt
         self.began_host_s = None
         self.last = []
+        self.measured.restart(attempt.counted.curves if attempt.counted else ())
         self._first_samples = attempt.start.samples if attempt.start else 0
         if not self.rows and (recorded := self._curves.recorded()):
             evaluated = [row for row in recorded if _get_metrics(row)]
@@ -180,6 +184,13 @@ class Live(Monitor):
         if self._setup.hardware.clock_kind == "virtual":
             self._evaluate_at_once(observation)
         return replace(observation, parameters=_NOTHING, part=None, buffers={})
+
+    @override
+    def add_note(self, note: Note) -> None:
+        if isinstance(note, MeasuredNote):
+            self.measured.add_note(note)
+        else:
+            super().add_note(note)
 
     def _evaluate_at_once(self, observation: Observation) -> None:
         """Evaluate what may end a simulated run, so that the run does not depend on the host's speed.
@@ -307,6 +318,8 @@ class Live(Monitor):
         with deferred() as heard:  # defer Ctrl-C until the rows are built
             for point in found:
                 self.rows.append(self._make_row(self.rows[-1] if self.rows else None, stamp_point(point)))
+            self.measured.reserve_keys(self._initial_metrics or ())
+            self.measured.fill_rows_(self.rows, _get_metrics)
         failure = failure or (KeyboardInterrupt() if heard else None)
         self._waiting = []
         self._open = {}
@@ -361,6 +374,9 @@ class Live(Monitor):
             stamp = replace(stamp, time_s=self._attempt.before(self.began_host_s).total_s + stamp.time_s)
         stamp = self.sent_notes.correct_bytes(stamp, self._setup.num_workers)
         row = next_row(before, stamp, values, self._setup.problem.num_samples, self._start_host_s)
+        self.measured.reserve_keys(values)
+        if before is not None and values:
+            row |= self.measured.average_between(before, row)
         self.diverged = self.diverged or first_divergence([stamp], [values])
         if not self._setup.algorithm.synchronous:
             row |= self._rates.until(_add_samples_in_flight(stamp))

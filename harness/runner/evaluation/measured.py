@@ -1,0 +1,102 @@
+"""Turns the ranks' notes of `worker.measure` into columns of the history; see `harness/core/worker/curves.py`.
+
+A row has the mean of all values that any rank has measured since the row before. A row that is written during the run
+may lack the values of ranks that lag behind, so all rows get their means again when the run ends.
+"""
+
+import threading
+from bisect import bisect_right, insort
+from collections.abc import Callable, Iterable, Sequence
+from itertools import pairwise
+from typing import Any
+
+from harness.core.contract.place import MeasuredNote
+from harness.records.metrics import Row, Summary, finite
+
+RENAMED = "measured/"  # prefixes a key that the harness or an evaluation uses too
+_RESERVED = ("progress/", "time/", "perf/", "run/", "target/", "speedup/")
+
+
+class MeasuredColumns:
+    """The notes of a run's ranks. Any thread may add to them.
+
+    Args:
+        show_note: tells the user something.
+    """
+
+    def __init__(self, show_note: Callable[[str], None]) -> None:
+        self._show_note = show_note
+        self._lock = threading.Lock()
+        self._samples: list[int] = []  # the keys of `_notes`, in ascending order
+        self._notes: dict[int, dict[str, tuple[list[float], list[int]]]] = {}  # each rank's sum and count, by key
+        self._evaluated = {"train/loss", "stat/consensus_distance"}
+        self._columns: set[str] = set()
+        self._shown: set[str] = set()
+
+    def restart(self, sums: Iterable[Sequence[Any]]) -> None:
+        """Replace all notes by those of a checkpoint, as `Counts.curves` has them."""
+        self._samples = []
+        self._notes = {}
+        for samples, key, total, count in sums:
+            self.add_note(MeasuredNote(samples, {key: (total, count)}))
+
+    def add_note(self, note: MeasuredNote) -> None:
+        """Keep a rank's note."""
+        if note.unlogged:
+            fix = "log pictures and tables in a metric of the problem"
+            self._show_once(f"wandb.log in an algorithm records only numbers, and {note.unlogged} is none: {fix}")
+        with self._lock:
+            if note.samples not in self._notes:
+                insort(self._samples, note.samples)
+            sums = self._notes.setdefault(note.samples, {})
+            for key, (total, count) in note.sums.items():
+                totals, counts = sums.setdefault(key, ([], []))
+                totals.append(total)
+                counts.append(count)
+
+    def reserve_keys(self, keys: Iterable[str]) -> None:
+        """Keep measures from replacing these metrics of an evaluation."""
+        self._evaluated.update(keys)
+
+    def average_between(self, before: Row, row: Row) -> Row:
+        """Return the means of the values that belong to `row`, which follows `before`, except those not finite."""
+        sums: dict[str, list[float]] = {}
+        numbers: dict[str, int] = {}
+        with self._lock:
+            first = bisect_right(self._samples, before["progress/sample"])
+            for samples in self._samples[first : bisect_right(self._samples, row["progress/sample"])]:
+                for key, (totals, counts) in self._notes[samples].items():
+                    sums.setdefault(key, []).extend(totals)
+                    numbers[key] = numbers.get(key, 0) + sum(counts)
+        means = {}
+        for key in sorted(sums):
+            # Sorting makes the last bits independent of the order in which notes have arrived.
+            means[self._name_column(key)] = sum(sorted(sums[key])) / numbers[key]
+        return finite(means)
+
+    def fill_rows_(self, rows: Sequence[Row], is_evaluated: Callable[[Row], object]) -> None:
+        """Write the final means into the rows. Unevaluated rows get none, since a resume finds them that way."""
+        for before, row in pairwise(rows):
+            if self._notes and is_evaluated(row):
+                row.update(self.average_between(before, row))
+
+    def summarize(self, rows: Sequence[Row]) -> Summary:
+        """Return the last value of each column, which the last row may lack."""
+        last = {}
+        for row in rows:
+            for key in self._columns & row.keys():
+                last[key] = row[key]
+        return last
+
+    def _name_column(self, key: str) -> str:
+        column = key
+        if key in self._evaluated or key.startswith(_RESERVED):
+            column = RENAMED + key
+            self._show_once(f"the curve of the algorithm's {key} is called {column}, since the harness uses that name")
+        self._columns.add(column)
+        return column
+
+    def _show_once(self, text: str) -> None:
+        if text not in self._shown:
+            self._shown.add(text)
+            self._show_note(text)
