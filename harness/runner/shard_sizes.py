@@ -2,6 +2,7 @@
 
 import torch
 
+from algorithms.parts.combining.rules import find_combining
 from algorithms.parts.optimizers.built_in import Momentum, Optimizer, PlainSGD
 from algorithms.parts.optimizers.torch_optimizers import TorchOptimizer, optimizer_class
 from algorithms.parts.servers.algorithm import ServerAlgorithm
@@ -50,6 +51,8 @@ def find_obstacle(setup: Setup) -> tuple[str, str] | None:
         return "a native kernel takes the steps", f"use {instead}"
     if any(term.is_injected for term in setup.problem.loss_terms.terms.values()):
         return "the model adds the gradient of an auxiliary loss itself", "return that loss from the model"
+    if not find_combining(algorithm).is_mean:
+        return "a rule other than the mean may undo the weights", "use algorithm/combining=mean"
     if averages_gradients(setup):
         return None
     if isinstance(algorithm, GradientAlgorithm) and algorithm.max_grad_norm is not None:

@@ -165,6 +165,11 @@ def test_weights_are_refused_where_a_workers_own_step_would_undo_them(override, 
     setup(*command("algorithm=all_reduce", BY_SIZE, override))
 
 
+def test_weights_are_refused_under_a_rule_that_would_undo_them():
+    with pytest.raises(UserError, match=f"{BY_SIZE} cannot work.*algorithm/combining=mean"):
+        setup(*command("algorithm=all_reduce", BY_SIZE, "algorithm/combining=median"))
+
+
 @pytest.mark.slow
 def test_weights_are_refused_for_a_native_kernel():
     with pytest.raises(UserError, match=f"{BY_SIZE} cannot work.*native kernel"):
