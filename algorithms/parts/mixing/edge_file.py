@@ -52,15 +52,15 @@ def read_edges(path: str, field: str) -> EdgeList:
             has_weights = has_weights or words[2:] not in ([], ["{}"])
         elif len(nodes) == len(words) == 1 and declared is None and not edges:
             declared = nodes[0]
-        elif not (edges or has_header or re.search(r"\d", words[0][0] + words[-1][0])) and words[0][0].isalpha():
+        elif not (edges or has_header) and all(word[0].isalpha() for word in words[:2]):
             has_header = True
         else:
             rule = "must be an edge of two node numbers >= 0, such as 0 1"
             raise UserError(f"line {number} of {source} {rule}, got {line.strip()[:60]!r}", field)
     if not edges:
         raise UserError(f"{source} has no edge: add lines of two node numbers, such as 0 1", field)
-    first = min(1, *map(min, edges))
-    num_nodes = max(map(max, edges)) - first + 1
+    first = 0 if any(0 in edge for edge in edges) else 1
+    num_nodes = max(max(edge) for edge in edges) - first + 1
     if declared is not None and declared < num_nodes:
         named = f"its edges name the nodes {first} to {first + num_nodes - 1}"
         raise UserError(f"{source} begins with a count of {declared} nodes, but {named}: correct the count", field)

@@ -327,7 +327,7 @@ class MeteredGroup(dist.ProcessGroup):
     def _find_maximum(self, value: float) -> float:
         """Return the largest value that a rank of the group has passed, unmetered."""
         tensor = torch.tensor([value], dtype=torch.float64, device="cpu")
-        options = dist.AllreduceOptions()
+        options: Any = dist.AllreduceOptions()
         options.reduceOp = dist.ReduceOp.MAX
         self._run_unmetered("allreduce", options, ([tensor],))
         return tensor.item()

@@ -3,6 +3,7 @@
 A rank that waits here keeps its own time. But the simulation's clock cannot go back, so a message that the rank sends
 afterwards leaves no earlier than the last event that the other ranks have needed to get here.
 """
+# mypy: disable-error-code="call-arg, override"
 
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import contextmanager

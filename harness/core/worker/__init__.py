@@ -164,7 +164,7 @@ class Worker:
             self.state._start.skip_setup()
         self._observer.observe(model, samples, updates, part)
 
-    def measure(self, key: str, value: float) -> None:
+    def measure(self, key: str, value: float | torch.Tensor) -> None:
         """Record one value of a quantity, which becomes a curve of the history and of W&B.
 
         Each row has under `key` the mean of the values of all ranks since the row before. A value belongs to the step

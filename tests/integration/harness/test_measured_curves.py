@@ -77,11 +77,11 @@ def test_a_resumed_run_has_the_values_from_before_its_checkpoint(tmp_path, hardw
     saving = ["algorithm.diagnoses=true", "checkpoint.every_epochs=0.05", "budget.steps=5", "budget.observations=2"]
     run(tmp_path, *hardware, *saving, "checkpoint.keep=1")
     (history,) = (tmp_path / "runs").rglob("history.jsonl")
-    done = command("--config-dir", str(tmp_path / "study"), f"resume={history.parent}", "budget.steps=12")
+    done = command("--config-dir", str(tmp_path / "study"), f"resume={history.parent}", "budget.steps=14")
     assert done.returncode == 0, done.stderr
     rows = [json.loads(line) for line in history.read_text().splitlines()]
     offset = 100 if hardware is SIMULATED else 50
-    assert rows[-1]["progress/update"] == 12
+    assert rows[-1]["progress/update"] == 14
     for before, row in pairwise(rows):
         assert row["toy/step"] == (before["progress/update"] + 1 + row["progress/update"]) / 2 + offset
 

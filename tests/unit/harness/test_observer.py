@@ -62,6 +62,7 @@ def observer(budget_samples):
     program.workers = lambda num_ranks: num_ranks
     program.attempt = Attempt()
     algorithm.servers = lambda: 0
+    algorithm.compared_with = "sgd"
     place.num_workers = 1
     place.read_sent_bytes = lambda ranks: 0
     return Observer(place, program), seen
