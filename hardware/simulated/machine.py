@@ -240,7 +240,7 @@ class Simulated(Hardware):
         if self.has_gpus and isinstance(self.network, WithServers):
             machine.servers_on_cores = self.network.servers
         machine.fake = program.problem.is_fake
-        machine.engine.has_timeouts = program.timetable is None
+        machine.fabric.has_timeouts = program.timetable is None
         for place in () if machine.fake else simulation.places:  # a prediction looks at single steps
             place.keep_only_totals()
         machine.is_asynchronous = not program.algorithm.synchronous

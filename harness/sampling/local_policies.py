@@ -16,7 +16,7 @@ So a sample of a small shard counts more than one of a large shard, while `train
 
 from abc import abstractmethod
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from typing import ClassVar, Literal
 
 import numpy as np
@@ -42,6 +42,7 @@ class LocalData(DataPolicy):
     remedy: ClassVar[str] = "use fewer workers (hardware.num_workers)"  # the advice if a worker has no samples
 
     order: Unpermuted
+    _: KW_ONLY
     weights: Literal["equal", "size"] = optional("equal")
 
     @property

@@ -64,6 +64,7 @@ class Fabric:
         self.repeated_bytes = [0] * num_ranks
         self.sent = defaultdict[int, SentLog](SentLog)
         self.direct_pairs: Pairs | None = None
+        self.has_timeouts = True  # False if ranks may wait for an absent worker, which takes any time
         self.sizing: Sizing | None = None
         self.links: Links | ReservedLinks
         if symmetry is None:

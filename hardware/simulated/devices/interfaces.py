@@ -72,6 +72,9 @@ class AnyFabric(Protocol[Made]):
     @property
     def direct_pairs(self) -> Pairs | None: ...
 
+    @property
+    def has_timeouts(self) -> bool: ...
+
     def channel(self, key: tuple[str, tuple[int, ...]], rank: int) -> AnyChannel[Made]: ...
 
 

@@ -62,7 +62,6 @@ class Engine:
         origin_s: the virtual time from which the run's clock counts.
         held_until: happens when the times of deaths become known; None if they are known.
         died: virtual time at which ranks have died before they had finished.
-        has_timeouts: whether process groups have their timeouts; not if ranks may wait for an absent worker.
         events: number of SimPy's events, actions and turns of activities so far.
         before_turn: is called with the rank of each activity that gets the baton.
         after_turn: is called by the thread of an activity before it waits for the baton.
@@ -82,7 +81,6 @@ class Engine:
         self.deaths, self._mortal, self.named = deaths or {}, mortal or bool(deaths), named
         self.died: dict[int, float] = {}
         self.events = 0
-        self.has_timeouts = True
         self.origin_s = 0.0
         self.held_until: Signal | None = None
         self.before_turn: Callable[[int], None] | None = None

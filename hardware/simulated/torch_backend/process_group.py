@@ -384,7 +384,7 @@ def _create(options: Any, backend_options: object) -> SimulatedGroup:
     world = current_world()
     ranks = tuple(options.global_ranks_in_group) or tuple(range(options.group_size))
     channel = world.fabric.channel((options.group_id, ranks), options.group_rank)
-    timeout_s = options.timeout.total_seconds() if world.fabric.engine.has_timeouts else math.inf
+    timeout_s = options.timeout.total_seconds() if world.fabric.has_timeouts else math.inf
     return SimulatedGroup(channel, world.device, options.group_rank, timeout_s, world.fabric.direct_pairs)
 
 

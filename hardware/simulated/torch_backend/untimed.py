@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import timedelta
+from typing import Any
 
 import torch
 import torch.distributed as dist
@@ -46,7 +47,7 @@ class UntimedCollectives:
             _active.reset(token)
 
     def meet(
-        self, group: Hashable, rank: int, num_ranks: int, call: Call, combine: Callable[[Sequence[Call]], None]
+        self, group: Any, rank: int, num_ranks: int, call: Call, combine: Callable[[Sequence[Call]], None]
     ) -> dist.Work:
         """Wait until all ranks of a group have made this call, and copy the values. Fake tensors have none."""
         if call.is_fake:

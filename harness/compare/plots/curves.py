@@ -218,7 +218,7 @@ def _draw_panel(drawn: Sequence[Line], keys: Sequence[Line], axes: _Axes, y: Axi
         keys.append(Line((), (), "baseline", INK, width=1.5, group="baseline"))
     guides = []
     if not all(line.name for line in drawn):
-        guides.append(Line((), (), "before smoothing", pale(GREY, PALE), width=0.7))
+        keys.append(Line((), (), "before smoothing", pale(GREY, PALE), width=0.7))
     if axes.target and axes.target.level is not None:
         places = [value for line in drawn for value in line.x if value > 0 or not x.log]
         ends = [min(places), max(places)]

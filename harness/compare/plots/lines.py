@@ -100,7 +100,7 @@ def plan_lines(
 ) -> Plan:
     """Return the figure of `lines` as dictionaries, which take far less time to make than Plotly's objects."""
     if x.log:
-        drawn = [_above_zero(line) for line in drawn if not len(line.x) or max(line.x) > 0]
+        drawn = [_above_zero(line) for line in drawn if max(line.x, default=0) > 0]
     traces = []
     named_groups = set()
     for number, line in enumerate([*keys, *drawn]):

@@ -23,6 +23,7 @@ class RankFabric:
     """
 
     direct_pairs = None  # a script chooses its libraries itself
+    has_timeouts = True
 
     def __init__(self, engine: RankEngine, arena: Arena, library: str) -> None:
         self.engine = engine
