@@ -67,6 +67,7 @@ class KnownSettings:
         evaluate: "outer" if the outer weights, which are equal on all workers, are evaluated instead of local models.
         servers_on: where the algorithm's servers run; see `ServerAlgorithm`.
         mixing: the graph on which models are averaged. The default rate and epochs of SGD follow it.
+        consistency, backups: when a server waits for its workers, as in `ParameterServer`.
     """
 
     optimizer: Optimizer | None = None
@@ -83,6 +84,8 @@ class KnownSettings:
     evaluate: str = "mean"
     servers_on: str = "devices"
     mixing: Mixing | None = None
+    consistency: str | None = None
+    backups: int = 0
 
 
 @dataclass(frozen=True)

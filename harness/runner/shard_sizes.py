@@ -53,6 +53,10 @@ def find_obstacle(setup: Setup) -> tuple[str, str] | None:
         return "the model adds the gradient of an auxiliary loss itself", "return that loss from the model"
     if not find_combining(algorithm).is_mean:
         return "a rule other than the mean may undo the weights", "use algorithm/combining=mean"
+    if algorithm.known_settings.consistency == "backup_workers":
+        return "backup workers drop the gradients of slow workers", "use algorithm.consistency=synchronous"
+    if setup.timetable is not None and not algorithm.synchronous:
+        return "a worker that returns would make up for its absence with very long steps", "leave out the absences"
     if averages_gradients(setup):
         return None
     if isinstance(algorithm, GradientAlgorithm) and algorithm.max_grad_norm is not None:

@@ -1,5 +1,6 @@
 """Combines the vectors of workers without a server: each gathers all messages, and applies the rule by itself."""
 
+import inspect
 from collections.abc import Iterator, Sequence
 
 import torch
@@ -55,4 +56,19 @@ def check_gathering(algorithm: object, num_replicas: int) -> list[str]:
     compression = getattr(algorithm, "compression", None)
     if isinstance(compression, Compression) and not rule.is_mean:
         compression.require_gathering()
-    return rule.check(num_replicas) if num_replicas > 1 else []
+    notes = rule.check(num_replicas) if num_replicas > 1 else []
+    if rule.is_mean or _may_read_rule(type(algorithm)):
+        return notes
+    ignored = f"{type(algorithm).__name__} does not read self.combining, so algorithm/combining has no effect"
+    return [*notes, f"{ignored}: average with replica.averaging(self.compression, self.combining)"]
+
+
+def _may_read_rule(cls: type) -> bool:
+    """Return False if a class has its own `train`, and none of its methods names the rule or calls its parent's."""
+    if "train" not in vars(cls):
+        return True
+    names: set[str] = set()
+    for member in vars(cls).values():
+        if inspect.isfunction(member) and not member.__name__.startswith("__"):  # a dataclass's own name all fields
+            names.update(inspect.unwrap(member).__code__.co_names)
+    return not names.isdisjoint({"combining", "find_combining", "super", "train"})

@@ -24,6 +24,7 @@ def reporting_death(worker: Worker, machine: Machine) -> Iterator[None]:
     try:
         yield
     except Died:
+        worker._observer.curves.finish()
         program = worker.program
         engine = machine.engine
         is_independent = evaluates_average(program, machine.num_ranks) and not program.algorithm.synchronous
@@ -53,7 +54,8 @@ def look_at_the_end(execution: Execution, machine: Machine, workers: Sequence[Wo
         workers = sorted(workers, key=lambda worker: (-worker._observer._seen[0], worker.rank))
     models = (worker._last_observed() for worker in workers)
     model = next((each for each in models if each is not None), None)
-    if model is not None and samples > max((seen.samples for seen in execution.observations), default=0):
+    evaluated = max((seen.samples for seen in execution.observations if not seen.is_probe), default=0)
+    if model is not None and samples > evaluated:
         buffers = execution.observations[-1].buffers if execution.observations else {}
         if has_servers:
             buffers = workers[0].state._runtime["the models' buffers"].changed()

@@ -63,11 +63,16 @@ def catch_logs(folder: Path | None = None, samples: int | None = None) -> Iterat
 
 
 @contextmanager
-def send_logs_to(log: Callable[[Mapping[str, Any]], None]) -> Iterator[None]:
-    """Pass to `log` what this thread gives to `wandb.log` in the block, outside of evaluations."""
+def send_logs_to(log: Callable[[Mapping[str, Any]], None], caller: type = object) -> Iterator[None]:
+    """Pass to `log` what this thread gives to `wandb.log` in the block, outside of evaluations.
+
+    Args:
+        caller: a class whose modules may have bound the function earlier, with `from wandb import log`.
+    """
     _watch_import()
     if "wandb" in sys.modules:
         _route_log(sys.modules["wandb"])
+        _route_imported_log(sys.modules["wandb"].log, caller)
     token = _rank_log.set(log)
     try:
         yield
@@ -111,6 +116,15 @@ def _route_log(wandb: ModuleType) -> None:
     """Let `wandb.log` find the calling rank. This lasts, since ranks that share a process end at different times."""
     if getattr(wandb, "run", "absent") is None and getattr(wandb.log, "func", None) is not _log_for_rank:
         vars(wandb)["log"] = partial(_log_for_rank, wandb.log)
+
+
+def _route_imported_log(routed: Any, caller: type) -> None:
+    """Replace the original `wandb.log` by the routed one in the modules of a class and of its base classes."""
+    if getattr(routed, "func", None) is not _log_for_rank:
+        return
+    for cls in caller.__mro__:
+        names = getattr(sys.modules.get(cls.__module__), "__dict__", {})
+        names.update({name: routed for name, value in list(names.items()) if value is routed.args[0]})
 
 
 def _log_for_rank(original: Callable[..., None], data: Mapping[str, Any], *more: Any, **options: Any) -> None:

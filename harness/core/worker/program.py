@@ -281,7 +281,7 @@ class Program:
         models = BuiltModels(worker.clock.paused, frozen_too=not self.algorithm.splits_model, attributes_too=saves)
         worker.state._runtime["the models' buffers"] = models
         reading = read_by(worker.sampler._reader)
-        logging = send_logs_to(worker._log)
+        logging = send_logs_to(worker._log, type(self.algorithm))
         with (
             models.watching(),
             worker._observer.point.collecting(),

@@ -40,6 +40,15 @@ def test_the_living_spend_the_budget_and_their_last_model_is_evaluated(case):
     assert done.observations[-1].parameters.shape == (5,)  # the whole model, and no server's shard
 
 
+def test_a_probe_at_the_last_sample_does_not_replace_the_last_row():
+    chosen = setup(
+        SERVER, *SQUARES, *MACHINE, "hardware.deaths={1: 0.002}", "target.loss=1e-9", "target.resolution=0.01"
+    )
+    done = chosen.machine.execute(make_program(chosen, probes=True), lambda samples: None)
+    last = [seen for seen in done.observations if not seen.is_probe][-1]
+    assert done.metrics["run/lost_samples"] > 0 and last.samples == 200 - done.metrics["run/lost_samples"]
+
+
 @pytest.mark.slow(all_cases=True)
 @pytest.mark.parametrize("problem", [WITH_STATISTICS, make_problem(Mixed)], ids=["statistics", "sparse"])
 def test_a_death_at_any_moment_of_an_exchange_is_survived(problem):

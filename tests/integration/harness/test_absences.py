@@ -170,6 +170,9 @@ def test_a_trace_must_fit_the_workers(tmp_path):
         setup(SERVER, *SMALL, *write_trace(tmp_path, [(7, 0, 1)]))
     with pytest.raises(UserError, match=r"no interval for worker 1.*add one"):
         setup("algorithm=all_reduce", *SMALL, *write_trace(tmp_path, [(0, 0, 1)]))
+    for consistency in ("bounded_staleness", "backup_workers"):
+        with pytest.raises(UserError, match=r"no interval for worker 1.*add one"):
+            setup(SERVER, f"algorithm.consistency={consistency}", *SMALL, *write_trace(tmp_path, [(0, 0, 1)]))
     with pytest.raises(UserError, match="faults/availability=periodic"):
         setup(SERVER, *SMALL, "faults.availability=periodic")
 

@@ -165,9 +165,17 @@ def test_weights_are_refused_where_a_workers_own_step_would_undo_them(override, 
     setup(*command("algorithm=all_reduce", BY_SIZE, override))
 
 
-def test_weights_are_refused_under_a_rule_that_would_undo_them():
-    with pytest.raises(UserError, match=f"{BY_SIZE} cannot work.*algorithm/combining=mean"):
-        setup(*command("algorithm=all_reduce", BY_SIZE, "algorithm/combining=median"))
+@pytest.mark.parametrize(
+    ("chosen", "fix"),
+    [
+        ("algorithm=all_reduce algorithm/combining=median", "algorithm/combining=mean"),
+        ("algorithm=parameter_server algorithm.consistency=backup_workers", "consistency=synchronous"),
+        ("algorithm=parameter_server faults/availability=periodic", "leave out the absences"),
+    ],
+)
+def test_weights_are_refused_where_updates_are_dropped_or_long_overdue(chosen, fix):
+    with pytest.raises(UserError, match=f"{BY_SIZE} cannot work.*{fix}"):
+        setup(*command(*chosen.split(), BY_SIZE))
 
 
 @pytest.mark.slow
