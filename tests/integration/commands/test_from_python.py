@@ -1,6 +1,7 @@
 """`import twinclock`: runs, results and comparisons in scripts and notebooks."""
 
 import gc
+import glob
 import os
 import random
 import re
@@ -164,8 +165,10 @@ def test_a_run_ends_with_its_caller_and_keeps_its_files(tmp_path, ending):
     settings = (*SMALL[:-1], "tracking=files", "problem=digits_mlp", "budget.epochs=1e5")
     code = f"import sys; sys.path.append({str(ROOT)!r}); import twinclock; twinclock.run(*{settings})"
     with subprocess.Popen([sys.executable, "-c", code], cwd=tmp_path, stdout=-3, stderr=-3) as caller:
-        until(lambda: list(tmp_path.glob("runs/*/*/summary.json")))
-        caller.send_signal(ending)
+        try:  # unlike Path.glob, this function allows for a folder that is deleted while it looks
+            until(lambda: glob.glob("runs/*/*/summary.json", root_dir=tmp_path))
+        finally:  # otherwise a failure would wait for 100,000 epochs
+            caller.send_signal(ending)
     (summary,) = tmp_path.glob("runs/*/*/summary.json")
     until(lambda: twinclock.load(summary.parent).summary["run/status"] == "interrupted")
 

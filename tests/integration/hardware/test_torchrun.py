@@ -261,6 +261,7 @@ def test_a_rank_on_a_gpu_gives_the_same_result_as_the_cpu():
     assert rank.facts["devices"][0]["workers"] == [0] and rank.workers[0].device_peak_bytes > 0
 
 
+@pytest.mark.slow
 def test_a_killed_rank_ends_all_ranks_and_snapshots_are_kept(tmp_path):
     """torchrun ends the others, by SIGTERM; who has lost its connection before that says so."""
     victim = ["problem._target_=dying.Dying", "+problem.victim=1", f"+problem.pid_file={tmp_path}/pid"]

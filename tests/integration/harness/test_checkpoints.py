@@ -251,6 +251,7 @@ def test_sigterm_saves_first_and_the_run_resumes_in_its_folder(hardware, tmp_pat
     assert resumed == whole
 
 
+@pytest.mark.slow
 def test_a_killed_sweep_continues_its_unfinished_job(tmp_path):
     hardware = "hardware=sim_ethernet"
     assert signalled(tmp_path, "SIGKILL", "-m", hardware, "checkpoint.every_epochs=0.2")[0] == -signal.SIGKILL

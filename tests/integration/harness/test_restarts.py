@@ -183,6 +183,7 @@ def test_resume_auto_does_not_reuse_a_finished_run_with_other_settings(project, 
     assert status == 1 and "must not hold another run" in said and statuses(project) == ["finished"] * 2
 
 
+@pytest.mark.slow
 def test_a_copy_of_the_project_resumes_with_its_own_code_and_says_what_has_changed(project, typed, monkeypatch):
     assert typed(*SAVING, f"problem.source={project}/data.txt", "hydra.run.dir=runs/own", stops=True)[0] == 130
     copy = shutil.copytree(project, project.parent / "deeper/copy")

@@ -104,6 +104,7 @@ def test_figures_that_cannot_be_written_are_refused_before_any_trial(tmp_path, m
         parsed([f"--figures={tmp_path}/figures"])
 
 
+@pytest.mark.slow
 def test_the_printed_command_repeats_the_first_run_with_the_tuned_baseline(tuning):
     folder, _, (entry,) = tuning
     done = command(*shlex.split(entry["command"])[2:], "hydra.run.dir=again", cwd=folder)
