@@ -41,7 +41,7 @@ OVER = {  # the key of `history.jsonl` for each x axis
 
 @dataclass(frozen=True)
 class _Axes:
-    """What a figure plots.
+    """The quantities, the x axis and the title of a figure of curves.
 
     Args:
         key, over: the columns of the table of evaluations for the y axis and the x axis.

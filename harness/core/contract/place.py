@@ -110,7 +110,7 @@ class SentNote:
 
 @dataclass(frozen=True)
 class MeasuredNote:
-    """What a rank has passed to `worker.measure` for one row of the history; see `harness/core/worker/curves.py`.
+    """The values that a rank has passed to `worker.measure` for one row; see `harness/core/worker/curves.py`.
 
     Args:
         samples: the values belong to the first row with at least this many samples.

@@ -136,8 +136,8 @@ def test_an_old_checkpoint_resumes_augmentation_from_the_random_stream_of_its_ra
     """Earlier versions wrote these, and their augmentations drew from that stream."""
     init, state_dict, executions = IndexSampler.__init__, IndexSampler.state_dict, []
 
-    def as_earlier(self, place, program):
-        init(self, place, program)
+    def as_earlier(self, place, program, *more):
+        init(self, place, program, *more)
         executions.append(program.attempt.start)
         self.seed_by = "rank" if program.attempt.start is None else self.seed_by
 

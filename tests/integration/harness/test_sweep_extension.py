@@ -215,7 +215,7 @@ def test_the_note_names_a_changed_file_but_not_a_moved_one(project, monkeypatch)
     def record_stamps(prefix=""):
         stamps = {
             f"file:{code}": prefix + file_stamp(str(code)),
-            f"tree:{code.parent}": tree_stamp(str(code.parent), ""),
+            f"tree:{code.parent}": prefix or tree_stamp(str(code.parent), ""),
         }
         Record(job).attach(dependencies.FILE, lambda path: path.write_bytes(gzip.compress(json.dumps(stamps).encode())))
 
@@ -227,7 +227,9 @@ def test_the_note_names_a_changed_file_but_not_a_moved_one(project, monkeypatch)
     for folder in (code.parent, job):
         folder.mkdir(parents=True)
     code.write_text("a = 1")
-    record_stamps("?")  # the file was edited during the run
+    record_stamps("?")  # the file was edited during the run, which had loaded it like this
+    assert explain() == ""
+    code.write_text("a = 0")
     assert explain().startswith("study/model.py changed")
     record_stamps()
     assert explain() == ""
