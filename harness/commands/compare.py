@@ -17,6 +17,7 @@ from harness.compare.reports.assertions import departures, unequal
 from harness.compare.reports.frames import write_tables
 from harness.compare.reports.records import read_records, records, require_known, write_csv, write_json
 from harness.compare.text.table import show
+from harness.environment.importing import rare_full_collections
 from harness.errors import UserError, require
 from harness.terminal.commands import typed
 from harness.terminal.console import Terminal, status_of
@@ -116,6 +117,7 @@ def parser() -> ArgumentParser:
     return found
 
 
+@rare_full_collections()
 def compare(arguments: Namespace) -> int:
     """Write the outputs that the options ask for; return the exit status.
 

@@ -28,6 +28,7 @@ from harness.compare.text.partners import versions
 from harness.compare.text.sentences import counted
 from harness.compare.text.table import WINNERS, conclusions, lay_out_winners, parts, title
 from harness.compare.verdict.repeating import list_sweep_commands
+from harness.environment.importing import rare_full_collections
 
 OPEN_LINES = 16  # a ranking with more lines is collapsed
 ILLUSTRATED = 4  # the most tables of one problem that get figures; the first one shows the sweep over all of them
@@ -106,6 +107,7 @@ $body
 """)
 
 
+@rare_full_collections()
 def html(runs: Sequence[Run], skipped: Sequence[Skipped], metrics: Sequence[str] = ()) -> str:
     """Return the report of a comparison.
 
