@@ -15,7 +15,7 @@ from harness.compare.reports.report import html
 from harness.compare.text.table import parts
 
 TYPED = "x<b>bold</b>&lt;'\"</script><img src=x onerror=crash>"
-DRAWN = "document.querySelectorAll('.figures .js-plotly-plot .xaxislayer-above').length"
+DRAWN = "document.querySelectorAll('.figures .js-plotly-plot:has(.xaxislayer-above)').length"
 UNFOLD = "document.querySelectorAll('details').forEach(each => each.open = true)"
 PLOTS = "[...document.querySelectorAll('.js-plotly-plot')]"
 
@@ -26,7 +26,7 @@ def report(folder, path):
 
 
 def number_of_figures(path):
-    return path.read_text().count("<figure>")
+    return path.read_text().count("<figure")
 
 
 def in_one_line(text):
@@ -46,8 +46,8 @@ def test_every_figure_is_drawn_and_responds_to_the_mouse(browser, tmp_path):
     study = write_study(tmp_path / "runs", workers=(1, 2, 4, 8), seeds=(0, 1), rows=5)
     path = report(study, tmp_path / "report.html")
     figures = number_of_figures(path)
-    panels = path.read_text().partition("<summary>ranking")[0].count("<figure>")
-    assert figures == 22 and 5 <= panels < figures
+    panels = path.read_text().partition("<summary>ranking")[0].count("<figure")
+    assert figures == 23 and 5 <= panels < figures
     with opened(browser, path) as page:
         wait_for(lambda: page.run(DRAWN) == panels)
         page.run(UNFOLD)
@@ -58,10 +58,11 @@ def test_every_figure_is_drawn_and_responds_to_the_mouse(browser, tmp_path):
         assert {"log", "linear"} <= set(page.run(f"{PLOTS}.map(plot => plot._fullLayout.yaxis.type)"))
         page.click(*middle_of(page, "#figure2 .legendtoggle"))
         wait_for(lambda: page.run("document.querySelector('#figure2').data.some(line => line.visible == 'legendonly')"))
-        page.move_to(*middle_of(page, "#figure0 .point:last-child"))
-        wait_for(lambda: page.run("document.querySelectorAll('#figure0 .hovertext').length"))
+        page.move_to(*middle_of(page, "#figure1 .point:last-child"))
+        wait_for(lambda: page.run("document.querySelectorAll('#figure1 .hovertext').length"))
         page.resize(390, 800, is_phone=True)
-        wait_for(lambda: page.run(f"Math.max(...{PLOTS}.map(plot => plot._fullLayout.width))") <= 390)
+        narrow = f"{PLOTS}.filter(plot => !plot.closest('figure.wide'))"  # a figure with panels scrolls instead
+        wait_for(lambda: page.run(f"Math.max(...{narrow}.map(plot => plot._fullLayout.width))") <= 390)
         assert page.run("document.documentElement.scrollWidth") <= 390
         assert page.complaints == []
 

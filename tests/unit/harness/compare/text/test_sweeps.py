@@ -186,9 +186,9 @@ def test_long_names_leave_what_they_share_to_one_line_below_the_table(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_large_grid_has_legends_that_fit(study):
+def test_a_large_grid_has_panels_and_short_legends(study):
     for period in range(1, 13):
         for rate in range(1, 11):
             study.add("local", 1 / period, typed={"period": period, "rate": rate})
     for name, figure in study.compare().figures.items():
-        assert sum(bool(trace.showlegend) for trace in figure.data) <= 26 and figure.layout.height < 1000, name
+        assert sum(bool(trace.showlegend) for trace in figure.data) <= 26 and figure.layout.height < 2000, name
