@@ -2,7 +2,8 @@
 
     python -m experiments.benchmarks.comparing
 
-One small run is carried out, and copied under other names: 5 algorithms x 2 clocks x 10 seeds.
+One small run is carried out, and copied under other names: 5 algorithms x 2 clocks x 10 seeds. `grid_report_s` is
+for 400 rows with 20 evaluations each: 5 algorithms x 5 numbers of workers x 4 bandwidths x 4 learning rates.
 """
 
 import json
@@ -11,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from copy import deepcopy
 from itertools import product
 from pathlib import Path
 from typing import Any
@@ -57,10 +59,33 @@ def copy(run: dict[str, Any], folder: Path) -> None:
         (directory / "history.jsonl").write_text(f"{run['row']}\n" * ROWS)
 
 
-def seconds(*arguments: str) -> float:
+def copy_grid(run: dict[str, Any], folder: Path) -> None:
+    """Write copies of the run that appear to be the 400 jobs of a sweep over four settings."""
+    grid = product(ALGORITHMS, (2, 4, 8, 16, 32), (1e6, 1e7, 1e8, 1e9), (0.01, 0.03, 0.1, 0.3))
+    for place, (algorithm, workers, bandwidth, rate) in enumerate(grid):
+        manifest = deepcopy(run["manifest"])
+        manifest |= {"id": f"a{place:09d}", "name": f"sim-{algorithm}-cpu-w{workers}-s0", "pair_id": str(place)}
+        manifest |= {"tags": [algorithm, "sim_cpu", "digits_mlp"], "num_workers": workers, "suited": []}
+        manifest["config"]["algorithm"]["learning_rate"] = rate
+        manifest["config"]["hardware"]["network"]["bandwidth_bytes_per_s"] = bandwidth
+        time_s = (1 + place % 7 / 10) / workers
+        summary = run["summary"] | {"run/id": manifest["id"], "run/num_workers": workers, "time/run_s": 2 * time_s}
+        summary |= {"target/value": 1.0, "target/reached": True, "target/decided": True, "target/time_s": time_s}
+        rows = []
+        for number in range(20):
+            progress = {"progress/epoch": number, "progress/update": 10 * number, "time/run_s": number * time_s / 10}
+            rows.append(json.dumps(json.loads(run["row"]) | progress | {"train/loss": 2 / (1 + number / 10)}))
+        directory = folder / str(place)
+        directory.mkdir(parents=True)
+        (directory / "manifest.json").write_text(json.dumps(manifest, indent=2))
+        (directory / "summary.json").write_text(json.dumps(summary, indent=2))
+        (directory / "history.jsonl").write_text("\n".join(rows) + "\n")
+
+
+def seconds(*arguments: str, repeats: int = REPEATS) -> float:
     """Return the host seconds of Python with these arguments, the median after a run that fills caches."""
     times = []
-    for _ in range(REPEATS + 1):
+    for _ in range(repeats + 1):
         begin_s = time.perf_counter()
         subprocess.run([sys.executable, *arguments], cwd=ROOT, check=True, capture_output=True)
         times.append(time.perf_counter() - begin_s)
@@ -71,10 +96,14 @@ def main() -> None:
     """Print one JSON line."""
     with tempfile.TemporaryDirectory() as folder:
         runs = Path(folder) / "copies"
-        copy(template(Path(folder) / "runs"), runs)
+        run = template(Path(folder) / "runs")
+        copy(run, runs)
+        copy_grid(run, Path(folder) / "grid")
         table = "-m", "harness.compare", str(runs)
         found = {"python_s": seconds("-c", ""), "table_s": seconds(*table)}
         found["report_s"] = seconds(*table, "--html", str(Path(folder) / "report.html"))
+        grid = "-m", "harness.compare", str(Path(folder) / "grid"), "--html", str(Path(folder) / "grid.html")
+        found["grid_report_s"] = seconds(*grid, repeats=3)
     print(json.dumps({"benchmark": "comparing", **{name: round(value, 3) for name, value in found.items()}}))
 
 
