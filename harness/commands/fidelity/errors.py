@@ -18,8 +18,9 @@ if TYPE_CHECKING:
 EPOCH = "perf/time_per_epoch_s"
 CALIBRATIONS = {
     "stored": "the stored calibration",
-    "meanwhile": "the operators' prices alone, from a calibration that was measured meanwhile",
+    "meanwhile": "the operators' prices alone, from a calibration between the real runs",
 }
+_HEADINGS = {"stored": "error, twin", "meanwhile": "error, prices alone"}  # the keys also name folders of runs
 
 
 @dataclass(frozen=True)
@@ -58,9 +59,7 @@ class Result:
 
 def table(results: Sequence[Result]) -> Iterator[str]:
     """Yield the lines of a table in Markdown, with a row for each case."""
-    rows = [
-        ["algorithm", "problem", "workers", "real epoch, ms", "spread", *(f"error, {each}" for each in CALIBRATIONS)]
-    ]
+    rows = [["algorithm", "problem", "workers", "real epoch, ms", "spread", *_HEADINGS.values()]]
     for each in results:
         name = each.case.algorithm + (" (c)" if each.case.is_calibrated else "")
         errors = [_judge_error(each, calibration) for calibration in CALIBRATIONS]

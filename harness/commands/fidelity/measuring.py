@@ -86,7 +86,7 @@ def measure(suite: Suite, folder: Path, progress: Progress, begin_s: float) -> l
     calibration = everything.Calibration()
     _take_turns(suite, real, calibration, until_s, progress)
     with stored_calibration.at(folder / "calibration.yaml"):
-        progress.say("fitting the calibration that was measured meanwhile")
+        progress.say("fitting the calibration that was measured between the real runs")
         calibration.write()
         meanwhile = _predicted(suite.cases, folder / "meanwhile", transport, progress)
     rows = zip(suite.cases, real, stored, meanwhile, strict=True)
