@@ -1,4 +1,4 @@
-# parallel_3d with the recipe of Megatron-LM: float32 master weights and gradients, a distributed optimizer, fused kernels.
+# parallel_3d with the settings of Megatron-LM: float32 master weights and gradients, a distributed optimizer, fused kernels.
 defaults:
   - parallel_3d
   - override optimizer: adamw

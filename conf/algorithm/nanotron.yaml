@@ -1,4 +1,4 @@
-# parallel_3d with the recipe of nanotron: float32 master weights and gradients, ZeRO-1, few fused kernels.
+# parallel_3d with the settings of nanotron: float32 master weights and gradients, ZeRO-1, few fused kernels.
 # As in huggingface/nanotron at 2411b022a7: examples/config_tiny_llama.yaml, models/llama.py, parallel/tensor_parallel.
 defaults:
   - parallel_3d

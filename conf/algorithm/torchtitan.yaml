@@ -1,4 +1,4 @@
-# parallel_3d with the recipe of torchtitan: FSDP2 in mixed precision, selective activation checkpointing, torch.compile.
+# parallel_3d with the settings of torchtitan: FSDP2 in mixed precision, selective activation checkpointing, torch.compile.
 defaults:
   - parallel_3d
   - override optimizer: adamw

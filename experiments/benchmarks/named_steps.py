@@ -6,9 +6,9 @@ A table has the columns source, task, model, gpu, gpus, precision, seq, global_b
 sharding, recompute, offload, notes, and step_s or tflops_per_gpu. `--only` also knows `row`, which counts from 1, and
 `float8`, `context`, `experts` and `any` (of these three), which are yes or no. The output is that of `published_steps`.
 
-The source decides the recipe. Where a row says nothing, we assume its framework's default, micro-batches of 1, steps of
+The source decides the preset. Where a row says nothing, we assume its framework's default, micro-batches of 1, steps of
 2^22 tokens, and LoRA of rank 16 on all linear layers. Automodel states no activation checkpointing: its runs have it if
-they do not fit without. Its rows with DeepEP that state no expert parallelism have it over all GPUs, as in its recipes.
+they do not fit without. Its rows with DeepEP that state no expert parallelism have it over all GPUs, as in its scripts.
 
 The errors in docs/reference/measurements.md are of 24 among about 50 such rows, mostly those that are quick to predict.
 They come from NVIDIA-NeMo/Automodel, yanring/Megatron-MoE-ModelZoo, NVIDIA/NeMo and pytorch/torchtitan. We assume that
@@ -32,7 +32,7 @@ from experiments.benchmarks.published_runs import Unsupported
 from experiments.benchmarks.published_steps import Compared, compared_with
 from experiments.benchmarks.tables import Row, read_table
 
-_RECIPES = {
+_PRESETS = {
     "pytorch/torchtitan": ("algorithm=torchtitan", "algorithm.attention_kernel=flash"),
     "NVIDIA-NeMo/Automodel": (
         "algorithm=torchtitan",
@@ -95,7 +95,7 @@ def _check(row: Row) -> None:
     for words, reason in _NOT_MODELLED.items():
         if words in row.get("notes", ""):
             raise Unsupported(reason)
-    for column, known in {"source": [*_RECIPES], "gpu": [*_HARDWARE], "precision": [*_FLOAT8]}.items():
+    for column, known in {"source": [*_PRESETS], "gpu": [*_HARDWARE], "precision": [*_FLOAT8]}.items():
         if row[column].lower() not in map(str.lower, known):
             raise Unsupported(f"{column} {row[column]}")
 
@@ -133,7 +133,7 @@ def _algorithm(row: Row) -> list[str]:
     own += (["tensor_overlap=all"] if "async TP" in notes else []) + (["fused=false"] if "eager" in notes else [])
     own += ["expert_dispatch=per_expert"] if "A2A" in notes else []
     own += [f"pipeline_schedule.stages={stages}"] if stages > 1 else []
-    chosen = [*_RECIPES[row["source"]], *(["algorithm/pipeline_schedule=interleaved"] if stages > 1 else [])]
+    chosen = [*_PRESETS[row["source"]], *(["algorithm/pipeline_schedule=interleaved"] if stages > 1 else [])]
     return chosen + [f"algorithm.{each}" for each in own]
 
 

@@ -11,7 +11,7 @@ These programs have run under the launcher, most with tiny models and made-up da
     TRL 1.20.0                 `-m trl.scripts.sft`, with triton installed
     pytorch/examples 77f55b9   DDP, FSDP2, tensor and sequence parallelism, minGPT
     nanoGPT 3adf61e            `train.py`
-    nanochat 92d63d4           `-m scripts.base_train`, also its recipe for 8 H100s with `--fake`
+    nanochat 92d63d4           `-m scripts.base_train`, also its settings for 8 H100s with `--fake`
     modded-nanogpt f411b3d3    the record of 2024-11-10 with `--fake`
     picotron 59714b1           data, tensor, pipeline and context parallelism
     torchtitan 0.3.0           `llama3_debugmodel`; it needs torch 2.14, triton and `--training.disable_cuda_graphs`

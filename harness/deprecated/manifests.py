@@ -63,9 +63,9 @@ ADDED_TO_REAL: dict[str, Any] = {
     "loader.prefetch_factor": 2,
 }
 ADDED_TO_REAL |= {"loader.pin_memory": True, "hardware.transport": "gloo", "hardware.stragglers": {}}
-_GAINED_BY_RECIPES = ("all_reduce_gradients", "overlap_gradients")
+_GAINED_BY_PRESETS = ("all_reduce_gradients", "overlap_gradients")
 # These settings may be off in a resumed run although its command turns them on.
-ONCE_OFF = tuple(f"algorithm.{key}" for key in (*_GAINED_BY_RECIPES, "fused", "inner.fused"))
+ONCE_OFF = tuple(f"algorithm.{key}" for key in (*_GAINED_BY_PRESETS, "fused", "inner.fused"))
 # Releases 0.1 to 0.6 recorded no defaults. This closed table has those of the settings that they added, by place.
 _UNRECORDED: dict[str, dict[str, Any]] = {
     "algorithm": {
@@ -248,7 +248,7 @@ def describe_as_it_ran(manifest: Mapping[str, Any], now: Mapping[str, Any]) -> d
     """
     config = deepcopy(manifest.get("config", {}))
     algorithm = config.get("algorithm", {})
-    for key in _GAINED_BY_RECIPES:
+    for key in _GAINED_BY_PRESETS:
         if "mesh" in algorithm and now["algorithm"].get(key):
             algorithm.setdefault(key, False)
     if manifest.get("kind") == "real" and _predates_compiling(config):

@@ -25,7 +25,7 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
     """
     algorithm = describe_component(setup.algorithm)
     cast(dict, algorithm[1]).pop("queue_clients", None)  # it only decides the number of workers, and twins differ in it
-    for key in ("all_reduce_gradients", "overlap_gradients"):  # they change no value, and a recipe has gained them
+    for key in ("all_reduce_gradients", "overlap_gradients"):  # they change no value, and a preset has gained them
         cast(dict, algorithm[1]).pop(key, None)
     rule = find_combining(setup.algorithm)
     if not rule.is_mean:  # many rules have no settings, so only their classes tell them apart

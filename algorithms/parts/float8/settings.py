@@ -15,7 +15,7 @@ class Float8Settings(NamedSettings):
     """Whether and where matmuls are in float8.
 
     Args:
-        float8: a recipe of `recipes.py`; true for tensorwise, and false for none.
+        float8: a float8 recipe of `recipes.py`; true for tensorwise, and false for none.
         float8_skip: name patterns of the modules that are not converted to float8.
     """
 
@@ -33,7 +33,7 @@ class Float8Settings(NamedSettings):
 
     @property
     def float8_recipe(self) -> Recipe | None:
-        """The recipe that `float8` names; None without float8."""
+        """The float8 recipe that `float8` names; None without float8."""
         return recipe_of(self.float8)
 
 

@@ -115,7 +115,7 @@ class Parallelism:
 
     @property
     def float8_recipe(self) -> Recipe | None:
-        """The recipe that `float8` names; None without float8."""
+        """The float8 recipe that `float8` names; None without float8."""
         return recipe_of(self.float8)
 
     @property

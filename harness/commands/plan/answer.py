@@ -38,11 +38,11 @@ def title(question: Question) -> str:
     gpus = " + ".join(f"{end - begin} x {name}" for name, begin, end in zip(names, begins, begins[1:], strict=False))
     tokens = f" of {problem.tokens_per_sample:,} tokens" if problem.tokens_per_sample else ""
     presumed = setup.presumed()
-    recipe = [setup.choices["algorithm"], presumed["predicted/optimizer"], presumed["predicted/compute_dtype"]]
+    preset = [setup.choices["algorithm"], presumed["predicted/optimizer"], presumed["predicted/compute_dtype"]]
     if float8 := presumed.get("predicted/float8"):
-        recipe[-1] += f" and {float8} float8; MFU of the {recipe[-1]} peak"
+        preset[-1] += f" and {float8} float8; MFU of the {preset[-1]} peak"
     name = problem.model if isinstance(getattr(problem, "model", None), str) else setup.choices["problem"]  # type: ignore[attr-defined]
-    return f"{name} ({size}) on {gpus}; {question.global_batch:,} samples{tokens} a step; {', '.join(recipe)}"
+    return f"{name} ({size}) on {gpus}; {question.global_batch:,} samples{tokens} a step; {', '.join(preset)}"
 
 
 @dataclass(frozen=True)
@@ -223,9 +223,9 @@ class Answer:
         counts += [f"{rest} were left out by estimates of their time and memory"] if rest else []
         counts += [f"{refused} were refused"] if refused else []
         reasons = [f"  refused ({count}): {reason}" for reason, count in found.refused.most_common(_REASONS)]
-        recipe = self.question.setup.choices["algorithm"]
+        preset = self.question.setup.choices["algorithm"]
         fixed = ", ".join(self.question.not_offered)
-        kept = [f"Not searched with algorithm={recipe}: {fixed}."] if fixed else []
+        kept = [f"Not searched with algorithm={preset}: {fixed}."] if fixed else []
         return [*kept, f"Of {found.total:,} layouts, {'; '.join(counts)}.", *reasons]
 
     @staticmethod

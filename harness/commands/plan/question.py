@@ -18,7 +18,7 @@ from harness.settings.composing import composed
 from harness.settings.mistakes import MISTAKES, sentence
 
 AXES = ("data", "context", "tensor", "pipeline", "expert")
-_NOT_OFFERED = {  # by recipe, the settings that stay as it has them, since its framework offers no other value
+_NOT_OFFERED = {  # by preset, the settings that stay as it has them, since its framework offers no other value
     "nanotron": ("shard_data", "pipeline_schedule", "checkpointing", "mesh.context", "mesh.expert"),
     "torchtitan": ("distributed_optimizer",),
 }
@@ -51,7 +51,7 @@ class Question:
 
     @property
     def algorithm(self) -> Any:
-        """The recipe, a `Parallel3D`."""
+        """The framework preset, a `Parallel3D`."""
         return self.setup.algorithm
 
     @property
@@ -77,7 +77,7 @@ class Question:
 
     @cached_property
     def not_offered(self) -> list[str]:
-        """The settings of the algorithm that are not searched because of the recipe's framework."""
+        """The settings of the algorithm that are not searched because of the preset's framework."""
         return [name for name in _NOT_OFFERED.get(self.setup.choices["algorithm"], ()) if not self._is_pinned(name)]
 
     def searches(self, name: str) -> bool:

@@ -1,4 +1,4 @@
-"""The recipes of Megatron-LM and torchtitan train what a plain loop trains, in the memory that they claim."""
+"""The presets of Megatron-LM and torchtitan train what a plain loop trains, in the memory that they claim."""
 
 import shutil
 from dataclasses import replace
