@@ -110,7 +110,7 @@ class Algorithm(Component, ABC):
     # whether the loop works on the `SparseGradient` of a model with `nn.Embedding(sparse=True)`; not inherited
     supports_sparse_gradients: ClassVar[bool] = False
     is_sgd: ClassVar[bool] = True  # whether a run with one worker equals sequential SGD with the same settings
-    max_workers: ClassVar[int | None] = None
+    max_workers: ClassVar[int | None] = None  # the most workers to start, if further ones would idle
     tracks_state: ClassVar[bool] = False  # whether all state is registered with `worker.state.track`; not inherited
     reshards: ClassVar[bool] = False
     """Whether a resume may change the layout.

@@ -9,6 +9,8 @@
 
 The fit is an isotonic regression, so it has no parameter, and a monotone curve is its own fit. Unlike the first
 evaluation that meets the target, its crossing does not come sooner if a noisy curve is evaluated more often.
+The crossing never lies inside the first update. It is at most one evaluation before the first that meets the target,
+or after the last that misses it.
 
 A crossing is decided once the samples have grown by a quarter and two evaluations have followed it. Later evaluations
 do not count, so a run that ends there gets the same crossing as a longer one.

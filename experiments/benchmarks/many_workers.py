@@ -7,7 +7,8 @@
             before and after each case. It includes messages and the server, but neither the start nor evaluations.
             The problem is `digits_mlp` with batches of 16, except in the case `mnist1d`, which is `all_reduce`.
             `federated` and pfl run FedAvg with 100 clients, 10 in a round, and 5 local epochs. pfl has no clock.
-    start   the wall time of a whole command of two steps on 512 workers, over that on 8.
+    start   the wall time of a whole command of two steps on 512 workers, over that on 8. On a Xeon (2.0 GHz) it was
+            2.4 for `all_reduce`, and 2.9 for `gossip`.
 
 Each figure is the median of the repeats' ratios. It needs idle cores.
 """

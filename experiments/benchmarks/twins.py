@@ -7,6 +7,9 @@ between its real runs. Runs are shorter than by default, with about as many step
 have no baselines. An error is the simulated time per epoch over the median of the real ones, minus 1. `by_prices` is
 the error of the same twin with the operators' prices alone, as under a named calibration.
 
+On a Xeon (2.0 GHz), single real runs scattered by 10% (`real_spread`). So the error against one run is larger than
+the error against the median.
+
 The twins use your stored calibration, however old it is. It needs idle cores, and about ten minutes.
 """
 

@@ -10,11 +10,14 @@ from commands import command, module
 from composed import setup
 from pages import ROOT, arguments, page, shown, write_study
 
+from harness.settings.composing import composed
+
 QUICK = ["budget.observations=4", "tracking=files", "baseline=none"]
 ALGORITHMS, PROBLEMS, CLUSTERS = (f"docs/guides/{name}.md" for name in ("algorithms", "problems", "clusters"))
 COMPOSING = f"{ALGORITHMS}#Write an outer algorithm"
 STREAMS, TUNE = "docs/guides/data.md#Streams", "docs/guides/tune.md"
 HOGWILD = "docs/guides/hogwild.md"
+NUMA = "docs/guides/numa.md"
 
 
 def test_a_result_follows_each_block_of_at_most_two_commands():
@@ -47,6 +50,27 @@ def test_hogwild_takes_the_settings_of_its_guide():
     for key, values in rows:
         for value in values.split(","):
             setup("algorithm=hogwild", "hardware=sim_numa2", "hardware.num_workers=8", f"{key}={value}")
+
+
+@pytest.mark.slow
+def test_a_shared_model_is_twice_as_slow_on_two_sockets_and_replicas_gain(tmp_path):
+    simulated, _ = shown(f"{NUMA}#One socket against two")
+    outcome = command(*shlex.split(simulated), *QUICK, "budget.epochs=1", runs_dir=tmp_path)
+    assert outcome.returncode == 0, outcome.stderr
+    rates = []
+    for path in sorted(tmp_path.glob("sweeps/*/*/summary.json")):
+        rates.append(json.loads(path.read_text())["perf/samples_per_s"])
+    shared_on_one, replica_on_one, shared_on_two, replicas_on_two = rates
+    # The guide's throughputs are 0.57, 0.58, 0.27 and 1.95. A tenth allows for the shorter run.
+    assert replica_on_one / shared_on_one == pytest.approx(0.58 / 0.57, rel=0.1)
+    assert shared_on_two / shared_on_one == pytest.approx(0.27 / 0.57, rel=0.1)
+    assert replicas_on_two / shared_on_one == pytest.approx(1.95 / 0.57, rel=0.1)
+
+
+def test_the_older_name_of_a_preset_has_its_values():
+    older = composed(["experiment=tutorial"])
+    assert older == composed(["experiment=digits_adamw"])
+    assert older.target.loss == 0.2
 
 
 @pytest.mark.slow(except_for=["--config-dir my_study algorithm=my_local_sgd problem=digits_mlp hardware=cpu"])

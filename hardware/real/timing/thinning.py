@@ -8,7 +8,7 @@ too many rows. So all logs of all ranks are complete within the windows of the l
 Shares of time are then those within some thousand windows, which leaves a standard error below 0.01.
 
 The last operation that starts in a gap stays too. It tells other ranks in which gap the dropped ones before it started.
-Among messages, the last one of each route stays.
+Among messages, the last one of each route stays. Rank 0 collects a few megabytes from each rank at the end.
 """
 
 from collections.abc import Callable, Iterable, Mapping

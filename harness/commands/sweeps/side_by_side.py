@@ -1,6 +1,8 @@
 """Runs the simulated jobs of a sweep side by side, in a pool of processes.
 
-Virtual times do not depend on the host, so these jobs have the records that they would have in turn.
+Virtual times do not depend on the host, so these jobs have the records that they would have in turn. Each process
+imports the user's code itself, and the first job prepares the data while the others wait. A job that another program
+kills fails, and the sweep goes on. A killed trial ends its tuning, which can be resumed.
 """
 
 from collections.abc import Callable, Iterator, Sequence
