@@ -16,7 +16,7 @@
                 worker.observe(weights, samples=len(batch))
 
 An algorithm needs `synchronous`, perhaps `decentralised`, its settings and `train`. Everything else has a default.
-The guide's table "Declare what it can do" says when to set each class attribute.
+The comments on the class attributes of `Algorithm` say when to set each one.
 """
 
 from __future__ import annotations
