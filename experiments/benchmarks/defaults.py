@@ -1,21 +1,29 @@
 """Measures whether the defaults reach the target of `mnist1d` on 2 to 64 workers, and what `experiment=scaling` gains.
 
     python -m experiments.benchmarks.defaults [table] [scaling] [algorithms=gossip,fsdp] [workers=2,14,64] [seeds=0]
+    python -m experiments.benchmarks.defaults first_runs [algorithms=gossip,fsdp] [hardware=sim_numa2]
 
 `table` has one algorithm of each family that can take 64 workers, and local SGD. A figure is the fraction of the
 default budget after which the target was reached, or null if it was missed; with several seeds, the worst one. The runs
 are simulated. One with 64 workers takes about five minutes. With one seed, all seven algorithms reached the target on
 2, 14 and 64 workers within 45 to 80% of their default budgets.
 
+`first_runs` gives each algorithm's virtual speedup to the target on its default problem, and on the problem that a slow
+run names in its line `better`.
+
 `scaling` gives the virtual speedups of `all_reduce` on 64 workers for the seeds 101 to 103, and their median. The
 recipe was not chosen with these seeds. docs/reference/measurements.md has the result.
 """
 
+import itertools
 import json
+import math
 import statistics
 import sys
 
 from experiments.benchmarks.speedups import train_setup
+from harness.runner.advice.better_problem import choose_better_problem
+from harness.runner.baselines.origin import run_key
 from harness.runner.baselines.setups import make_baseline
 from harness.runner.build import build_setup
 from harness.runner.check import check_setup
@@ -26,6 +34,7 @@ USUAL = {
     "algorithms": "all_reduce,local_sgd,hogwild,parameter_server,gossip,federated,fsdp",
     "workers": "2,14,64",
     "seeds": "0",
+    "hardware": "sim_numa2",
 }
 FRESH_SEEDS = (101, 102, 103)
 
@@ -73,6 +82,35 @@ def measure_scaling() -> dict[str, object]:
     return {"speedups": speedups, "median": statistics.median(speedups)}
 
 
+def measure_speedup(overrides: list[str], baseline_times_s: dict[str, float]) -> float:
+    """Return the speedup to the target within the default budget; 0 for a run that misses it.
+
+    Args:
+        baseline_times_s: the times of the baselines that have been trained, by key. A new one is added.
+    """
+    epochs = set_up_run(*overrides).epochs
+    setup = set_up_run(*overrides, f"budget.epochs={epochs}", "budget.until_target=true")
+    baseline = make_baseline(setup)
+    key = run_key(baseline)
+    if key not in baseline_times_s:
+        baseline_times_s[key] = train_setup(baseline).get("target/time_s", math.nan)
+    return round(baseline_times_s[key] / train_setup(setup).get("target/time_s", math.inf), 3)
+
+
+def measure_first_runs(algorithms: list[str], machines: list[str]) -> dict[str, dict[str, float]]:
+    """Return the speedups on the default problem and on the better one, by the settings that a user types first."""
+    table = {}
+    baseline_times_s: dict[str, float] = {}
+    for algorithm, hardware in itertools.product(algorithms, machines):
+        typed = [f"algorithm={algorithm}", f"hardware={hardware}"]
+        better, _ = choose_better_problem(set_up_run(*typed))
+        row = {"default": measure_speedup(typed, baseline_times_s)}
+        row[better] = measure_speedup([*typed, *better.split()], baseline_times_s)
+        table[" ".join(typed)] = row
+        print(*typed, row, file=sys.stderr)
+    return table
+
+
 def main() -> None:
     """Print one JSON line."""
     given = dict(argument.split("=") for argument in sys.argv[1:] if "=" in argument)
@@ -80,9 +118,11 @@ def main() -> None:
     parts = [argument for argument in sys.argv[1:] if "=" not in argument] or ["table", "scaling"]
     result: dict[str, object] = {"benchmark": "defaults"}
     if "table" in parts:
-        result["table"] = measure_table(**lists)
+        result["table"] = measure_table(lists["algorithms"], lists["workers"], lists["seeds"])
     if "scaling" in parts:
         result["scaling"] = measure_scaling()
+    if "first_runs" in parts:
+        result["first_runs"] = measure_first_runs(lists["algorithms"], lists["hardware"])
     print(json.dumps(result))
 
 

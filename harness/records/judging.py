@@ -13,7 +13,8 @@ from harness.target import DECIDED, EARLIER_RULE, KEYS, NOISE, Target, drop_cros
 # These keys of a summary depend on when its run reached the target.
 AT_TARGET = {"speedup/time_to_target", "stat/efficiency_ratio", "speedup/parallel_efficiency", "speedup/baseline_s"}
 AT_TARGET |= {"speedup/throughput", "speedup/throughput_over", "speedup/self", "speedup/self_over"}
-AT_TARGET |= {"speedup/cause", "speedup/command", "speedup/advice", *COMMON_KEYS, *TIMING_KEYS}
+AT_TARGET |= {"speedup/cause", "speedup/command", "speedup/better_problem", "speedup/advice"}
+AT_TARGET |= {*COMMON_KEYS, *TIMING_KEYS}
 
 _TIME = "target/time_s"
 _EPOCHS = "stat/epochs_to_target"

@@ -23,6 +23,7 @@ from harness.records.outcome import Outcome
 from harness.records.record import Record, Status
 from harness.records.tracker import reporting_errors
 from harness.records.tracking import Tracker
+from harness.runner.advice.show_command import format_show_command
 from harness.runner.baselines.origin import Origin
 from harness.runner.evaluation.curves import Curves
 from harness.runner.resume.earlier_run import describe_resumable
@@ -88,9 +89,12 @@ class Recording:
     def show_summary(self, outcome: Outcome, console: Terminal) -> Summary:
         """Print and return the summary of a run that has finished. For any other run, raise what has ended it."""
         raise_if_unfinished(outcome, self._setup, console)
-        place = shown(self.curves.folder) if self.curves.folder else ""
+        folder = self.curves.folder
+        place = shown(folder) if folder else ""
         hint = self._tracker.hint if self._tracker else ""
-        show(console, self._info.name, outcome.summary, place, hint, self._setup.tracking.label)
+        # The log of a sweep's job is read for its details, and a run without files cannot be shown later.
+        command = format_show_command(folder) if folder and not self._setup.invocation.is_job else ""
+        show(console, self._info.name, outcome.summary, place, hint, self._setup.tracking.label, command)
         return outcome.summary
 
     def _keep(self, outcome: Outcome, record: Record, status: Status) -> None:

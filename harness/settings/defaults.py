@@ -17,6 +17,7 @@ from harness.settings.users_files import MergedFile, find_written_settings, list
 ABSENT = object()
 SWEEP_FILE = "sweep.json"  # the file with the arguments that started a sweep
 SWEEP_MARK = "defaults_give_way"  # a key of that file, which the sweeps of earlier versions lack
+REPLACES = " replaces the default, since "  # stands between the setting and the reason in a note
 
 
 class Defaults:
@@ -78,7 +79,7 @@ class Defaults:
         OmegaConf.update(self.config, key, value)
         now = OmegaConf.select(self.config, key)
         shown = f"{now:g}" if isinstance(now, float) else "null" if now is None else "false" if now is False else now
-        self.notes[key] = f"{key}={shown} replaces the default, since {reason}" if now != default else ""
+        self.notes[key] = f"{key}={shown}{REPLACES}{reason}" if now != default else ""
         return bool(now != before)
 
     @cached_property

@@ -7,30 +7,53 @@ from typing import Any
 from rich.console import Console
 from rich.text import Text
 
-from harness.target import DECIDED, NOISE, ROUGH, Target, is_rough
+from harness.target import DECIDED, NOISE, Target, is_rough
 from harness.terminal.doubts import describe_doubt
 from harness.terminal.goodput import goodput
 from harness.terminal.guesses import describe_missing_tests, describe_own_step, describe_unpriced_operators
 from harness.terminal.numbers import seconds, written
 from harness.terminal.predicted import known_error, period, pipeline, predicted, server, timed_as
 from harness.terminal.primitives import primitives
+from harness.terminal.speedup import describe_self_speedup, describe_speedup, describe_spread, describe_tuning
 
 NOTABLE_NOISE = 0.02  # the summary leaves out a smaller `target/noise_frac`
 DISTURBED = 0.1  # a run is disturbed if a worker loses this fraction of its time to other programs
 
 
 def show(
-    console: Console, title: str, summary: dict[str, Any], files: str, tracking: str, tracker: str = "W&B"
+    console: Console,
+    title: str,
+    summary: dict[str, Any],
+    files: str,
+    tracking: str,
+    tracker: str = "W&B",
+    details_command: str = "",
 ) -> None:
-    """Print a run's summary: target, efficiencies, speedups and where to look.
+    """Print a run's summary: the speedup, the target, what may be wrong with them, and where to look.
 
     Args:
         summary: the run's summary (docs/reference/metrics.md). A line whose keys are absent is left out.
         files: the run's directory.
         tracking: how to look at the run in its tracker, or "".
         tracker: the label of that line.
+        details_command: a command that prints the details. If there is one, it is printed in their place.
     """
-    lines = [
+    details = [("details", details_command)] if details_command else _list_details(summary)
+    show_lines(console, title, [*_list_results(summary), *details, ("files", files), (tracker, tracking)])
+    if table := primitives(summary):
+        console.print("\n".join(table), highlight=False, markup=False, soft_wrap=True)
+
+
+def _list_results(summary: dict[str, Any]) -> list[tuple[str, str]]:
+    """Return the lines that every summary has: the results, and every reason to doubt them."""
+    return [
+        ("speedup", describe_speedup(summary)),
+        ("baseline", summary.get("speedup/baseline_limit", "")),
+        ("disturbed", _disturbed(summary)),
+        ("doubt", describe_doubt(summary)),
+        ("slower", summary.get("speedup/cause", "")),
+        ("try", summary.get("speedup/command", "")),
+        ("better", summary.get("speedup/better_problem", "")),
         ("timed as", timed_as(summary)),
         ("scaled by", summary.get("measured/note", "")),
         ("measured", describe_own_step(summary)),
@@ -38,6 +61,7 @@ def show(
         ("warning", describe_missing_tests(summary)),
         ("unpriced", describe_unpriced_operators(summary)),
         ("target", _target(summary)),
+        ("statistics", "" if _has_sure_efficiency(summary) else _statistics(summary)),
         ("stopped", summary.get("run/stopped", "")),
         ("metrics", _metrics(summary)),
         ("replicas", _replicas(summary)),
@@ -47,14 +71,8 @@ def show(
         ("deaths", _deaths(summary)),
         ("goodput", goodput(summary, seconds)),
         ("hardware", _hardware(summary)),
-        ("servers", _servers(summary)),
-        (
-            "set-up",
-            f"{seconds(summary['time/setup_s'], summary)}, off the clock" if summary.get("time/setup_s") else "",
-        ),
         ("data", summary.get("data/advice", "")),
         ("sim error", summary.get("sim/accuracy", "")),
-        ("network", _network(summary)),
         ("messages", _messages(summary)),
         ("predicted", predicted(summary)),
         ("eager", summary.get("predicted/eager_note", "")),
@@ -62,25 +80,30 @@ def show(
         ("server", server(summary)),
         ("accuracy", known_error(summary)),
         ("pipeline", pipeline(summary)),
-        ("statistics", _statistics(summary)),
         ("conflicts", _conflicts(summary)),
         ("uneven", _uneven(summary)),
         ("search", _search(summary)),
-        ("speedup", _speedup(summary)),
-        ("spread", _spread(summary)),
-        ("baseline", _baseline(summary)),
-        ("alone", _alone(summary)),
-        ("slower", summary.get("speedup/cause", "")),
-        ("try", summary.get("speedup/command", "")),
-        ("disturbed", _disturbed(summary)),
-        ("doubt", describe_doubt(summary)),
-        ("twin", _twin(summary)),
-        ("files", files),
-        (tracker, tracking),
     ]
-    show_lines(console, title, lines)
-    if table := primitives(summary):
-        console.print("\n".join(table), highlight=False, markup=False, soft_wrap=True)
+
+
+def _list_details(summary: dict[str, Any]) -> list[tuple[str, str]]:
+    """Return the lines that a run leaves to `twinclock show`."""
+    setup_s = summary.get("time/setup_s")
+    return [
+        ("statistics", _statistics(summary) if _has_sure_efficiency(summary) else ""),
+        ("spread", describe_spread(summary)),
+        ("alone", describe_self_speedup(summary)),
+        ("servers", _servers(summary)),
+        ("network", _network(summary)),
+        ("set-up", f"{seconds(setup_s, summary)}, off the clock" if setup_s else ""),
+        ("baseline", describe_tuning(summary)),
+        ("twin", _twin(summary)),
+    ]
+
+
+def _has_sure_efficiency(summary: dict[str, Any]) -> bool:
+    """Return whether the speedup has a statistical efficiency that needs no warning about the epochs to the target."""
+    return "stat/efficiency_ratio" in summary and not is_rough(summary) and summary.get(DECIDED) is not False
 
 
 def show_lines(console: Console, title: str, lines: Iterable[tuple[str, str]]) -> None:
@@ -294,84 +317,6 @@ def _search(summary: dict[str, Any]) -> str:
 RESULT = ("trial", "samples", "validation_loss")  # the keys in search/results that are not settings
 
 
-def _speedup(summary: dict[str, Any]) -> str:
-    if "speedup/throughput" not in summary:
-        return ""
-    if summary["speedup/baseline_id"] == summary["run/id"]:
-        return "none: this run is the sequential baseline itself"
-    against = f"against {summary['speedup/baseline_name']} ({summary['speedup/baseline_kind']})"
-    throughput = f"{written(summary['speedup/throughput'])}x throughput"
-    best = ""
-    if "speedup/time_to_best" in summary:
-        best = f"{written(summary['speedup/time_to_best'])}x to the best loss; "
-    if "speedup/baseline_limit" in summary:
-        return f"{throughput}, {against}"
-    if "speedup/time_to_common_value" in summary:
-        return f"{best}{_at_common_value(summary)}, {against}; {_no_speedup(summary)}"
-    if "speedup/time_to_target" not in summary:
-        return f"{best}{throughput}, {against}; {_no_speedup(summary)}"
-    efficiency = f"{written(summary['stat/efficiency_ratio'])}x statistical efficiency"
-    return f"{best}{written(summary['speedup/time_to_target'])}x to target = {throughput} x {efficiency}, {against}"
-
-
-def _spread(summary: dict[str, Any]) -> str:
-    """Return the range of the speedup over repeated timings.
-
-    >>> found = {"speedup/throughput": 2.0, "speedup/throughput_min": 1.8, "speedup/throughput_max": 2.4}
-    >>> _spread(found | {"speedup/timings": 3, "speedup/time_to_target": 1.0})
-    '0.9x to 1.2x in 3 timings, in turns with the baseline; the speedup is their median'
-    """
-    if "speedup/timings" not in summary:
-        return ""
-    throughput = summary["speedup/throughput"]
-    speedup = summary.get("speedup/time_to_target", summary.get("speedup/time_to_common_value", throughput))
-    low, high = (speedup * summary[f"speedup/throughput_{end}"] / throughput for end in ("min", "max"))
-    once = summary.get("speedup/timed_once")
-    how = f"against one timing of the {once}" if once else "in turns with the baseline"
-    ends = f"{written(low)}x to {written(high)}x"
-    return f"{ends} in {summary['speedup/timings']} timings, {how}; the speedup is their median"
-
-
-def _at_common_value(summary: dict[str, Any]) -> str:
-    """Return the speedup at the best value that the run and its baseline both reach, and its two factors.
-
-    >>> found = {"speedup/time_to_common_value": 1.5, "stat/efficiency_at_common_value": 0.5}
-    >>> _at_common_value(found | {"target/common_value": 0.41, "target/common_uncertainty_frac": 0.3})
-    'about 1.5x to train/loss 0.41, the best that both reach = 3x throughput x 0.5x statistical efficiency'
-    """
-    speedup = summary["speedup/time_to_common_value"]
-    efficiency = summary["stat/efficiency_at_common_value"]
-    about = "about " if summary["target/common_uncertainty_frac"] > ROUGH else ""
-    value = f"{Target.of(summary).metric} {summary['target/common_value']:.4g}, the best that both reach"
-    factors = f"{written(speedup / efficiency)}x throughput x {written(efficiency)}x statistical efficiency"
-    return f"{about}{written(speedup)}x to {value} = {factors}"
-
-
-def _baseline(summary: dict[str, Any]) -> str:
-    if "speedup/baseline_limit" in summary:
-        return summary["speedup/baseline_limit"]
-    if summary.get("speedup/baseline_tuned"):
-        return "its learning rate and batch size are tuned"
-    command = summary.get("speedup/tune_command")
-    if command and command in summary.get("run/warning", ""):
-        return "not tuned, so the speedup may be too large; the warning's command tunes it"
-    return f"not tuned, so the speedup may be too large; to tune it and this run: {command}" if command else ""
-
-
-def _no_speedup(summary: dict[str, Any]) -> str:
-    """Return why there is no speedup to the target.
-
-    >>> _no_speedup({"target/value": 0.4, "target/reached": False})
-    'no speedup to the target, which was not reached'
-    """
-    if "target/value" not in summary:
-        return "no speedup to a target, since there is none"
-    if not summary["target/reached"]:
-        return f"no speedup to the target, which was not {'held' if summary.get('target/lost') else 'reached'}"
-    missed = summary["target/time_s"] > 0
-    return f"no speedup to the target, which {'the baseline has not reached' if missed else 'the initial model meets'}"
-
-
 def is_disturbed(summary: Mapping[str, Any], key: str = "perf/disturbed_frac") -> bool:
     """Return whether other programs took so much of a real run's cores that its times are wrong."""
     return summary.get(key, 0.0) >= DISTURBED
@@ -393,12 +338,3 @@ def _twin(summary: dict[str, Any]) -> str:
     """Return the command that simulates a real run, after the settings that the simulator lacks."""
     ignored = f"without {summary['run/twin_ignores']}: " if "run/twin_ignores" in summary else ""
     return ignored + summary.get("run/twin_command", "")
-
-
-def _alone(summary: dict[str, Any]) -> str:
-    if summary.get("run/num_workers") == 1:
-        return ""
-    ratio = ""
-    if "speedup/self" in summary:
-        ratio = f"{written(summary['speedup/self'])}x throughput against itself with one worker"
-    return "; ".join(filter(None, [ratio, summary.get("speedup/self_limit")]))

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from algorithms.parts.federation.clients import WithClients
 from harness.records.metrics import TIMING_FACTOR, Summary, retarget
+from harness.runner.advice.better_problem import describe_better_problem
 from harness.runner.advice.remedies import REPLICAS, Kind, format_command, suggest_remedy
 from harness.runner.baselines.references import References
 from harness.runner.setup import Setup
@@ -22,6 +23,8 @@ NOTABLE = 1.2  # a cause other than the largest is named only if it costs at lea
 SWAMPED = 0.4  # if other programs take this fraction of the time, the other measurements mean nothing
 SATURATED = 0.5  # a link or server that is busy for this fraction of a run is named as its bottleneck
 _FEW_CORES = "the workers took turns on too few cores"
+_ONE_WORKER = "it has only one worker beside its servers, so no samples are trained in parallel"
+_DELAYS = ("stragglers", "devices", "checkpoints", "faults")  # the user has added these, and they slow any problem
 
 
 class Cause(NamedTuple):
@@ -49,25 +52,41 @@ class _Shares:
 
 
 def explain_slowdown(setup: Setup, summary: Summary, references: References) -> Summary:
-    """Return `speedup/cause` and `speedup/command` for a parallel run that was slower than its baseline."""
-    if setup.num_workers == 1 or not references.baseline or not references.alone or not references.alone.rows:
-        return {}
-    if not references.are_whole:
+    """Return why a run was slower than its baseline, and what to try; {} if it was not slower.
+
+    The keys are `speedup/cause`, `speedup/command` and `speedup/better_problem`.
+    """
+    is_sequential = setup.num_workers == 1 and not setup.num_servers
+    if is_sequential or not references.baseline or not references.are_whole:
         return {}
     target = setup.settings.target
-    baseline, alone = (retarget(each.summary, each.rows, target) for each in (references.baseline, references.alone))
+    baseline = retarget(references.baseline.summary, references.baseline.rows, target)
+    alone = summary  # a run with one worker and its servers has no other run to compare with
+    if setup.num_workers > 1:
+        if not references.alone or not references.alone.rows:
+            return {}
+        alone = retarget(references.alone.summary, references.alone.rows, target)
     has_lost = is_slower(summary, baseline, summary.get(TIMING_FACTOR, 1.0))
-    if not has_lost or not all(each.get("perf/samples_per_s") for each in (summary, alone)):
+    if not (has_lost and summary.get("perf/samples_per_s") and alone.get("perf/samples_per_s")):
         return {}
+
     first, *others = find_causes(setup, summary, baseline, alone)
-    named = [first, *(each for each in others if each.cost >= NOTABLE)]
-    found = {"speedup/cause": "; ".join(each.sentence for each in named)}
+    sentences = [first.sentence] + [cause.sentence for cause in others if cause.cost >= NOTABLE]
+    if setup.num_workers == 1:
+        sentences.insert(0, _ONE_WORKER)
     reached = "target/time_s" in summary or "target/time_s" not in baseline
     is_faster_alone = is_slower(summary, alone) or summary.get("speedup/self", 1) < 1
     settings = suggest_remedy(first.kind, setup, reached, is_faster_alone, first.cost, summary)
     if "algorithm.sharing=replica_per_worker" in settings:
-        found["speedup/cause"] += f"; replicas avoid that, but more than {REPLICAS} of them can blow up"
-    return found | ({"speedup/command": format_command(setup, settings)} if settings else {})
+        sentences.append(f"replicas avoid that, but more than {REPLICAS} of them can blow up")
+    advice: Summary = {"speedup/cause": "; ".join(sentences)}
+    better = describe_better_problem(setup) if first.kind not in _DELAYS else ""
+    if better:
+        advice["speedup/better_problem"] = better
+    # Another problem is a better next step than giving up on parallel training.
+    if settings and not (better and "hardware.num_workers=1" in settings):
+        advice["speedup/command"] = format_command(setup, settings)
+    return advice
 
 
 def is_slower(run: Summary, other: Summary, factor: float = 1.0) -> bool:

@@ -11,7 +11,7 @@ from harness.runner.defaults.keys import OPTIMIZER, replace_setting_
 from harness.runner.defaults.recipe import build_recipe_optimizer, find_batch_recipe, read_recipe_optimizer
 from harness.runner.setup import Setup
 from harness.settings.build import build
-from harness.settings.defaults import Defaults
+from harness.settings.defaults import REPLACES, Defaults
 
 WARMUP = "algorithm.schedule.warmup_epochs"
 
@@ -48,7 +48,7 @@ def _replace_optimizer_(defaults: Defaults, setup: Setup, recipe: Recipe) -> Set
     chosen = {key: settings.optimizer[key] for key in settings.optimizer if not defaults.has(f"{OPTIMIZER}.{key}")}
     with open_dict(defaults.config):
         settings.optimizer = OmegaConf.merge(read_recipe_optimizer(setup), chosen)
-    defaults.notes[OPTIMIZER] = f"algorithm/optimizer={recipe.optimizer} is that of the problem's recipe"
+    defaults.notes[OPTIMIZER] = f"algorithm/optimizer={recipe.optimizer}{REPLACES}the problem's recipe gives it"
     for name in sorted((recipe.optimizer_settings or {}).keys() - chosen.keys()):
         defaults.notes[f"{OPTIMIZER}.{name}"] = ""  # the run's name leaves out what the user has not chosen
     return replace(setup, algorithm=build(settings, "algorithm"))

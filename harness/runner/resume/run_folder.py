@@ -19,7 +19,9 @@ from harness.records.manifest import RunInfo
 from harness.records.metrics import Summary
 from harness.records.own_steps import read_recorded_steps
 from harness.records.record import Record, has_run
+from harness.runner.advice.show_command import format_show_command
 from harness.runner.build import rebuild_setup
+from harness.runner.defaults.notes import join_default_notes
 from harness.runner.identity import describe_run
 from harness.runner.resume.earlier_run import Earlier, choose_action, identify_command, reenter_earlier_folder
 from harness.runner.resume.lock import FolderInUse, lock_folder
@@ -105,7 +107,14 @@ class RunFolder:
             raise Diverged(f"the run in {place} has diverged with these settings: {summary.get('run/error')}")
         for note in (f"the run in {place} has finished already, so nothing is trained", *earlier.notes()):
             self._console.say(f"note: {note}")
-        show(self._console, summary["run/name"], summary, place, "")
+        show(
+            self._console,
+            summary["run/name"],
+            summary,
+            place,
+            "",
+            details_command=format_show_command(earlier.directory),
+        )
         return summary
 
     def accept(self, setup: Setup, notes: list[str]) -> tuple[Setup, RunInfo, list[str]]:
@@ -125,7 +134,7 @@ class RunFolder:
         if info.changes:  # no baseline has changed its settings in mid-run
             setup = replace(setup, settings=replace(setup.settings, baseline="none"))
         self._command.remember(invocation.directory)
-        for note in notes:
+        for note in join_default_notes(setup, notes):
             self._console.say(f"note: {scrubbed(note)}")
         return setup, info, notes
 

@@ -1,0 +1,34 @@
+"""Names a problem on which an algorithm does better than on its default problem.
+
+The default problems train in seconds, and so their steps are too short for most parallel algorithms to gain.
+`python -m experiments.benchmarks.defaults first_runs` measures each algorithm on both problems.
+"""
+
+from harness.runner.defaults.notes import has_default_problem
+from harness.runner.setup import Setup
+
+# Each has the settings to type, and the reason.
+MORE_COMPUTE = ("problem=mnist1d", "its steps compute much longer for each message")
+MORE_ROWS = ("problem=word2vec", "its updates compute longer, and seldom write to the same cache lines")
+UNIFORM_FEATURES = (
+    "problem.synthetic_popularity=uniform budget.epochs=40",
+    "with no frequent features, updates seldom write to the same cache lines",
+)
+
+
+def choose_better_problem(setup: Setup) -> tuple[str, str]:
+    """Return the settings of a problem that suits a run's algorithm, and the reason."""
+    algorithm = setup.algorithm
+    if not (algorithm.needs_shared_memory and algorithm.releases_gil(setup.problem)):
+        return MORE_COMPUTE
+    if algorithm.is_sgd:
+        return MORE_ROWS
+    return UNIFORM_FEATURES  # other update rules have native kernels only for linear models
+
+
+def describe_better_problem(setup: Setup) -> str:
+    """Return the line `better` for a slow run; "" if the user has chosen the problem."""
+    if not has_default_problem(setup):
+        return ""
+    settings, reason = choose_better_problem(setup)
+    return f"{settings} suits this algorithm better: {reason}"

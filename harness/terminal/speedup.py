@@ -1,0 +1,95 @@
+"""The lines of a summary that compare a run with its baselines."""
+
+from typing import Any
+
+from harness.target import ROUGH, Target
+from harness.terminal.numbers import written
+
+
+def describe_speedup(summary: dict[str, Any]) -> str:
+    """Return the speedup, its two factors and its baseline; "" for a run without a baseline."""
+    if "speedup/throughput" not in summary:
+        return ""
+    if summary["speedup/baseline_id"] == summary["run/id"]:
+        return "none: this run is the sequential baseline itself"
+    tuning = {True: ", tuned", False: ", not tuned", None: ""}[summary.get("speedup/baseline_tuned")]
+    against = f"against {summary['speedup/baseline_name']} ({summary['speedup/baseline_kind']}{tuning})"
+    throughput = f"{written(summary['speedup/throughput'])}x throughput"
+    best = ""
+    if "speedup/time_to_best" in summary:
+        best = f"{written(summary['speedup/time_to_best'])}x to the best loss; "
+    if "speedup/baseline_limit" in summary:
+        return f"{throughput}, {against}"
+    if "speedup/time_to_common_value" in summary:
+        return f"{best}{_at_common_value(summary)}, {against}; {_no_speedup(summary)}"
+    if "speedup/time_to_target" not in summary:
+        return f"{best}{throughput}, {against}; {_no_speedup(summary)}"
+    efficiency = f"{written(summary['stat/efficiency_ratio'])}x statistical efficiency"
+    return f"{best}{written(summary['speedup/time_to_target'])}x to target = {throughput} x {efficiency}, {against}"
+
+
+def describe_spread(summary: dict[str, Any]) -> str:
+    """Return the range of the speedup over repeated timings.
+
+    >>> found = {"speedup/throughput": 2.0, "speedup/throughput_min": 1.8, "speedup/throughput_max": 2.4}
+    >>> describe_spread(found | {"speedup/timings": 3, "speedup/time_to_target": 1.0})
+    '0.9x to 1.2x in 3 timings, in turns with the baseline; the speedup is their median'
+    """
+    if "speedup/timings" not in summary:
+        return ""
+    throughput = summary["speedup/throughput"]
+    speedup = summary.get("speedup/time_to_target", summary.get("speedup/time_to_common_value", throughput))
+    low, high = (speedup * summary[f"speedup/throughput_{end}"] / throughput for end in ("min", "max"))
+    once = summary.get("speedup/timed_once")
+    how = f"against one timing of the {once}" if once else "in turns with the baseline"
+    ends = f"{written(low)}x to {written(high)}x"
+    return f"{ends} in {summary['speedup/timings']} timings, {how}; the speedup is their median"
+
+
+def describe_tuning(summary: dict[str, Any]) -> str:
+    """Return whether the baseline is tuned and, if it is not, the command that tunes it."""
+    if summary.get("speedup/baseline_tuned"):
+        return "its learning rate and batch size are tuned"
+    command = summary.get("speedup/tune_command")
+    if command and command in summary.get("run/warning", ""):
+        return "not tuned, so the speedup may be too large; the warning's command tunes it"
+    return f"not tuned, so the speedup may be too large; to tune it and this run: {command}" if command else ""
+
+
+def describe_self_speedup(summary: dict[str, Any]) -> str:
+    """Return the throughput against the same algorithm on one worker, and why that is not fully known."""
+    if summary.get("run/num_workers") == 1:
+        return ""
+    ratio = ""
+    if "speedup/self" in summary:
+        ratio = f"{written(summary['speedup/self'])}x throughput against itself with one worker"
+    return "; ".join(filter(None, [ratio, summary.get("speedup/self_limit")]))
+
+
+def _at_common_value(summary: dict[str, Any]) -> str:
+    """Return the speedup at the best value that the run and its baseline both reach, and its two factors.
+
+    >>> found = {"speedup/time_to_common_value": 1.5, "stat/efficiency_at_common_value": 0.5}
+    >>> _at_common_value(found | {"target/common_value": 0.41, "target/common_uncertainty_frac": 0.3})
+    'about 1.5x to train/loss 0.41, the best that both reach = 3x throughput x 0.5x statistical efficiency'
+    """
+    speedup = summary["speedup/time_to_common_value"]
+    efficiency = summary["stat/efficiency_at_common_value"]
+    about = "about " if summary["target/common_uncertainty_frac"] > ROUGH else ""
+    value = f"{Target.of(summary).metric} {summary['target/common_value']:.4g}, the best that both reach"
+    factors = f"{written(speedup / efficiency)}x throughput x {written(efficiency)}x statistical efficiency"
+    return f"{about}{written(speedup)}x to {value} = {factors}"
+
+
+def _no_speedup(summary: dict[str, Any]) -> str:
+    """Return why there is no speedup to the target.
+
+    >>> _no_speedup({"target/value": 0.4, "target/reached": False})
+    'no speedup to the target, which was not reached'
+    """
+    if "target/value" not in summary:
+        return "no speedup to a target, since there is none"
+    if not summary["target/reached"]:
+        return f"no speedup to the target, which was not {'held' if summary.get('target/lost') else 'reached'}"
+    missed = summary["target/time_s"] > 0
+    return f"no speedup to the target, which {'the baseline has not reached' if missed else 'the initial model meets'}"

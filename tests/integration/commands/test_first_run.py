@@ -1,0 +1,64 @@
+"""A first run prints little: one note on its defaults, and a short summary. `twinclock show` prints the rest."""
+
+import re
+
+import pytest
+from commands import command, module
+from composed import typed_setup
+
+from harness.runner.advice.better_problem import describe_better_problem
+from harness.runner.defaults.notes import join_default_notes
+
+SHOW = "harness.commands.show"
+SHORT = ["budget.epochs=0.3", "budget.observations=2", "tracking=files"]
+
+
+def list_labels(printed):
+    return re.findall(r"^  (\S+(?: \S+)?)  ", printed, re.M)
+
+
+@pytest.mark.slow
+def test_one_worker_beside_a_server_says_why_it_is_slower_and_show_adds_the_details(tmp_path):
+    typed = ["algorithm=parameter_server", "hardware=sim_ethernet", "hardware.num_workers=1"]
+    done = command(*typed, *SHORT, cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+    labels = list_labels(done.stdout)
+    assert labels[:3] == ["speedup", "slower", "better"], done.stdout
+    assert re.search(r"speedup .*not tuned", done.stdout)
+    assert re.search(r"slower .*only one worker.*communication", done.stdout)
+    assert re.search(r"^  details +.*show$", done.stdout, re.M)
+
+    details = module(SHOW, cwd=tmp_path)
+    assert details.returncode == 0, details.stderr
+    assert {*list_labels(details.stdout)} - {*labels} >= {"servers", "network", "baseline"}
+    assert {*labels} - {*list_labels(details.stdout)} == {"details"}
+
+
+@pytest.mark.parametrize(("arguments", "words"), [([], "runs/ has no"), (["missing"], "missing has no manifest.json")])
+def test_show_refuses_a_folder_without_a_run(tmp_path, arguments, words):
+    done = module(SHOW, *arguments, cwd=tmp_path)
+    assert done.returncode == 1 and words in done.stderr and "Traceback" not in done.stderr
+
+
+def test_the_default_problem_and_all_replaced_defaults_share_one_note():
+    setup = typed_setup("algorithm=pipeline", "hardware=sim_ethernet", "algorithm/optimizer=adam")
+    notes = ["a=1 replaces the default, since it must", "the cores are few", "b=x replaces the default, since it may"]
+    joined, other = join_default_notes(setup, notes)
+    assert joined.startswith("defaults taken: problem=digits_mlp a=1 b=x")
+    assert other == "the cores are few"
+
+
+@pytest.mark.parametrize(
+    ("typed", "better"),
+    [
+        ("algorithm=hogwild", "problem=word2vec"),
+        ("algorithm=svrg", "problem.synthetic_popularity=uniform"),
+        ("algorithm=pipeline", "problem=mnist1d"),
+        ("algorithm=pipeline problem=digits_mlp", ""),
+        ("algorithm=hogwild problem.synthetic_samples=1000", ""),
+        ("experiment=digits_adamw", ""),
+    ],
+)
+def test_a_better_problem_is_named_only_in_place_of_the_default(typed, better):
+    line = describe_better_problem(typed_setup("hardware=sim_numa2", *typed.split()))
+    assert line.partition(" ")[0] == better
