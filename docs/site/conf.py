@@ -1,7 +1,8 @@
 """Sphinx's settings for `make docs`, which builds build/site from the project's Markdown files.
 
 The pages have no markup of Sphinx, so that they read as well on a git host. `manual.py` adds the navigation, and
-`generated.py` the parts of the reference that the code knows.
+`generated.py` the parts of the reference that the code knows. The YAML file of each option counts as a page too, whose
+text `option_pages.py` writes. So a link to such a file leads to that page.
 """
 
 import sys
@@ -9,11 +10,14 @@ from pathlib import Path
 
 sys.path[:0] = [str(Path(__file__).parent), str(Path(__file__).parents[2])]
 
+from harness.settings.folders import GROUPS  # noqa: E402 - it needs the path above
+
 project = html_title = "Twinclock"
 extensions = ["myst_parser", "sphinx.ext.autodoc", "manual"]
 root_doc = "README"
-source_suffix = {".md": "markdown"}
-include_patterns = ["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "docs/**", "experiments/**"]
+source_suffix = {".md": "markdown", ".yaml": "markdown"}
+include_patterns = ["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "docs/**.md", "experiments/**.md"]
+include_patterns += [f"conf/{group}/*.yaml" for group in GROUPS]
 exclude_patterns = [".*", "build", "runs", "tests", "**/runs"]
 
 myst_heading_anchors = 4  # the same anchors as on git hosts

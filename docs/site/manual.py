@@ -5,8 +5,11 @@ import re
 from pathlib import Path
 
 import generated
+import option_pages
 from sphinx.application import Sphinx
 from sphinx.ext.napoleon.docstring import GoogleDocstring
+
+from harness.settings.folders import CONF, GROUPS
 
 ROOT = Path(__file__).parents[2]
 INDEX = ROOT / "docs/index.md"
@@ -22,13 +25,15 @@ def setup(app: Sphinx) -> dict[str, bool]:
 
 
 def _complete(app: Sphinx, name: str, source: list[str]) -> None:
-    folder = (ROOT / name).parent
-    text = re.sub(r"\[([^\[\]]+)\]\(([^)#:\s]+)\)", lambda link: _link(link, folder), source[0])
+    if name.startswith("conf/"):
+        source[0] = option_pages.write_page(name)
+        return
+    text = re.sub(r"\[([^\[\]]+)\]\(([^)#:\s]+)\)", lambda link: _link(link, name), source[0])
     text = re.sub(r"^<!-- generated: (\w+) -->$", lambda mark: generated.PARTS[mark[1]](), text, flags=re.M)
     if name == app.config.root_doc:
         text += _navigation()
     elif name == "experiments/README":
-        text += _contents(["*/README"], ":glob:")
+        text = "".join(map(_add_experiments, re.split(r"^(?=# \w)", text, flags=re.M)))
     source[0] = text
 
 
@@ -38,12 +43,31 @@ def _convert_sections(app: Sphinx, what: str, name: str, value: object, options:
         lines[:] = GoogleDocstring(lines, what=what).lines()
 
 
-def _link(link: re.Match[str], folder: Path) -> str:
-    """Return a link as the site needs it: one to a folder leads to its README, or is plain text if it has none."""
+def _link(link: re.Match[str], name: str) -> str:
+    """Return a link of the page `name` as the site needs it.
+
+    The folder of a group leads to the overview of its options, and another folder to its README. A folder without one
+    is plain text. A YAML file that is no option is offered for download.
+    """
     words, target = link.groups()
-    if not (folder / target).is_dir():
+    folder = (ROOT / name).parent
+    path = (folder / target).resolve()
+    groups = {CONF.resolve() / group: group for group in GROUPS}
+    if path in groups and option_pages.find_overview(groups[path]) != name:
+        page, _, anchor = option_pages.find_overview(groups[path]).partition("#")
+        address = os.path.relpath(ROOT / page, folder)
+        return f'<a href="{address}.html#{anchor}">{words}</a>' if anchor else f"[{words}]({address}.md)"
+    if path.suffix == ".yaml" and path.is_file() and path.parent not in groups:
+        return f"[{words}](path:{target})"
+    if not path.is_dir():
         return link[0]
     return f"[{words}]({Path(target, 'README.md')})" if (folder / target / "README.md").exists() else words
+
+
+def _add_experiments(section: str) -> str:
+    """Return a section of experiments/README.md, with the experiments that it links as its entries in the sidebar."""
+    pages = list(dict.fromkeys(re.findall(r"\]\((\w+/README)\.md\)", section)))
+    return f"{section}{_contents(pages)}\n" if pages else section
 
 
 def _navigation() -> str:

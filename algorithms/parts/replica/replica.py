@@ -38,6 +38,7 @@ class Replica(ABC):
         is_leader: whether this is the replica's first worker, which exchanges messages with servers.
         group: the process group of the workers that hold this worker's shard, one per replica; None if that is all
             workers.
+        mesh: the axes along which the workers are arranged, with the ranks and process group of each.
         weights: this worker's shard of the weights. A replica of one worker has all weights here.
         module: the model, which gives access to its buffers.
         whole_layout: where each parameter lies in the vector of the unsplit model.

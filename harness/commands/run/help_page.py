@@ -2,25 +2,30 @@
 
     --help                  what to type first, and the names of all options
     algorithm --help        every option of a group in a line; `all` for those of every group
-    algorithm=ddp --help    the settings of an option and of its parts, with their defaults and comments
+    algorithm=ddp --help    how an option works, and its settings and those of its parts, with defaults and comments
 
-It reads the YAML files themselves, since composing them takes Hydra longer than a reader wants to wait.
+It reads YAML and source files as text, so it imports neither torch nor a user's modules.
 """
 
 import textwrap
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from itertools import pairwise
-from pathlib import Path
-
-import yaml
-from hydra.errors import MissingConfigException
 
 from harness.errors import UserError
-from harness.settings.commented_yaml import LOADER, settings
+from harness.settings.commented_yaml import settings
 from harness.settings.default_problem import problem_for
-from harness.settings.folders import CONF, CONFIG_DIR, GROUPS, found
-from harness.settings.nesting import ENDLESS_DEFAULTS, check_yaml
-from harness.settings.package_header import find_package
+from harness.settings.docstrings import read_paragraphs
+from harness.settings.folders import CONF, CONFIG_DIR, GROUPS
+from harness.settings.nesting import ENDLESS_DEFAULTS
+from harness.settings.option_files import (
+    Rows,
+    description,
+    find_file,
+    find_target,
+    list_files,
+    list_settings,
+    read_defaults,
+)
 from harness.terminal.commands import typed
 
 # the sections of config.yaml that have their own help page
@@ -45,14 +50,13 @@ Settings of every run, with their defaults:
 
 More help:
   {run} algorithm --help       all algorithms; likewise every group, and loader
-  {run} algorithm=ddp --help   the settings of ddp; likewise for any option
+  {run} algorithm=ddp --help   how ddp works, and its settings; or any option
   {run} budget --help          steps, tokens, seconds, targets; also measured
   {run} checkpoint --help      weights, checkpoints, resume=, faults
   {run} all --help             every option of every group
 --config-dir DIR adds options of your own, to these pages too."""
 WIDTH = 100  # the width of a help page, in columns
 WIDEST = 46  # the widest setting whose comment fits on its line; a wider setting has its comment below
-Rows = dict[str, tuple[str | None, str]]  # by key: the setting's value, if it takes one, and its description
 
 
 def asks_for_help(arguments: Sequence[str]) -> bool:
@@ -79,9 +83,11 @@ def help_page(arguments: Sequence[str]) -> str:
 
 def _first_screen() -> str:
     text = (CONF / "config.yaml").read_text("utf-8")
-    chosen = {group: name or "null" for group, name in _defaults(text) if group in GROUPS and "/" not in group}
+    chosen = {group: name or "null" for group, name in read_defaults(text) if group in GROUPS and "/" not in group}
     chosen["problem"] = problem_for(chosen["algorithm"])
-    groups: Rows = {group: (None, " ".join(dict.fromkeys([name, *_files(group)]))) for group, name in chosen.items()}
+    groups: Rows = {
+        group: (None, " ".join(dict.fromkeys([name, *list_files(group)]))) for group, name in chosen.items()
+    }
     commands = {"run": typed("run"), "compare": f"{typed('compare')} runs"}
     commands["tune"] = f"{typed('tune')} algorithm=ddp,gossip"
     apart = LIMITS + LASTING + LOADING + MEASURED
@@ -97,87 +103,25 @@ def _own(sections: tuple[str, ...]) -> Rows:
 
 
 def _group(group: str) -> str:
-    return _table({f"{group}={name}": (None, description(path)) for name, path in _files(group).items()})
+    return _table({f"{group}={name}": (None, description(path)) for name, path in list_files(group).items()})
 
 
 def _option(group: str, name: str) -> str:
-    """Return the description of an option, followed by its settings and the settings of its parts."""
+    """Return the description of an option, the docstrings of its code, its settings and those of its parts."""
     kind, _, place = group.partition("@")
-    title = _filled(f"{group}={name}: {description(_file(kind, name))}")
+    title = _filled(f"{group}={name}: {description(find_file(kind, name))}")
     try:
-        rows = _settings(kind, name, place or kind.replace("/", "."))
+        rows = list_settings(kind, name, place or kind.replace("/", "."))
+        target = find_target(kind, name)
     except RecursionError as error:
         raise UserError(ENDLESS_DEFAULTS) from error
-    return f"{title}\n{_table(rows) or '  It has no settings.'}"
-
-
-def _settings(group: str, name: str, place: str) -> Rows:
-    """Return the settings of an option, followed by the settings of its parts.
-
-    Args:
-        place: where the option is in the configuration of a run, such as "algorithm.outer".
-    """
-    text = _file(group, name).read_text("utf-8-sig")
-    check_yaml(text, str(_file(group, name)))
-    prefix = "" if find_package(text) == "_global_" else f"{place}."
-    own: Rows = {f"{prefix}{each.name}": (each.value, each.comment) for each in settings(text)}
-    parts: Rows = {}
-    for part, chosen in _defaults(text):
-        if part.startswith("override "):  # drop the settings of the inherited choice
-            replaced = f"{place}.{part.split()[-1].rpartition('@')[2]}."
-            parts = {key: row for key, row in parts.items() if not key.startswith(replaced)}
-        parts |= _part(group, part, chosen, place) if part else _settings(group, str(chosen), place)
-    emptied = tuple(f"{key}." for key, (value, _) in own.items() if value == "null")
-    parts = {key: row for key, row in parts.items() if not key.startswith(emptied)}
-    return own | parts | own  # the option's own settings come first, and their values override the parts' values
-
-
-def _part(group: str, part: str, chosen: str | None, place: str) -> Rows:
-    """Return the option that an entry of `defaults` chooses, such as `optimizer@outer: nesterov`, with its settings."""
-    part = part.removeprefix("override ")
-    kind, _, key = part.partition("@")
-    kind = kind.removeprefix("/") if part.startswith("/") else f"{group}/{kind}"
-    if key == group and chosen is not None:  # the option comes from another group: timed_as, for one, takes a problem
-        return _settings(kind, chosen, key)
-    typed = f"{kind}@{place}.{key}" if key else kind
-    if chosen is None:
-        return {typed: ("null", "")}
-    others = ", ".join(name for name in _files(kind) if name != chosen)
-    row = chosen, description(_file(kind, chosen)).rstrip(".") + (f"; or {others}" if others else "")
-    is_within = kind.startswith(f"{group}/")  # settings of other groups are listed only on request
-    return {typed: row} | (_settings(kind, chosen, f"{place}.{key or kind.rpartition('/')[2]}") if is_within else {})
-
-
-def _defaults(text: str) -> Iterator[tuple[str, str | None]]:
-    """Yield the groups and options that the `defaults` of a YAML file choose; "" stands for the group of the file."""
-    for entry in (yaml.load(text, LOADER) or {}).get("defaults", []):
-        if isinstance(entry, dict):
-            yield from entry.items()
-        elif entry != "_self_":
-            yield "", entry
-
-
-def _files(group: str) -> dict[str, Path]:
-    """Return the files of a group's options, by name. If several folders have a name, the first user folder wins."""
-    paths = sorted(found(f"{group}/*.yaml"), key=lambda path: path.is_relative_to(CONF))
-    return dict(sorted({path.stem: path for path in reversed(paths)}.items()))
-
-
-def _file(group: str, name: str) -> Path:
-    # a subfolder may hold settings that several options share
-    folder, _, name = name.removesuffix("@_here_").rpartition("/")
-    files = _files(f"{group}/{folder}".rstrip("/"))
-    if name not in files:
-        raise MissingConfigException(f"{group}={name} is unknown", f"{group}/{name}", [*files])
-    return files[name]
-
-
-def description(path: Path) -> str:
-    """Return the first comment line of a YAML file that is not a Hydra directive."""
-    for line in path.read_text(encoding="utf-8-sig").splitlines():
-        if line.startswith("#") and "@package" not in line:
-            return line.lstrip("# ")
-    return ""
+    table = _table(rows) or "  It has no settings."
+    paragraphs = []
+    for paragraph in read_paragraphs(target):
+        paragraphs.append(paragraph.text if paragraph.is_preformatted else _filled(paragraph.text))
+    if not paragraphs:
+        return f"{title}\n{table}"
+    return "\n\n".join([title, *paragraphs, f"Settings, with their defaults:\n{table}"])
 
 
 def _table(rows: Rows) -> str:

@@ -49,6 +49,7 @@ class Worker:
 
     Attributes:
         rank: 0 .. num_workers - 1 for a worker; servers have the ranks after these.
+        num_workers: the number of workers, without servers.
         seed: the run's seed, equal on every worker.
         device: the device that holds the worker's model.
         generator: this worker's own random number generator, seeded by (seed, rank).

@@ -1,0 +1,59 @@
+"""The reference of the public names, as directives of Sphinx."""
+
+import inspect
+import re
+import sys
+import textwrap
+from pathlib import Path
+from typing import get_type_hints
+
+from sphinx.ext.napoleon.docstring import GoogleDocstring
+
+import twinclock
+
+PUBLIC_API = Path(__file__).parents[2] / "tests/compatibility/public_api.txt"
+
+
+def interface() -> str:
+    """Return the directives for the public names, their public members, and members such as `Worker.state.track`."""
+    listed = PUBLIC_API.read_text()
+    lines = [".. py:currentmodule:: twinclock"]
+    for name in twinclock.__all__:
+        value = getattr(twinclock, name)
+        if isinstance(value, type):
+            members = set(re.findall(rf"^{name}\.(\w+)", listed, re.M)) & vars(value).keys()
+            option = f"\n   :members: {', '.join(sorted(members))}" if members else ""
+            lines.append(f".. autoclass:: twinclock.{name}{option}\n   :show-inheritance:")
+            for attribute, member in re.findall(rf"^{name}\.(\w+)\.(\w+)", listed, re.M):
+                lines.append(_describe_nested(f"{name}.{attribute}.{member}", _find_class(value, attribute)))
+        elif inspect.isfunction(value):  # the other names are aliases of types, which the page explains
+            lines.append(f".. autofunction:: twinclock.{name}")
+    return "```{eval-rst}\n" + "\n\n".join(lines) + "\n```"
+
+
+def _find_class(owner: type, attribute: str) -> type:
+    """Return the class of an attribute, from the line that creates it or from its annotation."""
+    made = re.search(rf"self\.{attribute} = ([A-Z]\w+)\(", inspect.getsource(owner.__init__))
+    return getattr(sys.modules[owner.__module__], made[1]) if made else get_type_hints(owner)[attribute]
+
+
+def _describe_nested(path: str, cls: type) -> str:
+    """Return the entry of a nested member under its public path. Autodoc would name its class, which is internal."""
+    name = path.rpartition(".")[2]
+    member = getattr(cls, name, None)
+    if inspect.isfunction(member):
+        parameters = []
+        for parameter in list(inspect.signature(member).parameters.values())[1:]:
+            parameters.append(parameter.replace(annotation=parameter.empty))
+        head = f".. py:method:: {path}{inspect.Signature(parameters)}"
+        text = str(GoogleDocstring(inspect.getdoc(member) or "", what="method"))
+    elif isinstance(member, property):
+        head = f".. py:attribute:: {path}"
+        text = inspect.getdoc(member) or ""
+    else:
+        head = f".. py:attribute:: {path}"
+        entry = re.search(rf"^    {name}: (.*(?:\n {{8}}.*)*)", inspect.getdoc(cls) or "", re.M)
+        text = " ".join(entry[1].split()) if entry else ""
+    if not text:
+        raise ValueError(f"{path} is public, but {cls.__name__} does not document {name}")
+    return f"{head}\n   :no-contents-entry:\n\n{textwrap.indent(text, '   ')}"

@@ -1,0 +1,228 @@
+"""The page of each option, which Sphinx reads in place of its YAML file, and the overviews that lead to these pages."""
+
+import re
+import textwrap
+from functools import cache
+from itertools import takewhile
+from pathlib import Path
+
+from example_commands import USUAL, find_example, write_command
+from markup import anchored, code, fenced, folded, link, prose, table
+
+from harness.settings import option_files
+from harness.settings.commented_yaml import settings
+from harness.settings.docstrings import find_source, is_built_in, read_paragraphs
+from harness.settings.folders import CONF, GROUPS
+from harness.settings.option_files import Rows, description
+
+ROOT = Path(__file__).parents[2]
+OPTIONS = "docs/reference/options"
+OVERVIEWS = {
+    "algorithm": "docs/reference/algorithms",
+    "hardware": "docs/reference/hardware",
+    "problem": "docs/reference/problems",
+}
+list_files = cache(option_files.list_files)
+list_settings = cache(option_files.list_settings)
+find_target = cache(option_files.find_target)
+
+
+def find_overview(group: str) -> str:
+    """Return the page that lists the options of a group, with the anchor of that list."""
+    if group in OVERVIEWS:
+        return OVERVIEWS[group]
+    return f"{OVERVIEWS.get(group.partition('/')[0], OPTIONS)}#{re.sub('[/_]', '-', group)}"
+
+
+def write_page(page: str) -> str:
+    """Return the Markdown of an option's page, such as "conf/algorithm/ddp"."""
+    group, _, name = page.removeprefix("conf/").rpartition("/")
+    # Orphans stay out of the sidebar, which would otherwise have some 250 entries.
+    parts = ["---\norphan: true\n---", f"# `{group}={name}`"]
+    for comment in _read_header(list_files(group)[name]):
+        parts.append(f"<p>{prose(comment, page)}</p>")
+    parts.append(f"<p>{_describe_relatives(group, name, page)}</p>")
+    if group in USUAL:
+        parts += ["## Try it", fenced(write_command(group, name), "sh")]
+        if needs := find_example(group, name).needs:
+            parts.append(f"<p>It needs {prose(needs, page)}.</p>")
+    parts += _explain(group, name, page)
+    parts += ["## Settings", *_describe_settings(group, name, page)]
+    parts.append(f"The file is [conf/{group}/{name}.yaml](path:{name}.yaml).")
+    return "\n\n".join(parts) + "\n"
+
+
+def _read_header(path: Path) -> list[str]:
+    """Return the comments with which a YAML file begins: its description, and perhaps a paragraph of further lines."""
+    comments = []
+    for line in takewhile(lambda line: line.startswith("#"), path.read_text("utf-8").splitlines()):
+        if "@package" not in line:
+            comments.append(line.lstrip("# "))
+    paragraphs = []
+    for text in filter(None, [comments[0], " ".join(comments[1:])]):
+        text = re.sub(r"^(no|default) ", lambda word: word[0].capitalize(), text)
+        paragraphs.append(text.removesuffix(".") + ".")
+    return paragraphs
+
+
+def _link_option(group: str, name: str, page: str) -> str:
+    return link(code(name), f"conf/{group}/{name}", page)
+
+
+def _find_base(group: str, name: str) -> str | None:
+    """Return the option that another one extends. Files of shared settings are no options."""
+    for base in option_files.list_bases(group, name):
+        if base in list_files(group):
+            return base
+    return None
+
+
+def _describe_relatives(group: str, name: str, page: str) -> str:
+    """Return sentences that link the options which this one extends, which extend it, and which run the same class."""
+    base = _find_base(group, name)
+    target = find_target(group, name)
+    extending = []
+    sharing = []
+    for other in list_files(group):
+        if _find_base(group, other) == name:
+            extending.append(_link_option(group, other, page))
+        elif other not in (name, base) and target and find_target(group, other) == target:
+            sharing.append(_link_option(group, other, page))
+    sentences = []
+    if base:
+        sentences.append(f"It is {_link_option(group, base, page)} with other settings.")
+    if extending:
+        sentences.append(f"It is extended by {', '.join(extending)}.")
+    if not base and 0 < len(sharing) <= 4:  # all simulated hardware has one class
+        sentences.append(f"It has the same code as {', '.join(sharing)}.")
+    return " ".join([*sentences, f"See also {link(f'all options of {code(group)}', find_overview(group), page)}."])
+
+
+def _explain(group: str, name: str, page: str) -> list[str]:
+    """Return the section with the docstrings of an option's module and class, unless they are another library's."""
+    target = find_target(group, name)
+    source = find_source(target or "")
+    if source is None or not is_built_in(source) or not (paragraphs := read_paragraphs(target)):
+        return []
+    targets = {other: find_overview(other) for other in GROUPS if "/" in other}
+    for other in list_files(group).keys() - {name}:
+        targets[other] = targets[f"{group}={other}"] = f"conf/{group}/{other}"
+    base = _find_base(group, name)
+    parts = [f"## How `{base}` works" if base else "## How it works"]
+    for text, is_preformatted in paragraphs:
+        parts.append(fenced(textwrap.dedent(text)) if is_preformatted else f"<p>{prose(text, page, targets)}</p>")
+    return [*parts, f"The code is in `{source.relative_to(ROOT).as_posix()}`."]
+
+
+def _list_shown_settings(group: str, name: str) -> Rows:
+    """Return an option's settings and its choices of parts. Of a part's settings, return those that it changes."""
+    rows = dict(list_settings(group, name, group.replace("/", ".")))
+    for key, (chosen, _) in list(rows.items()):
+        kind, _, place = key.partition("@")
+        if kind in GROUPS and chosen in list_files(kind):
+            for setting, (value, _) in list_settings(kind, chosen, place or kind.replace("/", ".")).items():
+                if setting in rows and rows[setting][0] == value:
+                    del rows[setting]
+    return rows
+
+
+def _describe_settings(group: str, name: str, page: str) -> list[str]:
+    """Return the table of an option's settings. Those that it inherits are in a second, folded table."""
+    rows = _list_shown_settings(group, name)
+    if not rows:
+        return ["It has no settings."]
+    parts = []
+    if any("${" in (value or "") for value, _ in rows.values()):
+        giving_way = link("give way", f"{OPTIONS}#defaults-that-give-way", page)
+        parts.append(f"<p>A default in {code('${...}')} comes from elsewhere. Some defaults {giving_way}.</p>")
+    base = _find_base(group, name)
+    if base is None:
+        return [*parts, tabulate_settings(rows, page)]
+    of_base = _list_shown_settings(group, base)
+    changed = {key: row for key, row in rows.items() if of_base.get(key) != row}
+    inherited = {key: row for key, row in rows.items() if key not in changed}
+    parts.append(tabulate_settings(changed, page))
+    if inherited:
+        parts.append(folded(f"The settings that it inherits from {code(base)}", tabulate_settings(inherited, page)))
+    return parts
+
+
+def tabulate_settings(rows: Rows, page: str) -> str:
+    """Return a table of settings with an anchor for each. The choice of a part links to the pages of its options."""
+    cells = []
+    for key, (value, comment) in rows.items():
+        kind = key.partition("@")[0]
+        default = "" if value is None else code(value)
+        meaning = prose(comment, page)
+        if kind in GROUPS and value is not None:
+            meaning = link("The options", find_overview(kind), page)
+            if value in list_files(kind):
+                default = _link_option(kind, value, page)
+                summary = prose(description(list_files(kind)[value]).removesuffix("."), page)
+                meaning = f"{summary}. {link('Other options', find_overview(kind), page)}"
+        cells.append([anchored(key), default, meaning])
+    return table("settings", ["setting", "default", "meaning"], cells)
+
+
+def _tabulate_options(group: str, names: list[str], page: str) -> str:
+    rows = []
+    for name in names:
+        rows.append([_link_option(group, name, page), prose(_read_header(list_files(group)[name])[0], page)])
+    return table("options", [code(f"{group}="), "description"], rows)
+
+
+def _list_groups(page: str) -> list[str]:
+    """Return a section for each of the smaller groups that a page lists."""
+    parts = []
+    for group in GROUPS:
+        if find_overview(group).startswith(f"{page}#"):
+            parts += [f"### {group}", _tabulate_options(group, list(list_files(group)), page)]
+    return parts
+
+
+def _read_families() -> dict[str, list[str]]:
+    """Return the algorithms of each family in the README's table. An option has the family of the one it extends."""
+    family_of = {}
+    for rows in re.findall(r"^\| family \| .*?\n\n", (ROOT / "README.md").read_text("utf-8"), re.M | re.S):
+        for row in rows.strip().splitlines()[2:]:
+            cells = row.strip("| ").split(" | ")
+            family_of |= dict.fromkeys(re.findall(r"`(\w+)`", cells[-1]), cells[0])
+    for name in list_files("algorithm"):
+        family_of.setdefault(name, family_of.get(_find_base("algorithm", name) or "", "other"))
+    families: dict[str, list[str]] = {}
+    for name, family in family_of.items():
+        families.setdefault(family, []).append(name)
+    return families
+
+
+def algorithms() -> str:
+    """Return the overview of the algorithms, by family, and of their parts."""
+    page = OVERVIEWS["algorithm"]
+    parts = []
+    for family, names in _read_families().items():
+        parts += [f"## {family.capitalize()}", _tabulate_options("algorithm", names, page)]
+    return "\n\n".join([*parts, "## Parts of algorithms", *_list_groups(page)])
+
+
+def hardware() -> str:
+    """Return the overview of real and simulated hardware, and of the parts of the latter."""
+    page = OVERVIEWS["hardware"]
+    simulated = [name for name in list_files("hardware") if ".simulated." in (find_target("hardware", name) or "")]
+    real = [name for name in list_files("hardware") if name not in simulated]
+    parts = ["## Real", _tabulate_options("hardware", real, page)]
+    parts += ["## Simulated", _tabulate_options("hardware", simulated, page)]
+    return "\n\n".join([*parts, "## Parts of simulated hardware", *_list_groups(page)])
+
+
+def problems() -> str:
+    """Return the overview of the problems."""
+    return _tabulate_options("problem", list(list_files("problem")), OVERVIEWS["problem"])
+
+
+def options() -> str:
+    """Return the settings of every run, and the groups that have no overview of their own."""
+    rows: Rows = {}
+    for setting in settings((CONF / "config.yaml").read_text("utf-8")):
+        if not setting.name.startswith("hydra"):
+            rows[setting.name] = setting.value, setting.comment
+    return "\n\n".join(["### Settings of every run", tabulate_settings(rows, OPTIONS), *_list_groups(OPTIONS)])

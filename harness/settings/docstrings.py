@@ -1,0 +1,97 @@
+"""Reads the docstrings behind a `_target_` for `--help` and for the site.
+
+The source file is parsed and never imported, since importing would load torch and run a user's code.
+"""
+
+import ast
+import re
+import sys
+import warnings
+from itertools import groupby
+from pathlib import Path
+from typing import NamedTuple
+
+from harness.settings.folders import folders
+from twinclock_imports import PACKAGES, ROOT
+
+# The built-in YAML files describe every setting, so these parts of a docstring would repeat them.
+_ABOUT_SETTINGS = re.compile(r"^Args:\n(?:(?: .*)?(?:\n|\Z))*|conf/\S+\.yaml describes the settings\.", re.MULTILINE)
+_LIST_OR_EXAMPLE = re.compile(r"^(?:>>>|[-*] |\d+\. |\w+:$)", re.MULTILINE)
+
+
+class Paragraph(NamedTuple):
+    """A paragraph of a docstring.
+
+    Args:
+        text: prose on one line, or preformatted lines with their indentation.
+        is_preformatted: whether the lines must stay as they are, as in pseudocode.
+    """
+
+    text: str
+    is_preformatted: bool
+
+
+def read_paragraphs(target: str | None) -> list[Paragraph]:
+    """Return the docstring of a target's module, followed by that of its class or function under that name.
+
+    The list is empty if the source file is missing, cannot be parsed or does not define the target.
+    """
+    path = find_source(target or "")
+    if target is None or path is None:
+        return []
+    try:
+        with warnings.catch_warnings(action="ignore"):  # such as those about invalid escape sequences
+            module = ast.parse(path.read_bytes())
+    except (OSError, SyntaxError, ValueError, RecursionError, MemoryError):
+        return []
+    name = target.rpartition(".")[2]
+    for node in reversed(module.body):
+        if isinstance(node, ast.ClassDef | ast.FunctionDef) and node.name == name:
+            docstring = ast.get_docstring(node) or ""
+            if is_built_in(path):
+                docstring = _ABOUT_SETTINGS.sub("", docstring)
+            named = f"`{name}`: {docstring}" if docstring.strip() else ""
+            return split_paragraphs(ast.get_docstring(module) or "") + split_paragraphs(named)
+    return []
+
+
+def find_source(target: str) -> Path | None:
+    """Return the file of a target's module: in Twinclock, on `sys.path`, or in a folder of the user's options."""
+    parts = target.split(".")[:-1]
+    if not parts or not all(part.isidentifier() for part in parts):
+        return None
+    for folder in (ROOT, *sys.path, *folders(sys.argv[1:])[1:]):
+        module = Path(folder, *parts)
+        for path in (module / "__init__.py", module.with_suffix(".py")):
+            try:
+                if path.is_file():
+                    return path
+            except OSError:  # the folder may not be read
+                continue
+    return None
+
+
+def is_built_in(path: Path) -> bool:
+    """Return whether a source file is Twinclock's own."""
+    return any(path.is_relative_to(Path(ROOT, package)) for package in PACKAGES)
+
+
+def split_paragraphs(docstring: str) -> list[Paragraph]:
+    """Split a docstring into prose and preformatted text. Indented lines, lists and doctests are preformatted.
+
+    >>> [tuple(paragraph) for paragraph in split_paragraphs("One\\nstep:\\n    w <- w - g")]
+    [('One step:', False), ('    w <- w - g', True)]
+    """
+    paragraphs: list[Paragraph] = []
+    for block in re.split(r"\n\s*\n", docstring.rstrip()):
+        if _LIST_OR_EXAMPLE.match(block):
+            paragraphs.append(Paragraph(block, True))
+            continue
+        for is_indented, lines in groupby(block.splitlines(), key=lambda line: line.startswith(" ")):
+            if not is_indented:
+                paragraphs.append(Paragraph(" ".join(lines), False))
+            elif paragraphs and paragraphs[-1].is_preformatted:
+                paragraphs[-1] = Paragraph("\n".join([paragraphs[-1].text, "", *lines]), True)
+            else:
+                paragraphs.append(Paragraph("\n".join(lines), True))
+    return paragraphs
