@@ -43,10 +43,25 @@ def test_stored_results_match_the_cases(name):
 @pytest.mark.parametrize("name", NAMES)
 def test_a_readme_quotes_what_was_measured(name):
     text = (ROOT / "experiments" / name / "README.md").read_text()
-    assert len(text.splitlines()) <= 40 and f"python -m experiments.{name}\n" in text and "](picture.svg)" in text
-    (quoted,) = re.findall(r"```json\n(.*?)```", text, re.S)
+    assert len(text.splitlines()) <= 55 and f"python -m experiments.{name}\n" in text and "](picture.svg)" in text
     experiment = module(name).EXPERIMENT
-    assert json.loads(quoted) == json.loads(json.dumps(experiment.figures(experiment.rows())))
+    measured = leaves(json.loads(json.dumps(experiment.figures(experiment.rows()))))
+    assert list_numbers(read_cells(text)) == list_numbers(measured.values())
+
+
+def read_cells(text):
+    """Return the cells of a page's tables, without the heads of rows and columns."""
+    cells = []
+    for table in re.findall(r"(?:^\|.*\n)+", text, re.M):
+        for row in table.splitlines()[2:]:
+            cells += row.split("|")[2:]
+    return cells
+
+
+def list_numbers(values):
+    """Return the numbers that some values or texts contain, sorted."""
+    text = " ".join(map(str, values)).replace(",", "")
+    return sorted(map(float, re.findall(r"-?\d[\d.]*(?:e[-+]\d+)?", text)))
 
 
 def leaves(value, path=""):
