@@ -1,7 +1,10 @@
-"""Coordinate descent on regularised linear models, dual and primal; harness/kernels has steps and citations.
+"""Coordinate descent on regularised linear models, in the dual or in the primal.
 
     dual     for sample i:   move a_i to the maximum of the dual along it;  w <- w + change * x_i
     primal   for feature j:  w_j <- w_j - g_j / L_j;  margins <- margins + change * column j
+
+Here a_i is the dual variable of sample x_i, and the margins are the products x_i . w. Along feature j, g_j is the
+derivative and L_j bounds the curvature. `harness/kernels/coordinate_descent.py` has the exact steps and citations.
 
 Dual coordinate descent, on weights that all workers share, is PASSCoDe (Hsieh, Yu, Dhillon, ICML 2015), whose three
 variants are ways of locking: PASSCoDe-Wild is `none`, -Atomic is `atomic`, -Lock is `per_coordinate`. Deviation: the

@@ -3,8 +3,10 @@
     worker i:  every `period` of its steps:  x <- x_i;  x_i <- x_i - alpha (x - c);  c <- c + alpha (x - c)
                x_i <- step along the gradient at x
 
-Springs of strength alpha = beta / P (section 3) pull the workers' models x_i and the centre c towards each other. A
-server holds the centre, which is the model of the run. With a momentum optimizer this is EAMSGD (section 4). A worker
+Springs of strength alpha = beta / P (section 3) pull the P workers' models x_i and the centre c towards each other;
+beta is the setting `elasticity`.
+
+A server holds the centre, which is the model of the run. With a momentum optimizer this is EAMSGD (section 4). A worker
 pulls the centre once more before it leaves, so that what it has learnt since its last exchange is not lost.
 
 Workers may send x_i as compressed differences. The centre then knows u_i instead of x_i, and the spring moves both ends

@@ -1,24 +1,7 @@
 """Gossip: every worker has a model of its own, and averages it with its neighbours' at every step.
 
-`Gossip` is D-PSGD (Lian et al., NIPS 2017, Algorithm 1):
-
-    g <- gradient at w_i;  w_i <- sum_j W[i, j] w_j;  w_i <- w_i - eta g             overlap=true
-
-whose messages are in flight while the gradient is computed, or, as in Koloskova et al. (ICML 2020, Algorithm 1),
-
-    g <- gradient at w_i;  w_i <- w_i - eta g;        w_i <- sum_j W[i, j] w_j       overlap=false
-
-which on the complete graph with uniform weights is all-reduce SGD. W must be doubly stochastic.
-
-`StochasticGradientPush` needs only the columns of W to sum to 1, as any directed graph allows (Assran et al., ICML
-2019, Algorithm 1): it averages a sum x_i and its weight p_i together, and takes gradients at their ratio z_i:
-
-    g <- gradient at z_i;  x_i <- x_i - eta g;  (x_i, p_i) <- sum_j W[i, j] (x_j, p_j);  z_i <- x_i / p_i
-
-with overlap=true moving the gradient's step behind the averaging, as above. Messages delayed by whole steps (their
-tau-overlap) are not supported. With compression the sums are averaged by compressed differences, and the weights by the
-same W_gamma = (1 - gamma) I + gamma W (Taheri, Mokhtari, Hassani and Pedarsani, ICML 2020, Algorithm 2, where gamma =
-1; `choco.py` has the rule). Models themselves must not be compressed, as averages of compressed models do not converge.
+Worker i gives the model of worker j the weight W[i, j]; `algorithm/mixing` chooses the graph and these weights. Models
+themselves must not be compressed, as averages of compressed models do not converge.
 
 With `algorithm/inner` a group of workers takes the place of worker i, and each of them averages its shard.
 """
@@ -49,7 +32,17 @@ from twinclock import (
 
 @dataclass(frozen=True)
 class Gossip(OuterAlgorithm):
-    """D-PSGD: each worker averages its model with its neighbours' models.
+    """Each worker averages its model with its neighbours' models, by D-PSGD (Lian et al., NIPS 2017, Algorithm 1).
+
+        g <- gradient at w_i;  w_i <- sum_j W[i, j] w_j;  w_i <- w_i - eta g             overlap=true
+
+    The messages are then in flight while the gradient is computed. Koloskova et al. (ICML 2020, Algorithm 1) take the
+    step first:
+
+        g <- gradient at w_i;  w_i <- w_i - eta g;        w_i <- sum_j W[i, j] w_j       overlap=false
+
+    On the complete graph with uniform weights, that is all-reduce SGD. W must be doubly stochastic. For other directed
+    graphs, see `stochastic_gradient_push`.
 
     Args:
         overlap: True to average while the gradient is computed and step afterwards; False to step and then average.
@@ -94,7 +87,17 @@ class Gossip(OuterAlgorithm):
 
 @dataclass(frozen=True)
 class StochasticGradientPush(OuterAlgorithm):
-    """Push-sum: each worker mixes a weighted model and its push-sum weight with its neighbours'.
+    """Each worker mixes a weighted model and its push-sum weight with its neighbours'.
+
+    Only the columns of W need to sum to 1, as any directed graph allows (Assran et al., ICML 2019, Algorithm 1). A
+    worker averages a sum x_i and its weight p_i together, and takes gradients at their ratio z_i:
+
+        g <- gradient at z_i;  x_i <- x_i - eta g;  (x_i, p_i) <- sum_j W[i, j] (x_j, p_j);  z_i <- x_i / p_i
+
+    With overlap=true the gradient's step comes after the averaging, as in `gossip`. Messages delayed by whole steps
+    (the paper's tau-overlap) are not supported. With compression the sums are averaged by compressed differences, and
+    the weights by the same W_gamma = (1 - gamma) I + gamma W (Taheri, Mokhtari, Hassani and Pedarsani, ICML 2020,
+    Algorithm 2, where gamma = 1; `choco_sgd` has the rule).
 
     Args:
         overlap: True to average while the gradient is computed and step afterwards; False to step and then average.

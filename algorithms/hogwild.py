@@ -1,9 +1,10 @@
 """Hogwild! (Niu, Recht, Re, Wright, NIPS 2011, Algorithm 1): lock-free SGD on one shared model.
 
-    loop: sample e; read the shared x_e; compute G_e(x); for v in e: x_v <- x_v - gamma * b_v^T G_e(x)
+    every worker, loop:  draw a sample;  read the shared weights w_v that it uses;  g <- its gradient at those weights
+                         for each of these v:  w_v <- w_v - eta g_v
 
-No lock is ever taken; where samples are sparse, workers seldom touch the same coordinate. Locks of all kinds, replicas
-and rounded models are options (see `SharedModelAlgorithm`), so that the costs that Hogwild! avoids can be
+By default no lock is taken; where samples are sparse, workers seldom touch the same coordinate. The settings `locking`,
+`sharing` and `precision` add locks, replicas and rounded models, so that the costs that Hogwild! avoids can be
 measured. Deviations: samples come from a shuffled queue instead of with replacement, and the learning rate is constant
 unless `schedule` changes it. With another `optimizer`, such as Adagrad, the workers share its state too.
 

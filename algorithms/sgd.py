@@ -1,6 +1,8 @@
 """Sequential stochastic gradient descent (Robbins and Monro, Ann. Math. Statist. 1951), the usual baseline.
 
-    w <- w - eta * gradient of the mean loss over the batch, or another step along it (parts/optimizers/built_in.py)
+    w <- w - eta * gradient of the mean loss over the batch
+
+`algorithm/optimizer` chooses another step along that gradient, such as Adam's.
 
 With one sample per update, the problem's native kernel is used if it has one, as that is the fastest sequential code.
 With all samples in every update this is gradient descent (Cauchy 1847).

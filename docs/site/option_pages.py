@@ -69,6 +69,7 @@ def _link_option(group: str, name: str, page: str) -> str:
     return link(code(name), f"conf/{group}/{name}", page)
 
 
+@cache
 def _find_base(group: str, name: str) -> str | None:
     """Return the option that another one extends. Files of shared settings are no options."""
     for base in option_files.list_bases(group, name):

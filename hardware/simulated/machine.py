@@ -1,4 +1,10 @@
-"""Simulated hardware: a described machine or cluster on which the same program runs in virtual time."""
+"""Simulated hardware: a described machine or cluster on which the same program runs in virtual time.
+
+The workers run the algorithm's own code and compute real gradients, unless the problem has fake tensors. Their clock is
+virtual: `hardware/compute` says how long computation takes, `hardware.network` and `hardware/protocol` how long
+messages take, and `hardware/memory` what it costs to share memory. docs/concepts/simulator.md says what is modelled,
+and where the model is wrong.
+"""
 
 import time
 from collections.abc import Callable, Sequence
@@ -57,7 +63,7 @@ from harness.rules import Count, NonNegative, Positive, optional
 
 @dataclass(frozen=True)
 class Simulated(Hardware):
-    """Workers on a model of a machine.
+    """The workers run on a model of a machine, which the settings describe.
 
     Args:
         compute: the cost of computing.

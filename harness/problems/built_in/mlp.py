@@ -1,5 +1,5 @@
 """A multilayer perceptron on the handwritten digits of scikit-learn (Alpaydin and Kaynak, UCI 1998): 1,797 images of
-8 x 8 pixels, 10 classes. The smallest problem that is not convex."""
+8 x 8 pixels, 10 classes. It is the smallest problem that is not convex."""
 
 from abc import abstractmethod
 from collections.abc import Mapping, Sequence

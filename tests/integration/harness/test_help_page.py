@@ -3,6 +3,7 @@
 import subprocess
 import sys
 
+import pytest
 from commands import ROOT, command
 
 
@@ -12,8 +13,9 @@ def test_a_misspelt_option_is_refused_with_the_list_of_options():
     assert "hardware=cpus" in outcome.stderr and "numa2" in outcome.stderr
 
 
-def test_help_imports_nothing_heavy():
-    code = "import sys, runpy; sys.argv = ['run.py', '--help']\n"
+@pytest.mark.parametrize("words", [[], ["algorithm=ddp", "hardware=cpu", "problem=cnn"]], ids=["first", "options"])
+def test_help_imports_nothing_heavy(words):
+    code = f"import sys, runpy; sys.argv = {['run.py', *words, '--help']}\n"
     code += "try: runpy.run_path('run.py', run_name='__main__')\nfinally:"
     heavy = {"torch", "numpy", "hydra_plugins"}
     checked = subprocess.run(

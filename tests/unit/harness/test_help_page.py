@@ -96,6 +96,35 @@ def test_a_users_own_option_is_listed_with_what_it_changes(tmp_path, monkeypatch
         assert row in text
 
 
+def test_an_option_shows_the_docstrings_of_its_code_or_of_the_option_that_it_extends():
+    text = help_page(["algorithm=elastic_averaging", "--help"])
+    assert "c <- c + alpha (x - c)\n               x_i <- step" in text and "Args:" not in text
+    assert "Goyal et al." in help_page(["algorithm=demo", "--help"])
+    assert "push-sum" not in help_page(["algorithm=gossip", "--help"]).partition("Settings")[0]
+
+
+@pytest.mark.parametrize(
+    ("source", "shown"),
+    [
+        (b'"""My rule:\n\n    w <- 0\n"""\nraise SystemExit("\\d")\nclass Mine:\n    "My class."', True),
+        (b'"""My rule."""\nclass Other: pass', False),
+        (b'"""My rule."""\nclass Mine(:', False),
+        (b"\xff\0", False),
+        (None, False),
+    ],
+    ids=["valid", "without the class", "broken", "binary", "missing"],
+)
+def test_a_users_docstrings_are_read_without_running_the_module(source, shown, tmp_path, monkeypatch):
+    (tmp_path / "algorithm").mkdir()
+    (tmp_path / "algorithm/mine.yaml").write_text("# Mine.\n_target_: my_documented.Mine\nrate: 1\n")
+    if source:
+        (tmp_path / "my_documented.py").write_bytes(source)
+    arguments = ["--config-dir", str(tmp_path), "algorithm=mine", "--help"]
+    monkeypatch.setattr("sys.argv", ["run.py", *arguments])
+    about = "\nMy rule:\n\n    w <- 0\n\n`Mine`: My class.\n\nSettings, with their defaults:\n" if shown else ""
+    assert help_page(arguments) == f"algorithm=mine: Mine.\n{about}  algorithm.rate=1"
+
+
 def test_an_experiment_shows_what_it_sets():
     text = help_page(["experiment=smallest", "--help"])
     assert "\n  problem=least_squares " in text and "\n  budget.epochs=1.0" in text
