@@ -155,6 +155,8 @@ SECTIONS = {
             "unset",
             "Twinclock passes these between its own processes. Do not set them: they may change without notice.",
         ),
+        ("COLUMNS PYTHONIOENCODING", "unchanged", "They are set for child processes whose output Twinclock reads."),
+        ("WANDB_SERVICE", "unset", "W&B sets it. Twinclock hides it from the process that uploads runs."),
         ("COMP_LINE", "unset", "Your shell passes the command line in it for tab completion."),
     ],
 }

@@ -21,8 +21,10 @@ def link(words: str, target: str, page: str) -> str:
 
 
 def code(text: str) -> str:
-    """Return text as code. A narrow column may break it after a dot, a slash or a comma."""
-    breakable = re.sub(r"(?<=[a-z][./@])(?=[a-z])|(?<=,)", "<wbr>", html.escape(text))
+    """Return text as code. If it is long, a narrow column may break it after a dot, a slash or a comma."""
+    breakable = html.escape(text)
+    if len(text) > 26:
+        breakable = re.sub(r"(?<=[a-z][./@:])(?=[a-z])|(?<=,)", "<wbr>", breakable)
     return f'<code class="literal">{breakable}</code>'
 
 

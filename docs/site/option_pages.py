@@ -109,7 +109,7 @@ def _explain(group: str, name: str, page: str) -> list[str]:
     for other in list_files(group).keys() - {name}:
         targets[other] = targets[f"{group}={other}"] = f"conf/{group}/{other}"
     base = _find_base(group, name)
-    parts = [f"## How `{base}` works" if base else "## How it works"]
+    parts = [f"## How `{base}` works" if base and group == "algorithm" else "## How it works"]
     for text, is_preformatted in paragraphs:
         parts.append(fenced(textwrap.dedent(text)) if is_preformatted else f"<p>{prose(text, page, targets)}</p>")
     return [*parts, f"The code is in `{source.relative_to(ROOT).as_posix()}`."]
@@ -134,8 +134,8 @@ def _describe_settings(group: str, name: str, page: str) -> list[str]:
         return ["It has no settings."]
     parts = []
     if any("${" in (value or "") for value, _ in rows.values()):
-        giving_way = link("give way", f"{OPTIONS}#defaults-that-give-way", page)
-        parts.append(f"<p>A default in {code('${...}')} comes from elsewhere. Some defaults {giving_way}.</p>")
+        giving_way = link("change a default", f"{OPTIONS}#defaults-that-give-way", page)
+        parts.append(f"<p>A default in {code('${...}')} follows other values. A run may also {giving_way}.</p>")
     base = _find_base(group, name)
     if base is None:
         return [*parts, tabulate_settings(rows, page)]

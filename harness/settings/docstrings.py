@@ -16,7 +16,8 @@ from twinclock_imports import PACKAGES, ROOT
 
 # The built-in YAML files describe every setting, so these parts of a docstring would repeat them.
 _ABOUT_SETTINGS = re.compile(r"^Args:\n(?:(?: .*)?(?:\n|\Z))*|conf/\S+\.yaml describes the settings\.", re.MULTILINE)
-_LIST_OR_EXAMPLE = re.compile(r"^(?:>>>|[-*] |\d+\. |\w+:$)", re.MULTILINE)
+# This matches the start of a doctest, a list, a section such as `Args:`, or a table that is aligned by spaces.
+_LAID_OUT = re.compile(r">>>|[-*] |\d+\. |\w+:\n|\w+  +\S")
 
 
 class Paragraph(NamedTuple):
@@ -47,12 +48,19 @@ def read_paragraphs(target: str | None) -> list[Paragraph]:
     name = target.rpartition(".")[2]
     for node in reversed(module.body):
         if isinstance(node, ast.ClassDef | ast.FunctionDef) and node.name == name:
-            docstring = ast.get_docstring(node) or ""
+            docstring = _read_docstring(node)
             if is_built_in(path):
                 docstring = _ABOUT_SETTINGS.sub("", docstring)
             named = f"`{name}`: {docstring}" if docstring.strip() else ""
-            return split_paragraphs(ast.get_docstring(module) or "") + split_paragraphs(named)
+            return split_paragraphs(_read_docstring(module)) + split_paragraphs(named)
     return []
+
+
+def _read_docstring(node: ast.Module | ast.ClassDef | ast.FunctionDef) -> str:
+    """Return a docstring without the indentation of its code. `inspect.cleandoc` could remove a formula's too."""
+    text = (ast.get_docstring(node, clean=False) or "").expandtabs()
+    margin = node.body[0].col_offset if text else 0
+    return re.sub(rf"^ {{0,{margin}}}", "", text, flags=re.MULTILINE).strip()
 
 
 def find_source(target: str) -> Path | None:
@@ -77,14 +85,14 @@ def is_built_in(path: Path) -> bool:
 
 
 def split_paragraphs(docstring: str) -> list[Paragraph]:
-    """Split a docstring into prose and preformatted text. Indented lines, lists and doctests are preformatted.
+    """Split a docstring into paragraphs. Indented lines, lists, tables and doctests stay as they are.
 
     >>> [tuple(paragraph) for paragraph in split_paragraphs("One\\nstep:\\n    w <- w - g")]
     [('One step:', False), ('    w <- w - g', True)]
     """
     paragraphs: list[Paragraph] = []
     for block in re.split(r"\n\s*\n", docstring.rstrip()):
-        if _LIST_OR_EXAMPLE.match(block):
+        if _LAID_OUT.match(block):
             paragraphs.append(Paragraph(block, True))
             continue
         for is_indented, lines in groupby(block.splitlines(), key=lambda line: line.startswith(" ")):

@@ -19,8 +19,9 @@ OPTIONS = [
     for group in ("algorithm", "hardware", "problem")
     for path in sorted((ROOT / "conf" / group).glob("*.yaml"))
 ]
-USES_VARIABLES = re.compile(r"\bos\.environb?\b|getenv\(|\benvironment(?:\.get\(|\[\")")
-NO_VARIABLES = {"ERROR", "HOME", "PATH", "PWD", "TMPDIR"}  # a log level, and what every program has
+USES_VARIABLES = ("os.environ", "getenv(", "environment.get(", 'environment["')
+DIRECT_USE = re.compile(r'(?:(?:environ|environment)(?:\[|\.\w+\()|getenv\()"([A-Z]\w+)"|"([A-Z]\w+)" in os\.environ')
+NO_VARIABLES = {"", "AF_UNIX", "SC_CLK_TCK"}
 
 
 @pytest.fixture
@@ -34,16 +35,16 @@ def read_text(markup):
 
 
 def find_variables():
-    """Return Twinclock's own variables, those that YAML files read, and the capital strings of files that use any."""
+    """Return the variables that the source names. In a file that uses any, every string like "A_B" counts as one."""
     names = set()
     for path in (ROOT / "conf").rglob("*.yaml"):
         names.update(re.findall(r"oc\.env:(\w+)", path.read_text()))
     for package in ("algorithms", "hardware", "harness", "hydra_plugins", "twinclock_imports"):
         for path in (ROOT / package).rglob("*.py"):
             source = path.read_text()
-            names.update(re.findall(r"\bTWINCLOCK_\w+", source))
-            if "env" in source and USES_VARIABLES.search(source):
-                names.update(re.findall(r"[\"']([A-Z][A-Z\d_]+[A-Z\d])[\"']", source))
+            names.update(re.findall(r"TWINCLOCK_\w+", source))
+            if any(use in source for use in USES_VARIABLES):
+                names.update(re.findall(r'"([A-Z]+(?:_[A-Z\d]+)+)"', source), *DIRECT_USE.findall(source))
     return names - NO_VARIABLES
 
 
@@ -53,7 +54,7 @@ def test_the_page_of_environment_variables_has_all_that_the_source_uses(site_mod
         for names, _, _ in rows:
             listed += names.split()
     used = find_variables()
-    assert {"TWINCLOCK_DATA", "NUMBA_CACHE_DIR", "SLURM_PROCID", "WANDB_TAGS"} <= used
+    assert {"TWINCLOCK_DATA", "NUMBA_CACHE_DIR", "SLURM_PROCID", "WANDB_TAGS", "CXX"} <= used
     assert [name for name in sorted(used) if not any(fnmatch(name, pattern) for pattern in listed)] == []
     assert {name for name in listed if name.startswith("TWINCLOCK_")} <= used
 
