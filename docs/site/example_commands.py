@@ -33,7 +33,7 @@ SPECIAL = {  # the keys are names with spaces between them
     "algorithm": {
         "sgd": Example("hardware=cpu problem=digits_mlp"),
         "hogwild": Example("hardware=cpu problem=word2vec"),
-        "svrg sgld coordinate_descent": Example("hardware=sim_cpu problem=least_squares"),
+        "svrg sgld coordinate_descent": Example("hardware=sim_cpu problem=logistic_regression"),
         "dual_coordinate_descent": Example("hardware=sim_cpu problem=svm"),
         "federated fedbuff": Example("hardware=sim_wan problem=digits_mlp"),
         "pipeline pipedream model_parallel tensor_parallel": Example(
@@ -48,7 +48,8 @@ SPECIAL = {  # the keys are names with spaces between them
         "primitives": Example(f"{_CLUSTER} experiment=primitives"),
     },
     "hardware": {
-        "cpu numa2 sim_cpu sim_numa2 sim_numa4 sim_epyc": Example("algorithm=hogwild problem=word2vec"),
+        "cpu numa2": Example("algorithm=hogwild problem=word2vec"),
+        "sim_cpu sim_numa2 sim_numa4 sim_epyc": Example("algorithm=hogwild problem=logistic_regression"),
         "gpus": Example("algorithm=ddp problem=digits_mlp", "a CUDA device"),
         "netns4": Example("algorithm=all_reduce problem=digits_mlp", "Linux, root and iproute2"),
         "torchrun": Example(
