@@ -35,6 +35,7 @@ HEADINGS = {  # by the name of a picture: how the heading of its figure begins i
     "efficiency_plane": "Where a speedup comes from",
     "real_and_simulated": "Loss over run time",
     "time_shares": "Where the time goes",
+    "scaling": "Speedup over workers",
     "client_drift": "Loss over epochs",
 }
 PICTURES = ("both_clocks", *HEADINGS)  # the manual's other pictures come from experiments, or are drawings

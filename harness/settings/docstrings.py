@@ -68,7 +68,8 @@ def find_source(target: str) -> Path | None:
     parts = target.split(".")[:-1]
     if not parts or not all(part.isidentifier() for part in parts):
         return None
-    for folder in (ROOT, *sys.path, *folders(sys.argv[1:])[1:]):
+    searched: list[str | Path] = [ROOT, *sys.path, *folders(sys.argv[1:])[1:]]
+    for folder in searched:
         module = Path(folder, *parts)
         for path in (module / "__init__.py", module.with_suffix(".py")):
             try:

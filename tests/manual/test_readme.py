@@ -1,12 +1,13 @@
 """The README and the pages for look-up are executed: commands, and tables of what there is."""
 
+import json
 import re
 import shlex
 
 import pytest
 from commands import command
 from composed import options
-from pages import page, shown
+from pages import arguments, page, shown, write_study
 
 from experiments.manual.examples import examples
 
@@ -26,7 +27,7 @@ def test_first_command_prints_the_lines_that_the_readme_shows(tmp_path):
 
 
 NOT_HERE = (  # these need files, a certain processor or many minutes
-    "my_study|finetune|calibrated|download|hardware.simd|hardware.pin_policy|transformer_70b"
+    "my_study|experiment=scaling|finetune|calibrated|download|hardware.simd|hardware.pin_policy|transformer_70b"
 )
 SELDOM_RUN = "-m |transformer_"  # other tests do the like
 
@@ -45,6 +46,19 @@ COMMANDS.remove(FIRST)
 def test_commands_run(tmp_path, line):
     outcome = command(*shlex.split(line), *([] if "--help" in line else LITTLE), runs_dir=tmp_path)
     assert outcome.returncode == 0, outcome.stderr
+
+
+@pytest.mark.slow
+def test_the_readmes_own_algorithm_is_local_sgd(tmp_path):
+    assert write_study("README.md", tmp_path)["my_study/mine.py"] <= 16
+    (line,) = [line for line in shown("README.md") if "my_study" in line]
+    typed = [word.replace("algorithm=mine", "algorithm=mine,local_sgd") for word in arguments(line, tmp_path)]
+    same = ["algorithm.learning_rate=0.1", "algorithm.batch_size=96", "problem.dtype=float64", "problem.samples=8000"]
+    brief = ["budget.steps=16", "budget.observations=1", "tracking=files", "baseline=none"]
+    outcome = command("-m", *typed, *same, *brief, runs_dir=tmp_path / "runs")
+    assert outcome.returncode == 0, outcome.stderr
+    mine, built_in = (json.loads(path.read_text()) for path in tmp_path.glob("runs/sweeps/*/*/summary.json"))
+    assert mine["train/loss"] == pytest.approx(built_in["train/loss"], rel=1e-12)
 
 
 def test_table_names_every_algorithm():

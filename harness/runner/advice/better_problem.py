@@ -11,7 +11,7 @@ from harness.runner.setup import Setup
 MORE_COMPUTE = ("problem=mnist1d", "its steps compute much longer for each message")
 MORE_ROWS = ("problem=word2vec", "its updates compute longer, and seldom write to the same cache lines")
 UNIFORM_FEATURES = (
-    "problem.synthetic_popularity=uniform budget.epochs=40",
+    "problem.synthetic_popularity=uniform budget.until_target=true",
     "with no frequent features, updates seldom write to the same cache lines",
 )
 
