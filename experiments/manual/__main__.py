@@ -35,10 +35,10 @@ HEADINGS = {  # by the name of a picture: how the heading of its figure begins i
     "efficiency_plane": "Where a speedup comes from",
     "real_and_simulated": "Loss over run time",
     "time_shares": "Where the time goes",
-    "scaling": "Speedup over workers",
     "client_drift": "Loss over epochs",
 }
-PICTURES = ("both_clocks", *HEADINGS)  # the manual's other pictures come from experiments, or are drawings
+OVER_WORKERS = ("both_clocks", "scaling")  # these pictures have two panels: speedup and throughput over the workers
+PICTURES = (*OVER_WORKERS, *HEADINGS)  # the manual's other pictures come from experiments, or are drawings
 
 
 def output_of(example: Example, folder: Path) -> str:
@@ -69,9 +69,10 @@ def figure_of(report: Path, heading: str) -> go.Figure:
 
 
 def draw_picture(name: str, report: Path) -> go.Figure:
-    """Return the figure of a report for a picture of the manual. `both_clocks` has its first two panels."""
-    if name == "both_clocks":
-        return in_two_columns(*[*twinclock.compare(report.parent).figures.values()][:2])
+    """Return the figure of a report for a picture of the manual."""
+    if name in OVER_WORKERS:
+        figures = twinclock.compare(report.parent).figures
+        return in_two_columns(figures["speedup_over_workers"], figures["throughput_over_workers"])
     return figure_of(report, HEADINGS[name])
 
 
