@@ -23,15 +23,21 @@ def show_run(folder: Path) -> None:
         fix = f"name the folder that a run printed after `files`, or give a sweep to `{typed('compare')}`"
         raise UserError(f"{folder} has no manifest.json: {fix}")
     record = Record(folder)
+    manifest = record.manifest()
     summary = record.summary()
     console = Terminal()
-    for note in record.manifest().get("notices", ()):
+    for note in manifest.get("notices", ()):
         console.say(f"note: {note}")
     status = summary.get("run/status")
     if status != "finished":
         error = f": {summary['run/error']}" if summary.get("run/error") else ""
         raise UserError(f"the run in {shown(folder)} has no summary, since its status is {status}{error}")
-    show(console, summary.get("run/name", folder.name), summary, shown(folder), "")
+    if "script" in manifest.get("config", {}):
+        from harness.commands.launch.summary import show as show_script  # noqa: PLC0415 - imports torch
+
+        show_script(console, summary, "", shown(folder), "")
+    else:
+        show(console, summary.get("run/name", folder.name), summary, shown(folder), "")
 
 
 def main() -> int:

@@ -5,6 +5,7 @@
 
 These are equations 2.6 and 2.11 of McCandlish, Kaplan and Amodei (arXiv:1812.06162), with the exponent of their
 appendix A.2. Small batches follow the linear scaling rule. Beyond the critical batch, the rate grows no further.
+Asynchronous workers divide the rate among them.
 """
 
 from dataclasses import dataclass

@@ -77,8 +77,10 @@ class Run:
         return [*map(json.loads, (self.folder / "history.jsonl").read_text().splitlines())]
 
     def find_commands(self, word: str) -> list[list[str]]:
-        """Return the arguments of each `twinclock <word>` that the run has printed."""
-        return [shlex.split(each) for each in re.findall(rf"twinclock {word} (.+)", self.output)]
+        """Return the arguments of each `twinclock <word>` that the run has printed, or left to `twinclock show`."""
+        details = [self.summary.get(key, "") for key in ("run/twin_command", "speedup/tune_command")]
+        lines = re.findall(rf"twinclock {word} (.+)", "\n".join([self.output, *details]))
+        return [shlex.split(line) for line in dict.fromkeys(lines)]
 
 
 class Case:

@@ -4,16 +4,18 @@ The default problems train in seconds, and so their steps are too short for most
 `python -m experiments.benchmarks.defaults first_runs` measures each algorithm on both problems.
 """
 
+from harness.runner.baselines.setups import FOUND
 from harness.runner.defaults.notes import has_default_problem
 from harness.runner.setup import Setup
 
 # Each has the settings to type, and the reason.
-MORE_COMPUTE = ("problem=mnist1d", "its steps compute much longer for each message")
+MORE_COMPUTE = ("problem=mnist1d", "its steps compute much longer, so communication and overhead weigh less")
 MORE_ROWS = ("problem=word2vec", "its updates compute longer, and seldom write to the same cache lines")
 UNIFORM_FEATURES = (
     "problem.synthetic_popularity=uniform budget.until_target=true",
     "with no frequent features, updates seldom write to the same cache lines",
 )
+_OF_ONE_PROBLEM = ("target", "algorithm.learning_rate", "replay", "weights", "timed_as")  # these suit no other problem
 
 
 def choose_better_problem(setup: Setup) -> tuple[str, str]:
@@ -27,8 +29,10 @@ def choose_better_problem(setup: Setup) -> tuple[str, str]:
 
 
 def describe_better_problem(setup: Setup) -> str:
-    """Return the line `better` for a slow run; "" if the user has chosen the problem."""
-    if not has_default_problem(setup):
+    """Return the line `better` for a slow run; "" if the user has chosen the problem, or settings that belong to it."""
+    if not has_default_problem(setup) or setup.settings.baseline not in (*FOUND, "tuned"):
+        return ""
+    if any(override.lstrip("+~").startswith(_OF_ONE_PROBLEM) for override in setup.invocation.overrides):
         return ""
     settings, reason = choose_better_problem(setup)
     return f"{settings} suits this algorithm better: {reason}"

@@ -24,7 +24,7 @@ SWAMPED = 0.4  # if other programs take this fraction of the time, the other mea
 SATURATED = 0.5  # a link or server that is busy for this fraction of a run is named as its bottleneck
 _FEW_CORES = "the workers took turns on too few cores"
 _ONE_WORKER = "it has only one worker beside its servers, so no samples are trained in parallel"
-_DELAYS = ("stragglers", "devices", "checkpoints", "faults")  # the user has added these, and they slow any problem
+_ON_ANY_PROBLEM = ("stragglers", "devices", "checkpoints", "faults")  # these causes would slow a better problem too
 
 
 class Cause(NamedTuple):
@@ -80,7 +80,8 @@ def explain_slowdown(setup: Setup, summary: Summary, references: References) -> 
     if "algorithm.sharing=replica_per_worker" in settings:
         sentences.append(f"replicas avoid that, but more than {REPLICAS} of them can blow up")
     advice: Summary = {"speedup/cause": "; ".join(sentences)}
-    better = describe_better_problem(setup) if first.kind not in _DELAYS else ""
+    is_crowded = first.kind == "oversubscription" and setup.hardware.num_workers is not None
+    better = "" if first.kind in _ON_ANY_PROBLEM or is_crowded else describe_better_problem(setup)
     if better:
         advice["speedup/better_problem"] = better
     # Another problem is a better next step than giving up on parallel training.

@@ -32,7 +32,7 @@ def join_default_notes(setup: Setup, notes: Sequence[str]) -> list[str]:
             settings.append(setting)
         else:
             others.append(note)
-    reasons = f"; `{typed('show')}` gives the reasons" if settings and setup.tracking.writes_files else ""
+    reasons = f"; `{typed('show')} RUN` gives the reasons" if settings and setup.tracking.writes_files else ""
     if has_default_problem(setup):
         settings.insert(0, f"problem={setup.choices['problem']}")
     if not settings:

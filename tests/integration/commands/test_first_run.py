@@ -34,6 +34,16 @@ def test_one_worker_beside_a_server_says_why_it_is_slower_and_show_adds_the_deta
     assert {*labels} - {*list_labels(details.stdout)} == {"details"}
 
 
+@pytest.mark.slow
+def test_show_prints_the_lines_of_a_launched_script(tmp_path):
+    script = "import torch\nw = torch.ones(2, requires_grad=True)\nw.sum().backward()\ntorch.optim.SGD([w]).step()\n"
+    (tmp_path / "train.py").write_text(script)
+    done = module("harness.commands.launch", "--hardware=sim_cpu", "tracking=files", "train.py", cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+    assert "steps" in list_labels(done.stderr)
+    assert list_labels(module(SHOW, cwd=tmp_path).stdout) == list_labels(done.stderr)
+
+
 @pytest.mark.parametrize(("arguments", "words"), [([], "runs/ has no"), (["missing"], "missing has no manifest.json")])
 def test_show_refuses_a_folder_without_a_run(tmp_path, arguments, words):
     done = module(SHOW, *arguments, cwd=tmp_path)
@@ -56,6 +66,7 @@ def test_the_default_problem_and_all_replaced_defaults_share_one_note():
         ("algorithm=pipeline", "problem=mnist1d"),
         ("algorithm=pipeline problem=digits_mlp", ""),
         ("algorithm=hogwild problem.synthetic_samples=1000", ""),
+        ("algorithm=ddp target.loss=0.3", ""),
         ("experiment=digits_adamw", ""),
     ],
 )

@@ -1,10 +1,10 @@
-"""A real run on cores prints the command of its simulated twin, which `compare` pairs with it."""
+"""`twinclock show` prints for a real run on cores the command of its simulated twin, which `compare` pairs with it."""
 
 import json
 import shlex
 
 import pytest
-from commands import command
+from commands import command, module
 from composed import unchecked
 
 from harness.compare.grouping.cells import cells
@@ -36,10 +36,13 @@ def test_the_printed_command_runs_and_is_paired_with_the_real_run(tmp_path):
     given = ["--config-dir", options, "experiment=mine", "hardware=numa2", "hardware.num_workers=2", *TINY]
     real = command(*given, "hardware.transport=gloo", runs_dir=runs)
     assert real.returncode == 0, real.stderr
-    (line,) = [each for each in real.stdout.splitlines() if each.startswith("  twin ")]
+    (folder,) = runs.glob("*/*numa2")
+    (line,) = [
+        line for line in module("harness.commands.show", folder).stdout.splitlines() if line.startswith("  twin ")
+    ]
     simulated = command(*arguments_of(line))
     assert simulated.returncode == 0, simulated.stderr
-    assert "  twin " not in simulated.stdout
+    assert "run/twin_command" not in json.loads(next(runs.glob("*/*sim_here/summary.json")).read_text())
     (manifest,) = [json.loads(each.read_text()) for each in runs.glob("*/*sim_here/manifest.json")]
     memory = manifest["config"]["hardware"]["memory"]
     assert (memory["sockets"], memory["pin_policy"], memory["memory_policy"]) == (2, "fill", "interleave")

@@ -160,7 +160,7 @@ def test_a_run_tunes_its_baseline_once(tmp_path):
         for seed in (0, 1)
     ]
     assert ["tuning the baseline first" in each.stdout for each in runs] == [True, False], runs
-    assert all("its learning rate and batch size are tuned" in each.stdout for each in runs)
+    assert all(", tuned)" in run.stdout for run in runs)
 
 
 @pytest.mark.slow
