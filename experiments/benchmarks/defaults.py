@@ -9,7 +9,15 @@ are simulated. One with 64 workers takes about five minutes. With one seed, all 
 2, 14 and 64 workers within 45 to 80% of their default budgets.
 
 `first_runs` gives each algorithm's virtual speedup to the target on its default problem, and on the problem that a slow
-run names in its line `better`.
+run names in its line `better`. With seed 0, they are:
+
+    algorithm   hardware       default   other problem
+    hogwild     sim_numa2      0.43      2.09
+    svrg        sim_numa2      0.37      0.61
+    ddp         sim_ethernet   0.28      1.78
+    ddp         sim_wan        < 0.001   0.008
+    pipeline    sim_dgx        0.19      0.85
+    ddp         sim_dgx        6.7       1.5, so runs of logistic regression on GPUs name no other problem
 
 `scaling` gives the virtual speedups of `all_reduce` on 64 workers for the seeds 101 to 103, and their median. The
 recipe was not chosen with these seeds. docs/reference/measurements.md has the result.

@@ -7,6 +7,7 @@ The default problems train in seconds, and so their steps are too short for most
 from harness.runner.baselines.setups import FOUND
 from harness.runner.defaults.notes import has_default_problem
 from harness.runner.setup import Setup
+from harness.settings.default_problem import USUAL_PROBLEM
 
 # Each has the settings to type, and the reason.
 MORE_COMPUTE = ("problem=mnist1d", "its steps compute much longer, so communication and overhead weigh less")
@@ -34,5 +35,7 @@ def describe_better_problem(setup: Setup) -> str:
         return ""
     if any(override.lstrip("+~").startswith(_OF_ONE_PROBLEM) for override in setup.invocation.overrides):
         return ""
+    if setup.hardware.has_gpus and setup.choices["problem"] == USUAL_PROBLEM:
+        return ""  # on GPUs, mnist1d gains less than logistic regression does
     settings, reason = choose_better_problem(setup)
     return f"{settings} suits this algorithm better: {reason}"

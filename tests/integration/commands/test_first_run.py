@@ -67,6 +67,7 @@ def test_the_default_problem_and_all_replaced_defaults_share_one_note():
         ("algorithm=pipeline problem=digits_mlp", ""),
         ("algorithm=hogwild problem.synthetic_samples=1000", ""),
         ("algorithm=ddp target.loss=0.3", ""),
+        ("algorithm=ddp hardware=sim_dgx", ""),
         ("experiment=digits_adamw", ""),
     ],
 )
