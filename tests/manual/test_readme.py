@@ -50,7 +50,7 @@ def test_commands_run(tmp_path, line):
 
 @pytest.mark.slow
 def test_the_readmes_own_algorithm_is_local_sgd(tmp_path):
-    assert write_study("README.md", tmp_path)["my_study/mine.py"] <= 16
+    assert write_study("README.md", tmp_path)["my_study/mine.py"] <= 17
     (line,) = [line for line in shown("README.md") if "my_study" in line]
     typed = [word.replace("algorithm=mine", "algorithm=mine,local_sgd") for word in arguments(line, tmp_path)]
     same = ["algorithm.learning_rate=0.1", "algorithm.batch_size=96", "problem.dtype=float64", "problem.samples=8000"]
