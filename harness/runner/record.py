@@ -23,7 +23,6 @@ from harness.records.outcome import Outcome
 from harness.records.record import Record, Status
 from harness.records.tracker import reporting_errors
 from harness.records.tracking import Tracker
-from harness.runner.advice.show_command import format_show_command
 from harness.runner.baselines.origin import Origin
 from harness.runner.evaluation.curves import Curves
 from harness.runner.resume.earlier_run import describe_resumable
@@ -31,6 +30,7 @@ from harness.runner.resume.preparation import describe_identity
 from harness.runner.resume.stored_settings import describe_first_weights
 from harness.runner.resume.unfinished import describe_interrupt, raise_if_unfinished
 from harness.runner.setup import Setup
+from harness.runner.show_command import format_show_command
 from harness.settings.folders import shown
 from harness.terminal.console import Terminal
 from harness.terminal.summary import show

@@ -19,7 +19,6 @@ from harness.records.manifest import RunInfo
 from harness.records.metrics import Summary
 from harness.records.own_steps import read_recorded_steps
 from harness.records.record import Record, has_run
-from harness.runner.advice.show_command import format_show_command
 from harness.runner.build import rebuild_setup
 from harness.runner.defaults.notes import join_default_notes
 from harness.runner.identity import describe_run
@@ -29,6 +28,7 @@ from harness.runner.resume.preparation import prepare_resume
 from harness.runner.resume.stored_settings import keep_earlier_values_, restore_settings, split_as_saved
 from harness.runner.resume.unused_folder import delete_run_folder
 from harness.runner.setup import Setup
+from harness.runner.show_command import format_show_command
 from harness.settings.folders import shown
 from harness.settings.from_environment import recorded_config, settings_from_environment, with_types
 from harness.settings.invocation import Invocation

@@ -36,7 +36,7 @@ def records(runs, pattern="**/summary.json"):
 def test_a_run_prints_its_summary_and_leaves_its_record(tmp_path):
     outcome = command(*QUICK, "algorithm=hogwild", "hardware=cpu", runs_dir=tmp_path)
     assert outcome.returncode == 0, outcome.stderr
-    for word in ("target", "hardware", "speedup", "alone", "files"):
+    for word in ("target", "hardware", "speedup", "details", "files"):
         assert word in outcome.stdout
     (summary,) = [
         s for s in records(tmp_path) if s["run/name"].startswith("real-hogwild") and "speedup/throughput" in s
