@@ -1,9 +1,7 @@
 """Reads the columns of a table as text, from CSV, JSON Lines or Parquet. The format is detected from the content."""
 
-import codecs
-import re
 from collections import Counter
-from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import closing
 from itertools import chain, islice
 from pathlib import Path
@@ -14,23 +12,12 @@ import numpy as np
 from harness.data_files.cells import TEXT, folded, listed, texts
 from harness.data_files.csv_file import read_cells
 from harness.data_files.frames import is_json, read_json, read_parquet
-from harness.data_files.header import HEAD, POSITION, Start, find_start
-from harness.data_files.text import opened
+from harness.data_files.header import HEAD, POSITION, Start, find_start, is_unnamed
+from harness.data_files.text import read_lines
 from harness.errors import UserError
 
 if TYPE_CHECKING:
     import pandas as pd
-
-_INVISIBLE = dict.fromkeys(map(ord, "\ufeff\u200b\u200e\u200f\x1a"))
-
-
-def _as_windows_1252(error: UnicodeError) -> tuple[str, int]:
-    """Decode bytes that are not UTF-8 as Windows-1252, which Excel writes in western languages."""
-    assert isinstance(error, UnicodeDecodeError)
-    return error.object[error.start : error.end].decode("cp1252", "backslashreplace"), error.end
-
-
-codecs.register_error("windows-1252", _as_windows_1252)
 
 
 class Columns(NamedTuple):
@@ -97,17 +84,12 @@ def read_columns(path: Path, label: str, header: bool | None = None) -> Columns:
     """
     if (frame := read_parquet(path)) is not None:
         return _of_frame(path, frame, "row")
-    with closing(_lines(path)) as lines:
+    with closing(read_lines(path)) as lines:
         head = [*islice(lines, HEAD)]
         if is_json(path, head):
             return _of_frame(path, *read_json(path, head, chain(head, lines)))
         start = find_start(path, head, label, header)
         return _of_csv(path, chain(head[start.skipped :], lines), start, any(map(str.strip, head[: start.skipped])))
-
-
-def _lines(path: Path) -> Generator[str, None, None]:
-    with opened(path, errors="windows-1252") as (_, text):
-        yield from (line if line.isascii() and "\x1a" not in line else line.translate(_INVISIBLE) for line in text)
 
 
 def _of_csv(path: Path, lines: Iterator[str], start: Start, has_title: bool) -> Columns:
@@ -153,7 +135,7 @@ def _of_frame(path: Path, frame: "pd.DataFrame", counted: str) -> Columns:
 
 def _named(path: Path, header: Sequence[str]) -> dict[str, int]:
     """Return the position of each column that has a name."""
-    named = {name: i for i, name in enumerate(header) if name and not re.fullmatch(r"Unnamed: \d+", name)}
+    named = {name: i for i, name in enumerate(header) if not is_unnamed(name)}
     for name in (name for name, count in Counter(header).items() if count > 1 and name in named):
         raise UserError(f"{path} has two columns named {name}: rename one of them")
     if not named:

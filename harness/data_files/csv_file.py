@@ -74,7 +74,7 @@ def _checked(path: Path, lines: Iterator[str], separator: str, start: Start, wid
             yield (end := end + 1), line
             continue
         try:
-            cells, taken = _next_row(chain([line], lines), separator)
+            cells, taken = read_next_row(chain([line], lines), separator)
         except csv.Error as error:
             fix = "close each quote, and double inner ones"
             raise UserError(f"{path} line {end + 1} is not CSV ({error}): {fix}") from error
@@ -87,8 +87,12 @@ def _checked(path: Path, lines: Iterator[str], separator: str, start: Start, wid
             raise UserError(f"{path} line {end} has {len(cells)} cells, and {first} has {length}: {fix}")
 
 
-def _next_row(lines: Iterator[str], separator: str) -> tuple[list[str], list[str]]:
-    """Return the cells of the next row, and the lines that it spans."""
+def read_next_row(lines: Iterator[str], separator: str) -> tuple[list[str], list[str]]:
+    """Return the cells of the next row, and the lines that it spans.
+
+    Raises:
+        csv.Error: if a quote is not closed.
+    """
     taken: list[str] = []
 
     def trimmed(line: str) -> str:

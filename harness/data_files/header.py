@@ -62,6 +62,17 @@ def tabbed(line: str) -> str:
     return re.sub(r'("[^"]*")|[ \t]+', lambda found: found[1] or "\t", line.strip()) + "\n"
 
 
+def is_unnamed(name: str) -> bool:
+    """Return whether a cell of a header gives its column no name, as above the row numbers of pandas and R."""
+    return not name or bool(re.fullmatch(r"Unnamed: \d+", name))
+
+
+def find_separator(head: Sequence[str]) -> str:
+    """Return the separator of a table with these first lines; a comma if no line has several cells."""
+    table = _likeliest_table({separator: _rows(head, separator) for separator in _SEPARATORS})
+    return table[0].separator if table else ","
+
+
 def find_start(path: Path, head: Sequence[str], label: str, header: bool | None) -> Start:
     """Return the first row of the table in a file with these first lines.
 

@@ -2,7 +2,7 @@
 
 import codecs
 import io
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, NamedTuple
@@ -18,6 +18,16 @@ _MARKS = {  # the order matters: UTF-32's byte-order mark begins with UTF-16's
     codecs.BOM_UTF16_BE: "utf-16",
 }
 _BLOCK = 1 << 20  # the characters per block, not counting the rest of its last line
+_INVISIBLE = dict.fromkeys(map(ord, "\ufeff\u200b\u200e\u200f\x1a"))
+
+
+def _as_windows_1252(error: UnicodeError) -> tuple[str, int]:
+    """Decode bytes that are not UTF-8 as Windows-1252, which Excel writes in western languages."""
+    assert isinstance(error, UnicodeDecodeError)
+    return error.object[error.start : error.end].decode("cp1252", "backslashreplace"), error.end
+
+
+codecs.register_error("windows-1252", _as_windows_1252)
 
 
 class Block(NamedTuple):
@@ -71,6 +81,16 @@ def pieces(path: Path, report: Callable[[float], None] = lambda fraction: None) 
         while part := text.read(_BLOCK):
             yield part
             report(file.tell() / size if size else 0.0)
+
+
+def read_lines(path: Path) -> Generator[str, None, None]:
+    """Yield the lines of a table, without the invisible characters that editors and spreadsheets add.
+
+    Raises:
+        UserError: if the file cannot be read.
+    """
+    with opened(path, errors="windows-1252") as (_, text):
+        yield from (line if line.isascii() and "\x1a" not in line else line.translate(_INVISIBLE) for line in text)
 
 
 @contextmanager

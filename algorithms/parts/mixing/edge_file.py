@@ -7,15 +7,15 @@
     1,2,0.5             further columns are not read
 
 Nodes count from 1 if no edge names node 0. So the files of decentralizepy, of `networkx.write_edgelist`, of
-`numpy.savetxt` and of spreadsheets all work.
+`numpy.savetxt`, of pandas and of spreadsheets all work. `harness/data_files/known_columns.py` reads the rows.
 """
 
-import codecs
-import re
 from dataclasses import dataclass
-from pathlib import Path
 
+from harness.data_files.known_columns import KnownColumns, parse_whole_number, read_known_columns
 from harness.errors import UserError
+
+_COLUMNS = ("(source|src|from|sender) ?(node)? ?(id)?", "(target|dst|dest|destination|to|receiver) ?(node)? ?(id)?")
 
 
 @dataclass(frozen=True)
@@ -36,52 +36,47 @@ def read_edges(path: str, field: str) -> EdgeList:
     """Return the graph of a file that the setting `field` names.
 
     Raises:
-        UserError: if the file cannot be read, has a bad line, or has no edge.
+        UserError: if the file cannot be read, has a bad line, has no edge, or may have row numbers.
     """
     source = f"{field}={path}"
-    declared: int | None = None
+    table = read_known_columns(path, field, _COLUMNS, has_count=True)
     edges: list[tuple[int, int]] = []
-    has_weights = has_header = False
-    for number, line in enumerate(_read_text(path, source).splitlines(), start=1):
-        words = re.findall(r"[^\s,;\"']+", re.split("[#%]", line)[0])
-        if not words:
-            continue
-        nodes = _parse_nodes(words[:2])
-        if len(nodes) == 2:
-            edges.append((nodes[0], nodes[1]))
-            has_weights = has_weights or words[2:] not in ([], ["{}"])
-        elif len(nodes) == len(words) == 1 and declared is None and not edges:
-            declared = nodes[0]
-        elif not (edges or has_header) and all(word[0].isalpha() for word in words[:2]):
-            has_header = True
-        else:
-            rule = "must be an edge of two node numbers >= 0, such as 0 1"
-            raise UserError(f"line {number} of {source} {rule}, got {line.strip()[:60]!r}", field)
+    for row in table.rows:
+        sender, receiver = map(parse_whole_number, row.cells[:2])
+        if sender is None or receiver is None:
+            raise table.make_error(row, "must be an edge of two node numbers >= 0, such as 0 1")
+        edges.append((sender, receiver))
     if not edges:
         raise UserError(f"{source} has no edge: add lines of two node numbers, such as 0 1", field)
+    if not table.is_named and _may_have_row_numbers(table, edges):
+        fix = "name all columns in a header, such as source,target,weight or index,source,target"
+        raise table.make_error(table.rows[0], f"may be an edge and its weight, or a row number and an edge: {fix}")
     first = 0 if any(0 in edge for edge in edges) else 1
     num_nodes = max(max(edge) for edge in edges) - first + 1
-    if declared is not None and declared < num_nodes:
+    if table.count is not None and table.count < num_nodes:
         named = f"its edges name the nodes {first} to {first + num_nodes - 1}"
-        raise UserError(f"{source} begins with a count of {declared} nodes, but {named}: correct the count", field)
-    return EdgeList(declared or num_nodes, [(one - first, other - first) for one, other in edges], has_weights)
+        raise UserError(f"{source} begins with a count of {table.count} nodes, but {named}: correct the count", field)
+    has_weights = any(row.cells[2:] not in ([], ["{}"]) for row in table.rows)
+    return EdgeList(table.count or num_nodes, [(one - first, other - first) for one, other in edges], has_weights)
 
 
-def _read_text(path: str, source: str) -> str:
-    try:
-        content = Path(path).expanduser().read_bytes()
-    except OSError as error:
-        raise UserError(f"{source} cannot be read ({error.strerror}): name a text file of edges") from error
-    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))  # PowerShell and Excel write these
-    return content.decode("utf-16" if is_wide else "utf-8-sig", errors="replace")  # comments may have any encoding
+def _may_have_row_numbers(table: KnownColumns, edges: list[tuple[int, int]]) -> bool:
+    """Return whether no first cell occurs twice, and the second and third cells may be the edges.
+
+    They may if they are a graph without loops and without gaps among its nodes, or if the first two have a loop too.
+    """
+    if len({sender for sender, _ in edges}) < len(edges):
+        return False
+    shifted = []
+    for row, (_, second) in zip(table.rows, edges, strict=True):
+        third = parse_whole_number(row.cells[2]) if len(row.cells) > 2 else None
+        if third is None:
+            return False
+        shifted.append((second, third))
+    nodes = {node for edge in shifted for node in edge}
+    has_gaps = max(nodes) > len(nodes - {0})
+    return _has_loop(edges) or not (has_gaps or _has_loop(shifted))
 
 
-def _parse_nodes(words: list[str]) -> list[int]:
-    """Return the words as whole numbers >= 0, which may be written as floats; [] if one of them is none."""
-    try:
-        numbers = [float(word) for word in words]
-    except ValueError:
-        return []
-    if all(number >= 0 and number.is_integer() for number in numbers):
-        return [int(number) for number in numbers]
-    return []
+def _has_loop(edges: list[tuple[int, int]]) -> bool:
+    return any(sender == receiver for sender, receiver in edges)

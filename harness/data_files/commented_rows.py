@@ -1,0 +1,130 @@
+"""Splits a text file with comments into rows of cells. It may have any separator, encoding and compression of a table.
+
+A comment begins with # or %, at the start of a line or after its numbers. A spreadsheet's errors, such as #N/A, begin
+with # too, but are cells.
+"""
+
+import csv
+import re
+from itertools import chain, islice
+from pathlib import Path
+from typing import NamedTuple
+
+from harness.data_files.cells import cleaned
+from harness.data_files.csv_file import read_next_row
+from harness.data_files.header import BLANKS, HEAD, find_separator, tabbed
+from harness.data_files.text import read_lines
+from harness.errors import UserError
+
+# Each language has its own errors, such as #NV and #WERT!. A cell that is too narrow for its number shows ####.
+SPREADSHEET_ERROR = re.compile(
+    r"""
+    \#(N/[A-Z]|NV|GETTING_DATA)\b
+    | \#[¡¿]?[A-ZÀ-ÞА-Я][A-ZÀ-ÞА-Я/0_]*[!?](?=\s*($|[,;|\#\d]))
+    | \#([A-ZÀ-ÞА-Я][A-ZÀ-ÞА-Я/_]+|\#\#+)(?=[,;|\t]\s*\d)
+    """,
+    re.VERBOSE,
+)
+_QUOTE_OR_MARK = re.compile(r'"[^"]*"|[#%]')
+_NUMBERS = re.compile(r"""[-+\d\s.,;|eE"'{}]*""")
+_ATTRIBUTES = re.compile(r"\{'.*\}")  # networkx writes an edge's attributes as a dictionary, which may have commas
+
+
+class Row(NamedTuple):
+    """A line that is not empty.
+
+    Args:
+        line: the number of the line, from 1.
+        text: the line as it is written, for messages.
+        cells: the cells, without the empty ones at the end.
+    """
+
+    line: int
+    text: str
+    cells: list[str]
+
+
+class CommentedRows(NamedTuple):
+    """The rows of a file, and the lines that are only comments, which are split in the same way."""
+
+    separator: str
+    rows: list[Row]
+    comments: list[Row]
+
+
+def read_commented_rows(path: str, field: str) -> CommentedRows:
+    """Return the rows of a file that the setting `field` names.
+
+    Raises:
+        UserError: if the file cannot be read, or a quote is not closed.
+    """
+    lines = _read_named_file(path, field)
+    contents = [*map(_remove_comment, lines)]
+    separator = _choose_separator([*islice(filter(str.strip, contents), HEAD)])
+    delimiter = "\t" if separator == BLANKS else separator
+    remaining = map(tabbed, contents) if separator == BLANKS else iter(contents)
+    rows = []
+    comments = []
+    number = 1
+    for content in remaining:
+        text = lines[number - 1].strip()
+        try:
+            cells, taken = read_next_row(chain([content], remaining), delimiter)
+        except csv.Error as error:
+            fix = "close each quote, and double inner ones"
+            raise UserError(f"line {number} of {field}={path} is not CSV ({error}): {fix}", field) from error
+        cells = _clean_cells(cells)
+        if cells:
+            rows.append(Row(number, text, cells))
+        elif text.startswith(("#", "%")):
+            comments.append(Row(number, text, _clean_cells(text.split(None if separator == BLANKS else separator))))
+        number += len(taken)
+    return CommentedRows(separator, rows, comments)
+
+
+def _read_named_file(path: str, field: str) -> list[str]:
+    file = Path(path).expanduser()
+    if not file.exists() or file.is_dir():
+        raise UserError(f"{field}={path} is no file: name a text file", field)
+    try:
+        return [*read_lines(file)]
+    except UserError as error:
+        raise UserError(f"{field}={error}", field) from error
+
+
+def _choose_separator(head: list[str]) -> str:
+    """Return the tables' choice, but a tab where lines have equally many, since blanks would hide empty cells."""
+    separator = find_separator(head)
+    with_tabs = [line for line in head if "\t" in line]
+    is_regular = len({line.count("\t") for line in with_tabs}) == 1 and not any(" " in line for line in with_tabs)
+    return "\t" if separator == BLANKS and is_regular and 2 * len(with_tabs) > len(head) else separator
+
+
+def _remove_comment(line: str) -> str:
+    r"""Return a line without its comment. A mark within a name, or within quotes, begins none.
+
+    >>> [_remove_comment(line) for line in ("0 1#back", "ann,0,5 # night", "shop #12,0,5", "#N/A,1", "#0,1")]
+    ['0 1\n', 'ann,0,5 \n', 'shop #12,0,5', '#N/A,1', '\n']
+    """
+    line = _ATTRIBUTES.sub("{...}", line)
+    for mark in _QUOTE_OR_MARK.finditer(line):
+        before = line[: mark.start()]
+        is_percentage = mark[0] == "%" and before[-1:].isdigit()
+        if mark[0].startswith('"') or is_percentage:
+            continue
+        if SPREADSHEET_ERROR.match(line, mark.start()):
+            return line
+        stands_alone = before[-1:].isspace() and not line[mark.end() : mark.end() + 1].strip()
+        if stands_alone or _NUMBERS.fullmatch(before) or re.search(r"\d\s+$", before):
+            return f"{before}\n"
+    return line
+
+
+def _clean_cells(cells: list[str]) -> list[str]:
+    cells = [*map(cleaned, cells)]
+    for position, cell in enumerate(cells):
+        if len(cell) > 1 and cell[0] == cell[-1] == "'":
+            cells[position] = cell[1:-1]
+    while cells and not cells[-1]:
+        cells.pop()
+    return cells

@@ -1,0 +1,86 @@
+"""Edge files are read as libraries and spreadsheets save them, or are refused with their line."""
+
+import gzip
+
+import networkx as nx
+import numpy as np
+import pytest
+
+from algorithms.parts.mixing.edge_file import read_edges
+from harness.errors import UserError
+
+RING = [(0, 1), (1, 2), (2, 3), (3, 0)]
+
+
+def make_ring(**attributes):
+    graph = nx.DiGraph()
+    graph.add_edges_from(RING, **attributes)
+    return graph
+
+
+def read(folder, content):
+    path = folder / "edges"
+    if callable(content):
+        content(path)
+    else:
+        path.write_bytes(content if isinstance(content, bytes) else content.encode())
+    return read_edges(str(path), "algorithm.mixing.path")
+
+
+FILES = {
+    "networkx": lambda path: nx.write_edgelist(make_ring(), path),
+    "attributes": lambda path: nx.write_edgelist(make_ring(weight=2, color="#f00"), path),
+    "attributes_and_commas": lambda path: nx.write_edgelist(make_ring(weight=2, kind="a"), path, delimiter=","),
+    "equal_weights": lambda path: nx.write_weighted_edgelist(make_ring(weight=1), path),
+    "numpy": lambda path: np.savetxt(path, RING, header="a ring"),
+    "numpy_header": lambda path: np.savetxt(path, [(7, *edge) for edge in RING], header="weight source target"),
+    "pandas": lambda path: nx.to_pandas_edgelist(make_ring()).to_csv(path),
+    "pandas_tabs": lambda path: nx.to_pandas_edgelist(make_ring(weight=3)).to_csv(path, sep="\t"),
+    "pandas_twice": lambda path: nx.to_pandas_edgelist(make_ring()).reset_index().to_csv(path),
+    "pandas_without_names": ",0,1\n0,0,1\n1,1,2\n2,2,3\n3,3,0\n",
+    "r": '"","a","b"\n"1",1,2\n"2",2,3\n"3",3,4\n"4",4,1\n',
+    "other_order": "Links of May\n\nWeight;Target;Source\n0,5;1;0\n1;2;1\n1;3;2\n1;0;3\n",
+    "whole_weights": "0 1 5\n1 2 3\n2 3 2\n3 0 7\n",
+    "title": "Edges from one to another\n0 1\n1 2\n2 3\n3 0\n",
+    "count_in_a_sheet": "4,\n0,1\n1,2\n2,3\n3,0\n",
+    "aligned": "0\t\t1\n1\t\t2\n2\t\t3\n3\t\t0\n",
+    "margin": ",source,target\n,0,1\n,1,2\n,2,3\n,3,0\n",
+    "comments": "#####\n#NODES 4\n#0,2\n0,1#first\n1,2 % it's \"long\n2,3\n3,0\n",
+    "packed": gzip.compress("source|target\n0|1\n1|2\nsource|target\n2|3\n3|0\n".encode("utf-16-le")),
+}
+
+
+@pytest.mark.parametrize("name", FILES)
+def test_a_ring_is_read_from_any_program(tmp_path, name):
+    graph = read(tmp_path, FILES[name])
+    assert (graph.num_nodes, graph.edges) == (4, RING)
+
+
+def test_row_numbers_are_no_weights(tmp_path):
+    assert not read(tmp_path, FILES["pandas"]).has_weights
+    assert read(tmp_path, FILES["pandas_tabs"]).has_weights
+
+
+@pytest.mark.parametrize(
+    ("content", "message"),
+    [
+        ("0,0,1\n1,0,3\n2,1,2\n3,2,3\n", "line 1 .* row number.*header"),
+        ('"from" "to"\n"1" 2 3\n"2" 3 1\n"3" 1 2\n', "line 2 .* row number.*header"),
+        ("n,a,b\n0,1,2\n1,2,0\n2,0,1\n", "line 2 .* row number"),
+        ("weight source target\n0 1 0 1\n", "line 2 .* 4 cells, and the header has 3"),
+        ("source,target\n#N/A,1\n1,2\n", "line 2 .* error #N/A"),
+        ("#REF! #REF!\n1 2\n", "line 1 .* error #REF!"),
+        ("0;1\n#NV;1\n", "line 2 .* error #NV"),
+        ("0\t1\n1\t#DIV/0!\n", "line 2 .* error #DIV/0!"),
+        ("0,1\n####,1\n", "line 2 .* error ####"),
+        ("source,target\n4,\n0,1\n", "line 2 .*'4,'"),
+        ("0,1,2\n1,,2\n", "line 2 .*'1,,2'"),
+        ("0\t1\t2\n" * 9 + "1\t\t2\n", "line 10"),
+        ("ann,bo\nbo,cy\n", "line 2 .* node numbers"),
+        ("source,from,target\n0,1,2\n", "line 1 .* source and from"),
+        ('0,1\n"1,2\n', "line 2 .* quote"),
+    ],
+)
+def test_what_is_ambiguous_is_refused_with_its_line(tmp_path, content, message):
+    with pytest.raises(UserError, match=message):
+        read(tmp_path, content)
