@@ -21,6 +21,7 @@ from harness.data_files.user_names import note_doubtful_users
 from harness.errors import UserError
 
 _COLUMNS = {"users": np.int64, "items": np.int64, "values": np.float64}
+_KIND = "ratings, notes and names"  # the name of the format in the cache
 _ROW = np.dtype([*_COLUMNS.items()])
 _THOUSANDS = re.compile(r"\d,\d{3}(?!\d)")
 _DECIMALS = re.compile(r"\d,(\d{1,2}|\d{4,})(?!\d)")
@@ -38,9 +39,15 @@ def read(path: Path) -> Ratings:
 
 def read_with_notes(path: Path) -> tuple[Ratings, list[str]]:
     """Return the result of `read`, and warnings about the names of the users."""
-    arrays = kept(path, "ratings and notes", _parse)
+    arrays = kept(path, _KIND, _parse)
     notes = arrays["notes"].tobytes().decode().splitlines() if "notes" in arrays else []
     return Ratings(arrays["users"], arrays["items"], arrays["values"]), notes
+
+
+def read_user_names(path: Path) -> list[str]:
+    """Return the id for each index that `read` gives a user; [] if it keeps the ids."""
+    arrays = kept(path, _KIND, _parse)
+    return arrays["names"].tobytes().decode().split("\n") if "names" in arrays else []
 
 
 def _parse(path: Path) -> Arrays:
@@ -49,8 +56,12 @@ def _parse(path: Path) -> Arrays:
     if _THOUSANDS.search(with_commas) and not _DECIMALS.search(with_commas):
         raise UserError(f"{path} has numbers such as 1,234, which may be 1234 or 1.234: write them without the comma")
     _check_pairs(path, ratings, names)
-    notes = "\n".join(note_doubtful_users(names[0])) if names else ""
-    return vars(ratings) | ({"notes": np.frombuffer(notes.encode(), np.uint8)} if notes else {})
+    arrays = dict(vars(ratings))
+    if names:
+        for key, lines in {"notes": note_doubtful_users(names[0]), "names": names[0]}.items():
+            if lines:
+                arrays[key] = np.frombuffer("\n".join(lines).encode(), np.uint8)
+    return arrays
 
 
 def _read_integer_ids(path: Path, form: Layout) -> tuple[Ratings, None, str] | None:

@@ -30,6 +30,17 @@ def name_user(value: object) -> str:
     return whole[1] if whole else name
 
 
+def format_user(user: object) -> str:
+    """Return the id of a problem's user as a file would have it.
+
+    >>> [format_user(user) for user in (7, 7.0, "7.0", b"ann", "NA")]
+    ['7', '7', '7.0', 'ann', 'NA']
+    """
+    if isinstance(user, bytes):
+        user = user.decode(errors="replace")
+    return cleaned(user) if isinstance(user, str) else name_user(user)
+
+
 def note_doubtful_users(names: Iterable[str]) -> list[str]:
     """Return warnings about different names that may be one user, and about ids that may stand for several.
 

@@ -65,7 +65,9 @@ ADDED_TO_REAL: dict[str, Any] = {
 ADDED_TO_REAL |= {"loader.pin_memory": True, "hardware.transport": "gloo", "hardware.stragglers": {}}
 _GAINED_BY_PRESETS = ("all_reduce_gradients", "overlap_gradients")
 # These settings may be off in a resumed run although its command turns them on.
-ONCE_OFF = tuple(f"algorithm.{key}" for key in (*_GAINED_BY_PRESETS, "fused", "inner.fused"))
+ONCE_OFF = tuple(
+    f"algorithm.{key}" for key in (*_GAINED_BY_PRESETS, "fused", "inner.fused", "availability.names_users")
+)
 # Releases 0.1 to 0.6 recorded no defaults. This closed table has those of the settings that they added, by place.
 _UNRECORDED: dict[str, dict[str, Any]] = {
     "algorithm": {
@@ -251,11 +253,18 @@ def describe_as_it_ran(manifest: Mapping[str, Any], now: Mapping[str, Any]) -> d
     for key in _GAINED_BY_PRESETS:
         if "mesh" in algorithm and now["algorithm"].get(key):
             algorithm.setdefault(key, False)
+    if _has_trace_of_users(now.get("algorithm", {})) and isinstance(algorithm.get("availability"), dict):
+        algorithm["availability"].setdefault("names_users", False)
     if manifest.get("kind") == "real" and _predates_compiling(config):
         for settings in (algorithm, algorithm.get("inner")):
             if isinstance(settings, dict) and "mesh" in settings and settings.get("fused"):
                 settings["fused"] = False
     return config
+
+
+def _has_trace_of_users(algorithm: Mapping[str, Any]) -> bool:
+    availability = algorithm.get("availability")
+    return isinstance(availability, Mapping) and bool(availability.get("names_users"))
 
 
 def _predates_compiling(config: Mapping[str, Any]) -> bool:

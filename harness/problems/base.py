@@ -38,6 +38,7 @@ import numpy as np
 import torch
 from torch import nn
 
+from harness.data_files.user_names import format_user
 from harness.environment.sizes import LARGE_MODEL_BYTES
 from harness.errors import require
 from harness.inspection.losses.dry_runs import Inspected
@@ -404,6 +405,15 @@ class Problem(Component, ABC):
         A sample without a user has "", None or NaN, and cannot be split by user.
         """
         return None
+
+    def list_training_users(self) -> list[str]:
+        """Return the id of each distinct value of `user_of_sample`, in the order of `numpy.unique`."""
+        assert self.user_of_sample is not None
+        return [*map(format_user, np.unique(self.user_of_sample).tolist())]
+
+    def list_all_users(self) -> list[str]:
+        """Return the ids of the training users, and of those whose samples the problem itself has held out."""
+        return self.list_training_users()
 
     @cached_property
     def kernel(self) -> Kernel | None:

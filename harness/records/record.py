@@ -29,6 +29,8 @@ FILES: tuple[str, ...] = (
 )
 PROBES = "probes.jsonl"
 FILES += ("model.safetensors", "model.rest.safetensors", "adapter_model.safetensors", "adapter_config.json", PROBES)
+USERS = "users.json"
+FILES += (USERS,)
 # The entries whose text may quote a setting, and so is scrubbed.
 SENTENCES = ("notices", "changes", "run/error", "run/warning")
 Status = Literal["running", "finished", "failed", "diverged", "interrupted"]

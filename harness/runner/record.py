@@ -31,6 +31,7 @@ from harness.runner.resume.stored_settings import describe_first_weights
 from harness.runner.resume.unfinished import describe_interrupt, raise_if_unfinished
 from harness.runner.setup import Setup
 from harness.runner.show_command import format_show_command
+from harness.runner.users import record_users
 from harness.settings.folders import shown
 from harness.terminal.console import Terminal
 from harness.terminal.summary import show
@@ -68,6 +69,7 @@ class Recording:
                 self._record.reopen(_describe_resume(self._record, setup, info, notes))
             else:
                 self._record.start(_describe_start(directory, setup, info, notes))
+            record_users(setup, self._record)
 
     def keep_results(self, outcome: Outcome, status: Status) -> None:
         """Write the results of a run that has trained, so that they outlast a kill while it is being compared."""

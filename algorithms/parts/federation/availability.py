@@ -2,34 +2,40 @@
 
 always    at all times
 periodic  for a fraction of every period, such as the night, starting at a random offset
-trace     in the intervals of a file, a line for each: client,begin_s,end_s
+trace     in the intervals of a file, a line for each: client,begin_s,end_s (`trace_file.py`)
 
 With `faults.availability` the same policies say when workers are present (`harness/core/worker/presence.py`).
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
+from itertools import islice
 from math import inf
-from pathlib import Path
 from typing import Annotated
 
 import numpy as np
 from typing_extensions import override
 
+from algorithms.parts.federation.trace_file import TraceFile, read_trace
 from harness.core.worker import Worker
+from harness.data_files.known_columns import parse_whole_number
 from harness.errors import UserError, require
-from harness.rules import Component, Fraction, Within
+from harness.rules import Component, Fraction, Within, optional
+from harness.sampling.users import find_part_of_user
 
 _STREAM = 6_700_417  # a salt that separates this random stream from others with the same seed
-_LATEST_S = 1e12
+_PATH = "algorithm.availability.path"
+NO_CLIENT = -1  # the client of a user who has no training samples
 _US = 1e6  # microseconds per second; times are integers, so that comparing them has no rounding error
+_OR_USER = ", unless algorithm/partition=by_user gives each user a client and algorithm.availability.names_users=true"
 _WORKER_WORDS = {
+    _OR_USER: "",
     "algorithm.availability": "faults.availability",
     "algorithm.num_clients must be above client": "hardware.num_workers must be above worker",
     "client,begin_s": "rank,begin_s",
-    "with client >=": "with rank >=",
+    "the number of a client": "the number of a rank",
 }
 
 
@@ -82,52 +88,72 @@ class Trace(Availability):
     Args:
         path: the file, with lines like `client,begin_s,end_s`.
         repeat_s: the period with which the intervals repeat, at least the end of the last one; None for no repetition.
+        names_users: whether the file has the ids of users, each of whom is a client, and not clients' numbers.
     """
 
     path: str | None
     repeat_s: float | None
+    names_users: bool = optional(False)
 
     @override
     def timetable(self, num_clients: int, seed: int) -> "Timetable":
+        rule = "must be false unless algorithm/partition=by_user gives each user a client"
+        require(not self.names_users, "algorithm.availability.names_users", rule, self.names_users)
         rows = self.intervals
         last = int(rows[:, 0].max())
-        end_s = float(rows[:, 2].max())
         require(last < num_clients, "algorithm.num_clients", f"must be above client {last} of {self.path}", num_clients)
-        fits = self.repeat_s is None or self.repeat_s >= end_s
-        require(fits, "algorithm.availability.repeat_s", f"must be >= {end_s:g}, where {self.path} ends", self.repeat_s)
-        repeat_us = None if self.repeat_s is None else round(self.repeat_s * _US)
-        return Timetable(rows[:, 0].astype(int), _microseconds(rows[:, 1]), _microseconds(rows[:, 2]), repeat_us)
+        return self._make_timetable(rows[:, 0], rows[:, 1:])
+
+    def make_users_timetable(self, client_of_user: Mapping[str, int]) -> "Timetable":
+        """Return when each client is available, if the file names users.
+
+        Args:
+            client_of_user: the client, or `NO_CLIENT`, for the id of each user.
+
+        Raises:
+            UserError: if the file cannot be read, or names a user that the data lack.
+        """
+        for comment in self._file.table.comments:
+            if comment.cells[0] in client_of_user and len(comment.cells) >= 3:
+                raise self._file.table.make_error(comment, "may be a comment or a user: put the user's id in quotes")
+        examples = ", ".join(islice(client_of_user, 3))
+        fix = "correct or delete the line, or set algorithm.availability.names_users=false for numbers of clients"
+        rule = f"must name a user of the data, such as {examples}: {fix}"
+        clients = self._file.find_clients(partial(find_part_of_user, part_of_user=client_of_user), rule)
+        has_samples = clients != NO_CLIENT
+        return self._make_timetable(clients[has_samples], self._file.times_s[has_samples])
+
+    def may_name_users(self, users: Sequence[str]) -> bool:
+        """Return whether the file may name users with these ids. It does not if it has numbers, and they are words.
+
+        Raises:
+            UserError: if the file cannot be read.
+        """
+        has_words = any(parse_whole_number(row.cells[0]) is None for row in self._file.table.rows)
+        return has_words or any(parse_whole_number(user) is not None for user in users)
 
     @cached_property
     def intervals(self) -> np.ndarray:
-        """The client, begin and end of each interval, shape (intervals, 3), read once before workers start.
+        """The client, begin and end of each interval, shape (intervals, 3).
 
         Raises:
             UserError: if the file is missing or has a bad line.
         """
-        require(self.path is not None, "algorithm.availability.path", "must name a file of intervals", self.path)
-        try:
-            lines = Path(str(self.path)).read_text(encoding="utf-8").splitlines()
-        except (OSError, UnicodeDecodeError) as error:
-            raise UserError(f"algorithm.availability.path={self.path} cannot be read as text: {error}") from error
-        rows = [self._interval(number, line) for number, line in enumerate(lines, 1) if self._is_interval(number, line)]
-        if not rows:
-            raise UserError(f"algorithm.availability.path={self.path} has no interval: add lines client,begin_s,end_s")
-        return np.array(rows)
+        rule = f"must begin with the number of a client, from 0{_OR_USER}"
+        return np.column_stack([self._file.find_clients(parse_whole_number, rule), self._file.times_s])
 
-    def _is_interval(self, number: int, line: str) -> bool:
-        return bool(line.strip()) and not (number == 1 and line.startswith(("client", "worker", "rank")))
+    @cached_property
+    def _file(self) -> TraceFile:
+        """The file, which is read once before workers start."""
+        require(self.path is not None, _PATH, "must name a file of intervals", self.path)
+        return read_trace(str(self.path), _PATH)
 
-    def _interval(self, number: int, line: str) -> tuple[float, float, float]:
-        try:
-            client, begin_s, end_s = line.split(",")
-            row = int(client), float(begin_s), float(end_s)
-        except ValueError:
-            row = -1, 0.0, 0.0
-        if not (row[0] >= 0 and row[1] >= 0 and row[1] + 1 / _US <= row[2] <= _LATEST_S):
-            rule = "must be client,begin_s,end_s with client >= 0 and 0 <= begin_s <= end_s - 1e-6, such as 7,0.5,2.0"
-            raise UserError(f"algorithm.availability.path={self.path}, line {number}: {rule}, got {line[:60]!r}")
-        return row
+    def _make_timetable(self, clients: np.ndarray, times_s: np.ndarray) -> "Timetable":
+        end_s = float(times_s.max(initial=0))
+        fits = self.repeat_s is None or self.repeat_s >= end_s
+        require(fits, "algorithm.availability.repeat_s", f"must be >= {end_s:g}, where {self.path} ends", self.repeat_s)
+        repeat_us = None if self.repeat_s is None else round(self.repeat_s * _US)
+        return Timetable(clients.astype(int), _microseconds(times_s[:, 0]), _microseconds(times_s[:, 1]), repeat_us)
 
 
 @dataclass(frozen=True)

@@ -20,7 +20,7 @@ from typing_extensions import override
 
 from algorithms.base import Preflight, Takes
 from algorithms.parts.compression.compressor import Compression, Compressor, Sender, require_compressor
-from algorithms.parts.federation.availability import Availability
+from algorithms.parts.federation.availability import NO_CLIENT, Availability, Timetable, Trace
 from algorithms.parts.federation.client_states import ClientStates
 from algorithms.parts.federation.devices import Devices
 from algorithms.parts.federation.tasks import Task, do_tasks
@@ -34,7 +34,8 @@ from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem
 from harness.rules import Count, Natural, NonNegative, Positive
-from harness.sampling.splits import Split
+from harness.sampling.splits import ByUser, Split
+from harness.sampling.users import list_users_of_parts
 from harness.state.random_streams import RandomStream
 
 # salts that separate these random streams from others with the same seed
@@ -48,6 +49,7 @@ class _LastDivision:
     def __init__(self) -> None:
         self.arguments: tuple = ()
         self.parts: list[np.ndarray] = []
+        self.timetables: dict[Trace, Timetable] = {}  # for the traces that name users
 
     def __reduce__(self) -> tuple:
         return type(self), ()  # another process finds them itself
@@ -134,8 +136,34 @@ class WithClients(GradientAlgorithm, ABC):
         arguments = (self.partition, self.num_clients, seed)
         if last.arguments != arguments:
             last.parts = self.partition.make_parts(problem, self.num_clients, seed)
+            last.timetables = {}
             last.arguments = arguments
         return last.parts
+
+    def is_client_a_user(self, problem: Problem) -> bool:
+        """Return whether each of the data's users has a client that no other user has."""
+        has_users = isinstance(self.partition, ByUser) and problem.user_of_sample is not None
+        return has_users and self.num_clients >= len(problem.list_training_users())
+
+    def make_timetable(self, problem: Problem, seed: int) -> Timetable | None:
+        """Return when each client is available, or None if all always are. The seed decides which client a user is.
+
+        Raises:
+            UserError: if `availability` does not fit the clients, or its file cannot be read.
+        """
+        trace = self.availability
+        if not (isinstance(trace, Trace) and trace.names_users):
+            return trace.timetable(self.num_clients, seed)
+        parts = self.divide_samples(problem, seed)
+        timetables: dict[Trace, Timetable] = vars(problem)["_last_division"].timetables
+        if trace not in timetables:
+            if not self.is_client_a_user(problem):
+                return trace.timetable(self.num_clients, seed)  # this refuses the setting
+            client_of_user = dict.fromkeys(problem.list_all_users(), NO_CLIENT)
+            for client, users in enumerate(list_users_of_parts(problem, parts)):
+                client_of_user.update(dict.fromkeys(users, client))
+            timetables[trace] = trace.make_users_timetable(client_of_user)
+        return timetables[trace]
 
     def count_owners(self, problem: Problem) -> int:
         """Return about how many clients have samples. Only these are sampled; their number may depend on the seed."""
@@ -149,7 +177,7 @@ class WithClients(GradientAlgorithm, ABC):
         rule = f"must be at most the {problem.num_samples} samples of the training set"
         require(self.num_clients <= problem.num_samples, "algorithm.num_clients", rule, self.num_clients)
         self.partition.check_labels(problem, "algorithm/partition", "algorithm/partition=iid")
-        self.availability.timetable(self.num_clients, seed=0)
+        self.make_timetable(problem, seed=0)
         return Preflight()
 
 
@@ -169,7 +197,7 @@ class Clients:
         self._parts = algorithm.divide_samples(problem, worker.seed)
         self.sizes = np.array([len(part) for part in self._parts])
         self.owners = np.flatnonzero(self.sizes)
-        self.timetable = algorithm.availability.timetable(algorithm.num_clients, worker.seed)
+        self.timetable = algorithm.make_timetable(problem, worker.seed)
 
     def work(self, client: int) -> int:
         """Return the number of samples that a client processes each time it is sampled."""

@@ -24,6 +24,7 @@ from typing_extensions import override
 from harness.data_files import datasets, ratings
 from harness.data_files.kept import Arrays
 from harness.data_files.known_ratings import Ratings, numbered
+from harness.data_files.user_names import format_user
 from harness.errors import UserError, require
 from harness.kernels.factorization import FactorizationKernel, predictions
 from harness.kernels.minibatch import FACTOR_PASS
@@ -135,6 +136,23 @@ class MatrixCompletion(NativeLoss):
     @override
     def user_of_sample(self) -> np.ndarray:
         return self.rows[:, 0].numpy(force=True)
+
+    @override
+    def list_training_users(self) -> list[str]:
+        return super().list_training_users() if self.path is None else self._ids_of_users[0]
+
+    @override
+    def list_all_users(self) -> list[str]:
+        return super().list_all_users() if self.path is None else self._ids_of_users[1]
+
+    @cached_property
+    def _ids_of_users(self) -> tuple[list[str], list[str]]:
+        """The file's id for each row of L, and the ids of all its users."""
+        known = ratings.read(self._file)
+        names = ratings.read_user_names(self._file)
+        ids = {user: format_user(names[user] if names else user) for user in np.unique(known.users).tolist()}
+        train, _ = self._split(known)
+        return [ids[user] for user in np.unique(train.users).tolist()], [*ids.values()]
 
     @cached_property
     def rarity(self) -> torch.Tensor:

@@ -86,6 +86,10 @@ class CharacterTransformer(LanguageModel):
         middles = self.context * np.arange(self.num_samples) + self.context // 2
         return np.array(speakers)[np.searchsorted(starts, middles, side="right") - 1]
 
+    @override
+    def list_all_users(self) -> list[str]:
+        return sorted({*self.list_training_users(), *_SPEAKER.findall("".join(pieces(self._file)))})
+
     def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
         """Return the input characters, and the character after each; int64, shape (batch, context) each."""
         return self._rows(samples, begin=0)

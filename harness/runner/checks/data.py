@@ -13,6 +13,7 @@ from harness.runner.shard_sizes import (
     find_obstacle,
     list_shard_sizes,
 )
+from harness.runner.users import note_numbers_of_users
 from harness.sampling.local_policies import LocalData
 from harness.sampling.splits import Split
 
@@ -92,7 +93,7 @@ def check_shard_sizes(setup: Setup) -> list[str]:
 def list_partition_notes(setup: Setup) -> list[str]:
     """Return the warnings of the rule that divides the samples among clients or workers."""
     rule = setup.data.rule if isinstance(setup.data, LocalData) else setup.algorithm.known_settings.partition
-    return rule.list_notes(setup.problem) if isinstance(rule, Split) else []
+    return [*rule.list_notes(setup.problem), *note_numbers_of_users(setup)] if isinstance(rule, Split) else []
 
 
 def list_problem_notes(setup: Setup) -> list[str]:

@@ -18,6 +18,7 @@ RULES: tuple[Callable[[Defaults, Setup], Setup], ...] = (
     options.follow_suggestions_,
     options.follow_hints_,
     workers.choose_clients_,
+    workers.name_users_in_trace_,
     workers.choose_workers_,
     workers.add_workers_for_clients_,
     batch.choose_minibatch_,

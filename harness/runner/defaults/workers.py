@@ -4,7 +4,9 @@ from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
+from omegaconf import open_dict
 
+from algorithms.parts.federation.availability import Trace
 from algorithms.parts.federation.clients import WithClients
 from hardware.base import Hardware
 from harness.core.contract import interleaving
@@ -18,6 +20,7 @@ from harness.settings.build import build
 from harness.settings.defaults import Defaults
 
 CLIENTS = "algorithm.num_clients"
+NAMES_USERS = "algorithm.availability.names_users"
 PARTICIPATION = "algorithm.participation"
 FEWEST_SAMPLED = 10  # the clients of a round in McMahan et al. (AISTATS 2017), and with our files' defaults
 MOST_SAMPLED = 100  # a simulated cluster gets a worker for each of them
@@ -41,6 +44,23 @@ def choose_clients_(defaults: Defaults, setup: Setup) -> Setup:
         return setup
     reason = f"a round then has {sampled} of the {num_clients:,} clients"
     return replace_setting_(defaults, setup, PARTICIPATION, float(f"{sampled / num_clients:.3g}"), reason)
+
+
+def name_users_in_trace_(defaults: Defaults, setup: Setup) -> Setup:
+    """If each client is one user of the data, let a trace of availability name the users by their ids."""
+    algorithm = setup.algorithm
+    # A user's subclass of Trace may read its file in another way.
+    if not isinstance(algorithm, WithClients) or type(algorithm.availability) is not Trace:
+        return setup
+    if not isinstance(algorithm.partition, ByUser) or defaults.is_chosen(NAMES_USERS):
+        return setup
+    algorithm.partition.check_labels(setup.problem, "algorithm/partition", "algorithm/partition=iid")
+    if not algorithm.is_client_a_user(setup.problem):
+        return setup
+    if not algorithm.availability.may_name_users(setup.problem.list_all_users()):
+        return setup
+    with open_dict(defaults.config.algorithm.availability):  # a user's own YAML file may lack the setting
+        return replace_setting_(defaults, setup, NAMES_USERS, True, "each client is one user of the data")
 
 
 def choose_workers_(defaults: Defaults, setup: Setup) -> Setup:

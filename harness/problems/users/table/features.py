@@ -44,6 +44,7 @@ class Encoded(NamedTuple):
         choices: see `Reading`.
         mean: the mean that was subtracted from regression labels.
         users: the users of the training rows.
+        all_users: the distinct users of all rows of the training file, even of the held-out ones.
     """
 
     train: tuple[torch.Tensor, ...]
@@ -54,6 +55,7 @@ class Encoded(NamedTuple):
     choices: Sequence[str] = ()
     mean: float = 0.0
     users: np.ndarray | None = None
+    all_users: Sequence[str] = ()
 
 
 class _Users(NamedTuple):
@@ -109,7 +111,15 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
     sets = ((features[part], targets[part]) for part in (slice(count), slice(count, None)))
     mean = float(labels[rows][:count].mean()) if targets.is_floating_point() else 0.0
     choices = [*reading.choices, *users.choices]
-    return Encoded(next(sets), next(sets), num_outputs, scale, notices, choices, mean, users.names)
+    all_users = _list_all_users(problem, reading.files[0])
+    return Encoded(next(sets), next(sets), num_outputs, scale, notices, choices, mean, users.names, all_users)
+
+
+def _list_all_users(problem: "Table", table: Columns) -> list[str]:
+    if problem.user is None:
+        return []
+    spellings = set(table.cells[table.name(str(problem.user), "problem.user")].tolist())
+    return sorted({*map(name_user, spellings)} - {""})
 
 
 def _find_users(problem: "Table", table: Columns, train: np.ndarray) -> _Users:

@@ -60,6 +60,10 @@ class Table(MLP):
     def user_of_sample(self) -> np.ndarray | None:
         return self._encoded.users
 
+    @override
+    def list_all_users(self) -> list[str]:
+        return [*self._encoded.all_users]
+
     @property
     @override
     def outer_sizes(self) -> tuple[int, int]:
