@@ -146,7 +146,7 @@ class ParameterServer(ServerAlgorithm):
     def _serve_rounds(self, server: Server, worker: Worker) -> None:
         """Take a step along the mean of enough fresh pushes, and answer the workers whose weights are out of date."""
         has_backups = self.consistency == "backup_workers"
-        enough = self.num_replicas(worker.num_workers) - (self.backups if has_backups else 0)
+        enough = self._count_round_pushes(worker.num_workers)
         for sender in server.receive_pushes():
             if sender is not None:
                 is_late = server.staleness(sender) > 0
@@ -161,6 +161,11 @@ class ParameterServer(ServerAlgorithm):
                 weight = server.num_collected / enough if has_backups else 1
                 server.apply_mean(self.learning_rate * weight)
                 server.answer(server.waiting)
+
+    def _count_round_pushes(self, num_workers: int) -> int:
+        """Return the number of pushes that make a step. A single worker has no backups."""
+        backups = self.backups if self.consistency == "backup_workers" else 0
+        return max(1, self.num_replicas(num_workers) - backups)
 
     @override
     def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
@@ -193,7 +198,7 @@ class ParameterServer(ServerAlgorithm):
         """Refuse a rule where there are no rounds to combine, and return its warnings."""
         rule = "must be synchronous or backup_workers unless algorithm/combining=mean, as a rule needs several pushes"
         require(self.by_rounds or self.combining.is_mean, "algorithm.consistency", rule, self.consistency)
-        pushes = self.num_replicas(num_workers) - (self.backups if self.consistency == "backup_workers" else 0)
+        pushes = self._count_round_pushes(num_workers)
         return self.combining.check(pushes) if pushes > 1 else []
 
     def _check_backups(self, num_workers: int) -> None:
