@@ -212,7 +212,8 @@ class Algorithm(Component, ABC):
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         """Refuse settings that cannot work, and return the facts about the run that are known before it starts.
 
-        The harness calls this once per run. It must always accept a single worker, which is run for comparison.
+        The harness calls this once per run. It also asks for a single worker, which is run for comparison. If that is
+        refused, or fails in `train`, the run has no `speedup/self`.
 
         Raises:
             Unfit: if the algorithm cannot train the problem. The command line then lists suitable problems.

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from harness.errors import TwinclockError, Unexpected, WorkerFailed
+from harness.errors import TwinclockError, Unexpected
 from harness.records.index import RunIndex
 from harness.records.outcome import Outcome
 from harness.records.record import Status
@@ -59,9 +59,6 @@ class Baselines:
             if may_end_early:
                 found = find_references(setup, self.index, self.progress, self.tuned, self.kept, outcome)
             self.references = confirm_references(found, outcome, setup, self.index, self.progress, self.kept)
-        except WorkerFailed as failure:
-            self.progress.say(f"note: there is no speedup, since {failure}")
-            self.references = None
         except (TwinclockError, KeyboardInterrupt) as failure:
             return replace(outcome, failure=failure)
         except Exception as error:
@@ -99,7 +96,7 @@ def find_baselines(setup: Setup, progress: Progress, folder: Path | None) -> Bas
         folder: the run's folder, in which a run with checkpoints keeps its baselines; None if it writes no files.
 
     Raises:
-        TwinclockError: if a baseline fails, or if the run cannot be timed and so needs none.
+        TwinclockError: if a named or tuned baseline cannot be had, or if the run cannot be timed and so needs none.
     """
     if refusal := why_untimed(setup):
         raise refusal

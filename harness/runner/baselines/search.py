@@ -2,8 +2,11 @@
 
 Both are found in the index of runs, or run first. A run is found only if everything that decides its result is equal:
 settings, code, data, library versions and, for real hardware, the host. With baseline=fresh both are run again. A
-baseline that cannot fit in memory is left out, and one that would take too long is measured over a few steps, as is the
-run on one worker, which gives only a throughput (`size.py`).
+baseline that would take too long is measured over a few steps, as is the run on one worker, which gives only a
+throughput (`size.py`).
+
+A baseline that fails or cannot fit in memory is left out, and the run goes on. An algorithm may make no sense on one
+worker, and a fault in the user's model is reported by the run itself.
 
 The baseline of a run until the target has a limit that follows the run's length. If it has ended well before that
 limit, the index also has it under a key without the limit, so that longer and shorter runs share it.
@@ -16,7 +19,7 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 from harness.environment.claims import claim
-from harness.errors import Diverged, TwinclockError, UserError, WorkerFailed, require
+from harness.errors import Diverged, TwinclockError, UserError, require
 from harness.records.index import BASELINES, RunIndex
 from harness.records.judging import judge_crossing
 from harness.records.manifest import manifest
@@ -35,6 +38,7 @@ from harness.runner.baselines.setups import (
     make_sequential,
 )
 from harness.runner.checks.budget import why_length_matters
+from harness.runner.evaluate import make_failed_outcome
 from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
 from harness.runner.setup import Setup
@@ -69,7 +73,6 @@ def find_references(
 
     Raises:
         UserError: if there is no such run id, or that run is not comparable.
-        WorkerFailed: if a baseline fails for any reason other than a lack of memory.
     """
     asked = setup.settings.baseline
     kept = kept or KeptBaselines(setup)
@@ -128,6 +131,8 @@ class _Search:
     def _find_for_role(self, role: str, wanted: Setup) -> Reference | None:
         """Find or run the baseline for one of `ROLES`; None if the run is its own baseline."""
         kept = self.kept
+        if refusal := _why_refused(wanted):
+            return Reference.left_out(f"the algorithm refuses it: {refusal}")
         needs_all_ranks = wanted.hardware.joins_world and self.setup.num_workers == 1
         # The ranks that a launcher has started can run only one program.
         if run_key(wanted) == run_key(self.setup) or needs_all_ranks:
@@ -219,6 +224,17 @@ def confirm_references(
     return _Search(setup, index, progress, (kept or KeptBaselines(setup)).emptied(), None, is_fresh=True).find_both()
 
 
+def _why_refused(baseline: Setup) -> str:
+    """Return the error with which a baseline's algorithm refuses to run on one worker; "" if it accepts that."""
+    try:
+        _ = baseline.preflight
+    except TwinclockError as error:
+        return str(error)
+    except Exception as error:  # a user's `preflight` may divide by the number of other workers
+        return f"{type(error).__name__}: {error}"
+    return ""
+
+
 def _has_other_defaults(baseline: Setup, run: Setup) -> bool:
     """Return whether a baseline has defaults of the problem in place of the run's."""
     is_usual = run.settings.baseline in FOUND and run.algorithm.compared_with == "sgd"
@@ -288,7 +304,10 @@ def measure_baseline(
     unlimited = _lift_limit(setup)
     shared_key = Origin(unlimited).key if unlimited else None
     label = f"running the baseline{'' if setup.settings.budget.until_target else ' first'}: {info.name}"
-    outcome = execute_setup(setup, info, label, progress, watch=watch)
+    try:
+        outcome = execute_setup(setup, info, label, progress, watch=watch)
+    except Exception as error:
+        outcome = make_failed_outcome(info, error)
     if isinstance(outcome.failure, size.TooLong):
         raise outcome.failure
     if not setup.tracking.writes_files:
@@ -305,22 +324,14 @@ def measure_baseline(
 def _run_reference(
     setup: Setup, index: RunIndex, progress: Progress, may_diverge: bool, watch: Callable[[int], None] | None = None
 ) -> Reference:
-    try:
-        outcome, _ = measure_baseline(setup, index, progress, watch)
-    except Exception as error:
-        if not size.is_out_of_memory(error):
-            raise
-        outcome = Outcome([], {}, {}, [], error)
+    outcome, _ = measure_baseline(setup, index, progress, watch)
     if size.is_out_of_memory(outcome.failure):
         return Reference.left_out(f"it seems to have run out of memory ({str(outcome.failure).partition('. ')[0]})")
     # A learning rate tuned for many workers may diverge on one.
     if may_diverge and isinstance(outcome.failure, Diverged):
         return Reference([], outcome.summary)
-    if isinstance(outcome.failure, TwinclockError):
-        details = getattr(outcome.failure, "details", "")
-        raise WorkerFailed(
-            f"the baseline {outcome.summary['run/name']} failed: {outcome.failure} (or set baseline=none)", details
-        )
+    if isinstance(outcome.failure, Exception):
+        return Reference.left_out(f"it failed: {outcome.failure}")
     if outcome.failure is not None:
         raise outcome.failure
     return Reference.of(outcome)

@@ -8,9 +8,10 @@ from dataclasses import replace
 
 import pytest
 import torch
-from composed import setup
+from composed import execution, setup
 from rich.console import Console
 
+from algorithms.all_reduce import AllReduce
 from hardware.real.cores import cuda
 from hardware.real.gpus import Gpus
 from hardware.real.workers.crew import as_failure
@@ -30,6 +31,7 @@ from harness.runner.baselines.size import Pace, TooLong, why_no_room
 from harness.runner.identity import describe_run
 from harness.terminal.progress import Progress
 from harness.terminal.summary import show
+from twinclock import Combining, require
 
 DIGITS = ["algorithm=all_reduce", "problem=digits_mlp", "hardware.num_workers=2", "tracking=files"]
 DIGITS += ["budget.epochs=0.25", "budget.observations=2", "algorithm.batch_size=24", "target.loss=2.28"]
@@ -116,9 +118,47 @@ def test_a_baseline_that_runs_out_of_memory_does_not_fail_the_run(job):
     assert "speedup/self" in summary and "speedup/throughput" not in summary
 
 
-def test_any_other_failure_of_a_baseline_ends_the_run(job):
-    job(SIMULATED, failures=[WorkerFailed("worker 0 raised KeyError")])
-    assert "or set baseline=none" in str(job.outcome.failure)
+def test_a_baseline_that_fails_is_left_out_with_its_error(job):
+    summary = job(SIMULATED, failures=[WorkerFailed("worker 0 raised KeyError")])
+    assert job.outcome.failure is None and "it failed: worker 0 raised KeyError" in summary["speedup/baseline_limit"]
+    assert "speedup/self" in summary and "speedup/throughput" not in summary
+
+
+class Krum(Combining):
+    def combine(self, updates, weights):
+        nearest = torch.cdist(updates, updates).square().topk(len(updates) - 2, largest=False).values
+        return updates[nearest.sum(1).argmin()]
+
+
+class NeedsPeers(AllReduce):
+    def preflight(self, problem, num_workers, epochs):
+        require(num_workers > 1, "hardware.num_workers", "must be >= 2", num_workers)
+        return super().preflight(problem, num_workers, epochs)
+
+
+@pytest.mark.parametrize(
+    ("chosen", "reason"),
+    [
+        ([f"algorithm.combining._target_={__name__}.Krum"], "it failed: "),
+        ([f"algorithm.combining._target_={__name__}.Krum", "budget.until_target=true"], "it failed: "),
+        ([f"algorithm._target_={__name__}.NeedsPeers"], "hardware.num_workers must be >= 2, got 1"),
+    ],
+)
+def test_an_algorithm_that_needs_several_workers_loses_only_its_speedup_against_itself(job, chosen, reason):
+    summary = job(SIMULATED, "hardware.num_workers=4", *chosen)
+    assert job.outcome.failure is None and "speedup/throughput" in summary and "speedup/self" not in summary
+    assert reason in summary["speedup/self_limit"] and "note: the run with one worker was left out" in job.printed
+
+
+@pytest.mark.parametrize("backups", [1, 2])
+def test_one_worker_with_backups_trains_as_a_synchronous_one(job, backups):
+    server = [SIMULATED, "algorithm=parameter_server", "hardware.num_workers=4", "algorithm.learning_rate=0.1"]
+    summary = job(*server, "algorithm.consistency=backup_workers", f"algorithm.backups={backups}")
+    assert job.outcome.failure is None and {"speedup/self", "speedup/throughput"} <= summary.keys()
+    alone = [*DIGITS, *server, "hardware.num_workers=1", f"algorithm.backups={backups}"]
+    with_backups = execution(*alone, "algorithm.consistency=backup_workers").observations[-1]
+    synchronous = execution(*alone, "algorithm.consistency=synchronous").observations[-1]
+    assert torch.equal(with_backups.parameters, synchronous.parameters)
 
 
 @pytest.mark.slow
