@@ -17,7 +17,7 @@ from dataclasses import dataclass, fields
 from functools import cache
 from math import inf
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, ClassVar, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
 
 from harness.deprecated.subclasses import adapt_subclass
 from harness.errors import require
@@ -70,6 +70,8 @@ UpToOne = Annotated[float, Within(0, 1)]
 
 class Component:
     """Base of dataclasses whose fields are settings with rules. Subclasses with a `__post_init__` call this one."""
+
+    _serves_all_ranks: ClassVar[bool] = False  # whether ranks share one result of this part, and need no copies of it
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)

@@ -23,6 +23,8 @@ from harness.data_files.user_names import note_doubtful_users
 from harness.errors import UserError, require
 from harness.problems.base import Problem
 from harness.rules import Component, Count, Positive
+from harness.state.parts import copy_part
+from harness.state.random_streams import forked_generators
 
 _STREAM = 7_368_787  # a salt that separates this random stream from others with the same seed
 
@@ -32,6 +34,7 @@ class Split(Component, ABC):
     """A partition: a rule that assigns samples to federated clients or to workers. A subclass needs only `split`."""
 
     option: ClassVar[str] = "<yours>"  # the option's name, as the user types it
+    _serves_all_ranks: ClassVar[bool] = True
 
     def check_labels(self, problem: Problem, group: str, instead: str) -> None:
         """Refuse a problem without labels if the rule needs them.
@@ -50,7 +53,10 @@ class Split(Component, ABC):
 
     @abstractmethod
     def split(self, problem: Problem, num_parts: int, seed: int) -> list[np.ndarray]:
-        """Return the indices of the samples of every part. Equal arguments must give equal parts."""
+        """Return the indices of the samples of every part. Equal arguments must give equal parts.
+
+        Each call is made on a new copy of the rule, with the global generators seeded by `seed`.
+        """
 
     def make_parts(self, problem: Problem, num_parts: int, seed: int) -> list[np.ndarray]:
         """Return the result of `split` as int32 arrays.
@@ -58,7 +64,8 @@ class Split(Component, ABC):
         Raises:
             UserError: if it is not `num_parts` lists of indices into the training set.
         """
-        parts = [np.asarray(part) for part in self.split(problem, num_parts, seed)]
+        with forked_generators(seed):
+            parts = [np.asarray(part) for part in copy_part(self).split(problem, num_parts, seed)]
         name = f"{type(self).__name__}.split"
         require(len(parts) == num_parts, name, f"must return {num_parts} parts", len(parts))
         for part in (each for each in parts if each.size):

@@ -7,7 +7,7 @@ from typing import Any
 import torch
 from torch import nn
 
-from harness.state.stateful import load_, state_of
+from harness.state.stateful import can_overwrite, load_, state_of
 
 Counters = Mapping[tuple[str, str], float]  # keyed by the module's path and the attribute's name
 
@@ -35,7 +35,8 @@ class ModuleAttributes:
         """Restore what `state_dict` has returned."""
         for path, module in self._modules.items():
             for name, value in state["changed"].get(path, {}).items():
-                if isinstance(present := getattr(module, name, None), torch.Generator) or _fits(present, value):
+                present = getattr(module, name, None)
+                if isinstance(present, torch.Generator) or can_overwrite(present, value):
                     load_(present, value)
                 else:
                     vars(module)[name] = value
@@ -66,13 +67,6 @@ def set_counters_(model: nn.Module, values: Counters) -> None:
             buffer.fill_(value)
         elif path in modules:
             setattr(modules[path], name, value)
-
-
-def _fits(present: object, value: object) -> bool:
-    """Return whether a tensor can be restored in place, so that all references to it see the new values."""
-    if not (isinstance(present, torch.Tensor) and isinstance(value, torch.Tensor)):
-        return False
-    return (present.shape, present.dtype) == (value.shape, value.dtype) and present.is_contiguous()
 
 
 def _versions(module: nn.Module) -> dict[str, object]:

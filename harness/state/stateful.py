@@ -1,5 +1,6 @@
 """Turns the objects that an algorithm tracks into plain values, and restores them in place."""
 
+from collections import OrderedDict
 from collections.abc import Mapping
 from typing import Any
 
@@ -43,6 +44,22 @@ class Stateful:
 def is_in_place(value: object) -> bool:
     """Return whether `load_` restores an object in place: a tensor, a generator, or one with `load_state_dict`."""
     return isinstance(value, torch.Tensor | torch.Generator) or hasattr(value, "load_state_dict")
+
+
+def can_overwrite(present: object, saved: object) -> bool:
+    """Return whether a tensor can be restored in place, so that all references to it see the new values."""
+    if not (isinstance(present, torch.Tensor) and isinstance(saved, torch.Tensor)):
+        return False
+    return (present.shape, present.dtype) == (saved.shape, saved.dtype) and present.is_contiguous()
+
+
+def is_plain(state: Any) -> bool:
+    """Return whether `plain` keeps a state as it is. It would turn a `defaultdict` into a dict, or refuse an array."""
+    if type(state) in (dict, OrderedDict):
+        return is_plain([*state.items()])
+    if type(state) in (list, tuple, set):
+        return all(map(is_plain, state))
+    return type(state) in (*_PLAIN, torch.Tensor) or isinstance(state, float)
 
 
 def state_of(value: Any) -> Any:

@@ -24,7 +24,9 @@ SORTED_COLUMNS = 2**22  # the coordinates that are sorted at once; a sort takes 
 
 @dataclass(frozen=True)
 class Combining(Component, ABC):
-    """A rule that combines the updates of a step or a round into one vector. It keeps no state between calls.
+    """A rule that combines the updates of a step or a round into one vector.
+
+    It may keep state in its attributes, such as its last result. Each rank of each run has a copy of the rule.
 
     >>> @dataclass(frozen=True)
     ... class Shortest(Combining):

@@ -23,6 +23,7 @@ from algorithms.parts.mixing.matrices import Mixing
 from harness.environment.sizes import MIXED_GRAPHS
 from harness.errors import UserError, require
 from harness.rules import Count, Natural
+from harness.state.random_streams import forked_generators
 
 Graph = list[set[int]]  # for each node, the nodes that it sends to
 
@@ -117,6 +118,7 @@ class Networkx(DrawnGraphs):
     Args:
         generator: the name of a function of networkx, or `module.function`, that returns a graph.
         arguments: the function's arguments by name. `n` is the number of workers by default, and `seed` is drawn.
+            That seed also seeds the global generators of torch, NumPy and Python while the function runs.
     """
 
     generator: str
@@ -171,7 +173,8 @@ class Networkx(DrawnGraphs):
         if "seed" in parameters:
             arguments["seed"] = seed
         try:
-            graph = function(**arguments)
+            with forked_generators(seed % 2**32):
+                graph = function(**arguments)
         except Exception as error:  # generators raise many types for bad arguments
             names = [name for name in parameters if name not in ("seed", "create_using", "backend", "backend_kwargs")]
             fix = f"set its arguments ({', '.join(names)}) as +algorithm.mixing.arguments.NAME=VALUE"

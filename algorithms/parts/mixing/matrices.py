@@ -15,10 +15,11 @@ lambda_2 is then taken from their product, and normalised to one step.
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain
-from typing import Literal
+from typing import ClassVar, Literal
 
 import numpy as np
 import torch
@@ -29,6 +30,7 @@ from harness.core.contract.preflight import Preflight
 from harness.environment.sizes import MIXED_WORKERS
 from harness.errors import UserError, require
 from harness.rules import Component
+from harness.state.random_streams import forked_generators
 
 ZERO = 1e-12  # smaller eigenvalues are rounding errors
 _GAMMA = 0.5  # a long ring then has about 4 effective neighbours, whose rate and epochs suit it on `mnist1d`
@@ -83,9 +85,14 @@ class _SparseMatrix:
 class Mixing(Component, ABC):
     """A graph of workers, and the weights of its edges.
 
+    The graph is computed once for all ranks. Meanwhile the global generators are seeded by the field `seed`, or by 0 in
+    a class that has none.
+
     Args:
         weighting: how edges are weighted; see the module docstring.
     """
+
+    _serves_all_ranks: ClassVar[bool] = True
 
     weighting: Literal["metropolis", "uniform"]
 
@@ -173,14 +180,21 @@ class Mixing(Component, ABC):
         if num_workers not in self._weighed:
             MIXED_WORKERS.check(num_workers, "hardware.num_workers")
             steps = range(self.period(num_workers))
-            self._weighed[num_workers] = [_SparseMatrix(_matrix(self, num_workers, step)) for step in steps]
+            with self._seed_generators():
+                self._weighed[num_workers] = [_SparseMatrix(_matrix(self, num_workers, step)) for step in steps]
         return self._weighed[num_workers]
 
     def _list_sparse(self, num_workers: int) -> list[_SparseMatrix]:
         """Return what `matrices` does, which a subclass with weights of its own may have overridden."""
         if type(self).matrices is Mixing.matrices:
             return self._weigh_graphs(num_workers)
-        return [_SparseMatrix(matrix) for matrix in self.matrices(num_workers)]
+        with self._seed_generators():
+            return [_SparseMatrix(matrix) for matrix in self.matrices(num_workers)]
+
+    def _seed_generators(self) -> AbstractContextManager[None]:
+        """Return a context in which a user's code draws the same graphs in every run and on every rank."""
+        seed = getattr(self, "seed", 0)
+        return forked_generators(seed % 2**32 if isinstance(seed, int) else 0)
 
     def _iterate_dense(self, num_workers: int) -> Iterator[np.ndarray]:
         for matrix in self._list_sparse(num_workers):

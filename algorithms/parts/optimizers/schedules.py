@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Literal
 from typing_extensions import override
 
 from harness.rules import BelowOne, Component, Fraction, NonNegative, Positive, UpToOne
+from harness.state.parts import copy_part
 
 if TYPE_CHECKING:
     from harness.core.worker import Worker
@@ -46,7 +47,9 @@ class Schedule(Component, ABC):
     @property
     def follows_budget(self) -> bool:
         """Whether the factor depends on the length of the run."""
-        return any(self.shape(part, 1.0) != self.shape(part, 1e3) for part in (0.1, 0.5, 0.99, 1.0))
+        short = copy_part(self)  # a user's `shape` may keep state, which training must find untouched
+        long = copy_part(self)
+        return any(short.shape(part, 1.0) != long.shape(part, 1e3) for part in (0.1, 0.5, 0.99, 1.0))
 
     @abstractmethod
     def shape(self, epochs: float, total_epochs: float) -> float:

@@ -17,7 +17,7 @@ import shutil
 import zipfile
 from collections.abc import Collection, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, fields
+from dataclasses import asdict, dataclass, field, fields
 from pathlib import Path
 from typing import Any
 
@@ -47,6 +47,8 @@ class Checkpoint:
         is_finite: whether all saved values are finite. The weights always are.
         is_last: whether the checkpoint was saved at the end of the run.
         follows_last_step: whether the end of the budget may have changed the preceding step, as by a smaller batch.
+        part_states: whether it holds each attribute of users' parts that training has changed; None before release
+            0.12, which saved none.
     """
 
     number: int
@@ -60,6 +62,7 @@ class Checkpoint:
     is_last: bool = False
     follows_last_step: bool = False
     format: int = FORMAT
+    part_states: dict[str, bool] | None = field(default=None, hash=False)
 
     def has_layout(self, layout: str, device: str = "") -> bool:
         """Return whether ranks in this `Program.layout` saved the checkpoint, on this type of device if one is given.

@@ -55,13 +55,21 @@ class ModelSaver:
         self._further: Iterator[Item] = iter(())
         self.notes: list[dict[str, Any]] = []
 
-    def offer(self, folder: Path, named: NamedState | None, snapshot: Snapshot | None, own: Mapping[str, Any]) -> None:
+    def offer(
+        self,
+        folder: Path,
+        named: NamedState | None,
+        snapshot: Snapshot | None,
+        own: Mapping[str, Any],
+        part_states: Mapping[str, bool] | None = None,
+    ) -> None:
         """Send rank 0 the list of tensors that this rank could write.
 
         Args:
             snapshot: the rank's observed model; None if there is a `named`, or the saved model does not use this
                 rank's.
             own: the state that goes into the rank's own file.
+            part_states: the rank's share of `Checkpoint.part_states`.
         """
         weights, optimizer = ([], []) if named is None else ([*self._weights(named)], [*named.optimizer_items()])
         changed = self._models.changed_in_first() if snapshot is None else snapshot.buffers
@@ -80,6 +88,7 @@ class ModelSaver:
             "groups": {} if named is None else named.groups(),
             "changed": [*changed, *attributes["changed"], *attributes["extra"]],
             "unmovable": [name for name, state in own.items() if not _is_empty(state)],
+            "part_states": part_states or {},
         }
         buffers = [] if named is None else buffers  # without a `NamedState`, the snapshots provide the buffers
         items = [*weights, *optimizer, *buffers, *extra, *constant]

@@ -14,6 +14,7 @@ Measures = Mapping[str, Any]  # maps a key of docs/reference/metrics.md to a `Ta
 MOST_BINS = tally.MOST_BINS
 CHECKSUMS = "checksums of rank "  # with a rank, the key of its parameters' checksums, which all ranks should share
 UNEQUAL = "run/unequal_parameters"
+LOST_STATE = "run/lost_state"
 
 
 @dataclass(frozen=True)

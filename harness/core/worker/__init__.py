@@ -9,6 +9,7 @@ What differs between a pinned thread, a process and a simulated rank is behind `
 
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -37,10 +38,12 @@ from harness.core.worker.state import State
 from harness.core.worker.synchronization import Synchronization
 from harness.core.worker.timing import Timing
 from harness.core.worker.waiting_observer import WaitingObserver
+from harness.environment.torch_private import _disable_current_modes
 from harness.errors import UserError, require
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
 from harness.state.building import keep_built_models
+from harness.state.parts import copy_with_parts, find_users_parts
 from harness.state.random_streams import GlobalGenerators, forked_generators
 
 
@@ -54,7 +57,7 @@ class Worker:
         device: the device that holds the worker's model.
         generator: this worker's own random number generator, seeded by (seed, rank).
         sees_values: False if the problem has fake tensors, which have shapes but no values.
-        program: the algorithm, the problem and the budget of the run.
+        program: the problem and the budget of the run, and this rank's copy of the algorithm.
         sampler: reports the elapsed epochs and the budget; yields batches by epoch, or of samples that the algorithm
             picks.
         memory: tensors that workers share.
@@ -83,7 +86,8 @@ class Worker:
         sources = Decisions("sources", "receives", *recording)
         turns = Decisions("turns", "takes turns", *recording)
         self._place = place
-        self.program = program
+        with _disable_current_modes():  # copying a part's tensors is no work of the simulated device
+            self.program = replace(program, algorithm=copy_with_parts(program.algorithm))
         self.watch = ModelWatch(place, program)
         self._observer = Observer(place, program)
         if program.chunk_growth is not None and not program.observes_own:
@@ -116,6 +120,8 @@ class Worker:
         # Workers that are threads share the global generators, so only processes save them.
         if program.attempt.folder and not program.algorithm.releases_gil(program.problem):
             runtime["the global generators"] = GlobalGenerators()
+        if program.attempt.folder:
+            self.state._tracked.add_parts(find_users_parts(self.program.algorithm))
 
     @property
     def clock(self) -> Clock:

@@ -276,6 +276,7 @@ class Program:
 
     def run(self, worker: "Worker") -> None:
         """Run one rank to its end: a worker's training, or a server."""
+        algorithm = worker.program.algorithm  # the rank's own copy
         worker.state._start.begin_setup()
         saves = self.attempt.folder is not None
         models = BuiltModels(worker.clock.paused, frozen_too=not self.algorithm.splits_model, attributes_too=saves)
@@ -290,10 +291,10 @@ class Program:
             logging,
         ):
             if worker.rank < worker.num_workers:
-                self.algorithm.train(worker, worker.sampler._weigh(self.problem))
+                algorithm.train(worker, worker.sampler._weigh(self.problem))
                 worker._finish()
             elif worker.rank < worker.num_workers + self.algorithm.servers():
-                self.algorithm.serve(worker, self.problem)
+                algorithm.serve(worker, self.problem)
                 worker._finish_serving()
             else:
                 worker._serve_rows(self.problem)

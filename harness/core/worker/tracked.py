@@ -17,6 +17,7 @@ from harness.core.checkpoints.named import MODEL, NamedState
 from harness.core.checkpoints.observed import Snapshot
 from harness.core.checkpoints.rates import rates_in, rescale_
 from harness.core.checkpoints.saving import TRAINING, ModelSaver
+from harness.core.contract.measures import LOST_STATE, Conclusion
 from harness.core.contract.place import Place
 from harness.core.worker.counting import Counting
 from harness.core.worker.observer import Observer
@@ -24,6 +25,7 @@ from harness.core.worker.program import Program
 from harness.environment.torch_private import _disable_current_modes
 from harness.errors import Diverged, UserError
 from harness.state.contents import plain_name
+from harness.state.part_states import PartStates
 from harness.state.random_streams import GeneratorStates, seed_generators
 from harness.state.stateful import load_, plain, state_of
 
@@ -32,6 +34,7 @@ EARLIER_NAMES = {"optimizer": "inner", "shards": "stages"}
 MODELS = "the models' buffers"
 OWN_GENERATOR = "worker.generator"
 GENERATORS = "the global generators"
+PARTS = "the algorithm's parts"
 
 
 class Tracked:
@@ -89,6 +92,18 @@ class Tracked:
             self._named.load_(reader, TRAINING if any(reader.under(TRAINING)) else MODEL, rest, self._is_moved)
         self._spend(reader.size_bytes)
 
+    def add_parts(self, parts: Mapping[str, Any]) -> None:
+        """Track the rank's copies of users' parts, by setting. A resumed run warns about state that it has lost."""
+        if not parts:
+            return
+        with _disable_current_modes():
+            states = PartStates(parts)
+        self.runtime[PARTS] = states
+        if self._start is not None and self._place.rank == 0:
+            warning = states.explain_loss(self._start.part_states, self._is_moved)
+            if warning:
+                self._place.measures[LOST_STATE] = Conclusion(warning)
+
     def has_saved(self, name: str) -> bool:
         """Return whether the checkpoint has an unrestored object of this name. It is always True in another layout."""
         return self._is_moved or name in self._saved["tracked"]
@@ -103,7 +118,8 @@ class Tracked:
         if self._is_moved:
             self._take_over()
         for name, value in self.runtime.items():
-            if not self._is_moved or name in self._saved["runtime"]:
+            is_needed = not self._is_moved and name != PARTS  # the checkpoint's run may have had no user's part
+            if is_needed or name in self._saved["runtime"]:
                 self._restore("runtime", name, value)
         for name in () if self._is_moved else self._saved["tracked"]:
             raise UserError(f"the checkpoint in {self._folder.run} has {name}, which the algorithm does not track")
@@ -129,7 +145,8 @@ class Tracked:
             own = {name: each for name, each in state["tracked"].items() if name not in self.streams}
             size = self._folder.write(number, rank, {**state, "epochs": epochs})
             self.counting.write(folder)
-            self._saver.offer(folder, self._named, None if self._named else self._snapshot(), own)
+            parts = self.runtime[PARTS].list_changed() if PARTS in self.runtime else {}
+            self._saver.offer(folder, self._named, None if self._named else self._snapshot(), own, parts)
             del state, own
         barrier()
         if rank == 0:
@@ -150,7 +167,12 @@ class Tracked:
         with self.uncharged():
             self._saver.finish(self._folder.of(number))
         notes = self._saver.notes
+        part_states: dict[str, bool] = {}
+        for note in notes:
+            for name, is_saved in note["part_states"].items():
+                part_states[name] = is_saved and part_states.get(name, True)
         return {
+            "part_states": part_states,
             "layout": self._layout,
             "step_samples": self.step_samples,
             "unmovable": (*dict.fromkeys(name for note in notes for name in note["unmovable"]),),

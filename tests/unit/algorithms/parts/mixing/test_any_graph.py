@@ -162,3 +162,31 @@ def test_a_cycle_of_networkx_trains_as_the_ring_does():
 def test_algorithms_for_fixed_graphs_refuse_changing_ones(algorithm):
     with pytest.raises(UserError, match=r"algorithm\.mixing\.graphs=1"):
         setup(*GOSSIP[1:], f"algorithm={algorithm}", "algorithm/mixing=networkx", "algorithm.mixing.graphs=2")
+
+
+def draw_connected(n):
+    """Draws from the global generators of Python and NumPy, as networkx does without a seed."""
+    graph = nx.gnp_random_graph(n, 0.3)
+    nx.add_cycle(graph, np.random.permutation(n).tolist())
+    return graph
+
+
+def test_a_users_function_draws_from_seeded_global_generators():
+    def draw(seed):
+        return np.array(Networkx("metropolis", 2, seed, f"{__name__}.draw_connected", {}).matrices(8))
+
+    before = random.getstate()
+    first = draw(0)
+    assert random.getstate() == before
+    random.random()
+    assert np.array_equal(first, draw(0))
+    assert not np.array_equal(first, draw(1)) and not np.array_equal(*first)
+
+
+def test_a_users_mixing_draws_from_seeded_global_generators():
+    class Drawn(Mixing):
+        def receivers(self, num_workers, step):
+            graph = draw_connected(num_workers)
+            return [set(graph[node]) for node in range(num_workers)]
+
+    assert Drawn("metropolis").rows(8, 0) == Drawn("metropolis").rows(8, 0)

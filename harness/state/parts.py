@@ -1,0 +1,75 @@
+"""Copies the parts of an algorithm, such as its combining rule, its compressor and its schedule.
+
+A user's part may keep state in its attributes, as a rule does that remembers its last result. So the parts that a
+command has built never train. Every rank of every run gets copies of them, and a simulated rank then behaves as a
+process does. Built-in parts keep no state, and graphs and splits are computed once for all ranks, so these are shared.
+"""
+
+import copy
+from collections.abc import Iterator
+from dataclasses import fields, is_dataclass
+from functools import cache
+from typing import Any, TypeVar
+
+from twinclock_imports.users_modules import is_ours
+
+_Part = TypeVar("_Part")
+
+
+def find_users_parts(component: Any, path: str = "algorithm") -> dict[str, Any]:
+    """Return the parts of users' classes that each rank has a copy of, by setting. Parts inside of parts count too."""
+    parts = {}
+    for name, value in _list_members(component):
+        if getattr(value, "_serves_all_ranks", False):
+            continue
+        if _is_users_part(type(value)):
+            parts[f"{path}.{name}"] = value
+        parts |= find_users_parts(value, f"{path}.{name}")
+    return parts
+
+
+def copy_with_parts(component: _Part) -> _Part:
+    """Return a shallow copy of an algorithm, or of a part or container in it, with deep copies of users' parts."""
+    replaced = {}
+    for name, value in _list_members(component):
+        if getattr(value, "_serves_all_ranks", False):
+            continue
+        if _is_users_part(type(value)):
+            replaced[name] = copy_part(value)
+        elif find_users_parts(value):
+            replaced[name] = copy_with_parts(value)
+    if isinstance(component, tuple):
+        return type(component)(replaced.get(index, item) for index, item in enumerate(component))
+    copied = copy.copy(component)
+    for name, value in replaced.items():
+        if isinstance(copied, list | dict):
+            copied[name] = value
+        else:
+            object.__setattr__(copied, name, value)  # the dataclass is frozen
+    return copied
+
+
+def copy_part(part: _Part) -> _Part:
+    """Return a deep copy of a user's part. A built-in part, or one that cannot be copied, is returned as it is."""
+    if not _is_users_part(type(part)):
+        return part
+    try:
+        return copy.deepcopy(part)
+    except Exception:  # it may hold a lock or an open file; a note before the run says that it is shared
+        return part
+
+
+def _list_members(value: Any) -> Iterator[tuple[Any, Any]]:
+    """Yield the names and values of a dataclass's fields, or the keys and items of a list, a tuple or a dict."""
+    if is_dataclass(type(value)):
+        for field in fields(value):
+            yield field.name, getattr(value, field.name, None)
+    elif type(value) is dict:
+        yield from value.items()
+    elif type(value) in (list, tuple):
+        yield from enumerate(value)
+
+
+@cache
+def _is_users_part(cls: type) -> bool:
+    return is_dataclass(cls) and not is_ours(cls.__module__)
