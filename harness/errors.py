@@ -18,7 +18,7 @@ The command line prints the message, after the traceback that `WorkerFailed` err
 import errno
 import re
 
-from harness.tracebacks import shortened
+from harness.tracebacks import own_place, shortened
 
 REMEDIES = {
     errno.ENOSPC: "free disk space, or ",
@@ -28,6 +28,7 @@ REMEDIES = {
 NOT_A_BUCKET = "on a disk or a network file system, not on a mounted bucket"
 # torch, CUDA's libraries and C++ raise a plain RuntimeError for most failed allocations.
 _NO_MEMORY = re.compile(r"out of memory|can(no|')t allocate memory|_ALLOC_FAILED|bad_alloc", re.IGNORECASE)
+_LONGEST = 400  # the characters that are kept of a message whose lines are joined
 
 
 class TwinclockError(Exception):
@@ -114,7 +115,36 @@ class Unexpected(WorkerFailed):
             fix = "take a smaller model, less data or fewer workers"
             return RanOutOfMemory(f"memory has run out{asked}: {fix}", shortened(error))
         kind = RanOutOfMemory if is_failed_allocation(error) else cls
-        return kind(f"unexpected {type(error).__name__}: {error}", shortened(error))
+        return kind(f"unexpected {describe_error(error)}", shortened(error))
+
+
+def describe_error(error: BaseException) -> str:
+    """Return the type and the message of an error of Python or of a library, as the last line of a traceback has them.
+
+    If the first line of the message is blank, the result is one line. It has the error's cause or, if there is neither
+    a cause nor a message, the user's line that has raised the error.
+
+    >>> error = RuntimeError("\\n    Stage 1 has failed:\\n    args: ()")
+    >>> error.__cause__ = KeyError("skip")
+    >>> describe_error(error)
+    "RuntimeError: Stage 1 has failed, caused by KeyError: 'skip'"
+    """
+    name = type(error).__name__
+    message = str(error)
+    if message.partition("\n")[0].strip():
+        return f"{name}: {message}"
+    message = message.strip()
+    cause = error.__cause__ if error.__suppress_context__ else error.__context__
+    if cause is None or cause is error:
+        return f"{name}: {' '.join(message.split())[:_LONGEST]}" if message else f"{name}{own_place(error)}"
+    heading = message.partition("\n")[0].rstrip(": ")
+    failure = f"{name}: {heading}" if heading else name
+    return f"{failure}, caused by {summarize_error(cause)}"
+
+
+def summarize_error(error: BaseException) -> str:
+    """Return the first line of `describe_error`."""
+    return describe_error(error).partition("\n")[0]
 
 
 def is_failed_allocation(error: BaseException) -> bool:

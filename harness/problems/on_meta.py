@@ -12,7 +12,7 @@ import torch
 from torch import nn
 
 from harness.environment.torch_private import _disable_current_modes
-from harness.errors import UserError
+from harness.errors import UserError, summarize_error
 from harness.state.building import unwatched
 from harness.state.deferred.host_copy import can_be_shared, once_a_host
 from harness.state.deferred.model import OnMeta, bytes_of, deferred, recorded
@@ -93,7 +93,7 @@ def examine(problem: "Problem") -> ModelFacts:
                 fresh = examine(problem.starting_from(None))
                 if fresh.total_bytes >= problem._large_bytes and not fresh.why_whole:
                     raise  # the file does not fit the model, and building the whole model would not help
-            why = str(error).partition("\n")[0]
+            why = summarize_error(error)
         return _facts(problem, None)._replace(why_whole=f"its constructor fails on meta tensors ({why})")
 
 

@@ -11,7 +11,7 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.utils.flop_counter import FlopCounterMode
 
 from harness.environment.torch_private import _disable_current_modes
-from harness.errors import UserError
+from harness.errors import UserError, describe_error
 from harness.problems.base import Problem
 from harness.problems.batch import Layout
 from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
@@ -119,7 +119,7 @@ def needs_values(error: Exception) -> UserError:
         fix = "set problem.fake=false, or give embeddings sparse=False to predict dense steps"
         return UserError(f"problem.fake=true gives tensors no values, which decide a sparse tensor's size: {fix}")
     operator = getattr(error, "func", None)
-    cause = f"{operator} needs them" if operator else f"{type(error).__name__}: {' '.join(str(error).split())[:200]}"
+    cause = f"{operator} needs them" if operator else " ".join(describe_error(error).split())[:220]
     return UserError(
         f"problem.fake=true gives tensors no values, and the model or its loss then fails ({cause}): use code whose "
         "shapes and branches do not depend on values, or set problem.fake=false"

@@ -281,7 +281,7 @@ def sync_command(settings: WandB, run: wandb.Run) -> str:
 
 def reason(error: Exception) -> str:
     """Return the first line of an error of wandb."""
-    return next(iter(str(error).splitlines()), type(error).__name__)
+    return next(iter(str(error).strip().splitlines()), type(error).__name__)
 
 
 def thin(rows: Sequence[Row], limit: int) -> list[Row]:

@@ -17,7 +17,7 @@ from omegaconf import DictConfig, OmegaConf
 
 from harness.data_files import reads
 from harness.environment.patching import patch
-from harness.errors import UserError
+from harness.errors import UserError, describe_error
 from harness.settings.folders import folders
 from harness.settings.precedence import is_ours
 
@@ -92,7 +92,7 @@ def _import_registering_modules(studies: Sequence[Path], call: str, name: str) -
             try:
                 import_module(module)
             except Exception as error:  # importing runs the user's code
-                reason = f"{type(error).__name__}: {error}"
+                reason = describe_error(error)
                 raise UserError(f"{file} may register {name}, and cannot be imported ({reason}): correct it") from error
             has_imported = True
     return has_imported

@@ -19,7 +19,7 @@ from algorithms.parts.context.attention import Call, with_attention
 from algorithms.parts.context.chunks import Chunks
 from algorithms.parts.context.plan import context_plan, refuse_context
 from algorithms.parts.split_models.trace import trace_of
-from harness.errors import UserError
+from harness.errors import UserError, summarize_error
 from harness.problems.base import Problem
 from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
 
@@ -112,7 +112,7 @@ class _DryRun:
         except (RuntimeError, ValueError, IndexError, AssertionError) as error:
             if isinstance(error, UserError):
                 raise
-            cause = str(error).partition("\n")[0]
+            cause = summarize_error(error)
             refuse_context(f"blocks that can compute a part of a sequence, and {self._name} fails ({cause})")
         finally:
             for each, function in before.items():

@@ -25,7 +25,7 @@ from algorithms.parts.tensor_parallel.plan import (
     resize_heads_,
     shards_loss,
 )
-from harness.errors import UserError
+from harness.errors import UserError, summarize_error
 from harness.inspection.gradients import COMPARED, backward_without_memory
 from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
 from harness.problems.layered import Layered
@@ -68,8 +68,7 @@ def _tried(problem: Layered, degree: int) -> str:
         except torch.OutOfMemoryError:
             raise
         except (RuntimeError, ValueError, IndexError, AssertionError, UserError) as error:
-            cause = str(error).partition("\n")[0]
-            return f"the model fails once {rank.last}.weight is split ({cause}): {_RULE}"
+            return f"the model fails once {rank.last}.weight is split ({summarize_error(error)}): {_RULE}"
     # Some gradients are pure rounding noise.
     floor = 1e-2 * max((each.norm() for each in expected.values()), default=0.0)
     for name, gradient in reversed(expected.items()):

@@ -18,7 +18,7 @@ from torch.multiprocessing.spawn import ProcessException, ProcessExitedException
 
 from hardware.launcher.common import launchers, steps
 from hardware.launcher.common.steps import Stopped
-from harness.errors import TwinclockError, UserError, WorkerFailed
+from harness.errors import TwinclockError, UserError, WorkerFailed, describe_error
 from twinclock_imports import ROOT
 from twinclock_imports.shared_names import claimed, release
 from twinclock_imports.users_modules import NameClash, refuse_clashes
@@ -112,7 +112,7 @@ class Script:
         except TwinclockError:
             raise
         except Exception as error:
-            words = f"rank {rank} failed: {type(error).__name__}: {error}{self._advice(error)}"
+            words = f"rank {rank} failed: {describe_error(error)}{self._advice(error)}"
             if "DefaultCPUAllocator: can't allocate memory" in words:
                 words += " (--fake predicts the script on simulated GPUs without this memory)"
             raise WorkerFailed(words, _details(error)) from error
@@ -170,7 +170,7 @@ def note_of(error: BaseException, rank: int) -> Note:
         details = getattr(error, "details", "")
         status = error.status if isinstance(error, Exited) else 0
     else:
-        words = f"rank {rank} failed: {type(error).__name__}: {error}"
+        words = f"rank {rank} failed: {describe_error(error)}"
         details = "".join(traceback.format_exception(error))
     return kind, words[:_TOLD], details[-_TOLD:], status
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 import torch
 
 from hardware.timeline import events_kept
-from harness.errors import LostConnection, TwinclockError, WaitedInVain, WorkerFailed, wrap_failure
+from harness.errors import LostConnection, TwinclockError, WaitedInVain, WorkerFailed, summarize_error, wrap_failure
 from harness.tracebacks import own_place
 
 
@@ -157,5 +157,4 @@ def as_failure(who: str, error: BaseException) -> Exception:
         return WaitedInVain(f"{who} waited for the others for more than {limit}: {remedy}")
     if re.search(r"Connection (closed|reset) by|Broken pipe", str(error)):
         return LostConnection(f"{who} lost its connection to another rank, which has given up or ended")
-    first_line = (str(error).splitlines() or [""])[0]
-    return wrap_failure(f"{who} raised {type(error).__name__}: {first_line}".rstrip(": "), error)
+    return wrap_failure(f"{who} raised {summarize_error(error)}", error)

@@ -32,7 +32,7 @@ from hardware.simulated.prediction.symmetry import HINT, CannotCollapse, Symmetr
 from hardware.simulated.torch_backend.values import MADE_UP, Call, described, nbytes, unwatched
 from harness.core.contract.headers import get_expected_senders, get_watched_senders
 from harness.core.contract.periods import SentLog
-from harness.errors import UserError, WorkerFailed
+from harness.errors import UserError, WorkerFailed, describe_error
 
 ROOTED = ("broadcast", "reduce", "gather", "scatter")  # collectives with a root rank
 _LISTED = 16  # the most ranks that an error message lists in full
@@ -366,7 +366,7 @@ class Channel:
             except WorkerFailed as disagreement:
                 engine.fail(str(disagreement), placed=True)
             except Exception as error:
-                engine.fail(f"{meeting.description} cannot be computed: {type(error).__name__}: {error}")
+                engine.fail(f"{meeting.description} cannot be computed: {describe_error(error)}")
 
     def post(
         self,

@@ -9,7 +9,7 @@ from types import FrameType
 
 from hardware.simulated.engine.activity import Activity, TimedOut
 from harness.core import worker as harness_worker
-from harness.errors import TwinclockError, WorkerFailed, wrap_failure
+from harness.errors import TwinclockError, WorkerFailed, describe_error, wrap_failure
 from harness.libraries import LIBRARIES
 from harness.problems.fake import tensors as fake_tensors
 from harness.tracebacks import CodePlace
@@ -78,4 +78,4 @@ def describe_failure(error: BaseException, what: str) -> TwinclockError:
         return error
     if isinstance(error, TimedOut):
         return WorkerFailed(f"{what}: {error.sentence()}")
-    return wrap_failure(f"{what}: {read_of_values(error) or f'{type(error).__name__}: {error}'}", error)
+    return wrap_failure(f"{what}: {read_of_values(error) or describe_error(error)}", error)

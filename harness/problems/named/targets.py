@@ -61,7 +61,7 @@ def reported(what: str, fix: str) -> Iterator[None]:
         raise
     except Exception as error:
         cause: BaseException = error
-        while isinstance(cause, InstantiationException | ImportError) and cause.__cause__:
+        while cause.__cause__ and (isinstance(cause, InstantiationException | ImportError) or not str(cause).strip()):
             cause = cause.__cause__
         if isinstance(cause, NameClash):
             raise UserError(f"{what}: {cause}") from error

@@ -13,6 +13,7 @@ from harness.commands.fidelity.gpus.isolated import Ended, run_command
 from harness.commands.fidelity.gpus.machine import Machine
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.core.contract.interleaving import FILE as DECISIONS
+from harness.errors import describe_error
 from harness.records.record import Record
 
 TOLERANCE = 1e-9  # the allowed difference of a float64 weight; another order of summation changes it by about 1e-15
@@ -91,7 +92,7 @@ class Check:
             except _Failed as failure:
                 self.result.failures.append(failure.args)
             except Exception as error:  # for example, a run has not written an expected file
-                self.result.failures.append((f"its results cannot be read: {type(error).__name__}: {error}", None))
+                self.result.failures.append((f"its results cannot be read: {describe_error(error)}", None))
 
     @property
     def _gpus(self) -> list[str]:
