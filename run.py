@@ -1,5 +1,10 @@
 """python run.py algorithm=hogwild hardware=numa2: compose, build, run."""
 
+from harness.environment.interrupts import handle_interrupts
+
+if __name__ == "__main__":  # before the slow imports; workers import this file too
+    handle_interrupts()
+
 import hydra
 from omegaconf import DictConfig
 

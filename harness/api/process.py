@@ -12,9 +12,9 @@ from omegaconf import DictConfig
 
 from harness.commands.run.callbacks import Report
 from harness.commands.run.hydra_main import beginning, for_hydra, leave, run_task
-from harness.environment.child_signals import reset_sigterm_in_forks
 from harness.environment.ending import end_quickly
 from harness.environment.hidden import scrubbed
+from harness.environment.interrupts import handle_interrupts
 from harness.environment.parent import terminate_with_caller
 from harness.environment.user_signals import as_sigterm
 from harness.errors import REMEDIES, TwinclockError, Unexpected, UserError, unwritable
@@ -30,9 +30,8 @@ def main() -> None:
     sys.path += [folder for folder in request["path"] if folder not in sys.path]
     sys.argv[:] = ["twinclock", *request["arguments"]]
     os.environ["HYDRA_FULL_ERROR"] = "1"  # makes Hydra raise the exception instead of printing it
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, signal.default_int_handler)
-    reset_sigterm_in_forks()
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # the caller sends it, and may itself ignore it
+    handle_interrupts()
     terminate_with_caller()
     answer: dict[str, Any] = {}
     try:

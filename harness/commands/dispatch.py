@@ -6,6 +6,7 @@ from difflib import get_close_matches
 from importlib import import_module
 from runpy import run_module, run_path
 
+from harness.environment.interrupts import handle_interrupts
 from twinclock_imports import ROOT, VERSION
 from twinclock_imports.shared_names import claim
 
@@ -50,6 +51,7 @@ def main() -> int:
 
 
 def _run(module: str) -> None:
+    handle_interrupts()
     import_module("harness.terminal.commands")  # its import records how the command was typed
     if module == "run":  # started by its path, since workers import it again, and the user may have a run.py too
         run_path(os.path.join(ROOT, "run.py"), run_name="__main__")

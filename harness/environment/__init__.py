@@ -5,6 +5,7 @@ These utilities exist only here. `tests/package/test_one_of_each.py` searches th
     process_pool   runs jobs on all cores
     parent         ends a process with its parent. The launcher has a guard process instead, since it must also end
                    what a user's script has started
+    interrupts     lets Ctrl-C and SIGTERM end a command, also during its imports
     json_lines     writes and reads JSON Lines
     seals          detects damaged files in caches
     patching       changes a library's module or class

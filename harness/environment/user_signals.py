@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType
 
+from harness.environment.interrupts import interrupt
+
 USER_SIGNALS = (signal.SIGUSR1, signal.SIGUSR2)
 
 
@@ -21,11 +23,12 @@ def as_sigterm() -> Iterator[None]:
     heard = list[int]()
     outer = signal.getsignal(signal.SIGTERM)
 
-    def handle(number: int, _: FrameType | None) -> None:
+    def handle(number: int, frame: FrameType | None) -> None:
         heard.append(number)
         if signal.getsignal(signal.SIGTERM) == outer:
-            raise KeyboardInterrupt
-        signal.raise_signal(signal.SIGTERM)
+            interrupt(number, frame)
+        else:
+            signal.raise_signal(signal.SIGTERM)
 
     before = {number: signal.signal(number, handle) for number in USER_SIGNALS}
     try:

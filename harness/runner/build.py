@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from omegaconf import DictConfig
 
+from harness.environment.interrupts import remember_interrupts
 from harness.errors import require
 from harness.runner.building.components import build_unscaled_setup, rebuild_components
 from harness.runner.scaling import Scaling, read_collectives, read_stored_scaling
@@ -12,6 +13,7 @@ from harness.runner.setup import Setup
 from harness.settings.from_environment import settings_from_environment, with_types
 
 
+@remember_interrupts()
 def build_setup(config: DictConfig, kept: Collection[str] = ()) -> Setup:
     """Build every component of the composed configuration. Their modules may lie in the folder given by --config-dir.
 

@@ -2,7 +2,6 @@
 
 import os
 import select
-import signal
 import sys
 import threading
 import traceback
@@ -20,9 +19,9 @@ from harness.commands.run.callbacks import Report
 from harness.commands.run.completion import asks_for_completion, complete
 from harness.commands.run.help_page import asks_for_help, help_page
 from harness.commands.run.resume import continued
-from harness.environment.child_signals import reset_sigterm_in_forks
 from harness.environment.ending import end_quickly
 from harness.environment.importing import import_without_collecting
+from harness.environment.interrupts import handle_interrupts
 from harness.environment.user_signals import as_sigterm
 from harness.errors import REMEDIES, UserError, unwritable
 from harness.runner.resume.unused_folder import delete_run_folder
@@ -39,10 +38,9 @@ def command_line(main: Callable[[], None]) -> None:
     If a launcher such as torchrun has started several ranks, rank 0 runs `main` and the other ranks run its job and
     exit with its status. With HYDRA_FULL_ERROR=1 in the environment every error is raised with its traceback.
     """
+    handle_interrupts()
     end_quickly()
     world = _joined(sys.argv[1:])
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    reset_sigterm_in_forks()
     with as_sigterm():
         if world is None:
             status = _status(main)

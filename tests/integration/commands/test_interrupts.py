@@ -1,8 +1,10 @@
-"""Ctrl-C while native kernels compile, and in mid-run: one line, exit status 130, at once."""
+"""Ctrl-C during imports, while native kernels compile, and in mid-run: one line and exit status 130."""
 
 import json
 import os
 import signal
+import subprocess
+import sys
 import time
 
 import pytest
@@ -241,3 +243,75 @@ def test_trials_that_have_finished_before_an_interrupt_are_counted(tmp_path, obs
     done = command("--config-dir", str(tmp_path), *chosen, runs_dir=tmp_path / "runs")
     kept = f"{seen}2 finished trials are in {directory(tmp_path)}"
     assert (done.returncode, done.stderr) == (130, f"interrupted in mid-run: {kept}\n")
+
+
+SWALLOWS = """
+import os
+import signal
+import time
+
+from harness.environment import interrupts
+from harness.problems.built_in.mlp import DigitsMLP
+
+
+def swallow(number, wait_s=0.01):
+    try:
+        os.kill(os.getpid(), number)
+        time.sleep(wait_s)
+    except BaseException:
+        pass
+"""
+PLACES = {
+    "import": "swallow(signal.SIGINT)\nMine = DigitsMLP",
+    "import-sigterm": "swallow(signal.SIGTERM)\nMine = DigitsMLP",
+    "import-sigusr1": "swallow(signal.SIGUSR1)\nMine = DigitsMLP",
+    "failing-import": "swallow(signal.SIGINT)\nraise ImportError",
+    "endless-import": "interrupts.PATIENCE_S = 0.1\nswallow(signal.SIGTERM, 1e6)\nMine = DigitsMLP",
+    "constructor": "class Mine(DigitsMLP):\n    def __post_init__(self):\n        swallow(signal.SIGINT)",
+}
+
+
+@pytest.mark.parametrize("place", PLACES)
+def test_a_signal_that_a_users_module_swallows_still_ends_the_start(tmp_path, place):
+    (tmp_path / "swallows.py").write_text(f"{SWALLOWS}\n{PLACES[place]}\n")
+    chosen = ["algorithm=sgd", "problem=digits_mlp", "problem._target_=swallows.Mine", "hardware=sim_ethernet"]
+    done = command("--config-dir", str(tmp_path), *chosen, "baseline=none", runs_dir=tmp_path / "runs")
+    assert (done.returncode, done.stderr) == (130, "interrupted before the run began: nothing is kept\n")
+    assert not [*tmp_path.rglob(".hydra")]
+
+
+# It sends a signal as soon as Python looks for one of two libraries, and swallows the interrupt as compiled modules do.
+IN_FIRST_IMPORT = """
+import os
+import signal
+import sys
+
+signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+class Finder:
+    def find_spec(name, *_):
+        if name in ("omegaconf", "rich"):
+            sys.meta_path.remove(Finder)
+            try:
+                os.kill(os.getpid(), signal.{name})
+            except BaseException:
+                pass
+
+
+sys.meta_path.insert(0, Finder)
+"""
+TWINCLOCK = ["-c", "from twinclock_imports.own_process import main; raise SystemExit(main())"]
+
+
+@pytest.mark.parametrize(
+    ("entry", "name"),
+    [(["run.py"], "SIGTERM"), ([*TWINCLOCK, "show"], "SIGINT"), (["-m", "harness.commands.show"], "SIGINT")],
+    ids=["run.py", "twinclock", "module"],
+)
+def test_a_signal_in_the_first_imports_ends_a_command(tmp_path, entry, name):
+    (tmp_path / "sitecustomize.py").write_text(IN_FIRST_IMPORT.format(name=name))
+    environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
+    arguments = [sys.executable, *entry, "--help"]
+    done = subprocess.run(arguments, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stdout, done.stderr) == (130, "", "interrupted\n")
