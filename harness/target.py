@@ -35,7 +35,8 @@ KEYS: tuple[str, ...] = ("target/value", "target/metric", "target/mode", "target
 KEYS += ("target/advice", *CROSSING_KEYS)
 
 _RISING = re.compile(
-    r"(?!.*(loss|error)).*(^|[/_])(acc|accuracy|auc|auroc|bleu|f1|m?iou|precision|recall|r2|reward)(_|$)"
+    r"(?!.*(loss|error)).*(^|[/_])"
+    r"((acc|accuracy|auc|auroc|bleu|f1|m?iou|mcc|precision|recall|r2|reward)(_|$)|(?<!err_)top_?\d+$)"
 )
 _AXES = ("time/run_s", "progress/sample", "progress/epoch", "progress/update", "progress/sent_bytes")
 
@@ -44,7 +45,11 @@ _AnyRow = TypeVar("_AnyRow", bound=_Row)
 
 
 def is_rising(metric: str) -> bool:
-    """Return whether the name of a metric suggests that larger values are better."""
+    """Return whether the name of a metric suggests that larger values are better.
+
+    >>> [is_rising(name) for name in ("eval/top1", "eval/mcc", "eval/top1_err", "eval/err_top5", "eval/loss")]
+    [True, True, False, False, False]
+    """
     return _RISING.match(metric) is not None
 
 

@@ -38,7 +38,7 @@ class Hints(Component):
 
     Args:
         scaling: for a problem without a recipe. It gives no baseline, since faster settings exist.
-        learning_rates: the rates of other optimizers than plain SGD, by the names of their classes.
+        learning_rates: the rates of other optimizers than plain SGD, by the names of their classes or options.
         algorithms: settings of algorithms, by their option. They also hold for the options that extend it.
         measured_on: the settings of the data that the problem's rates were measured on, each as a value or as
             [lowest, highest]. With other values, trial steps find a stable rate.

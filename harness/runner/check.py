@@ -1,5 +1,6 @@
 """Step 2 of a run: refuses what cannot work before a worker starts. `checks/__init__.py` gives the form of a check."""
 
+from harness.environment.interrupts import remember_interrupts
 from harness.errors import UserError
 from harness.runner.checks import (
     Check,
@@ -12,10 +13,12 @@ from harness.runner.checks import (
     data,
     float8,
     hardware,
+    hints,
     kernels,
     loader,
     memory,
     model,
+    parts,
     replay,
     schedule,
     settings,
@@ -28,6 +31,7 @@ from harness.runner.program.timed_as import reword_error
 from harness.runner.setup import Setup
 
 
+@remember_interrupts()
 def check_setup(setup: Setup) -> tuple[Setup, list[str]]:
     """Refuse a run that cannot work, and leave out workers that the algorithm cannot use.
 
@@ -56,6 +60,7 @@ CHECKS: tuple[Check, ...] = (
     # These need only the options, so they refuse a run at once.
     settings.check_users_files,
     settings.list_replaced_defaults,
+    hints.warn_about_hints,
     settings.check_torch,
     sizes.check_ranks,
     check_timed_as,
@@ -84,6 +89,7 @@ CHECKS: tuple[Check, ...] = (
     budget.check_budget,
     sizes.check_steps,
     schedule.check_scheduler,
+    schedule.warn_about_vanished_rate,
     kernels.fall_back_to_autograd,
     # These see the run as it will be executed.
     hardware.check_compute_model,
@@ -106,6 +112,7 @@ CHECKS: tuple[Check, ...] = (
     settings.warn_about_learning_rate,
     loader.check_loader,
     algorithm.list_algorithm_notes,
+    parts.note_shared_parts,
     workers.warn_about_tasks,
     hardware.warn_about_network,
     hardware.warn_about_named_servers,

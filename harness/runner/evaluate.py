@@ -180,7 +180,8 @@ def _finish_summary(
             summary = drop_crossing(summary)
     if failure is None:
         advice = summarize_advice(summary, rows, setup.algorithm, setup.settings.budget.until_target)
-        summary = summary | _lift_other_limits(revise_target_advice(advice, setup), setup)
+        advice = revise_target_advice(advice, setup, summary.get("progress/sample", 0))
+        summary = summary | _lift_other_limits(advice, setup)
     if info.mixes_clocks:  # virtual and wall seconds do not add up
         summary = {key: value for key, value in summary.items() if not key.startswith(_TIMED)}
     return summary

@@ -40,8 +40,12 @@ class Defaults:
 
     def has(self, key: str) -> bool:
         """Return whether a setting is as one of our files has it, and the user has not chosen it."""
+        return self.is_unwritten(key) and not self.is_chosen(key)
+
+    def is_unwritten(self, key: str) -> bool:
+        """Return whether a setting is as one of our files has it, though it may refer to one that the user has set."""
         value = written(self.config, key)
-        return self.may_change and value is not ABSENT and not self.is_chosen(key) and value == self._in_our_file(key)
+        return self.may_change and value is not ABSENT and key not in self._chosen and value == self._in_our_file(key)
 
     def is_chosen(self, key: str) -> bool:
         """Return whether the command line or a user's file names a setting, or one that the setting refers to."""

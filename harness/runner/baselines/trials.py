@@ -86,6 +86,7 @@ def score_trial(setup: Setup, outcome: Outcome) -> Result:
     is_spent = setup.stop_epochs >= setup.epochs and not is_cut
     if summary.get("target/reached"):
         rule = f"must be beyond the initial model's {target.metric}, {outcome.rows[0][target.metric]:.4g}"
+        rule += f" (set target.mode={'min if it should fall' if target.rises else 'max if it should rise'})"
         require(summary["stat/epochs_to_target"] > 0, target.setting, rule, target.level)
     if failure is not None:
         return Result(error=scrubbed(str(failure)), is_refused=isinstance(failure, UserError))

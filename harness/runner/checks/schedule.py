@@ -11,12 +11,11 @@ from harness.environment import sizes
 from harness.errors import UserError, require
 from harness.runner.checks import Findings
 from harness.runner.checks.budget import check_metric
+from harness.runner.evaluation.vanished_rate import TRIED_STEPS, describe_vanished_rate
 from harness.runner.program.evaluation_place import get_metric_schedule, list_steering_metrics
 from harness.runner.setup import Setup
 
 _FEW = 100  # a chunk of fewer samples takes less time than the Python code between two kernel calls
-
-TRIED_STEPS = 5_000  # steps to test; a scheduler that fails later ends the run with the same message
 
 
 def check_scheduler(setup: Setup) -> Findings:
@@ -37,7 +36,7 @@ def check_scheduler(setup: Setup) -> Findings:
     if get_metric_schedule(setup):
         return _check_evaluations(setup, schedule, scheduler)
     steps = 0 if problem.is_fake else TRIED_STEPS  # a prediction never steps the scheduler
-    rate = scheduler.rate(steps * scheduler.interval)
+    rate = scheduler.rate(steps * scheduler.interval)  # a later failure ends the run with the same message
     changed = sorted({key for group in rate.groups for key in group.options})
     if changed and optimizer is None:
         sets = f"algorithm.schedule={schedule.name} sets {changed[0]}"
@@ -52,6 +51,15 @@ def check_scheduler(setup: Setup) -> Findings:
     )
     fix = "use a round number of samples, such as algorithm.schedule.interval=1000"
     return [setup, f"{slow}: {fix}"] if chunk < _FEW and setup.algorithm.releases_gil(problem) else [setup]
+
+
+def warn_about_vanished_rate(setup: Setup) -> list[str]:
+    """Return a warning if a scheduler with the default `interval` would end the learning early in the run."""
+    schedule = setup.algorithm.known_settings.schedule
+    if not isinstance(schedule, TorchSchedule) or schedule.interval != "step":
+        return []
+    warning = describe_vanished_rate(setup, setup.budget_samples)
+    return [warning] if warning else []
 
 
 def _check_evaluations(setup: Setup, schedule: TorchSchedule, scheduler: Scheduler) -> Findings:

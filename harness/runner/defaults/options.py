@@ -21,10 +21,13 @@ def follow_hints_(defaults: Defaults, setup: Setup) -> Setup:
     for option in (defaults.choices["algorithm"], defaults.find_our_option("algorithm")):
         for name, value in list_values(by_option.get(option or "", {}), ""):
             key = f"algorithm.{name}"
+            is_chosen = defaults.is_chosen(f"problem.training_hints.algorithms.{option}.{name}")
+            # Our own hints give way to a user's rate or batch size in the problem, and a user's hints do not.
+            may_replace = defaults.is_unwritten(key) if is_chosen else defaults.has(key)
             # The rates were measured with the algorithm's usual optimizer.
-            if not defaults.has(key) or (key.endswith(".learning_rate") and not defaults.has_usual_optimizer()):
+            if not may_replace or (key.endswith(".learning_rate") and not defaults.has_usual_optimizer()):
                 continue
             setup = replace_setting_(defaults, setup, key, value, "that suits the algorithm on this problem")
-            if defaults.is_chosen(f"problem.training_hints.algorithms.{option}.{name}"):
+            if is_chosen:
                 del defaults.notes[key]  # a preset or a user has chosen the value, so the run's name shows it
     return setup

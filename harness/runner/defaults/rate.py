@@ -6,7 +6,8 @@
     4. Workers that each update one model with stale gradients share the rate.
 
 An optimizer for which the problem has no recipe gets the rate of `training_hints.learning_rates`, or else one that is
-usual for it. A number in the algorithm's file is meant for that algorithm, and gives way only to such a hint.
+usual for it. A number in the algorithm's file is meant for that algorithm, and gives way only to such a hint. A hint
+that the user has written goes before the recipe and the problem's rates. Our own hints give way to a user's rate.
 """
 
 import inspect
@@ -35,6 +36,9 @@ def choose_rate_(defaults: Defaults, setup: Setup) -> Setup:
     """Replace the default of `algorithm.learning_rate`."""
     if setup.algorithm.compared_with == "nothing":
         return setup
+    hinted = _find_users_hint(defaults, setup)
+    if hinted and (defaults.is_unwritten(RATE) or written(defaults.config, RATE) in (BATCH_RATE, SAMPLE_RATE)):
+        return replace_setting_(defaults, setup, RATE, hinted, "problem.training_hints gives it for the optimizer")
     recipe = find_batch_recipe(defaults, setup)
     if recipe and _needs_batch_rate(defaults, setup, recipe):
         setup = replace_setting_(defaults, setup, RATE, BATCH_RATE, "that is the problem's rate for minibatches")
@@ -64,6 +68,26 @@ def find_sequential_rate(defaults: Defaults, setup: Setup, batch_size: int) -> f
     if not is_kernel_baseline and is_unmeasured(setup):
         rate = find_stable_rate(defaults, setup, rate, batch_size)
     return _round_rate(rate, problem.minibatch_learning_rate)
+
+
+def list_optimizer_names(setup: Setup) -> list[str]:
+    """Return the names by which a hint may call the run's optimizer, the most specific first; none for plain SGD."""
+    optimizer = setup.algorithm.known_settings.optimizer
+    if optimizer is None or type(optimizer) is PlainSGD:
+        return []
+    kind = optimizer_class(optimizer.name) if isinstance(optimizer, TorchOptimizer) else type(optimizer)
+    option = setup.invocation.choices.get("algorithm/optimizer") or "sgd"  # a recipe may have replaced sgd
+    return [kind.__name__] if option == "sgd" else [option, kind.__name__]
+
+
+def _find_users_hint(defaults: Defaults, setup: Setup) -> float | None:
+    """Return the rate for the run's optimizer that the user has written in `training_hints`, or None."""
+    rates = get_hints(setup.problem).learning_rates or {}
+    for wanted in list_optimizer_names(setup):
+        for name, rate in rates.items():
+            if name.lower() == wanted.lower() and not defaults.has(f"problem.training_hints.learning_rates.{name}"):
+                return rate
+    return None
 
 
 def _needs_batch_rate(defaults: Defaults, setup: Setup, recipe: Recipe) -> bool:

@@ -12,6 +12,7 @@ from statistics import correlation, linear_regression
 
 from algorithms.base import Algorithm
 from harness.records.metrics import Row, Summary
+from harness.runner.evaluation.vanished_rate import describe_vanished_rate
 from harness.runner.setup import Setup
 from harness.runner.shard_sizes import blame_unequal_shards
 from harness.target import LOSS, STOPPED, Target
@@ -53,8 +54,16 @@ def summarize_advice(
     return {"target/advice": found} if found else {}
 
 
-def revise_target_advice(advice: Summary, setup: Setup) -> Summary:
-    """Return the advice on a missed target with unequal shards as its cause, unless more epochs reach the target."""
+def revise_target_advice(advice: Summary, setup: Setup, samples: int = 0) -> Summary:
+    """Return the advice on a missed target with a cause that the curve does not show, if there is one.
+
+    A vanished learning rate is such a cause. So are unequal shards, unless more epochs reach the target.
+
+    Args:
+        samples: the number of samples that the run has trained on.
+    """
+    if advice and (vanished := describe_vanished_rate(setup, samples)):
+        return {"target/advice": vanished}
     if not advice or "reaches the target" in advice["target/advice"]:
         return advice
     return {"target/advice": blame_unequal_shards(setup) or advice["target/advice"]}

@@ -2,9 +2,10 @@
 
 from collections.abc import Sequence
 
-from harness.core.contract.measures import UNEQUAL
+from harness.core.contract.measures import LOST_STATE, UNEQUAL
 from harness.problems.streams.stream import Stream
 from harness.records.metrics import Row, Summary
+from harness.runner.evaluation.vanished_rate import describe_vanished_rate
 from harness.runner.program.stream_division import divide_stream, get_stream, is_divided
 from harness.runner.setup import Setup
 from harness.runner.shard_sizes import blame_unequal_shards
@@ -24,7 +25,19 @@ def find_warning(
     """
     result = _describe_result(setup, summary, rows, budget_samples, stall)
     repeats = warn_about_repeats(setup, summary)
-    return "; ".join(filter(None, [summary.get("run/uncompiled"), _describe_drift(summary), result, repeats]))
+    met = _warn_about_met_target(setup.settings.target, summary, rows)
+    of_workers = [summary.get("run/uncompiled"), summary.get(LOST_STATE)]
+    return "; ".join(filter(None, [*of_workers, _describe_drift(summary), met, result, repeats]))
+
+
+def _warn_about_met_target(target: Target, summary: Summary, rows: Sequence[Row]) -> str:
+    """Return a warning if the initial model meets the target, as it does if the metric should move the other way."""
+    if "target/value" not in summary or not rows or target.gap(rows[0]) > 0:
+        return ""
+    met = f"the initial model already meets the target {target}, with {rows[0][target.metric]:.4g}"
+    if target.rises:
+        return f"{met}: set target.mode=min if the metric should fall, or else raise {target.setting}"
+    return f"{met}: set target.mode=max if the metric should rise, or else lower {target.setting}"
 
 
 def _describe_drift(summary: Summary) -> str:
@@ -42,6 +55,8 @@ def _describe_result(
     setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples: int | None, stall: str
 ) -> str:
     if unsteady := stall or _describe_rise(rows, BLEW_UP in summary) or _warn_about_lost_target(summary, rows):
+        if BLEW_UP not in summary and (vanished := describe_vanished_rate(setup, summary.get("progress/sample", 0))):
+            return f"{unsteady}; {vanished}"
         ways = ", or ".join(setup.algorithm.suggest_steadier_settings())
         blame = "" if BLEW_UP in summary else blame_unequal_shards(setup)
         return f"{unsteady}; {blame}; if that does not help, try {ways}" if blame else f"{unsteady}: try {ways}"
@@ -63,7 +78,7 @@ def _describe_rise(rows: Sequence[Row], has_blown_up: bool = False) -> str:
 def _warn_about_lost_target(summary: Summary, rows: Sequence[Row]) -> str:
     """Return a warning if a run met its target and did not hold it; else ""."""
     target = Target.of(summary)
-    if not summary.get("target/lost") or target.metric not in rows[-1]:
+    if not summary.get("target/lost") or target.metric not in rows[-1] or target.gap(rows[0]) <= 0:
         return ""
     return f"the run only passed through its target, and ended with {target.metric} {rows[-1][target.metric]:.4g}"
 

@@ -1,0 +1,70 @@
+"""Warns about the `training_hints` of a problem that name no optimizer, algorithm or setting, and so have no effect."""
+
+from collections.abc import Collection, Iterator
+from dataclasses import is_dataclass
+from typing import Any
+
+import torch
+from omegaconf import DictConfig
+
+from harness.problems.hints import get_hints
+from harness.runner.defaults.rate import USUAL_RATES, list_optimizer_names
+from harness.runner.setup import Setup
+from harness.settings.build import nearest, setting_names
+from harness.settings.defaults import Defaults
+from harness.settings.options import option_files
+from harness.settings.users_files import list_values
+
+
+def warn_about_hints(setup: Setup) -> list[str]:
+    """Return a warning for each hint with an unknown name. It is no error, since it may suit another --config-dir."""
+    if setup.invocation.config is None:
+        return []
+    findings = [*_find_unknown_optimizers(setup), *_find_unknown_algorithms(setup)]
+    return [f"problem.training_hints.{finding}" for finding in findings]
+
+
+def _find_unknown_optimizers(setup: Setup) -> Iterator[str]:
+    rates = get_hints(setup.problem).learning_rates or {}
+    used = [name.lower() for name in list_optimizer_names(setup)]
+    options = [file.stem.lower() for file in option_files(setup.invocation.sources, "algorithm/optimizer")]
+    known = [name.lower() for name in (*used, *options, *USUAL_RATES, *torch.optim.__all__)]
+    for name in rates:
+        if name.lower() in ("sgd", "plainsgd") and name.lower() not in used:
+            yield f"learning_rates.{name} has no effect: the rate of plain SGD is problem.minibatch_learning_rate"
+        elif name.lower() not in known:
+            close = nearest(name.lower(), options) or nearest(name.lower(), known)
+            fix = f"did you mean {close}?" if close else "use the name of its class or of its option, such as Adam"
+            yield f"learning_rates.{name} has no effect, since no known optimizer has that name: {fix}"
+
+
+def _find_unknown_algorithms(setup: Setup) -> Iterator[str]:
+    """Yield the unknown options among the hints, and the unknown settings in the hints for the run's own algorithm."""
+    by_option = get_hints(setup.problem).algorithms
+    if not by_option:
+        return
+    used = [setup.choices["algorithm"], Defaults(DictConfig({}), setup.invocation).find_our_option("algorithm")]
+    known = [file.stem for file in option_files(setup.invocation.sources, "algorithm")]
+    for option, values in by_option.items():
+        if option in used:
+            for key, _ in list_values(values, ""):
+                if fix := _correct_key(setup.algorithm, key):
+                    yield f"algorithms.{option}.{key} has no effect, since the algorithm has no such setting: {fix}"
+        elif option not in known:
+            yield f"algorithms.{option} has no effect, since no algorithm has that name: {_suggest_name(option, known)}"
+
+
+def _correct_key(component: Any, key: str) -> str:
+    """Return a fix for a dotted key that names no setting of a component or of its parts; else ""."""
+    if not key or not is_dataclass(component):
+        return ""
+    name, _, rest = key.partition(".")
+    names = setting_names(type(component))
+    if name in names:
+        return _correct_key(getattr(component, names[name]), rest)
+    return "" if name in getattr(component, "options", ()) else _suggest_name(name, names)  # an argument for torch
+
+
+def _suggest_name(name: str, known: Collection[str]) -> str:
+    close = nearest(name, [*known])
+    return f"did you mean {close}?" if close else f"use one of {', '.join(sorted(known))}"
