@@ -9,8 +9,6 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from rich.console import Console
-
 from harness.compare.ranking.rows import Table, tables
 from harness.compare.reading.frames import make_frame, tabulate_evaluations, tabulate_runs
 from harness.compare.reading.naming import distinguished
@@ -25,6 +23,7 @@ from harness.compare.text.answer import answer
 from harness.compare.text.table import show, title
 from harness.compare.verdict.contests import KINDS, list_races
 from harness.errors import UserError, require
+from harness.terminal.console import Terminal
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -163,7 +162,7 @@ class Comparison:
 
     def __repr__(self) -> str:
         text = io.StringIO()
-        show(self._runs, self._skipped, Console(file=text, force_jupyter=False, force_terminal=False), self._metrics)
+        show(self._runs, self._skipped, Terminal(file=text, force_jupyter=False, force_terminal=False), self._metrics)
         return text.getvalue().strip()
 
     def _ipython_display_(self) -> None:

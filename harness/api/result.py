@@ -8,11 +8,10 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from rich.console import Console
-
 from harness.api.comparison import Comparison, compare
 from harness.errors import UserError
 from harness.records.record import Record
+from harness.terminal.console import Terminal
 from harness.terminal.summary import show
 
 if TYPE_CHECKING:
@@ -91,7 +90,7 @@ class Result:
         if status != "finished":
             return f"{name}: {status}, with {len(self.history)} rows in {self.folder}"
         text = io.StringIO()
-        show(Console(file=text, width=120, force_jupyter=False), name, self.summary, str(self.folder), "")
+        show(Terminal(file=text, width=120, force_jupyter=False), name, self.summary, str(self.folder), "")
         return text.getvalue().strip()
 
     def _ipython_display_(self) -> None:

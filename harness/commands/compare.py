@@ -18,6 +18,7 @@ from harness.compare.reports.frames import write_tables
 from harness.compare.reports.records import read_records, records, require_known, write_csv, write_json
 from harness.compare.text.table import show
 from harness.environment.importing import rare_full_collections
+from harness.environment.whole_files import explain_unwritable, replace_text
 from harness.errors import UserError, require
 from harness.terminal.commands import typed
 from harness.terminal.console import Terminal, status_of
@@ -48,7 +49,7 @@ def write_html(runs: Sequence[Run], path: Path, metrics: Sequence[str], skipped:
     """Write the tables and figures as one file that works offline."""
     from harness.compare.reports.report import html  # noqa: PLC0415 - imports Plotly, which the table must not wait for
 
-    path.write_text(html(runs, skipped, metrics), encoding="utf-8")
+    replace_text(path, html(runs, skipped, metrics))
 
 
 Write = Callable[[Sequence[Run], Path], None]
@@ -153,7 +154,8 @@ def compare(arguments: Namespace) -> int:
     }
     for option, write in outputs.items():
         if runs and (path := getattr(arguments, option, None)) is not None:
-            _write(write, runs, path)
+            with explain_unwritable(path):
+                write(runs, path)
             if option != "timeline":  # `write_timeline` prints a longer line itself
                 print(f"wrote {path}")
     if runs and arguments.wandb:
@@ -194,14 +196,6 @@ def _report(sentences: Iterable[str], success: str) -> int:
     found = list(sentences)
     print("\n".join(found) or success)
     return int(bool(found))
-
-
-def _write(write: Write, runs: Sequence[Run], path: Path) -> None:
-    try:
-        write(runs, path)
-    except OSError as error:
-        reason = f"cannot be written ({error.strerror}): name a file in a folder that you may write"
-        raise UserError(f"{path} {reason}") from error
 
 
 if __name__ == "__main__":

@@ -13,6 +13,7 @@ from harness.compare.reading.run import Run
 from harness.compare.reading.runs import MANIFEST, Skipped, read_runs, with_readable_rows
 from harness.compare.text.sentences import counted
 from harness.environment.hidden import scrubbed
+from harness.environment.whole_files import replace_text
 from harness.errors import UserError, unwritable
 from harness.records.canonical import digest
 from harness.records.record import Record
@@ -165,7 +166,7 @@ def _keep_offline(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterator
     try:
         file.parent.mkdir(parents=True, exist_ok=True)
         # the same content that `workspace.save()` sends
-        file.write_text(workspace._to_model().model_dump_json(by_alias=True, exclude_none=True, indent=2), "utf-8")
+        replace_text(file, workspace._to_model().model_dump_json(by_alias=True, exclude_none=True, indent=2))
     except OSError as error:
         raise UserError(unwritable(file, error)) from error
     yield f"dashboard   {shown(file)}, a W&B workspace of {counted(len(tracked), 'run')}"

@@ -12,6 +12,7 @@ from hardware.launcher.simulated.run import check
 from hardware.simulated import timeline
 from hardware.simulated.machine import Simulated, Simulation
 from harness.errors import UserError, find_remedy
+from harness.terminal.console import Terminal
 
 
 def run(hardware: Hardware, options: Options) -> int:
@@ -43,7 +44,7 @@ def write_timeline(simulation: Simulation, path: Path) -> None:
 
 def console() -> Console:
     """Return the console for the launcher's own messages."""
-    return Console(stderr=True, highlight=False, soft_wrap=True)
+    return Terminal(stderr=True, highlight=False, soft_wrap=True)
 
 
 def show(simulation: Simulation, host_s: float) -> None:

@@ -3,15 +3,26 @@
 import os
 import sys
 from collections.abc import Callable
+from typing import Any
 
 from rich.console import Console
+from rich.text import Text
+from typing_extensions import override
 
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError
 
 
 class Terminal(Console):
-    """A console that lets the program continue when its output is no longer read, as behind `| head`."""
+    """The console of all output. It lets the program continue when its output is no longer read, as behind `| head`.
+
+    Users choose many of the names that it prints, so it never reads `[bold]` as markup or `:100:` as an emoji, not even
+    in the cells and headers of tables. Styles are given as `Text`.
+    """
+
+    @override
+    def render_str(self, text: str, **options: Any) -> Text:
+        return super().render_str(text, **options | {"markup": False, "emoji": False})
 
     def on_broken_pipe(self) -> None:
         """Stop printing."""
@@ -19,8 +30,8 @@ class Terminal(Console):
         os.dup2(os.open(os.devnull, os.O_WRONLY), self.file.fileno())  # Python flushes the file again at exit
 
     def say(self, line: str) -> None:
-        """Print a line without wrapping or markup."""
-        self.print(line, markup=False, highlight=False, soft_wrap=True)
+        """Print a line without wrapping or colours."""
+        self.print(line, highlight=False, soft_wrap=True)
 
 
 def status_of(command: Callable[[], int]) -> int:

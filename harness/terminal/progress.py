@@ -85,7 +85,7 @@ class Progress:
         columns = (
             TextColumn("{task.description}", markup=False),
             BarColumn(bar_width=20),
-            TextColumn("{task.fields[text]}"),
+            TextColumn("{task.fields[text]}", markup=False),
         )
         apart = self._screen is not None  # other output goes to the log
         how: dict[str, Any] = {"transient": apart, "redirect_stdout": not apart, "redirect_stderr": not apart}

@@ -9,11 +9,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from rich.console import Console
-
 from harness.commands.job_server import start_job_server
 from harness.environment.importing import import_without_collecting, rare_full_collections
-from harness.errors import UserError, require
+from harness.environment.whole_files import explain_unwritable, replace_text
+from harness.errors import require
 from harness.terminal.commands import typed
 from harness.terminal.console import Terminal, status_of
 
@@ -79,7 +78,7 @@ def main() -> int:
     require(given.tokens is None or asked.setup.problem.tokens_per_sample is not None, "--tokens", rule, given.tokens)
     with rare_full_collections():
         console.say(answer.title(asked))
-        found = search.search(asked, given.top, given.all, Progress(Console(stderr=True)))
+        found = search.search(asked, given.top, given.all, Progress(Terminal(stderr=True)))
     told = answer.Answer(asked, found, given.top, given.tokens, given.price)
     for line in told.lines():
         console.say(line)
@@ -94,10 +93,8 @@ def main() -> int:
 
 
 def _write(path: Path, text: Callable[[], Any]) -> None:
-    try:
-        path.write_text(text(), encoding="utf-8")
-    except OSError as error:
-        raise UserError(f"{path} cannot be written ({error.strerror}): name another file") from error
+    with explain_unwritable(path):
+        replace_text(path, text())
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@ from rich.console import Console
 from hardware.real.workers.output import LOG_VARIABLE
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError, unwritable
+from harness.terminal.console import Terminal
 
 LOG = "log.txt"  # the log's name in the folder of a job
 
@@ -66,4 +67,4 @@ def terminal() -> Iterator[Console | None]:
         yield None
         return
     with os.fdopen(os.dup(sys.stdout.fileno()), "w", encoding="utf-8") as file:
-        yield Console(file=file)
+        yield Terminal(file=file)

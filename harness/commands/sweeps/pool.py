@@ -3,12 +3,12 @@
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-from rich.console import Console
 from rich.progress import track
 
 from harness.commands.job_server import start_job_server
 from harness.environment.process_pool import ProcessPool
 from harness.environment.system import allowed_cpus
+from harness.terminal.console import Terminal
 
 Job = TypeVar("Job")
 Result = TypeVar("Result")
@@ -18,4 +18,4 @@ _DIED = "a process of the sweep {}: give it fewer cores, as with `taskset -c 0`,
 def in_parallel(function: Callable[[Job], Result], jobs: Sequence[Job]) -> list[Result]:
     """Return a function's result for each job, computed by one new process per core, with a progress bar."""
     with ProcessPool(function, cores=sorted(allowed_cpus()), context=start_job_server(), death_message=_DIED) as pool:
-        return list(track(pool.run_in_order(jobs), "runs", len(jobs), console=Console(stderr=True)))
+        return list(track(pool.run_in_order(jobs), "runs", len(jobs), console=Terminal(stderr=True)))

@@ -16,6 +16,7 @@ from omegaconf import OmegaConf
 from omegaconf.errors import OmegaConfBaseException
 
 from harness.environment.hidden import scrubbed
+from harness.environment.whole_files import replace_text
 from harness.errors import UserError, unwritable
 from harness.records.canonical import digest, to_json
 from harness.records.places import places_entry
@@ -123,11 +124,9 @@ def save_sweep(
     # Hydra has resolved the environment variables in `hydra.sweeper.params`.
     content["jobs"] = [asdict(SavedJob([*map(scrubbed, job.overrides)], scrubbed(job.folder))) for job in jobs]
     path = directory / SWEEP_FILE
-    partial = path.with_suffix(".partial")
     try:
         directory.mkdir(parents=True, exist_ok=True)
-        partial.write_text(to_json(content, indent=2) + "\n", encoding="utf-8")
-        partial.replace(path)
+        replace_text(path, to_json(content, indent=2) + "\n")
     except OSError as error:
         raise UserError(unwritable(path, error)) from error
 

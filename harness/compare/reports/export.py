@@ -5,6 +5,7 @@ import logging
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 
 import plotly.graph_objects as go
@@ -14,6 +15,7 @@ from harness.compare.plots.selection import left_out, omission
 from harness.compare.plots.style import WIDTH
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.run import Run
+from harness.environment.whole_files import replace_text, replace_whole
 from harness.errors import UserError
 
 SCALE = 3  # PNG pixels per pixel of the figure: about 300 dpi in a column of a paper
@@ -71,7 +73,7 @@ def write_drawn(problems: Iterable[tuple[str, Mapping[str, Captioned]]], folder:
     captions = []
     for name, (reading, figure) in named.items():
         captions.append(_format_caption(name, reading, figure))
-    (folder / "captions.txt").write_text("\n".join(captions), encoding="utf-8")
+    replace_text(folder / "captions.txt", "\n".join(captions))
 
 
 def _format_caption(name: str, reading: str, figure: go.Figure) -> str:
@@ -110,16 +112,18 @@ def save(figures: Mapping[Path, go.Figure]) -> None:
     import kaleido  # noqa: PLC0415 - an optional dependency
     from choreographer.browsers import BrowserFailedError  # noqa: PLC0415 - it comes with Kaleido
 
-    requests = []
-    for path, figure in figures.items():
-        requests.append({"fig": _drop_hidden_lines(figure), "path": path, "opts": _choose_size(figure, path)})
     settings = {"path": browser, "mathjax": False}  # otherwise Kaleido would download MathJax
     # Choreographer logs the browser's normal exit as an error.
     logging.getLogger("choreographer").setLevel(logging.CRITICAL)
-    try:
-        asyncio.run(kaleido.write_fig_from_object(requests, cancel_on_error=True, kopts=settings))
-    except BrowserFailedError as error:
-        raise UserError(f"{NEEDED}: {browser} does not start") from error
+    with ExitStack() as files:
+        requests = []
+        for path, figure in figures.items():
+            aside = files.enter_context(replace_whole(path))
+            requests.append({"fig": _drop_hidden_lines(figure), "path": aside, "opts": _choose_size(figure, path)})
+        try:
+            asyncio.run(kaleido.write_fig_from_object(requests, cancel_on_error=True, kopts=settings))
+        except BrowserFailedError as error:
+            raise UserError(f"{NEEDED}: {browser} does not start") from error
 
 
 def _choose_size(figure: go.Figure, path: Path) -> dict[str, float]:

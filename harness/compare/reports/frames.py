@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -12,6 +13,7 @@ from harness.compare.reading.run import Run
 from harness.compare.reports.paper import write_latex, write_markdown
 from harness.compare.reports.records import Record, write_rows
 from harness.compare.verdict.contests import KINDS, Contest, hold_contests
+from harness.environment.whole_files import replace_whole
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -43,15 +45,20 @@ def tabulate_winners(ranked: Sequence[Table]) -> pd.DataFrame:
 
 
 def write_tables(runs: Sequence[Run], folder: Path, metrics: Sequence[str] = ()) -> None:
-    """Write runs.csv, evaluations.csv, winners.csv, table.tex and table.md into a folder."""
+    """Write runs.csv, evaluations.csv, winners.csv, table.tex and table.md into a folder: all of them, or none."""
     ranked = tables(runs, metrics)
     counted = list_ranked_runs(ranked)
     folder.mkdir(parents=True, exist_ok=True)
-    write_rows(list_rows(tabulate_runs(counted)), folder / "runs.csv")
-    write_rows(list_rows(tabulate_evaluations(counted)), folder / "evaluations.csv")
-    write_rows(list_rows(tabulate_winners(ranked)), folder / "winners.csv")
-    (folder / "table.tex").write_text(write_latex(ranked), encoding="utf-8")
-    (folder / "table.md").write_text(write_markdown(ranked), encoding="utf-8")
+    with ExitStack() as files:
+
+        def begin_file(name: str) -> Path:
+            return files.enter_context(replace_whole(folder / name))
+
+        write_rows(list_rows(tabulate_runs(counted)), begin_file("runs.csv"))
+        write_rows(list_rows(tabulate_evaluations(counted)), begin_file("evaluations.csv"))
+        write_rows(list_rows(tabulate_winners(ranked)), begin_file("winners.csv"))
+        begin_file("table.tex").write_text(write_latex(ranked), encoding="utf-8")
+        begin_file("table.md").write_text(write_markdown(ranked), encoding="utf-8")
 
 
 def list_rows(frame: pd.DataFrame) -> list[Record]:

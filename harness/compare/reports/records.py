@@ -48,6 +48,7 @@ from harness.compare.reading.frames import ALWAYS_SHOWN
 from harness.compare.reading.run import Run
 from harness.compare.verdict.contests import KINDS, hold_contests, list_races
 from harness.compare.verdict.undecided import Undecided
+from harness.environment.whole_files import replace_text, replace_whole
 from harness.errors import UserError
 from harness.records.canonical import to_json
 
@@ -107,7 +108,7 @@ def write_rows(rows: Sequence[Record], path: Path) -> None:
     keys: dict[str, None] = {}  # an ordered set
     for row in rows:
         keys |= dict.fromkeys(row)
-    with path.open("w", encoding="utf-8", newline="") as file:
+    with replace_whole(path) as aside, aside.open("w", encoding="utf-8", newline="") as file:
         writer = csv.writer(file)
         writer.writerow(map(_keep_as_text, keys))
         for row in rows:
@@ -122,7 +123,7 @@ def _keep_as_text(value: Any) -> Any:
 
 def write_json(runs: Sequence[Run], path: Path, metrics: Sequence[str] = ()) -> None:
     """Write the records of runs as a JSON list, a line for each."""
-    path.write_text("[\n" + ",\n".join(map(to_json, records(runs, metrics))) + "\n]\n", encoding="utf-8")
+    replace_text(path, "[\n" + ",\n".join(map(to_json, records(runs, metrics))) + "\n]\n")
 
 
 def read_records(path: Path) -> list[Record]:

@@ -23,6 +23,7 @@ from rich.table import Table as Grid
 from hardware.timeline import FILE, Event, microseconds, save
 from harness.compare.reading.run import Run
 from harness.compare.reports.steps import WHOLE, Difference, Kind, Steps, differences, first_steady
+from harness.environment.whole_files import explain_unwritable, replace_whole
 from harness.errors import UserError
 from harness.terminal.numbers import BYTE_UNITS, TIME_UNITS, choose_unit, format_quantity
 from harness.terminal.summary import written
@@ -94,10 +95,8 @@ def write(runs: Sequence[Run], path: Path, console: Console) -> None:
         UserError: if there are not two runs with timelines, or the file cannot be written.
     """
     pair = Pair.of(runs)
-    try:
-        save(path, [*pair.events()])
-    except OSError as error:
-        raise UserError(f"--timeline {path} cannot be written ({error.strerror}): choose another file") from error
+    with explain_unwritable(path), replace_whole(path) as aside:
+        save(aside, [*pair.events()])
     upper = f"{pair.upper.run.name} ({pair.upper.clock})"
     lower = f"{pair.lower.run.name} ({pair.lower.clock})"
     where = f"aligned where worker 0 begins step {pair.step}"

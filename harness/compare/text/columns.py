@@ -283,7 +283,7 @@ def _format_metrics(line: Line, keys: Sequence[str]) -> dict[str, str]:
     """Return the means of the metrics that the user asks for."""
     texts = {}
     for key in keys:
-        header = key.replace("/", "/\n")
+        header = key.replace("/", "/\n", 1)
         values = line.cell.values(key)
         texts[header] = f"{fmean(values):.4g}" if values else ""
     return texts

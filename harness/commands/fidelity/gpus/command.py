@@ -12,6 +12,7 @@ from harness.commands.fidelity.gpus.checking import Check, Result
 from harness.commands.fidelity.gpus.isolated import isolated
 from harness.commands.fidelity.gpus.machine import Machine
 from harness.commands.fidelity.gpus.report import report, verdict
+from harness.environment.whole_files import explain_unwritable, replace_text
 from harness.errors import UserError
 from harness.settings.build import build
 from harness.settings.composing import composed
@@ -53,7 +54,8 @@ def check_gpus(settings: Sequence[str], limit_s: float) -> int:
 
 
 def _write(folder: Path, machine: Machine, results: Sequence[Result]) -> Path:
-    (folder / "report.md").write_text(report(machine, results), "utf-8")
+    with explain_unwritable(folder / "report.md"):
+        replace_text(folder / "report.md", report(machine, results))
     return folder / "report.md"
 
 
