@@ -5,6 +5,7 @@ without that setting. Only an attempt shows what an option has, since users' fil
 """
 
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Generic, TypeVar
@@ -39,8 +40,9 @@ class Fitted(Generic[Built]):
 def fit_settings(
     combinations: Iterable[Sequence[str]], attempt: Attempt[Built], may_omit: bool = True
 ) -> list[Fitted[Built]]:
-    """Return the combinations without the settings that their options lack. Those that become equal appear once.
+    """Return the combinations without the settings that their options lack.
 
+    Those that become equal appear once. Those that were typed several times, as with `seed=0,0,0`, appear as often.
     If no combination that can run has a setting, the setting is a mistake, and the result holds only refusals.
 
     Args:
@@ -49,8 +51,11 @@ def fit_settings(
         may_omit: False to refuse a combination that lacks a setting.
     """
     attempts: dict[tuple[str, ...], tuple[Fitted[Built], str]] = {}
-    found: dict[tuple[str, ...], Fitted[Built]] = {}
-    for overrides in map(tuple, combinations):
+    found: dict[tuple[tuple[str, ...], int], Fitted[Built]] = {}
+    counts = Counter[tuple[str, ...]]()
+    for typed in map(tuple, combinations):
+        counts[typed] += 1
+        overrides = typed
         lacking: dict[str, str] = {}
         while True:
             if overrides not in attempts:
@@ -61,7 +66,7 @@ def fit_settings(
                 break
             lacking |= dict.fromkeys(keys, fitted.refusal)
             overrides = tuple(each for each in overrides if _read_key(each) not in keys)
-        found.setdefault(overrides, replace(fitted, lacking=lacking))
+        found.setdefault((overrides, counts[typed]), replace(fitted, lacking=lacking))
     return _refuse_unused_setting([*found.values()])
 
 

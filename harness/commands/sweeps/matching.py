@@ -51,8 +51,8 @@ class Matcher:
     def match_jobs(self, jobs: Sequence[SavedJob], overrides: Sequence[str]) -> dict[int, int]:
         """Return the index of each saved job's combination, by the job's number.
 
-        A job is left out if another one has taken its combination. A sweep of an earlier version has such jobs: one
-        for each value of a setting that an option lacks.
+        A job is left out if another one has taken its combination. That happens if the command repeats a value less
+        often, and in a sweep of an earlier version, which has a job for each value of a setting that an option lacks.
 
         Raises:
             UserError: if the command, whose overrides are given, lacks one of the jobs.

@@ -83,7 +83,7 @@ class JobChecks:
         self.sweep = sweep
         self.loader = loader
         self.is_resumed = is_resumed
-        self.folders: dict[tuple[str, ...], str] = {}
+        self.folders: dict[tuple[str, ...], tuple[int, str]] = {}  # the number in its check, and the folder for that
         self.runs_alone: dict[tuple[str, ...], bool] = {}
         self.settings: dict[tuple[str, ...], Settings] = {}
         self._options: dict[tuple[str, ...], Mapping[str, str]] = {}
@@ -103,8 +103,11 @@ class JobChecks:
 
     def find_folder(self, overrides: Sequence[str], number: int) -> str | None:
         """Return the name of a checked job's folder; None if the job cannot be composed."""
-        if not self.is_resumed or tuple(overrides) not in self.folders:
-            return self.folders.get(tuple(overrides))
+        if tuple(overrides) not in self.folders:
+            return None
+        checked_number, folder = self.folders[tuple(overrides)]
+        if number == checked_number:
+            return folder
         with self.compose(overrides, number) as config:
             return str(config.hydra.sweep.subdir)
 
@@ -137,7 +140,10 @@ def plan(
     checks = JobChecks(sweep, loader, is_resumed=saved is not None)
     fitted = fit_jobs(checks, overrides, saved)
     if saved is None:
-        jobs = [_make_job(checks, number, combination) for number, combination in enumerate(fitted)]
+        jobs = []
+        first_folders: dict[tuple[str, ...], str] = {}
+        for number, combination in enumerate(fitted):
+            jobs.append(_separate_repetition(_make_job(checks, number, combination), first_folders))
         _require_runnable(jobs)
     else:
         jobs = _continue_jobs(checks, saved, fitted, overrides)
@@ -183,7 +189,10 @@ def _recover_jobs(checks: JobChecks, saved: SavedSweep, overrides: Sequence[str]
         folders[folder.name.partition("-")[0]] = folder.name
     for number, ended in journal.read(saved.directory).items():
         folders[str(number)] = ended.folder
-    fitted = fit_settings(combinations(overrides, checks.loader), checks.check, saved.fits_settings)
+    everything = [*map(tuple, combinations(overrides, checks.loader))]
+    if saved.fits_settings:  # these versions ran a repeated value once
+        everything = [*dict.fromkeys(everything)]
+    fitted = fit_settings(everything, checks.check, saved.fits_settings)
     return [SavedJob(job.overrides, folders.get(str(number), "")) for number, job in enumerate(fitted)]
 
 
@@ -206,8 +215,9 @@ def _continue_jobs(
         has_begun = folder.is_dir() and saved.directory.resolve() in folder.parents
         jobs.append(replace(_make_job(checks, number, combination, job.folder if has_begun else ""), is_new=False))
     taken = {job.folder: job.number for job in jobs}
+    first_folders = {tuple(job.overrides): job.folder for job in reversed(jobs)}
     for index in sorted({*range(len(fitted))} - {*indices.values()}):
-        new = _make_job(checks, len(jobs), fitted[index])
+        new = _separate_repetition(_make_job(checks, len(jobs), fitted[index]), first_folders)
         if taken.setdefault(new.folder, new.number) != new.number:  # a resumed job would clear that folder
             clash = f"gives the folder {new.folder} of job {taken[new.folder]} to the new job {new.label} too"
             raise UserError(f"hydra.sweep.subdir {clash}: add ${{hydra.job.num}} to it")
@@ -216,6 +226,19 @@ def _continue_jobs(
         _require_runnable(jobs[len(earlier) :], "new job")  # else all later commands would have to repeat a typo
     _require_runnable(jobs)
     return jobs
+
+
+def _separate_repetition(job: Job, first_folders: dict[tuple[str, ...], str]) -> Job:
+    """Add the number to the folder of a job that repeats another, if `hydra.sweep.subdir` gives both the same one.
+
+    Args:
+        first_folders: the folder of the first job with some overrides. This job is entered if it is the first.
+    """
+    overrides = tuple(job.overrides)
+    if first_folders.get(overrides) == job.folder:
+        return replace(job, folder=f"{job.folder}-{job.number}")
+    first_folders.setdefault(overrides, job.folder)
+    return job
 
 
 def _require_runnable(jobs: Sequence[Job], what: str = "job") -> None:
@@ -274,7 +297,7 @@ def _check_job(checks: JobChecks, overrides: tuple[str, ...], number: int) -> Ma
     """Build a job as its run would, enter the findings into `checks`, and return the job's options."""
     try:
         with checks.compose(overrides, number) as config:
-            checks.folders[overrides] = str(config.hydra.sweep.subdir)
+            checks.folders[overrides] = number, str(config.hydra.sweep.subdir)
             setup = build_setup(config)
             checks.runs_alone[overrides] = _must_run_alone(setup)
             if checks.is_resumed:

@@ -104,6 +104,26 @@ def test_only_the_new_jobs_train_and_get_the_next_numbers(first, larger, new):
     assert train(*larger.split(), "resume=auto") == new and len(list_sweeps()) == 1
 
 
+def test_a_repeated_value_is_a_job_each_time_and_can_be_repeated_more_often():
+    assert train("seed=0,0") == ["0-all_reduce-s0", "1-all_reduce-s0"]
+    assert train("resume=last", base=[]) == []
+    assert train("seed=0,1,0,0", "resume=last") == ["2-all_reduce-s1", "3-all_reduce-s0"]
+    assert train("seed=0,1,2", "resume=last") == ["4-all_reduce-s2"]
+
+
+def test_repetitions_get_their_own_folders_and_omitted_settings_make_none():
+    assert len(train("algorithm=all_reduce,local_sgd", "algorithm.period=2,4", "seed=0,0")) == 6
+    assert train("seed=0,0", "hydra.sweep.subdir=s${seed}") == ["s0", "s0-1"]
+
+
+def test_a_sweep_that_ran_a_repeated_value_once_keeps_its_numbers():
+    train("seed=0,1")
+    (folder,) = list_sweeps()
+    (folder / "sweep.json").write_text((folder / "sweep.json").read_text().replace("seed=0,1", "seed=0,0,1"))
+    forget("jobs")
+    assert train("resume=last", base=[]) == ["2-all_reduce-s0"]
+
+
 def test_a_default_that_has_given_way_is_recognised_by_its_value_in_the_run():
     adamw = ["problem=digits_mlp", "algorithm/optimizer=adamw"]
     base = [*SMALL[3:], *adamw]
