@@ -10,6 +10,7 @@ import os
 import tempfile
 import unicodedata
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -39,6 +40,15 @@ def find(path: str, download: bool, field: str = "problem.path") -> Path:
         raise UserError(f"{field}={path!r} is a folder: name a file in it")
     with claim("downloads"):  # a job beside this one may be fetching the file
         return _find_or_fetch(path, download, field)
+
+
+def locate(path: str) -> Path:
+    """Return the file or folder that `find` or `find_folder` gives without a download; else the path itself."""
+    with suppress(UserError):
+        return _find_or_fetch(path, False, "path")
+    with suppress(UserError):
+        return find_folder(path)
+    return Path(os.path.expanduser(path))
 
 
 def _find_or_fetch(path: str, download: bool, field: str) -> Path:

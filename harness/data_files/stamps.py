@@ -11,6 +11,10 @@ from stat import S_ISREG
 HASHED_BYTES = 4 << 20  # larger files are stamped without being read
 MOST_FILES = 200_000  # a folder with more files gets no stamp
 UNKNOWN = "?"
+_MOST_HASHED_FILES = 100  # the content of a folder with more files is not read
+_END_BYTES = 64 << 10  # this much is hashed at each end of a large input file
+_CONTENT = "#"  # the hash of an input's content follows this mark
+_PARTIAL = "~"  # begins a hash that covers only a part of the content
 _SKIPPED = {"__pycache__", ".git"}
 
 
@@ -60,9 +64,66 @@ def listing_stamp(folder: str) -> str:
 
 def tree_stamp(pattern: str, skipped: str) -> str:
     """Return a stamp of all files at or below a path or pattern, except in one folder; `UNKNOWN` for too many."""
-    roots = [pattern] if os.path.exists(pattern) else sorted(glob.glob(pattern))
-    files = [*islice((file for root in roots for file in _files(root, skipped)), MOST_FILES + 1)]
+    files = [*islice(_list_tree(pattern, skipped), MOST_FILES + 1)]
     return UNKNOWN if len(files) > MOST_FILES else joined(f"{file} {file_stamp(file)}" for file in sorted(files))
+
+
+def input_stamp(pattern: str, skipped: str) -> str:
+    """Return the `tree_stamp` of an input file, folder or pattern, with a hash of its content.
+
+    The hash is the same for a copy on any host. Above `HASHED_BYTES` it covers the sizes and both ends of the files.
+    """
+    return f"{tree_stamp(pattern, skipped)}{_CONTENT}{_hash_content(pattern, skipped)}"
+
+
+def get_content(stamp: str) -> str:
+    """Return the hash of the content in an `input_stamp`; "" for any other stamp."""
+    return stamp.partition(_CONTENT)[2]
+
+
+def has_changed(then: str, now: str) -> bool:
+    """Return whether two stamps of one path differ. Time stamps do not count where the content decides.
+
+    >>> has_changed("monday#abc", "friday#abc"), has_changed("monday#~abc", "friday#~abc")
+    (False, True)
+    >>> has_changed("monday", "monday#abc"), has_changed("monday#abc", "monday#def")
+    (False, True)
+    """
+    times_then, _, content_then = then.partition(_CONTENT)
+    times_now, _, content_now = now.partition(_CONTENT)
+    if content_then and content_now:
+        if content_then != content_now:
+            return True
+        if not content_now.startswith(_PARTIAL):
+            return False
+    return times_then != times_now
+
+
+def _hash_content(pattern: str, skipped: str) -> str:
+    files = sorted(islice(filter(os.path.isfile, _list_tree(pattern, skipped)), _MOST_HASHED_FILES + 1))
+    if len(files) > _MOST_HASHED_FILES:
+        return _PARTIAL
+    try:
+        if sum(map(os.path.getsize, files)) <= HASHED_BYTES:
+            return joined(stamp(Path(file)) for file in files)
+        return _PARTIAL + joined(map(_hash_ends, files))
+    except OSError:
+        return _PARTIAL
+
+
+def _hash_ends(path: str) -> str:
+    size = os.path.getsize(path)
+    with open(path, "rb") as file:
+        beginning = file.read(_END_BYTES)
+        file.seek(max(0, size - _END_BYTES))
+        end = file.read(_END_BYTES)
+    return f"{size} {hashlib.sha256(beginning + end).hexdigest()}"
+
+
+def _list_tree(pattern: str, skipped: str) -> Iterator[str]:
+    roots = [pattern] if os.path.exists(pattern) else sorted(glob.glob(pattern))
+    for root in roots:
+        yield from _files(root, skipped)
 
 
 def _files(root: str, skipped: str) -> Iterator[str]:

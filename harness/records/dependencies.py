@@ -1,10 +1,11 @@
 """What a run depends on outside the project: the user's code, data files and environment variables.
 
 A run's folder lists each dependency as "kind:name", with a stamp. The run can serve as a baseline only while no stamp
-has changed.
+has changed. Comparisons tell versions apart by these stamps, and resumes find edits by them (`changed_files.py`).
 
 | kind | name | stamp |
 |---|---|---|
+| input SETTING | a file or folder that Twinclock reads for a setting | time stamps, and a hash of the content |
 | file | a module's file, or a file that the user's code opened | content of code, time stamps of data |
 | list | a folder that it listed | names and time stamps of the entries |
 | tree | a file, folder or pattern that is mentioned | names and time stamps of all files in it |
@@ -22,7 +23,7 @@ import os
 import re
 import sys
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import asdict, fields, is_dataclass
 from functools import cache
 from importlib.util import find_spec
@@ -30,7 +31,7 @@ from pathlib import Path
 from typing import Any
 
 from harness.data_files import reads
-from harness.data_files.stamps import UNKNOWN, file_stamp, joined, listing_stamp, tree_stamp
+from harness.data_files.stamps import UNKNOWN, file_stamp, has_changed, input_stamp, joined, listing_stamp, tree_stamp
 from harness.environment.hidden import scrubbed, unscrubbed
 from harness.libraries import FOLDERS, LIBRARIES
 from harness.records.mentions import existing, texts_in, texts_in_source
@@ -38,6 +39,7 @@ from harness.records.record import Record
 from twinclock_imports import HOME
 
 FILE = "dependencies.json.gz"
+_INPUT = "input "
 _PROJECT = (
     *(f"{Path(__file__).parents[2] / name}/" for name in (*reads.OWN, "hydra_plugins", "twinclock_imports")),
     os.path.join(HOME, "twinclock.py"),
@@ -51,9 +53,10 @@ class Dependencies:
     Args:
         components: the run's problem, and its other components.
         runs_dir: the folder of results, which never counts as a dependency.
+        inputs: the files that Twinclock reads for the run, each after the setting that names it.
     """
 
-    def __init__(self, components: Sequence[Any], runs_dir: Path) -> None:
+    def __init__(self, components: Sequence[Any], runs_dir: Path, inputs: Sequence[tuple[str, Path]] = ()) -> None:
         self._components = components
         self._runs_dir = os.path.abspath(runs_dir)
         named = [module for each in components for module in _modules_of(each) if reads.is_users(module)]
@@ -61,22 +64,40 @@ class Dependencies:
             reads.watch(module)
         self.has_user_code = bool(named) or components[0].runs_user_code
         self._first: dict[str, str] = {}
+        self._input_trees = set()  # an input needs no second stamp for being mentioned
+        for setting, path in inputs:
+            entry = f"{_INPUT}{setting}:{os.path.abspath(path)}"
+            if self._counts(entry):
+                self._first[entry] = self._stamp(entry)
+                self._input_trees.add(f"tree:{os.path.abspath(path)}")
         self._collect()
 
-    def write(self, record: Record) -> None:
-        """Write the dependencies into a run's record. One that has changed since its first use is marked unknown.
+    def keep_stamps(self, record: Record, settings: Collection[str]) -> None:
+        """Give the inputs of some settings the stamps that they have in the record of a resumed run."""
+        for stored_entry, stamp in (read_stamps(record.directory) or {}).items():
+            entry = unscrubbed(stored_entry)
+            if entry in self._first and get_setting(entry) in settings:
+                self._first[entry] = unscrubbed(stamp).removeprefix(UNKNOWN)
 
-        The hash of a Python file follows that mark, since the run has used the code that it loaded first.
+    def write(self, record: Record) -> None:
+        """Write the dependencies into a run's record."""
+        stamps = self.list_stamps()
+        if stamps or self.has_user_code:
+            write_stamps(record, stamps)
+
+    def list_stamps(self) -> dict[str, str]:
+        """Return the stamps to record. One that has changed since its first use is marked unknown.
+
+        The first stamp of a Python file or an input follows that mark, since the run has used what it loaded first.
         """
         self._collect()
         stamps = {}
         for entry, first in self._first.items():
             stamp = first
-            if first != self._stamp(entry):
-                stamp = UNKNOWN + first if is_code(entry) else UNKNOWN
+            if has_changed(first, self._stamp(entry)):
+                stamp = UNKNOWN + first if is_code(entry) or get_setting(entry) else UNKNOWN
             stamps[scrubbed(entry)] = scrubbed(stamp)
-        if stamps or self.has_user_code:
-            record.attach(FILE, lambda path: path.write_bytes(gzip.compress(json.dumps(stamps).encode())))
+        return stamps
 
     def changed(self, record: Record, in_doubt: bool = True) -> list[str]:
         """Return the names of the dependencies that have changed since a recorded run.
@@ -90,8 +111,8 @@ class Dependencies:
         names = set()
         for stored_entry, stamp in stamps.items():
             entry = unscrubbed(stored_entry)
-            has_changed = in_doubt if stamp.startswith(UNKNOWN) else self._differs(entry, unscrubbed(stamp))
-            if has_changed:
+            is_changed = in_doubt if stamp.startswith(UNKNOWN) else self._differs(entry, unscrubbed(stamp))
+            if is_changed:
                 names.add(entry.partition(":")[2])
         return sorted(names)
 
@@ -99,7 +120,7 @@ class Dependencies:
         now = self._stamp(entry)
         if entry.startswith("module:") and not now:  # the code that will extend sys.path has not run yet
             return False
-        return not then == now == self._first.get(entry, now)
+        return has_changed(then, now) or has_changed(self._first.get(entry, now), now)
 
     def _collect(self) -> None:
         mentioned = {f"tree:{path}" for path in existing(texts_in([*map(asdict, self._components)]), [Path()])}
@@ -109,7 +130,8 @@ class Dependencies:
             first = dict(_loaded_code()) | first
             self._first |= {entry: stamp for entry, stamp in first.items() if self._counts(entry)}
             mentioned |= {*_mentioned(self._components, sources)}
-        self._first |= {entry: self._stamp(entry) for entry in mentioned - self._first.keys() if self._counts(entry)}
+        new = mentioned - self._first.keys() - self._input_trees
+        self._first |= {entry: self._stamp(entry) for entry in new if self._counts(entry)}
 
     def _counts(self, entry: str) -> bool:
         name = entry.partition(":")[2]
@@ -119,12 +141,24 @@ class Dependencies:
         )
 
     def _stamp(self, entry: str) -> str:
-        kind, _, name = entry.partition(":")
-        if kind == "tree":
-            return tree_stamp(name, skipped=self._runs_dir)
-        if kind == "variable":
-            return joined([os.environ[name]]) if name in os.environ else ""
-        return {"module": _place_of, "list": listing_stamp}.get(kind, file_stamp)(name)
+        return stamp_entry(entry, self._runs_dir)
+
+
+def stamp_entry(entry: str, runs_dir: str) -> str:
+    """Return the stamp that a "kind:name" has now. The files in `runs_dir` do not count for a folder around it."""
+    kind, _, name = entry.partition(":")
+    if get_setting(entry):
+        return input_stamp(name, skipped=runs_dir)
+    if kind == "tree":
+        return tree_stamp(name, skipped=runs_dir)
+    if kind == "variable":
+        return joined([os.environ[name]]) if name in os.environ else ""
+    return {"module": _place_of, "list": listing_stamp}.get(kind, file_stamp)(name)
+
+
+def write_stamps(record: Record, stamps: Mapping[str, str]) -> None:
+    """Write stamps by "kind:name" into the folder of a record."""
+    record.attach(FILE, lambda path: path.write_bytes(gzip.compress(json.dumps(stamps).encode())))
 
 
 def read_stamps(directory: Path) -> dict[str, str] | None:
@@ -134,6 +168,17 @@ def read_stamps(directory: Path) -> dict[str, str] | None:
     except (OSError, EOFError, TypeError, ValueError, zlib.error):
         return None
     return {str(entry): str(stamp) for entry, stamp in stamps.items()}
+
+
+def get_setting(entry: str) -> str:
+    """Return the setting that names an input; "" for any other dependency."""
+    kind = entry.partition(":")[0]
+    return kind.removeprefix(_INPUT) if kind.startswith(_INPUT) else ""
+
+
+def is_path(entry: str) -> bool:
+    """Return whether a dependency is a file or a folder."""
+    return entry.startswith(("file:", "list:", "tree:", _INPUT))
 
 
 def is_code(entry: str) -> bool:

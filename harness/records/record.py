@@ -27,6 +27,7 @@ FILES: tuple[str, ...] = (
     "timeline.pt.trace.json.gz",
     "interleaving.json",
 )
+KEPT_BASELINES = "baselines.json"
 PROBES = "probes.jsonl"
 FILES += ("model.safetensors", "model.rest.safetensors", "adapter_model.safetensors", "adapter_config.json", PROBES)
 USERS = "users.json"

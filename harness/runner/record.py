@@ -25,6 +25,7 @@ from harness.records.tracker import reporting_errors
 from harness.records.tracking import Tracker
 from harness.runner.baselines.origin import Origin
 from harness.runner.evaluation.curves import Curves
+from harness.runner.input_files import READ_ONCE
 from harness.runner.resume.earlier_run import describe_resumable
 from harness.runner.resume.preparation import describe_identity
 from harness.runner.resume.stored_settings import describe_first_weights
@@ -69,6 +70,10 @@ class Recording:
                 self._record.reopen(_describe_resume(self._record, setup, info, notes))
             else:
                 self._record.start(_describe_start(directory, setup, info, notes))
+            if resumes and CheckpointFolder(directory).latest():
+                self._origin.dependencies.keep_stamps(self._record, READ_ONCE)
+            if setup.settings.checkpoint.is_on:  # a run that is killed is resumed too
+                self._origin.dependencies.write(self._record)
             record_users(setup, self._record)
 
     def keep_results(self, outcome: Outcome, status: Status) -> None:

@@ -13,13 +13,15 @@ from harness.commands.dashboard import end_with_workspace, update_runs
 from harness.commands.tune import lines, pool
 from harness.commands.tune.answer import Contest, Entry
 from harness.commands.tune.cases import Case, Row, rows_of
+from harness.commands.tune.changed_files import check_files
 from harness.commands.tune.folder import begin
 from harness.commands.tune.forecast import Forecast
 from harness.commands.tune.journal import Journal
 from harness.commands.tune.scaling import Scaling, scalings
 from harness.commands.tune.study import grouped, study
 from harness.environment.system import allowed_cpus
-from harness.errors import UserError, unwritable
+from harness.environment.whole_files import explain_unwritable, replace_text
+from harness.errors import UserError
 from harness.records.canonical import to_json
 from harness.records.own_steps import share_steps
 from harness.records.record import Record
@@ -59,6 +61,8 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
             console.say(f"note: {each}")
         folder = folder or begin(Path(rows[0].setup.settings.runs_dir), arguments)
         stack.enter_context(lock_folder(folder, "tuning"))
+        for note in check_files(rows, folder):
+            console.say(f"note: {note}")
         stack.enter_context(share_steps(folder))
         try:
             _time_own_steps(rows, console)
@@ -157,10 +161,8 @@ def _write(
         _save(folder / REPORT, html)
         console.say(f"\nreport: {shown(folder / REPORT)}")
     if given.figures:
-        try:
+        with explain_unwritable(given.figures):
             write_figures(answers, given.figures)
-        except OSError as error:
-            raise UserError(unwritable(given.figures, error)) from error
         console.say(f"figures: {shown(given.figures)}")
     tracking = answers[0][0].setup.tracking
     if isinstance(tracking, WandB) and tracking.mode != "disabled":
@@ -202,7 +204,5 @@ def _upload(tracking: WandB, answers: Sequence[Answered], settings: Sequence[str
 
 def _save(path: Path | None, text: str) -> None:
     if path is not None:
-        try:
-            path.write_text(text, encoding="utf-8")
-        except OSError as error:
-            raise UserError(unwritable(path, error)) from error
+        with explain_unwritable(path):
+            replace_text(path, text)

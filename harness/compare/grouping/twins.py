@@ -8,7 +8,7 @@ from typing import Any
 from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.machines import is_another_machine
 from harness.compare.reading.run import Run
-from harness.compare.reading.settings import VERSIONS, extent, goal, schedule, settings
+from harness.compare.reading.settings import extent, goal, list_shared_versions, schedule, settings
 
 
 @dataclass(frozen=True)
@@ -126,7 +126,7 @@ def _list_identities(cell: Cell) -> set[tuple]:
     The twins of a script may stop after different steps.
     """
     config = cell.first_run.config
-    values = goal(config) | schedule(config) | cell.first_run.manifest.get(VERSIONS, {})
+    values = goal(config) | schedule(config) | list_shared_versions(cell.first_run.manifest)
     if not cell.first_run.is_script:
         values |= extent(config)
     shared_settings = frozenset(values.items())

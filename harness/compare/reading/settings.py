@@ -18,6 +18,8 @@ SCALED = ("hardware.compute_factor", "hardware.protocol.timings")  # a baseline 
 HOST = ("cpu", "cores_usable")  # keys of the manifest that distinguish real machines
 UNSET = ""  # the value of a setting that labels do not show
 VERSIONS = "users_versions"  # the key under which `versions.py` adds its settings to a manifest in memory
+TRACE_VERSION = "faults.trace_version"
+MEASURED_VERSION = "hardware.measured_version"
 _STEADY_SCHEDULE = {"_target_", "warmup_epochs", "warmup_start", "decay", "every"}
 
 
@@ -37,7 +39,7 @@ def settings(manifest: Mapping[str, Any], column: str) -> dict[str, Any]:
     readers = {"problem": _read_problem, "algorithm": _read_algorithm, "hardware": _read_hardware}
     values = readers[column](manifest)
     for name, version in manifest.get(VERSIONS, {}).items():
-        if name.startswith(column):
+        if name.startswith(column) or (name, column) == (TRACE_VERSION, "algorithm"):
             values[name] = version
     return values
 
@@ -53,6 +55,11 @@ def list_settings(manifest: Mapping[str, Any]) -> dict[str, Any]:
 def belongs_to_problem(setting: str) -> bool:
     """Return whether a setting is one of those that the label of the problem shows."""
     return setting.partition(".")[0] in (*COLUMNS["problem"], "weights")
+
+
+def list_shared_versions(manifest: Mapping[str, Any]) -> dict[str, int]:
+    """Return the versions of code and files that twins share. Only a simulation reads the user's measurements."""
+    return {name: number for name, number in manifest.get(VERSIONS, {}).items() if name != MEASURED_VERSION}
 
 
 def list_swept_settings(manifest: Mapping[str, Any]) -> dict[str, Any]:

@@ -1,29 +1,55 @@
 """Tells versions of the user's code and data apart, by the stamps that each run records (`records/dependencies.py`).
 
-Runs get the settings `algorithm.code_version`, `problem.code_version` and `problem.data_version`, which count from 1 in
-the order of time. They get them only where there are several versions.
+Runs get the settings `algorithm.code_version`, `problem.code_version`, `problem.data_version`, `faults.trace_version`
+and `hardware.measured_version`, which count from 1 in the order of time. They get them only where there are several
+versions.
 
-A file belongs to the algorithm if only the settings of the algorithm or the hardware name it, or if it is code and the
-problem is built in. In doubt it belongs to the problem, whose versions get separate tables. Data have time stamps and
-no hashes, so they are compared only between runs on the same host.
+An input belongs to the group of the setting that names it. Any other file belongs to the algorithm if only the settings
+of the algorithm, the hardware or the faults name it, or if it is code and the problem is built in. In doubt it belongs
+to the problem, whose versions get separate tables. Hashes are compared between all runs, and time stamps only between
+runs on the same host.
 """
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
+from typing import Any, NamedTuple
 
 from harness.compare.reading.run import Run
-from harness.compare.reading.settings import VERSIONS
-from harness.data_files.stamps import UNKNOWN, file_stamp
-from harness.records.dependencies import is_code, read_stamps
+from harness.compare.reading.settings import MEASURED_VERSION, TRACE_VERSION, VERSIONS
+from harness.data_files.stamps import UNKNOWN, file_stamp, get_content, has_changed
+from harness.records.dependencies import get_setting, is_code, is_path, read_stamps
 
 ALGORITHM_CODE = "algorithm.code_version"
 PROBLEM_CODE = "problem.code_version"
 PROBLEM_DATA = "problem.data_version"
 CHANGED_FILES = "changed_files"  # a key of the manifest in memory: by setting, the files in which versions differ
 
-Stamps = dict[tuple[str, str], set[str]]  # the stamps by host and file name; code has the host ""
+_METHOD = ("algorithm", "hardware", "faults")
+_VERSION_OF_INPUTS = {  # by the group of the setting that names them; all others are the problem's data
+    "algorithm": ALGORITHM_CODE,
+    "hardware": ALGORITHM_CODE,
+    "replay": ALGORITHM_CODE,
+    "faults": TRACE_VERSION,
+    "measured": MEASURED_VERSION,
+}
+
+
+class _File(NamedTuple):
+    """The key under which the stamps of a file are compared.
+
+    Args:
+        kind: "code", "content" for the hash of an input, or the kind of dependency whose time stamps are compared.
+        scope: the host of time stamps, or the setting that names an input.
+    """
+
+    kind: str
+    scope: str
+    name: str
+
+
+Stamps = dict[_File, set[str]]
 
 
 @dataclass
@@ -33,14 +59,19 @@ class _Version:
     stamps: Stamps = field(default_factory=dict)
     places: list[int] = field(default_factory=list)
 
-    def list_conflicts(self, stamps: Stamps) -> list[str]:
+    def list_conflicts(self, stamps: Stamps) -> list[_File]:
         """Return the files that a run has seen in another state. A file that only one side has read does not count."""
-        names = []
-        for key, values in stamps.items():
-            known = self.stamps.get(key, values)
-            if not (values <= known or known <= values):  # several files may have one name, such as __init__.py
-                names.append(key[1])
-        return names
+        files = []
+        for file, values in stamps.items():
+            known = self.stamps.get(file, values)
+            # Several files may have one name, such as __init__.py.
+            if not (_are_among(values, known) or _are_among(known, values)):
+                files.append(file)
+        return files
+
+
+def _are_among(stamps: set[str], others: set[str]) -> bool:
+    return all(any(not has_changed(stamp, other) for other in others) for stamp in stamps - others)
 
 
 def number_versions(runs: Sequence[Run]) -> list[Run]:
@@ -49,28 +80,32 @@ def number_versions(runs: Sequence[Run]) -> list[Run]:
         return list(runs)
     methods_modules = set()
     for run in runs:
-        methods_modules |= _list_module_files(run, "algorithm", "hardware")
+        methods_modules |= _list_module_files(run, *_METHOD)
     histories: dict[tuple[str, str], dict[int, Stamps]] = {}
     for place in sorted(range(len(runs)), key=lambda place: str(runs[place].manifest.get("created"))):
         run = runs[place]
         for setting, stamps in _sort_stamps(run, methods_modules).items():
-            option = run.option if setting == ALGORITHM_CODE else run.problem_option
-            histories.setdefault((setting, option), {})[place] = stamps
+            options = {"algorithm": run.option, "problem": run.problem_option}
+            histories.setdefault((setting, options.get(setting.partition(".")[0], "")), {})[place] = stamps
     numbered = list(runs)
     for (setting, _), history in histories.items():
         versions, files = _find_versions(history)
         if len(versions) == 1:
             continue
+        names = _name_files(files)
+        # Code may read a file only at times, but a run whose settings name none of the files is of no version.
+        are_named = all(file.kind in ("content", "tree") for file in files)
         for number, version in enumerate(versions, start=1):
             for place in version.places:
-                numbered[place] = _add_version(numbered[place], setting, number, files)
+                if files & history[place].keys() or not are_named:
+                    numbered[place] = _add_version(numbered[place], setting, number, names)
     return numbered
 
 
-def _find_versions(history: Mapping[int, Stamps]) -> tuple[list[_Version], list[str]]:
+def _find_versions(history: Mapping[int, Stamps]) -> tuple[list[_Version], set[_File]]:
     """Put each run into the newest version that it agrees with. Return the versions, and the files that differ."""
     versions: list[_Version] = []
-    files: set[str] = set()
+    files: set[_File] = set()
     for place, stamps in history.items():
         for version in reversed(versions):
             conflicts = version.list_conflicts(stamps)
@@ -83,7 +118,13 @@ def _find_versions(history: Mapping[int, Stamps]) -> tuple[list[_Version], list[
         version.places.append(place)
         for key, values in stamps.items():
             version.stamps.setdefault(key, set()).update(values)
-    return versions, sorted(files)
+    return versions, files
+
+
+def _name_files(files: set[_File]) -> list[str]:
+    """Return the names of files. An input is named as it was typed, and not by its absolute path as well."""
+    typed = tuple(f"/{PurePosixPath(file.name)}" for file in files if file.kind == "content")
+    return sorted({file.name for file in files if file.kind == "content" or not file.name.endswith(typed)})
 
 
 def _add_version(run: Run, setting: str, number: int, files: Sequence[str]) -> Run:
@@ -99,13 +140,14 @@ def _sort_stamps(run: Run, methods_modules: set[str]) -> dict[str, Stamps]:
     Args:
         methods_modules: the files that the algorithm of any run names. The process of a sweep has loaded them all.
     """
-    by_setting: dict[str, Stamps] = {ALGORITHM_CODE: {}, PROBLEM_CODE: {}, PROBLEM_DATA: {}}
+    versions = ALGORITHM_CODE, PROBLEM_CODE, PROBLEM_DATA, TRACE_VERSION, MEASURED_VERSION
+    by_setting: dict[str, Stamps] = {version: {} for version in versions}
     recorded = read_stamps(run.directory)
     if not recorded:
         return by_setting
     sources = [entry for entry in recorded if is_code(entry)]
     of_problem = _select_files(sources, _list_module_files(run, "problem", "data", "timed_as"))
-    of_method = _select_files(sources, _list_module_files(run, "algorithm", "hardware")) - of_problem
+    of_method = _select_files(sources, _list_module_files(run, *_METHOD)) - of_problem
     of_any_method = _select_files(sources, methods_modules) - of_problem
     for entry in sources:
         if entry in of_any_method - of_method and not (of_method and _may_be_imported(entry, sources, recorded)):
@@ -114,21 +156,29 @@ def _sort_stamps(run: Run, methods_modules: set[str]) -> dict[str, Stamps]:
         stamps = by_setting[ALGORITHM_CODE if is_method else PROBLEM_CODE]
         # Earlier releases kept no hash of a file that was edited during the run, so the mark is a version of its own.
         stamp = recorded[entry].removeprefix(UNKNOWN) or UNKNOWN
-        stamps.setdefault(("", PurePosixPath(entry).name), set()).add(stamp)
+        stamps.setdefault(_File("code", "", PurePosixPath(entry).name), set()).add(stamp)
 
     host = str(run.manifest.get("host", {}).get("name"))
-    method_settings = _write_settings(run, "algorithm", "hardware")
+    method_settings = _write_settings(run, *_METHOD)
     problem_settings = _write_settings(run, "problem", "data", "timed_as")
     for entry, stamp in recorded.items():
         kind, _, path = entry.partition(":")
-        if kind not in ("file", "list", "tree") or path.endswith(".py") or stamp.startswith(UNKNOWN):
+        if setting := get_setting(entry):
+            stamps = by_setting[_VERSION_OF_INPUTS.get(setting.partition(".")[0], PROBLEM_DATA)]
+            first = stamp.removeprefix(UNKNOWN)
+            stamps[_File("tree", host, path)] = {first}  # earlier releases have recorded an input as a tree
+            stamps.setdefault(_File("content", setting, _read_value(run, setting) or path), set()).add(
+                get_content(first)
+            )
+            continue
+        if not is_path(entry) or path.endswith(".py") or stamp.startswith(UNKNOWN):
             continue
         name = path.rpartition("/")[2]
         is_method = name in method_settings and name not in problem_settings
         # Code also mentions folders that are no data, such as one for its figures.
         if kind != "tree" or "." in name or is_method or name in problem_settings:
             stamps = by_setting[ALGORITHM_CODE if is_method else PROBLEM_DATA]
-            stamps[f"{host} {kind}", path] = {stamp}
+            stamps[_File(kind, host, path)] = {stamp}
     return by_setting
 
 
@@ -145,6 +195,14 @@ def _may_be_imported(entry: str, sources: Iterable[str], recorded: Mapping[str, 
         if re.search(rf"\b{re.escape(module)}\b".encode(), file.read_bytes()):
             return True
     return False
+
+
+def _read_value(run: Run, setting: str) -> str:
+    """Return the text of a dotted setting; "" if the run's configuration lacks it."""
+    value: Any = run.config
+    for name in setting.split("."):
+        value = value.get(name) if isinstance(value, Mapping) else None
+    return str(value or "")
 
 
 def _write_settings(run: Run, *groups: str) -> str:

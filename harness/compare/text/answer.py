@@ -80,7 +80,7 @@ def _describe_versions(table: Table) -> Iterator[str]:
             names[NAMED_FILES:] = [counted(len(names) - NAMED_FILES, "other file")]
         change = f"{join_words(names)} changed between the runs"
         if setting == PROBLEM_DATA:
-            change = f"the time stamps of {change}"
+            change = f"the content or the time stamps of {change}"
         if table.first_run.roles.get(setting) == REPETITION:
             yield f"{change}, which are averaged as you asked"
         else:

@@ -7,7 +7,7 @@ from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.twins import Twins, unlike
 from harness.compare.reading.labels import format_label
 from harness.compare.reading.run import Run
-from harness.compare.reading.settings import VERSIONS, schedule
+from harness.compare.reading.settings import list_shared_versions, schedule
 from harness.records.canonical import differences
 
 COMPARED = ("problem", "timed_as", "algorithm", "data", "budget", "target")  # settings that twins share
@@ -99,4 +99,4 @@ def _read_settings(cell: Cell) -> Mapping[str, Any]:
     for key in COMPARED:
         if key in config:
             values[key] = config[key]
-    return values | schedule(config) | cell.first_run.manifest.get(VERSIONS, {})
+    return values | schedule(config) | list_shared_versions(cell.first_run.manifest)

@@ -19,13 +19,13 @@ from typing import Any
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.records.canonical import digest, to_json
 from harness.records.judging import judge_evaluations
-from harness.records.record import Record
+from harness.records.record import KEPT_BASELINES, Record
 from harness.runner.baselines.references import Reference
 from harness.runner.checks.budget import why_length_matters
 from harness.runner.setup import Setup
 from harness.settings.build import class_path
 
-FILE = "baselines.json"
+FILE = KEPT_BASELINES
 # settings that do not change the speed of one worker
 _NO_SPEED = ("hardware.num_workers", "hardware.timeout_s", "hardware.network", "hardware.stragglers")
 

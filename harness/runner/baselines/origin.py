@@ -6,11 +6,12 @@ from pathlib import Path
 from typing import Any
 
 from harness.environment.working_directory import project_folder
-from harness.records.dependencies import Dependencies, installed_packages
+from harness.records.dependencies import installed_packages
 from harness.records.index import RunIndex, code_digest, key
 from harness.records.manifest import host, versions
 from harness.records.record import Record
 from harness.runner.baselines.setups import CONSTANT as CONSTANT
+from harness.runner.input_files import collect_dependencies
 from harness.runner.setup import Setup
 from harness.settings.build import class_path
 
@@ -22,8 +23,7 @@ class Origin:
     """Everything that decides the result of a run, captured before the run starts."""
 
     def __init__(self, setup: Setup) -> None:
-        components = setup.problem, setup.algorithm, setup.data, setup.hardware, *filter(None, [setup.timed_as])
-        self.dependencies = Dependencies(components, Path(setup.settings.runs_dir))
+        self.dependencies = collect_dependencies(setup)
         self.key = run_key(setup)
         if self.dependencies.has_user_code:  # relative paths in user code depend on the working directory
             self.key = key({"run": self.key, "folder": str(project_folder())})

@@ -19,10 +19,12 @@ from harness.errors import TooManyFaults, UserError, require
 from harness.libraries import LIBRARIES
 from harness.records import users_code
 from harness.records.canonical import differences, list_settings_kept_off, plain, state_old_behaviour
+from harness.records.changed_files import ChangedFile, FileChanges
 from harness.records.jobs import AUTO, Command, Job, jobs_of
 from harness.records.mentions import texts_in
 from harness.records.places import MOST_FILES, Places, places_entry
 from harness.records.record import Record, has_run
+from harness.runner.input_files import name_files
 from harness.runner.resume.stored_settings import list_derived_settings
 from harness.runner.resume.unused_folder import delete_run_folder
 from harness.runner.setup import Setup
@@ -107,12 +109,19 @@ class Earlier(Record):
         return not others and all(key.startswith("tracking") for key in known)
 
     def notes(self) -> list[str]:
-        """Return one line for each change to the environment or the user's code since the run last started."""
+        """Return one line for each change to the environment, the code or other files since the run last started."""
         manifest, others = self._compare_environment()
         notes = [f"{key} comes from the environment, and has another value than before" for key in others]
         if files := users_code.changed_files(manifest.get("code", {})):
             notes.append(f"your code has changed since the run last started: {', '.join(map(shown, files))}")
+        if changed := self.list_changed_files():
+            notes.append(f"{name_files(changed)} changed after the run began")
         return notes
+
+    def list_changed_files(self) -> list[ChangedFile]:
+        """Return the files other than code that have changed since the run last started."""
+        changed = FileChanges(Path(self.setup.settings.runs_dir)).find(self.directory, super().manifest())
+        return [file for file in changed if file.path.suffix != ".py"]
 
     def _compare_environment(self) -> tuple[dict[str, Any], list[str]]:
         """Return the updated manifest, and the settings from the environment whose values have changed."""

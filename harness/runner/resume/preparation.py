@@ -5,25 +5,32 @@ checkpoints. With a longer budget, `federated`, `fedbuff` and `ensemble` keep th
 processes were killed, the rows of up to 2 s are missing. An online W&B run also keeps the rows that a resume abandons.
 """
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError, require
 from harness.records.canonical import digest
+from harness.records.changed_files import ChangedFile
 from harness.records.manifest import RunInfo
-from harness.records.record import Record
+from harness.records.record import KEPT_BASELINES, Record
+from harness.runner.input_files import READ_ONCE, name_files
 from harness.runner.resume.rules import Resume, format_changes
 from harness.runner.setup import Setup
 
 CHANGED = "changed"  # the tag of a run whose settings changed at a resume
 
 
-def prepare_resume(setup: Setup, info: RunInfo, record: Record) -> tuple[RunInfo, list[str]]:
+def prepare_resume(
+    setup: Setup, info: RunInfo, record: Record, changed_files: Sequence[ChangedFile] = ()
+) -> tuple[RunInfo, list[str]]:
     """Make the checkpoint to resume from the latest in the run's folder. Return the run's identity, and notes.
 
     Args:
         info: the identity that `setup` would have as a new run.
+        changed_files: the files that have changed since the run last started. An edited input changes the run, as a
+            new learning rate does.
 
     Raises:
         UserError: if the run saves no checkpoints, has nothing left to do, or a fixed setting has changed.
@@ -41,19 +48,31 @@ def prepare_resume(setup: Setup, info: RunInfo, record: Record) -> tuple[RunInfo
     whence = f"epoch {start.samples / size:.3g}, checkpoint {start.number}" if start else "the start: none was saved"
     notes = [f"resuming from {whence}"]
     notes += [f"{key} was {old!r}, and is {new!r} from {whence}" for key, old, new in resume.changes]
-    if manifest["problem_id"] != info.problem_id:
+    edited = _name_edited_inputs(resume, changed_files)
+    if edited:
+        notes.append(f"the run has the new content of {edited} from {whence}")
+    if manifest["problem_id"] != info.problem_id and not changed_files:
         notes.append("the files of the data or of the initial model were changed or copied since the run began")
     if later := [str(each.number) for each in folder.kept() if each.number > (start.number if start else 0)]:
         notes.append(f"the checkpoints after it are deleted: {', '.join(later)}")
     notes += _describe_changes(resume)
     folder.go_back(start)
+    if edited and start is None:  # the run starts again, and its baselines may have read the earlier content
+        (record.directory / KEPT_BASELINES).unlink(missing_ok=True)
     # Drop later rows, so that the tracker gets new ones.
-    if resume.status == "diverged" or resume.steering or resume.asked:
+    if resume.status == "diverged" or resume.steering or resume.asked or edited:
         Record(record.directory).rewrite([row for row in record.rows() if row["progress/sample"] <= resume.samples])
-    identity = _identify_run(resume)
+    identity = _identify_run(resume, edited)
     if identity.changes and setup.settings.baseline != "none":
-        notes.append("there is no speedup, since a resume has changed the run's settings")
+        notes.append("there is no speedup, since a resume has changed the run's settings or files")
     return identity, notes
+
+
+def _name_edited_inputs(resume: Resume, changed_files: Sequence[ChangedFile]) -> str:
+    """Return the names of the edited files that the remaining steps read; "" if there are none."""
+    unread = {*READ_ONCE} if resume.start else {*READ_ONCE} - {"weights.load"}
+    unread.update(key for key, _, _ in resume.changes)  # such a setting names another file now
+    return name_files(file for file in changed_files if file.is_edited and file.setting not in unread)
 
 
 def _describe_changes(resume: Resume) -> list[str]:
@@ -76,13 +95,19 @@ def _bends_schedule(resume: Resume) -> bool:
     return bool(resume.limits and schedule is not None and schedule.follows_budget)
 
 
-def _identify_run(resume: Resume) -> RunInfo:
-    """Return the run's identity. After a change of settings it describes the last part, and the run has no twin."""
+def _identify_run(resume: Resume, edited: str) -> RunInfo:
+    """Return the run's identity. After a change of settings it describes the last part, and the run has no twin.
+
+    Args:
+        edited: the names of the input files whose content has changed, or "".
+    """
     manifest = resume.manifest
     info = resume.info
     new = [*resume.moving, *resume.steering, *(resume.limits if _bends_schedule(resume) else ())]
     epoch = resume.samples / resume.setup.problem.num_samples
     changes = [*manifest.get("changes", ()), *([f"at epoch {epoch:.3g}, {format_changes(new)}"] if new else [])]
+    if edited:
+        changes.append(f"at epoch {epoch:.3g}, an edit of {edited}")
     changes = changes if resume.start else []
     kept = {key: manifest[key] for key in ("id", "group", "problem_id", "varied")}
     if not new and changes == manifest.get("changes", []):

@@ -126,7 +126,7 @@ class RunFolder:
         info = describe_run(setup, settings, invocation.directory.parent.name if invocation.is_job else None)
         info = replace(info, calibration=self._calibration or info.calibration)
         if self.resumes:
-            kept, changes = prepare_resume(setup, replace(info, config=settings), earlier)
+            kept, changes = prepare_resume(setup, replace(info, config=settings), earlier, earlier.list_changed_files())
             info = replace(kept, config=info.config)
             notes = [*notes, *self._notes, *changes, *earlier.notes()]
         elif self._command.is_repeated:

@@ -94,3 +94,30 @@ def test_an_edit_of_another_own_algorithm_counts_only_if_this_one_may_import_it(
         add(runs, stamps, MINE, seed=seed)
         add(runs, {"file:/s/yours.py": stamp}, {"algorithm": {"_target_": "yours.Yours"}}, name="yours", seed=seed)
     assert len(list_rows(runs)) == rows
+
+
+TRACE = {"faults": {"availability": {"path": "trace.csv"}}}
+TRACED = "input faults.availability.path"
+
+
+def test_an_input_is_told_apart_by_its_content_on_any_host_and_in_any_folder(tmp_path):
+    for seed, (host, stamp) in enumerate((("a", "?1#old"), ("a", "2#old"), ("b", "3#old"), ("c", "4#new"))):
+        add(tmp_path, {f"{TRACED}:/{host}/trace.csv": stamp}, TRACE, seed=seed, host=host)
+    comparison = twinclock.compare(tmp_path)
+    assert comparison.runs.sort_values("seed")["faults.trace_version"].tolist() == [1, 1, 1, 2]
+    assert "versions: trace.csv changed between the runs" in repr(comparison)
+
+
+def test_runs_that_do_not_read_an_edited_input_stay_one_row(tmp_path):
+    for seed, stamp in enumerate(("1#old", "2#new")):
+        add(tmp_path, {f"{TRACED}:/s/trace.csv": stamp}, TRACE, seed=seed)
+        add(tmp_path, {}, {}, seed=seed)
+    assert len(list_rows(tmp_path)) == 3
+
+
+@pytest.mark.parametrize(("earlier", "rows"), [("1", 1), ("0", 2), (None, 1)])
+def test_an_input_is_compared_with_the_time_stamps_of_an_earlier_release(tmp_path, earlier, rows):
+    graph = {"algorithm": {"mixing": {"path": "graph.txt"}}}
+    add(tmp_path, {"tree:/s/graph.txt": earlier} if earlier else {}, graph)
+    add(tmp_path, {"input algorithm.mixing.path:/s/graph.txt": "1#content"}, graph, seed=1)
+    assert len(list_rows(tmp_path)) == rows

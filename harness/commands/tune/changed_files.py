@@ -1,0 +1,41 @@
+"""Keeps a resumed tuning from mixing trials from before and after an edit of a file that they read."""
+
+import json
+from collections.abc import Sequence
+from pathlib import Path
+
+from harness.commands.tune.cases import Row
+from harness.commands.tune.folder import ARGUMENTS
+from harness.commands.tune.journal import Journal
+from harness.errors import UserError
+from harness.records.changed_files import FileChanges
+from harness.records.dependencies import write_stamps
+from harness.records.record import Record
+from harness.runner.input_files import collect_dependencies, name_files
+from harness.settings.folders import shown
+
+
+def check_files(rows: Sequence[Row], folder: Path) -> list[str]:
+    """Record the stamps of a tuning that has no trial yet. For any other, return a note if its files have changed.
+
+    Raises:
+        UserError: if an input file has been edited since the first trial.
+    """
+    if not Journal(folder):
+        stamps: dict[str, str] = {}
+        for row in rows:
+            stamps |= collect_dependencies(row.setup).list_stamps()
+        write_stamps(Record(folder), stamps)
+        return []
+    content = json.loads((folder / ARGUMENTS).read_text(encoding="utf-8"))
+    changed = FileChanges(Path(rows[0].setup.settings.runs_dir)).find(folder, content)
+    edited = [file for file in changed if file.is_edited]
+    if edited:
+        raise UserError(
+            f"resume={shown(folder)} has trials from before an edit of {name_files(edited)}: undo the edit, or start "
+            "a new tuning without resume="
+        )
+    if not changed:
+        return []
+    fix = "if that changes a result, start a new tuning without resume="
+    return [f"{name_files(changed)} changed after the tuning began, and its finished trials do not run again: {fix}"]
