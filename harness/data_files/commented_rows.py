@@ -6,6 +6,7 @@ with # too, but are cells.
 
 import csv
 import re
+from collections.abc import Iterator
 from itertools import chain, islice
 from pathlib import Path
 from typing import NamedTuple
@@ -69,7 +70,7 @@ def read_commented_rows(path: str, field: str) -> CommentedRows:
     for content in remaining:
         text = lines[number - 1].strip()
         try:
-            cells, taken = read_next_row(chain([content], remaining), delimiter)
+            cells, num_lines = _split_line(content, remaining, delimiter)
         except csv.Error as error:
             fix = "close each quote, and double inner ones"
             raise UserError(f"line {number} of {field}={path} is not CSV ({error}): {fix}", field) from error
@@ -78,8 +79,16 @@ def read_commented_rows(path: str, field: str) -> CommentedRows:
             rows.append(Row(number, text, cells))
         elif text.startswith(("#", "%")):
             comments.append(Row(number, text, _clean_cells(text.split(None if separator == BLANKS else separator))))
-        number += len(taken)
+        number += num_lines
     return CommentedRows(separator, rows, comments)
+
+
+def _split_line(line: str, following: Iterator[str], delimiter: str) -> tuple[list[str], int]:
+    """Return the cells of the row that begins with a line, and the number of lines that its quotes span."""
+    if '"' not in line:
+        return line.split(delimiter), 1
+    cells, taken = read_next_row(chain([line], following), delimiter)
+    return cells, len(taken)
 
 
 def _read_named_file(path: str, field: str) -> list[str]:

@@ -8,8 +8,11 @@ be a comment, as `numpy.savetxt` writes it. `commented_rows.py` finds the cells.
 import math
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from decimal import Decimal
+
+import numpy as np
 
 from harness.data_files.cells import MISSING, folded, number
 from harness.data_files.commented_rows import SPREADSHEET_ERROR, Row, read_commented_rows
@@ -17,7 +20,7 @@ from harness.data_files.header import BLANKS, HEAD, is_unnamed
 from harness.errors import UserError
 
 _WHOLE = re.compile(r"\+?\d{1,40}([.,]\d*)?(e\+?\d\d?)?", re.IGNORECASE)
-_THOUSANDS = re.compile(r"[1-9]\d{0,2},\d{3}")
+_THOUSANDS = re.compile(r"[1-9]\d{0,2}[.,]\d{3}")
 _ROW_NUMBERS = re.compile(r"index|level 0|row ?(number|name)s?")
 
 
@@ -49,24 +52,26 @@ class KnownColumns:
                 rule = f"has the spreadsheet's error {cell}: correct the cell, or delete the line"
         return UserError(f"line {row.line} of {self.field}={self.path} {rule}, got {row.text[:60]!r}", self.field)
 
-    def parse_numbers(self, columns: slice) -> list[list[float]]:
-        """Return each row's numbers in some columns. A cell without a number gives nan or infinity.
+    def parse_numbers(self, columns: slice) -> np.ndarray:
+        """Return the numbers of some known columns, shape (rows, columns). Other cells give nan or infinity.
 
         Raises:
             UserError: if the numbers have other values with a decimal comma than with a decimal point, and both fit.
         """
-        readings = []
-        for style in ("point", "comma"):
-            readings.append([[_parse_plain_number(cell, style) for cell in row.cells[columns]] for row in self.rows])
-        with_points, with_commas = readings
-        if _count_numbers(with_points) != _count_numbers(with_commas):
-            return max(readings, key=_count_numbers)
-        for row, values, others in zip(self.rows, with_points, with_commas, strict=True):
-            for cell, value, other in zip(row.cells[columns], values, others, strict=True):
-                is_plain = self.separator == "," and "," not in cell
-                if math.isfinite(value + other) and value != other and not is_plain:
-                    fix = "write numbers without a separator of thousands, and not with three decimals"
-                    raise self.make_error(row, f"has {cell}, which may be {value:g} or {other:g}: {fix}")
+        cells = [cell for row in self.rows for cell in row.cells[columns]]
+        shape = len(self.rows), -1
+        with suppress(ValueError):  # NumPy is many times faster on numbers that plainly have decimal points
+            if self.separator == "," or not any(map(_THOUSANDS.fullmatch, cells)):
+                return np.array(cells, dtype=float).reshape(shape)
+        with_points = np.array([_parse_plain_number(cell, "point") for cell in cells]).reshape(shape)
+        with_commas = np.array([_parse_plain_number(cell, "comma") for cell in cells]).reshape(shape)
+        if np.isfinite(with_points).sum() < np.isfinite(with_commas).sum():
+            return with_commas
+        if np.isfinite(with_points).all() and np.isfinite(with_commas).all():
+            for row, column in np.argwhere(with_points != with_commas):
+                values = f"{with_points[row, column]:g} or {with_commas[row, column]:g}"
+                fix = "write numbers without a separator of thousands, and not with three decimals"
+                raise self.make_error(self.rows[row], f"has a number that may be {values}: {fix}")
         return with_points
 
 
@@ -110,7 +115,7 @@ def parse_whole_number(cell: str) -> int | None:
     >>> [parse_whole_number(cell) for cell in ("7", "7,0", "7.000e+00", "7.5", "-7", "7,000", "")]
     [7, 7, 7, None, None, None, None]
     """
-    if not _WHOLE.fullmatch(cell) or _THOUSANDS.fullmatch(cell):
+    if not _WHOLE.fullmatch(cell) or ("," in cell and _THOUSANDS.fullmatch(cell)):
         return None
     value = Decimal(cell.replace(",", "."))
     return int(value) if value == value.to_integral_value() else None
@@ -118,10 +123,6 @@ def parse_whole_number(cell: str) -> int | None:
 
 def _parse_plain_number(cell: str, style: str) -> float:
     return math.inf if re.search("[%$€£¥]", cell) else number(cell, style)
-
-
-def _count_numbers(rows: list[list[float]]) -> int:
-    return sum(sum(map(math.isfinite, row)) for row in rows)
 
 
 def _split_again(row: Row, width: int) -> Row:
@@ -135,11 +136,12 @@ def _split_again(row: Row, width: int) -> Row:
 
 def _drop_empty_columns(rows: list[Row]) -> list[Row]:
     """Return the rows without the columns that none of them fills, such as the margin of a spreadsheet."""
+    width = max((len(row.cells) for row in rows), default=0)
     filled: set[int] = set()
     for row in rows:
         filled.update(position for position, cell in enumerate(row.cells) if cell)
-    if len(filled) > max(filled, default=-1):
-        return rows
+        if len(filled) == width:
+            return rows
     kept = []
     for row in rows:
         kept.append(row._replace(cells=[cell for position, cell in enumerate(row.cells) if position in filled]))
@@ -239,6 +241,8 @@ def _has_row_numbers(name: str) -> bool:
 
 
 def _order_cells(row: Row, positions: list[int], left_out: set[int]) -> Row:
+    if len(row.cells) == len(positions) and positions == [*range(len(positions))]:
+        return row
     known = [row.cells[position] if position < len(row.cells) else "" for position in positions]
     others = [cell for position, cell in enumerate(row.cells) if cell and position not in left_out]
     return row._replace(cells=known + others)

@@ -9,7 +9,7 @@
 
 import re
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 
@@ -28,10 +28,13 @@ class TraceFile:
     """The intervals of a file.
 
     Args:
-        times_s: the begin and the end of each row's interval, shape (intervals, 2).
+        table: only the first row for each distinct first cell, since a trace is copied to all workers.
+        owners: for each interval, the index of that row, shape (intervals,).
+        times_s: the begin and the end of each interval, shape (intervals, 2).
     """
 
     table: KnownColumns
+    owners: np.ndarray
     times_s: np.ndarray
 
     def find_clients(self, find_client: Callable[[str], int | None], rule: str) -> np.ndarray:
@@ -50,7 +53,10 @@ class TraceFile:
             if client is None:
                 raise self.table.make_error(row, rule)
             clients.append(client)
-        return np.array(clients, dtype=float)
+        return np.array(clients, dtype=float)[self.owners]
+
+    def __deepcopy__(self, memo: dict) -> "TraceFile":
+        return self  # nothing changes it
 
 
 def read_trace(path: str, field: str) -> TraceFile:
@@ -66,11 +72,13 @@ def read_trace(path: str, field: str) -> TraceFile:
         fix = "convert the times to a begin and an end in seconds, and name them begin_s and end_s"
         raise UserError(f"the header of {field}={path} has the column {name!r}: {fix}", field)
     times_s = table.parse_numbers(slice(1, 3))
-    for row, (begin_s, end_s) in zip(table.rows, times_s, strict=True):
+    for row, (begin_s, end_s) in zip(table.rows, times_s.tolist(), strict=True):
         if len(row.cells) > 3 and not table.is_named:
             fix = "name all columns in a header, and three of them client,begin_s,end_s"
             raise table.make_error(row, f"has {len(row.cells)} cells, of which any three may be meant: {fix}")
         if not (begin_s >= 0 and begin_s + _SHORTEST_S <= end_s <= _LATEST_S):
             rule = "must be client,begin_s,end_s with 0 <= begin_s <= end_s - 1e-6, such as 7,0.5,2.0"
             raise table.make_error(row, rule)
-    return TraceFile(table, np.array(times_s))
+    _, firsts, inverse = np.unique([row.cells[0] for row in table.rows], return_index=True, return_inverse=True)
+    firsts, owners = np.unique(firsts[inverse], return_inverse=True)  # errors then name the earliest line
+    return TraceFile(replace(table, rows=[table.rows[first] for first in firsts]), owners, times_s)

@@ -64,6 +64,7 @@ def _may_have_row_numbers(table: KnownColumns, edges: list[tuple[int, int]]) -> 
     """Return whether no first cell occurs twice, and the second and third cells may be the edges.
 
     They may if they are a graph without loops and without gaps among its nodes, or if the first two have a loop too.
+    A third column of ones is taken as weights.
     """
     if len({sender for sender, _ in edges}) < len(edges):
         return False
@@ -75,7 +76,8 @@ def _may_have_row_numbers(table: KnownColumns, edges: list[tuple[int, int]]) -> 
         shifted.append((second, third))
     nodes = {node for edge in shifted for node in edge}
     has_gaps = max(nodes) > len(nodes - {0})
-    return _has_loop(edges) or not (has_gaps or _has_loop(shifted))
+    are_ones = all(third == 1 for _, third in shifted)
+    return _has_loop(edges) or not (has_gaps or are_ones or _has_loop(shifted))
 
 
 def _has_loop(edges: list[tuple[int, int]]) -> bool:

@@ -56,6 +56,10 @@ def test_a_ring_is_read_from_any_program(tmp_path, name):
     assert (graph.num_nodes, graph.edges) == (4, RING)
 
 
+def test_a_path_with_weights_of_one_is_no_numbered_star(tmp_path):
+    assert read(tmp_path, "1 2 1\n2 3 1\n3 4 1\n").edges == RING[:3]
+
+
 def test_row_numbers_are_no_weights(tmp_path):
     assert not read(tmp_path, FILES["pandas"]).has_weights
     assert read(tmp_path, FILES["pandas_tabs"]).has_weights
