@@ -2,7 +2,7 @@
 
 An import is a bad place for that exception. Compiled modules swallow it, turn it into an `ImportError` or abort, and a
 half-imported library is of no use to the clean-up. So a signal is only noted during an import, and raised when the
-outermost import ends. This module imports nothing heavy.
+outermost import ends. A second Ctrl-C does not wait for that. This module imports nothing heavy.
 """
 
 import signal
@@ -31,7 +31,7 @@ def interrupt(number: int, frame: FrameType | None) -> None:
     """Handle a signal by raising `KeyboardInterrupt`, either now or at the end of the import that is under way."""
     _noted.append(number)
     importing = _find_outermost_import(frame)
-    if importing is None:
+    if importing is None or (number == signal.SIGINT and importing.f_trace is _raise_on_return):
         raise KeyboardInterrupt
     # Python has no hook for the end of an import, but it tells a frame's trace function when the frame returns.
     importing.f_trace = _raise_on_return

@@ -267,6 +267,7 @@ PLACES = {
     "import-sigusr1": "swallow(signal.SIGUSR1)\nMine = DigitsMLP",
     "failing-import": "swallow(signal.SIGINT)\nraise ImportError",
     "endless-import": "interrupts.PATIENCE_S = 0.1\nswallow(signal.SIGTERM, 1e6)\nMine = DigitsMLP",
+    "second-ctrl-c": "swallow(signal.SIGINT)\nsignal.alarm(0)\nswallow(signal.SIGINT, 1e6)",
     "constructor": "class Mine(DigitsMLP):\n    def __post_init__(self):\n        swallow(signal.SIGINT)",
 }
 
