@@ -7,8 +7,10 @@ from typing import Any
 import torch
 from omegaconf import DictConfig
 
+from algorithms.parts.optimizers.built_in import PlainSGD
+from algorithms.parts.optimizers.sign import SignSGD
+from algorithms.parts.optimizers.torch_optimizers import TorchOptimizer, optimizer_class
 from harness.problems.hints import get_hints
-from harness.runner.defaults.rate import USUAL_RATES, list_optimizer_names
 from harness.runner.setup import Setup
 from harness.settings.build import nearest, setting_names
 from harness.settings.defaults import Defaults
@@ -24,11 +26,21 @@ def warn_about_hints(setup: Setup) -> list[str]:
     return [f"problem.training_hints.{finding}" for finding in findings]
 
 
+def list_optimizer_names(setup: Setup) -> list[str]:
+    """Return the names by which a hint may call the run's optimizer, the most specific first; none for plain SGD."""
+    optimizer = setup.algorithm.known_settings.optimizer
+    if optimizer is None or type(optimizer) is PlainSGD:
+        return []
+    kind = optimizer_class(optimizer.name) if isinstance(optimizer, TorchOptimizer) else type(optimizer)
+    option = setup.invocation.choices.get("algorithm/optimizer") or "sgd"  # a recipe may have replaced sgd
+    return [kind.__name__] if option == "sgd" else [option, kind.__name__]
+
+
 def _find_unknown_optimizers(setup: Setup) -> Iterator[str]:
     rates = get_hints(setup.problem).learning_rates or {}
     used = [name.lower() for name in list_optimizer_names(setup)]
     options = [file.stem.lower() for file in option_files(setup.invocation.sources, "algorithm/optimizer")]
-    known = [name.lower() for name in (*used, *options, *USUAL_RATES, *torch.optim.__all__)]
+    known = [name.lower() for name in (*used, *options, SignSGD.__name__, *torch.optim.__all__)]
     for name in rates:
         if name.lower() in ("sgd", "plainsgd") and name.lower() not in used:
             yield f"learning_rates.{name} has no effect: the rate of plain SGD is problem.minibatch_learning_rate"

@@ -21,6 +21,7 @@ from algorithms.parts.optimizers.torch_optimizers import TorchOptimizer, optimiz
 from harness.errors import UserError
 from harness.problems.hints import get_hints
 from harness.problems.recipe import Recipe
+from harness.runner.checks.hints import list_optimizer_names
 from harness.runner.defaults.batch import count_averaged_batch, count_global_batch
 from harness.runner.defaults.keys import BATCH_RATE, RATE, SAMPLE_RATE, SGD_RATE, replace_setting_
 from harness.runner.defaults.recipe import build_recipe_optimizer, find_any_recipe, find_batch_recipe
@@ -68,16 +69,6 @@ def find_sequential_rate(defaults: Defaults, setup: Setup, batch_size: int) -> f
     if not is_kernel_baseline and is_unmeasured(setup):
         rate = find_stable_rate(defaults, setup, rate, batch_size)
     return _round_rate(rate, problem.minibatch_learning_rate)
-
-
-def list_optimizer_names(setup: Setup) -> list[str]:
-    """Return the names by which a hint may call the run's optimizer, the most specific first; none for plain SGD."""
-    optimizer = setup.algorithm.known_settings.optimizer
-    if optimizer is None or type(optimizer) is PlainSGD:
-        return []
-    kind = optimizer_class(optimizer.name) if isinstance(optimizer, TorchOptimizer) else type(optimizer)
-    option = setup.invocation.choices.get("algorithm/optimizer") or "sgd"  # a recipe may have replaced sgd
-    return [kind.__name__] if option == "sgd" else [option, kind.__name__]
 
 
 def _find_users_hint(defaults: Defaults, setup: Setup) -> float | None:

@@ -220,7 +220,7 @@ def test_a_run_whose_workers_have_given_way_resumes(tmp_path):
 def test_a_run_from_before_defaults_gave_way_is_recognised_and_resumes_at_its_rate(tmp_path, monkeypatch):
     chosen = ["algorithm=diloco", "hardware.num_workers=2"]
     with monkeypatch.context() as earlier:
-        earlier.setattr(Defaults, "has", lambda defaults, key: False)
+        earlier.setattr(Defaults, "is_unwritten", lambda defaults, key: False)
         first = run_in(tmp_path / "run", *chosen, "budget.steps=1")
     assert run_in(tmp_path / "run", *chosen, "budget.steps=1") == first
     resumed = run_in(tmp_path / "run", *chosen, "budget.steps=2", resumes=True)
