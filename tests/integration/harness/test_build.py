@@ -61,6 +61,8 @@ def assert_names_every_field(part, name):
     named = set(part) | FROM_MEASUREMENTS.get(cls.__name__, set())
     if issubclass(cls, GroupedNetwork):
         named.add("first_server")  # the run sets it
+    if name == "faults/availability" and cls.__name__ == "Trace":
+        named.add("names_users")  # a trace of workers has ranks
     rare = {"recipe", "training_hints"}  # few problems have these
     if issubclass(cls, Recipe):
         rare = {"optimizer_settings", "warmup_epochs", "largest_batch"}
