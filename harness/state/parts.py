@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 from twinclock_imports.users_modules import is_ours
 
 _Part = TypeVar("_Part")
+_is_our_module = cache(is_ours)  # every rank asks about every part
 
 
 def find_users_parts(component: Any, path: str = "algorithm") -> dict[str, Any]:
@@ -22,7 +23,7 @@ def find_users_parts(component: Any, path: str = "algorithm") -> dict[str, Any]:
     for name, value in _list_members(component):
         if getattr(value, "_serves_all_ranks", False):
             continue
-        if _is_users_part(type(value)):
+        if _is_users_part(value):
             parts[f"{path}.{name}"] = value
         parts |= find_users_parts(value, f"{path}.{name}")
     return parts
@@ -34,7 +35,7 @@ def copy_with_parts(component: _Part) -> _Part:
     for name, value in _list_members(component):
         if getattr(value, "_serves_all_ranks", False):
             continue
-        if _is_users_part(type(value)):
+        if _is_users_part(value):
             replaced[name] = copy_part(value)
         elif find_users_parts(value):
             replaced[name] = copy_with_parts(value)
@@ -51,7 +52,7 @@ def copy_with_parts(component: _Part) -> _Part:
 
 def copy_part(part: _Part) -> _Part:
     """Return a deep copy of a user's part. A built-in part, or one that cannot be copied, is returned as it is."""
-    if not _is_users_part(type(part)):
+    if not _is_users_part(part):
         return part
     try:
         return copy.deepcopy(part)
@@ -70,6 +71,5 @@ def _list_members(value: Any) -> Iterator[tuple[Any, Any]]:
         yield from enumerate(value)
 
 
-@cache
-def _is_users_part(cls: type) -> bool:
-    return is_dataclass(cls) and not is_ours(cls.__module__)
+def _is_users_part(value: Any) -> bool:
+    return is_dataclass(type(value)) and not _is_our_module(type(value).__module__)
