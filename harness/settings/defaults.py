@@ -52,6 +52,10 @@ class Defaults:
         referred = re.findall(r"\$\{([\w.]+)\}", str(written(self.config, key)))
         return not self._chosen.isdisjoint([key, key.removesuffix("._target_"), *referred])
 
+    def is_typed(self, key: str) -> bool:
+        """Return whether the command line names a setting, or one of the settings inside it."""
+        return any(f"{typed}.".startswith(f"{key}.") for typed in self._typed)
+
     def has_usual_optimizer(self) -> bool:
         """Return whether the algorithm has the kind of optimizer that our file chooses, or takes none."""
         usual = written(self._usual_algorithm, "optimizer._target_")
@@ -99,9 +103,12 @@ class Defaults:
         return list_merged_files(self._invocation) if self.may_change else []
 
     @cached_property
+    def _typed(self) -> set[str]:
+        return {override.partition("=")[0].lstrip("+~").replace("/", ".") for override in self._invocation.overrides}
+
+    @cached_property
     def _chosen(self) -> set[str]:
-        typed = (each.partition("=")[0].lstrip("+~").replace("/", ".") for each in self._invocation.overrides)
-        return {*typed, *self._kept, *find_written_settings(self._merged_files)}
+        return {*self._typed, *self._kept, *find_written_settings(self._merged_files)}
 
     @cached_property
     def may_change(self) -> bool:

@@ -38,7 +38,7 @@ def choose_rate_(defaults: Defaults, setup: Setup) -> Setup:
     if setup.algorithm.compared_with == "nothing":
         return setup
     hinted = _find_users_hint(defaults, setup)
-    if hinted and (defaults.is_unwritten(RATE) or written(defaults.config, RATE) in (BATCH_RATE, SAMPLE_RATE)):
+    if hinted and _gives_way_to_hint(defaults):
         return replace_setting_(defaults, setup, RATE, hinted, "problem.training_hints gives it for the optimizer")
     recipe = find_batch_recipe(defaults, setup)
     if recipe and _needs_batch_rate(defaults, setup, recipe):
@@ -79,6 +79,16 @@ def _find_users_hint(defaults: Defaults, setup: Setup) -> float | None:
             if name.lower() == wanted.lower() and not defaults.has(f"problem.training_hints.learning_rates.{name}"):
                 return rate
     return None
+
+
+def _gives_way_to_hint(defaults: Defaults) -> bool:
+    """Return whether the learning rate is our default or a rate in the problem's file. A typed rate stays."""
+    rate = written(defaults.config, RATE)
+    if defaults.is_typed(RATE):
+        return False
+    if rate not in (BATCH_RATE, SAMPLE_RATE):
+        return defaults.is_unwritten(RATE)
+    return defaults.is_typed("problem.training_hints") or not defaults.is_typed(rate.strip("${}"))
 
 
 def _needs_batch_rate(defaults: Defaults, setup: Setup, recipe: Recipe) -> bool:

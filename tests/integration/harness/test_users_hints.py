@@ -28,6 +28,8 @@ def build_with_hints(folder, hints, *overrides, base="digits_mlp"):
         ("{learning_rates: {Adam: 0.002, AdamW: 0.003}}", ["algorithm/optimizer=adamw"], 0.003),
         ("{learning_rates: {RMSprop: 0.002}}", ["algorithm/optimizer=torch"], 0.002),
         ("{learning_rates: {Adam: 0.002}}", [ADAM, "algorithm.learning_rate=0.1"], 0.1),
+        ("{learning_rates: {Adam: 0.002}}", [ADAM, "problem.minibatch_learning_rate=0.01"], 0.01),
+        ("{learning_rates: {Adam: 0.002}}", [ADAM, "algorithm.learning_rate=${problem.minibatch_learning_rate}"], 0.5),
         ("{learning_rates: {Adam: 0.002}}", [], 0.5),
         ("{algorithms: {all_reduce: {learning_rate: 0.25}}}", [], 0.25),
     ],
