@@ -5,6 +5,7 @@ from dataclasses import replace
 from functools import partial
 
 from harness.core.checkpoints.folder import CheckpointFolder
+from harness.core.contract.measures import SHARED_STATE
 from harness.core.contract.spool import free_earlier_runs
 from harness.kernels.compiling import announced
 from harness.records.manifest import RunInfo
@@ -16,6 +17,8 @@ from harness.runner.program.making import make_program
 from harness.runner.program.timed_as import why_untimed
 from harness.runner.resume.attempts import Attempts
 from harness.runner.setup import Setup
+from harness.state.part_states import fingerprint_classes
+from harness.state.parts import find_users_parts
 from harness.terminal.progress import Progress
 
 
@@ -44,7 +47,12 @@ def execute_run(
         update = show if watch is None else partial(_call_both, show, watch)
         live = Live(setup, program.budget_samples, curves, progress, update, program.probes)
         live.evaluator.folder = curves.folder
+        parts = find_users_parts(setup.algorithm)
+        initial = fingerprint_classes(parts)
         execution = attempts.execute(program, live, progress.say)
+    shared = [name for name, fingerprint in fingerprint_classes(parts).items() if fingerprint != initial.get(name)]
+    if shared:
+        execution.metrics[SHARED_STATE] = shared
     return Executed(setup, program, execution, attempts, live, label, home)
 
 

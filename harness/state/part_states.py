@@ -1,5 +1,6 @@
 """The state that a user's parts of an algorithm keep in their attributes, for checkpoints."""
 
+import hashlib
 from collections.abc import Iterator, Mapping
 from dataclasses import fields, is_dataclass
 from typing import Any
@@ -15,7 +16,7 @@ class PartStates:
     """Saves the attributes of one rank's parts that training has changed, or a part's own `state_dict`.
 
     Tensors and plain values are saved. So are generators and objects with a `state_dict`, if a new part has them
-    already. Settings do not change in training, so a resume with other settings keeps these.
+    already. A part whose settings a resume has changed starts anew, since its state may be a table of the old ones.
 
     Args:
         parts: the rank's copies of users' parts before it trains, by setting.
@@ -23,6 +24,7 @@ class PartStates:
 
     def __init__(self, parts: Mapping[str, Any]) -> None:
         self._parts = parts
+        self._settings = {path: _hash_settings(part) for path, part in parts.items()}
         self._initial = {}
         self._objects = set()  # the attributes into whose initial object a state can be loaded
         for path, name, value in self._list_attributes():
@@ -35,19 +37,19 @@ class PartStates:
         return {f"{path}.{name}": self._can_save(path, name, value) for path, name, value in self._list_changed()}
 
     def state_dict(self) -> dict[str, Any]:
-        """Return the class and the saved attributes of each part."""
+        """Return a hash of each part's class and settings, and its saved attributes."""
         state: dict[str, Any] = {}
-        for path, part in self._parts.items():
-            state[path] = {"class": type(part).__name__, "attributes": {}}
+        for path, settings in self._settings.items():
+            state[path] = {"settings": settings, "attributes": {}}
         for path, name, value in self._list_changed():
             if self._can_save(path, name, value):
                 state[path]["attributes"][name] = state_of(value)
         return state
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
-        """Restore what `state_dict` has returned. A part that the resume has replaced by another class starts anew."""
+        """Restore what `state_dict` has returned."""
         for path, part in self._parts.items():
-            if path not in state or state[path]["class"] != type(part).__name__:
+            if not self._is_same_part(path, state):
                 continue
             attributes = _read_attributes(part)
             for name, saved in state[path]["attributes"].items():
@@ -57,22 +59,30 @@ class PartStates:
                 else:
                     object.__setattr__(part, name, saved)  # the dataclass may be frozen
 
-    def explain_loss(self, changed: Mapping[str, bool] | None, is_moved: bool) -> str:
+    def explain_loss(self, state: Mapping[str, Any], changed: Mapping[str, bool] | None, is_moved: bool) -> str:
         """Return a warning if a resume cannot restore the parts as they were; "" if it can.
 
         Args:
-            changed: the result of `list_changed` when the checkpoint was saved; None if its version did not save parts.
+            state: the result of `state_dict` in the checkpoint.
+            changed: the results of `list_changed` on all ranks; None if the checkpoint's version did not save parts.
             is_moved: whether the checkpoint was saved in another layout.
         """
         if changed is None:
-            return f"an earlier version wrote the checkpoint, which has no state of {', '.join(self._parts)}"
+            parts = " or ".join(self._parts)
+            return f"the checkpoint is older than release 0.12: if {parts} keeps state, that state has started anew"
         unsaved = [name for name, is_saved in changed.items() if not is_saved]
         if unsaved:
             fix = "keep state in tensors, numbers, lists and dicts, or give the class state_dict and load_state_dict"
             return f"the checkpoint could not hold {', '.join(unsaved)}, so the run went on without that state: {fix}"
+        replaced = [name for name in changed if not self._is_same_part(name.rpartition(".")[0], state)]
+        if replaced:
+            return f"{', '.join(replaced)} started anew, since the resume has changed the settings of that part"
         if changed and is_moved:
             return f"the layout has changed, so all ranks went on with rank 0's {', '.join(changed)}"
         return ""
+
+    def _is_same_part(self, path: str, state: Mapping[str, Any]) -> bool:
+        return path in state and state[path]["settings"] == self._settings.get(path)
 
     def _list_attributes(self) -> Iterator[tuple[str, str, Any]]:
         for path, part in self._parts.items():
@@ -97,6 +107,16 @@ def _read_attributes(part: Any) -> dict[str, Any]:
     return {name: value for name, value in attributes.items() if not _holds_part(settings.get(name))}
 
 
+def _hash_settings(value: Any) -> str:
+    """Return a hash of a part's class and fields, which is the same in every process."""
+    described: Any = value if isinstance(value, str | int | float | None) else type(value).__name__
+    if is_dataclass(type(value)):
+        described = [described, *(_hash_settings(getattr(value, field.name, None)) for field in fields(value))]
+    elif isinstance(value, Mapping | list | tuple):
+        described = [*map(_hash_settings, value.items() if isinstance(value, Mapping) else value)]
+    return hashlib.sha256(repr(described).encode()).hexdigest()
+
+
 def _holds_part(setting: Any) -> bool:
     if isinstance(setting, list | tuple | dict):
         return any(map(_holds_part, setting.values() if isinstance(setting, dict) else setting))
@@ -106,6 +126,20 @@ def _holds_part(setting: Any) -> bool:
 def _needs_object(value: Any) -> bool:
     """Return whether a value's state can only be loaded into an object of its kind, as a generator's."""
     return is_in_place(value) and not isinstance(value, torch.Tensor)
+
+
+def fingerprint_classes(parts: Mapping[str, Any]) -> dict[str, int]:
+    """Return a number for each value in the classes of these parts, by a name such as "Rule.memory".
+
+    Copies of a part share these values. Their numbers change when they do.
+    """
+    fingerprints = {}
+    for part in parts.values():
+        for cls in type(part).__mro__:
+            for name, value in vars(cls).items():
+                if not (name.startswith("__") or callable(value) or hasattr(value, "__get__")):
+                    fingerprints[f"{cls.__name__}.{name}"] = _take_fingerprint(value)
+    return fingerprints
 
 
 def _take_fingerprint(value: Any) -> int:

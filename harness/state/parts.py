@@ -8,7 +8,7 @@ process does. Built-in parts keep no state, and graphs and splits are computed o
 import copy
 from collections.abc import Iterator
 from dataclasses import fields, is_dataclass
-from functools import cache
+from functools import cache, cached_property
 from typing import Any, TypeVar
 
 from twinclock_imports.users_modules import is_ours
@@ -29,7 +29,18 @@ def find_users_parts(component: Any, path: str = "algorithm") -> dict[str, Any]:
     return parts
 
 
-def copy_with_parts(component: _Part) -> _Part:
+def copy_algorithm(algorithm: _Part) -> _Part:
+    """Return one rank's copy of an algorithm, with its own parts and its own copy of what `__post_init__` has made."""
+    copied = _copy_with_parts(algorithm)
+    settings = dict(_list_members(algorithm))
+    for name, value in vars(algorithm).items():
+        is_cached = isinstance(getattr(type(algorithm), name, None), cached_property)
+        if name not in settings and not is_cached:
+            vars(copied)[name] = _copy_or_share(value)
+    return copied
+
+
+def _copy_with_parts(component: _Part) -> _Part:
     """Return a shallow copy of an algorithm, or of a part or container in it, with deep copies of users' parts."""
     replaced = {}
     for name, value in _list_members(component):
@@ -38,7 +49,7 @@ def copy_with_parts(component: _Part) -> _Part:
         if _is_users_part(value):
             replaced[name] = copy_part(value)
         elif find_users_parts(value):
-            replaced[name] = copy_with_parts(value)
+            replaced[name] = _copy_with_parts(value)
     if isinstance(component, tuple):
         return type(component)(replaced.get(index, item) for index, item in enumerate(component))
     copied = copy.copy(component)
@@ -52,12 +63,14 @@ def copy_with_parts(component: _Part) -> _Part:
 
 def copy_part(part: _Part) -> _Part:
     """Return a deep copy of a user's part. A built-in part, or one that cannot be copied, is returned as it is."""
-    if not _is_users_part(part):
-        return part
+    return _copy_or_share(part) if _is_users_part(part) else part
+
+
+def _copy_or_share(value: _Part) -> _Part:
     try:
-        return copy.deepcopy(part)
-    except Exception:  # it may hold a lock or an open file; a note before the run says that it is shared
-        return part
+        return copy.deepcopy(value)
+    except Exception:  # it may hold a lock or an open file; for a part, a note before the run says that it is shared
+        return value
 
 
 def _list_members(value: Any) -> Iterator[tuple[Any, Any]]:

@@ -15,6 +15,7 @@ MOST_BINS = tally.MOST_BINS
 CHECKSUMS = "checksums of rank "  # with a rank, the key of its parameters' checksums, which all ranks should share
 UNEQUAL = "run/unequal_parameters"
 LOST_STATE = "run/lost_state"
+SHARED_STATE = "run/shared_state"
 
 
 @dataclass(frozen=True)

@@ -43,7 +43,7 @@ from harness.errors import UserError, require
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
 from harness.state.building import keep_built_models
-from harness.state.parts import copy_with_parts, find_users_parts
+from harness.state.parts import copy_algorithm, find_users_parts
 from harness.state.random_streams import GlobalGenerators, forked_generators
 
 
@@ -87,7 +87,7 @@ class Worker:
         turns = Decisions("turns", "takes turns", *recording)
         self._place = place
         with _disable_current_modes():  # copying a part's tensors is no work of the simulated device
-            self.program = replace(program, algorithm=copy_with_parts(program.algorithm))
+            self.program = replace(program, algorithm=copy_algorithm(program.algorithm))
         self.watch = ModelWatch(place, program)
         self._observer = Observer(place, program)
         if program.chunk_growth is not None and not program.observes_own:

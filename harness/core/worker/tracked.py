@@ -93,16 +93,10 @@ class Tracked:
         self._spend(reader.size_bytes)
 
     def add_parts(self, parts: Mapping[str, Any]) -> None:
-        """Track the rank's copies of users' parts, by setting. A resumed run warns about state that it has lost."""
-        if not parts:
-            return
-        with _disable_current_modes():
-            states = PartStates(parts)
-        self.runtime[PARTS] = states
-        if self._start is not None and self._place.rank == 0:
-            warning = states.explain_loss(self._start.part_states, self._is_moved)
-            if warning:
-                self._place.measures[LOST_STATE] = Conclusion(warning)
+        """Track the rank's copies of users' parts, by setting."""
+        if parts:
+            with _disable_current_modes():
+                self.runtime[PARTS] = PartStates(parts)
 
     def has_saved(self, name: str) -> bool:
         """Return whether the checkpoint has an unrestored object of this name. It is always True in another layout."""
@@ -117,6 +111,8 @@ class Tracked:
         assert self._folder is not None
         if self._is_moved:
             self._take_over()
+        if PARTS in self.runtime and self._place.rank == 0:
+            self._warn_about_lost_state()
         for name, value in self.runtime.items():
             is_needed = not self._is_moved and name != PARTS  # the checkpoint's run may have had no user's part
             if is_needed or name in self._saved["runtime"]:
@@ -244,6 +240,13 @@ class Tracked:
             )
             if GENERATORS in self.runtime:
                 seed_generators(_later(GeneratorStates.now().cpu, self._start.samples))
+
+    def _warn_about_lost_state(self) -> None:
+        assert self._start is not None
+        state = self._saved["runtime"].get(PARTS, {})
+        warning = self.runtime[PARTS].explain_loss(state, self._start.part_states, self._is_moved)
+        if warning:
+            self._place.measures[LOST_STATE] = Conclusion(warning)
 
     def _restore(self, section: str, name: str, value: Any) -> None:
         saved = self._saved[section]

@@ -331,7 +331,7 @@ def _run_reference(
     if may_diverge and isinstance(outcome.failure, Diverged):
         return Reference([], outcome.summary)
     if isinstance(outcome.failure, Exception):
-        return Reference.left_out(f"it failed: {outcome.failure}")
+        return Reference.left_out(f"it ended with an error ({outcome.failure})")
     if outcome.failure is not None:
         raise outcome.failure
     return Reference.of(outcome)

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from harness.core.contract.measures import LOST_STATE, UNEQUAL
+from harness.core.contract.measures import LOST_STATE, SHARED_STATE, UNEQUAL
 from harness.problems.streams.stream import Stream
 from harness.records.metrics import Row, Summary
 from harness.runner.evaluation.vanished_rate import describe_vanished_rate
@@ -26,7 +26,7 @@ def find_warning(
     result = _describe_result(setup, summary, rows, budget_samples, stall)
     repeats = warn_about_repeats(setup, summary)
     met = _warn_about_met_target(setup.settings.target, summary, rows)
-    of_workers = [summary.get("run/uncompiled"), summary.get(LOST_STATE)]
+    of_workers = [summary.get("run/uncompiled"), summary.get(LOST_STATE), _describe_shared_state(summary)]
     return "; ".join(filter(None, [*of_workers, _describe_drift(summary), met, result, repeats]))
 
 
@@ -38,6 +38,15 @@ def _warn_about_met_target(target: Target, summary: Summary, rows: Sequence[Row]
     if target.rises:
         return f"{met}: set target.mode=min if the metric should fall, or else raise {target.setting}"
     return f"{met}: set target.mode=max if the metric should rise, or else lower {target.setting}"
+
+
+def _describe_shared_state(summary: Summary) -> str:
+    """Return a warning if training has changed a class attribute of a user's rule, compressor or schedule."""
+    if SHARED_STATE not in summary:
+        return ""
+    names = " and ".join(summary[SHARED_STATE])
+    cause = f"training has changed the class attribute {names}, which the baselines and all ranks in one process share"
+    return f"{cause}, so the result may be wrong: create it in __post_init__, or as a field with a default_factory"
 
 
 def _describe_drift(summary: Summary) -> str:

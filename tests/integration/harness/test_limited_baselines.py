@@ -120,7 +120,7 @@ def test_a_baseline_that_runs_out_of_memory_does_not_fail_the_run(job):
 
 def test_a_baseline_that_fails_is_left_out_with_its_error(job):
     summary = job(SIMULATED, failures=[WorkerFailed("worker 0 raised KeyError")])
-    assert job.outcome.failure is None and "it failed: worker 0 raised KeyError" in summary["speedup/baseline_limit"]
+    assert job.outcome.failure is None and "error (worker 0 raised KeyError" in summary["speedup/baseline_limit"]
     assert "speedup/self" in summary and "speedup/throughput" not in summary
 
 
@@ -139,8 +139,8 @@ class NeedsPeers(AllReduce):
 @pytest.mark.parametrize(
     ("chosen", "reason"),
     [
-        ([f"algorithm.combining._target_={__name__}.Krum"], "it failed: "),
-        ([f"algorithm.combining._target_={__name__}.Krum", "budget.until_target=true"], "it failed: "),
+        ([f"algorithm.combining._target_={__name__}.Krum"], "ended with an error"),
+        ([f"algorithm.combining._target_={__name__}.Krum", "budget.until_target=true"], "ended with an error"),
         ([f"algorithm._target_={__name__}.NeedsPeers"], "hardware.num_workers must be >= 2, got 1"),
     ],
 )

@@ -4,6 +4,7 @@ import json
 import threading
 from collections import defaultdict
 from dataclasses import dataclass, field
+from functools import cached_property
 
 import numpy as np
 import pytest
@@ -11,10 +12,11 @@ import torch
 from composed import checked, setup
 from lasting import outcome_of
 
+from algorithms.all_reduce import AllReduce
 from harness.core.checkpoints.attempt import Attempt
 from harness.core.checkpoints.folder import DESCRIPTION, CheckpointFolder
 from harness.state.part_states import PartStates
-from harness.state.parts import copy_with_parts, find_users_parts
+from harness.state.parts import copy_algorithm, find_users_parts
 from tests.integration.algorithms.test_resume import assert_same, end_of, saved_and_resumed
 from twinclock import Combining, LossyCompressor, Schedule, Split
 
@@ -79,10 +81,39 @@ class InArray(Centred):
 
 
 class Locked(Centred):
-    history = []  # noqa: RUF012 - the mistake under test
-
     def __post_init__(self):
         self.lock = threading.Lock()
+
+
+class InClass(Centred):
+    counts = {"calls": 0}  # noqa: RUF012 - the mistake under test
+    limits = [1.0]  # noqa: RUF012
+
+    def combine(self, updates, weights):
+        self.counts["calls"] += 1
+        return super().combine(updates, weights)
+
+
+@dataclass(frozen=True)
+class Tabled(Schedule):
+    decay: float
+
+    @cached_property
+    def factors(self):
+        return [self.decay**epoch for epoch in range(9)]
+
+    def shape(self, epochs, total_epochs):
+        return self.factors[int(epochs)]
+
+
+class WithHelper(AllReduce):
+    def __post_init__(self):
+        self.ranks = []
+
+    def train(self, worker, problem):
+        self.ranks.append(worker.rank)
+        super().train(worker, problem)
+        assert self.ranks == [worker.rank]
 
 
 class Drawing(Split):
@@ -180,6 +211,25 @@ def test_a_resume_in_another_layout_says_whose_state_it_takes(tmp_path):
     assert "rank 0's algorithm.schedule.calls" in warning
 
 
+def test_a_part_starts_anew_if_the_resume_changes_its_settings(tmp_path):
+    words = f"algorithm=all_reduce {choose('schedule', Tabled)} +algorithm.schedule.decay=1.0"
+    assert not resume_for_longer(tmp_path / "same", words)
+    warning = resume_for_longer(tmp_path / "changed", words, "algorithm.schedule.decay=0.1")
+    assert "algorithm.schedule.factors started anew" in warning
+    same, changed = ((tmp_path / name / "model.safetensors").read_bytes() for name in ("same", "changed"))
+    assert same != changed
+
+
+def test_a_run_warns_if_training_has_changed_a_class_attribute(tmp_path):
+    summary = outcome_of(compose(f"algorithm=all_reduce {choose('combining', InClass)}"), tmp_path).summary
+    assert summary["run/shared_state"] == ["InClass.counts"] and "__post_init__" in summary["run/warning"]
+
+
+def test_each_rank_has_its_own_copy_of_what_an_algorithm_makes_when_it_is_built():
+    composed = compose(f"algorithm=all_reduce algorithm._target_={__name__}.WithHelper")
+    assert end_of(composed, Attempt()).samples == 120 and composed.algorithm.ranks == []
+
+
 def test_a_checkpoint_of_an_earlier_version_resumes_with_a_warning(tmp_path):
     def remove_parts():
         folder = CheckpointFolder(tmp_path)
@@ -193,7 +243,7 @@ def test_a_checkpoint_of_an_earlier_version_resumes_with_a_warning(tmp_path):
             description.pop("part_states", None)
             path.write_text(json.dumps(description))
 
-    assert "no state of algorithm.schedule" in resume_for_longer(tmp_path, KINDS["schedule"], edit=remove_parts)
+    assert "if algorithm.schedule keeps state" in resume_for_longer(tmp_path, KINDS["schedule"], edit=remove_parts)
 
 
 def test_only_what_training_changes_is_saved_and_only_in_its_own_type():
@@ -229,14 +279,13 @@ def test_a_part_with_a_state_dict_saves_itself():
 def test_what_cannot_be_copied_stays_shared_with_a_note():
     composed, notes = checked(*SQUARES.split(), "algorithm=all_reduce", choose("combining", Locked))
     assert any("Locked of algorithm.combining cannot be copied" in note and "__deepcopy__" in note for note in notes)
-    assert any("Locked.history of algorithm.combining is a class attribute" in note for note in notes)
-    assert copy_with_parts(composed.algorithm).combining is composed.algorithm.combining
+    assert copy_algorithm(composed.algorithm).combining is composed.algorithm.combining
     assert end_of(composed, Attempt()).samples == 120
 
 
 def test_a_split_is_shared_by_all_ranks_and_follows_the_seed():
     composed = compose(f"algorithm=federated algorithm.num_clients=4 {choose('partition', Drawing)}")
     split = composed.algorithm.partition
-    assert copy_with_parts(composed.algorithm).partition is split and not find_users_parts(composed.algorithm)
+    assert copy_algorithm(composed.algorithm).partition is split and not find_users_parts(composed.algorithm)
     first, again, other = (np.concatenate(split.make_parts(composed.problem, 4, seed)).tolist() for seed in (0, 0, 1))
     assert first == again != other
