@@ -17,12 +17,15 @@ from harness.data_files.header import BLANKS, HEAD, find_separator, tabbed
 from harness.data_files.text import read_lines
 from harness.errors import UserError
 
-# Each language has its own errors, such as #NV and #WERT!. A cell that is too narrow for its number shows ####.
+# Each language has its own errors. Most end in ! or ?, as #WERT! does, and differ from a comment by the cells beside
+# them. The others are listed, since they look like #NODES. A cell that is too narrow for its number shows ####.
+_MARKED_ERROR = r"\#[¡¿]?[A-ZÀ-ÞА-Я][A-ZÀ-ÞА-Я/0_]*[!?]"
 SPREADSHEET_ERROR = re.compile(
-    r"""
-    \#(N/[A-Z]|NV|GETTING_DATA)\b
-    | \#[¡¿]?[A-ZÀ-ÞА-Я][A-ZÀ-ÞА-Я/0_]*[!?](?=\s*($|[,;|\#\d]))
-    | \#([A-ZÀ-ÞА-Я][A-ZÀ-ÞА-Я/_]+|\#\#+)(?=[,;|\t]\s*\d)
+    rf"""
+    \#(N/[A-Z]|I/T|Н/Д|NV|SAKNAS|PUUTTUU|HIÁNYZIK|NENÍ_K_DISPOZICI|YOK|GETTING_DATA)\b
+    | {_MARKED_ERROR}(?=\s*[,;|\#\d])
+    | (?<=\S[,;|\t]){_MARKED_ERROR}\s*$
+    | \#\#\#+(?=[,;|\t]\s*\d)
     """,
     re.VERBOSE,
 )
@@ -36,7 +39,7 @@ class Row(NamedTuple):
 
     Args:
         line: the number of the line, from 1.
-        text: the line as it is written, for messages.
+        text: the line as it is written, without the blanks at its end.
         cells: the cells, without the empty ones at the end.
     """
 
@@ -68,7 +71,7 @@ def read_commented_rows(path: str, field: str) -> CommentedRows:
     comments = []
     number = 1
     for content in remaining:
-        text = lines[number - 1].strip()
+        text = lines[number - 1].rstrip()
         try:
             cells, num_lines = _split_line(content, remaining, delimiter)
         except csv.Error as error:
@@ -77,7 +80,7 @@ def read_commented_rows(path: str, field: str) -> CommentedRows:
         cells = _clean_cells(cells)
         if cells:
             rows.append(Row(number, text, cells))
-        elif text.startswith(("#", "%")):
+        elif text.lstrip().startswith(("#", "%")):
             comments.append(Row(number, text, _clean_cells(text.split(None if separator == BLANKS else separator))))
         number += num_lines
     return CommentedRows(separator, rows, comments)

@@ -31,7 +31,7 @@ class KnownColumns:
     Args:
         field: the setting that names the file.
         rows: the rows of data. Their cells are the known columns in order, and then the others that are filled.
-        names: the header's name of each known column, in lower case; empty if there is no header.
+        names: the header's name of each known column; empty if there is no header.
         is_named: whether a header has told the known columns from all others.
         count: the whole number that stands alone above the rows; None if there is none.
     """
@@ -70,7 +70,7 @@ class KnownColumns:
         if np.isfinite(with_points).all() and np.isfinite(with_commas).all():
             for row, column in np.argwhere(with_points != with_commas):
                 values = f"{with_points[row, column]:g} or {with_commas[row, column]:g}"
-                fix = "write numbers without a separator of thousands, and not with three decimals"
+                fix = "remove the thousands separators, or add a zero as in 1.5000 if the mark is a decimal point"
                 raise self.make_error(self.rows[row], f"has a number that may be {values}: {fix}")
         return with_points
 
@@ -88,6 +88,8 @@ def read_known_columns(path: str, field: str, patterns: Sequence[str], has_count
     separator, rows, comments = read_commented_rows(path, field)
     width = len(patterns)
     rows = [_split_again(row, width) for row in _drop_empty_columns(rows)]
+    if _lacks_cell_above_row_numbers(rows, width):
+        rows[0] = rows[0]._replace(cells=["", *rows[0].cells])
     start = _find_data(rows, patterns, has_count)
     count = next((parse_whole_number(row.cells[0]) for row in rows[:start] if _is_count(row)), None)
     header = _find_header(rows[:start], rows[start:], separator, width)
@@ -105,7 +107,7 @@ def read_known_columns(path: str, field: str, patterns: Sequence[str], has_count
             raise UserError(f"line {longer.line} of {field}={path} {sizes}: name every column", field)
     left_out = {*positions, *(position for position, name in enumerate(names) if _has_row_numbers(name))}
     rows = [_order_cells(row, positions, left_out) for row in rows]
-    chosen = [folded(names[position]) for position in positions] if names else []
+    chosen = [names[position] for position in positions] if names else []
     return KnownColumns(path, field, separator, rows, comments, chosen, is_named, count)
 
 
@@ -146,6 +148,26 @@ def _drop_empty_columns(rows: list[Row]) -> list[Row]:
     for row in rows:
         kept.append(row._replace(cells=[cell for position, cell in enumerate(row.cells) if position in filled]))
     return kept
+
+
+def _lacks_cell_above_row_numbers(rows: list[Row], width: int) -> bool:
+    """Return whether the first row is a header that is one cell short because the rows begin with their numbers.
+
+    A header may also leave out a last column, such as the weights. But only pandas, with blanks as separators, indents
+    the header alone. And only R's `write.table` quotes the header and the row numbers, and no other numbers.
+    """
+    if len(rows) < 2:
+        return False
+    header = rows[0]
+    below = rows[1:]
+    if len(header.cells) < width or any(len(row.cells) != len(header.cells) + 1 for row in below):
+        return False
+    if header.text.startswith('"'):
+        quoted_cells = re.compile(rf'("[^"]*"[\s,;|]*){{{width}}}')
+        is_marked = all(row.text.startswith('"') and not quoted_cells.match(row.text) for row in below)
+    else:
+        is_marked = bool(re.match(r" \S", header.text)) and not any(row.text.startswith(" ") for row in below)
+    return is_marked and _is_heading(header._replace(cells=["", *header.cells]), width)
 
 
 def _find_data(rows: list[Row], patterns: Sequence[str], has_count: bool) -> int:
@@ -216,13 +238,15 @@ def _match_columns(names: Sequence[str], patterns: Sequence[str]) -> list[list[i
 def _choose_columns(header: Row, patterns: Sequence[str], source: str) -> tuple[list[int], bool]:
     """Return the positions of the known columns, and whether no other choice is possible.
 
-    A column whose name is not a usual one is the first that is left.
+    A column whose name is not a usual one is the first that is left. One with a name such as "index" may be the first
+    known column, unless that has its usual name.
     """
     matches = _match_columns(header.cells, patterns)
     taken = {position for match in matches for position in match}
     left = []
     for position, name in enumerate(header.cells):
-        if not (position in taken or _has_row_numbers(name) or folded(name) == "weight"):
+        is_left_out = _has_row_numbers(name) if matches[0] else is_unnamed(name)
+        if not (position in taken or is_left_out or folded(name) == "weight"):
             left.append(position)
     where = f"line {header.line} of {source}"
     positions = []

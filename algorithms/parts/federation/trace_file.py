@@ -13,12 +13,23 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
+from harness.data_files.cells import folded
 from harness.data_files.known_columns import KnownColumns, read_known_columns
 from harness.errors import UserError
 
 _UNIT = r"( ?time)?( ?[(\[]?(s|sec|seconds)[)\]]?)?"
-_COLUMNS = ("(client|worker|rank|user) ?(id)?", f"(begin|start|from){_UNIT}", f"(end|stop|to|until){_UNIT}")
-_NO_SECONDS = re.compile(r"\b(duration|length|[mnuµ]s|(milli|micro|nano)seconds|min|minutes?|h|hours?|days?)\b")
+_CLIENT = "(client|worker|rank|user)"
+_COLUMNS = (f"{_CLIENT} ?(id)?", f"(begin|start|from){_UNIT}", f"(end|stop|to|until){_UNIT}")
+_NO_SECONDS = re.compile(
+    r"""
+    \b(duration|length)\b
+    | \b(begin|start|end|stop|time)?
+      ([mnuμ]s(ecs?)? | (milli|micro|nano)\ ?(s|secs?|seconds?)?
+        | m | min(ute)?s? | h | hrs? | hours? | d | days? | weeks?)
+      \b(?!.*\b(s|secs?|seconds)\W*$)  # start_of_day_s is in seconds
+    """,
+    re.VERBOSE,
+)
 _SHORTEST_S = 1e-6
 _LATEST_S = 1e12
 
@@ -68,17 +79,41 @@ def read_trace(path: str, field: str) -> TraceFile:
     table = read_known_columns(path, field, _COLUMNS)
     if not table.rows:
         raise UserError(f"{field}={path} has no interval: add lines client,begin_s,end_s", field)
-    for name in filter(_NO_SECONDS.search, table.names[1:]):
-        fix = "convert the times to a begin and an end in seconds, and name them begin_s and end_s"
-        raise UserError(f"the header of {field}={path} has the column {name!r}: {fix}", field)
+    if table.names and not all(map(str.isdecimal, table.names)):  # pandas numbers columns that have no names
+        _check_header(table)
     times_s = table.parse_numbers(slice(1, 3))
     for row, (begin_s, end_s) in zip(table.rows, times_s.tolist(), strict=True):
         if len(row.cells) > 3 and not table.is_named:
-            fix = "name all columns in a header, and three of them client,begin_s,end_s"
-            raise table.make_error(row, f"has {len(row.cells)} cells, of which any three may be meant: {fix}")
+            fix = "add a header such as index,client,begin_s,end_s"
+            raise table.make_error(row, f"has {len(row.cells)} cells, but a trace needs 3: {fix}")
         if not (begin_s >= 0 and begin_s + _SHORTEST_S <= end_s <= _LATEST_S):
             rule = "must be client,begin_s,end_s with 0 <= begin_s <= end_s - 1e-6, such as 7,0.5,2.0"
             raise table.make_error(row, rule)
     _, firsts, inverse = np.unique([row.cells[0] for row in table.rows], return_index=True, return_inverse=True)
     firsts, owners = np.unique(firsts[inverse], return_inverse=True)  # errors then name the earliest line
     return TraceFile(replace(table, rows=[table.rows[first] for first in firsts]), owners, times_s)
+
+
+def _check_header(table: KnownColumns) -> None:
+    """Refuse a header that does not show which column has the clients, or whose times are not in seconds."""
+    where = f"the header of {table.field}={table.path}"
+    client, begin, end = map(_separate_words, table.names)
+    if re.search(r"\bmax\b", end):
+        begin = re.sub(r"\bmin\b", "", begin, count=1)  # this is a minimum, and not minutes
+    for name, words in zip(table.names[1:], (begin, end), strict=True):
+        if _NO_SECONDS.search(words):
+            fix = "convert the times to a begin and an end in seconds, and name them begin_s and end_s"
+            raise UserError(f"{where} has the column {name!r}: {fix}", table.field)
+    names_times = re.fullmatch(_COLUMNS[1], begin) and re.fullmatch(_COLUMNS[2], end)
+    if not (names_times or re.match(_CLIENT, client)):
+        rule = "must show which column has the clients: name the columns client, begin_s and end_s"
+        raise UserError(f"{where} {rule}, got {','.join(table.names)[:60]!r}", table.field)
+
+
+def _separate_words(name: str) -> str:
+    """Return the words of a column's name in lower case, with blanks between them.
+
+    >>> [_separate_words(name) for name in ("startMs", "Begin_HR", "t0ms")]
+    ['start ms', 'begin hr', 't0 ms']
+    """
+    return folded(re.sub(r"(?<=[a-z])(?=[A-Z])|(?<=\d)(?=[A-Za-z])", " ", name))

@@ -10,7 +10,9 @@ Nodes count from 1 if no edge names node 0. So the files of decentralizepy, of `
 `numpy.savetxt`, of pandas and of spreadsheets all work. `harness/data_files/known_columns.py` reads the rows.
 """
 
+from collections import defaultdict
 from dataclasses import dataclass
+from itertools import pairwise
 
 from harness.data_files.known_columns import KnownColumns, parse_whole_number, read_known_columns
 from harness.errors import UserError
@@ -61,24 +63,46 @@ def read_edges(path: str, field: str) -> EdgeList:
 
 
 def _may_have_row_numbers(table: KnownColumns, edges: list[tuple[int, int]]) -> bool:
-    """Return whether no first cell occurs twice, and the second and third cells may be the edges.
+    """Return whether the second and third cells may be the edges. They may if two of these three signs hold.
 
-    They may if they are a graph without loops and without gaps among its nodes, or if the first two have a loop too.
-    A third column of ones is taken as weights.
+    - The first cells may count the rows.
+    - The first and second cells are no plain graph.
+    - The second and third cells are a plain graph with no edge twice. A third column of ones is taken as weights.
     """
-    if len({sender for sender, _ in edges}) < len(edges):
-        return False
     shifted = []
     for row, (_, second) in zip(table.rows, edges, strict=True):
         third = parse_whole_number(row.cells[2]) if len(row.cells) > 2 else None
         if third is None:
             return False
         shifted.append((second, third))
-    nodes = {node for edge in shifted for node in edge}
-    has_gaps = max(nodes) > len(nodes - {0})
     are_ones = all(third == 1 for _, third in shifted)
-    return _has_loop(edges) or not (has_gaps or are_ones or _has_loop(shifted))
+    is_shifted_graph = not are_ones and len(set(shifted)) == len(shifted) and _is_plain_graph(shifted)
+    may_count_rows = _may_count_rows([first for first, _ in edges])
+    return sum([may_count_rows, not _is_plain_graph(edges), is_shifted_graph]) >= 2
 
 
-def _has_loop(edges: list[tuple[int, int]]) -> bool:
-    return any(sender == receiver for sender, receiver in edges)
+def _may_count_rows(numbers: list[int]) -> bool:
+    """Return whether the numbers are distinct, as in a filtered or sorted table, or start anew, as in joined tables."""
+    if len(set(numbers)) == len(numbers):
+        return True
+    if numbers[:2] not in ([0, 1], [1, 2]):
+        return False
+    return all(after in (numbers[0], before + 1) for before, after in pairwise(numbers))
+
+
+def _is_plain_graph(edges: list[tuple[int, int]]) -> bool:
+    """Return whether no edge is a loop, and the edges connect all nodes from 0 or 1 to the highest."""
+    neighbours = defaultdict(list)
+    for sender, receiver in edges:
+        if sender == receiver:
+            return False
+        neighbours[sender].append(receiver)
+        neighbours[receiver].append(sender)
+    highest = max(neighbours)
+    reached = {highest}
+    waiting = [highest]
+    while waiting:
+        new_nodes = set(neighbours[waiting.pop()]) - reached
+        reached |= new_nodes
+        waiting += new_nodes
+    return len(reached) == highest + (0 in neighbours)

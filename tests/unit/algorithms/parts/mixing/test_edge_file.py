@@ -39,6 +39,15 @@ FILES = {
     "pandas_twice": lambda path: nx.to_pandas_edgelist(make_ring()).reset_index().to_csv(path),
     "pandas_without_names": ",0,1\n0,0,1\n1,1,2\n2,2,3\n3,3,0\n",
     "r": '"","a","b"\n"1",1,2\n"2",2,3\n"3",3,4\n"4",4,1\n',
+    "r_table": '"V1" "V2"\n"1" 1 2\n"2" 2 3\n"3" 3 4\n"4" 4 1\n',
+    "r_table_with_weights": '"to" "from" "w"\n"1" 2 1 0.5\n"2" 3 2 1\n"3" 4 3 1\n"4" 1 4 1\n',
+    "pandas_blanks": lambda path: nx.to_pandas_edgelist(make_ring()).to_csv(path, sep=" "),
+    "pandas_blanks_without_names": " 0 1\n0 0 1\n1 1 2\n2 2 3\n3 3 0\n",
+    "pandas_blanks_filtered": " 0 1\n0 0 1\n2 1 2\n5 2 3\n6 3 0\n",
+    "header_without_weights": '"source","target"\n"0","1",5\n"1","2",5\n"2","3",5\n"3","0",5\n',
+    "index_as_node": "index,neighbor\n0,1\n1,2\n2,3\n3,0\n",
+    "index_as_node_with_weights": "index,neighbor,distance\n0,1,9\n1,2,8\n2,3,9\n3,0,7\n",
+    "capitals_in_comments": "#NODES\t4\n#TODO!\n0\t1 #WHY?\n\t#TODO!\n1\t2\n2\t3\n3\t0\n",
     "other_order": "Links of May\n\nWeight;Target;Source\n0,5;1;0\n1;2;1\n1;3;2\n1;0;3\n",
     "whole_weights": "0 1 5\n1 2 3\n2 3 2\n3 0 7\n",
     "title": "Edges from one to another\n0 1\n1 2\n2 3\n3 0\n",
@@ -60,6 +69,18 @@ def test_a_path_with_weights_of_one_is_no_numbered_star(tmp_path):
     assert read(tmp_path, "1 2 1\n2 3 1\n3 4 1\n").edges == RING[:3]
 
 
+@pytest.mark.parametrize(
+    "rows",
+    [
+        [(0, 1, 2), (0, 3, 1), (1, 2, 3), (2, 3, 2)],
+        [(1, 0, 2), (2, 0, 1), (3, 0, 2)],
+        [(0, 0, 2), (0, 1, 1), (1, 1, 2), (1, 2, 1)],
+    ],
+)
+def test_small_whole_weights_need_no_header(tmp_path, rows):
+    assert read(tmp_path, lambda path: np.savetxt(path, rows)).edges == [row[:2] for row in rows]
+
+
 def test_row_numbers_are_no_weights(tmp_path):
     assert not read(tmp_path, FILES["pandas"]).has_weights
     assert read(tmp_path, FILES["pandas_tabs"]).has_weights
@@ -69,7 +90,11 @@ def test_row_numbers_are_no_weights(tmp_path):
     ("content", "message"),
     [
         ("0,0,1\n1,0,3\n2,1,2\n3,2,3\n", "line 1 .* row number.*header"),
-        ('"from" "to"\n"1" 2 3\n"2" 3 1\n"3" 1 2\n', "line 2 .* row number.*header"),
+        ("from to\n1 2 3\n2 3 1\n3 1 2\n", "line 2 .* row number.*header"),
+        ("0,0,1\n1,1,2\n2,2,0\n0,1,0\n1,2,1\n2,0,2\n", "line 1 .* row number"),
+        ("0,1,2\n1,2,3\n0,2,1\n1,3,2\n", "line 1 .* row number"),
+        ("0,0,1\n2,1,2\n5,2,0\n", "line 1 .* row number"),
+        ("0,2,1\n1,3,1\n2,4,1\n", "line 1 .* row number"),
         ("n,a,b\n0,1,2\n1,2,0\n2,0,1\n", "line 2 .* row number"),
         ("weight source target\n0 1 0 1\n", "line 2 .* 4 cells, and the header has 3"),
         ("source,target\n#N/A,1\n1,2\n", "line 2 .* error #N/A"),
