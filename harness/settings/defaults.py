@@ -16,7 +16,10 @@ from harness.settings.users_files import MergedFile, find_written_settings, list
 
 ABSENT = object()
 SWEEP_FILE = "sweep.json"  # the file with the arguments that started a sweep
-SWEEP_MARK = "defaults_give_way"  # a key of that file, which the sweeps of earlier versions lack
+# A sweep that began before some rules for defaults existed lacks their key in that file, and goes on without them.
+SWEEP_MARK = "defaults_give_way"
+USERS_MARK = "traces_name_users"
+SWEEP_MARKS = (SWEEP_MARK, USERS_MARK)
 REPLACES = " replaces the default, since "  # stands between the setting and the reason in a note
 
 
@@ -113,11 +116,21 @@ class Defaults:
     @cached_property
     def may_change(self) -> bool:
         """Whether the user's choices are known, and the run is no job of a sweep that an earlier version began."""
+        if self._is_job_of_resumed_sweep:
+            return not self.sweep_predates(SWEEP_MARK)
+        return self._invocation.hydra.job.config_name is not None
+
+    def sweep_predates(self, mark: str) -> bool:
+        """Return whether the run is a job of a resumed sweep whose file lacks one of `SWEEP_MARKS`."""
+        if not self._is_job_of_resumed_sweep:
+            return False
         hydra = self._invocation.hydra
-        if self._invocation.is_job and hydra.sweeper.get("resume"):
-            file = Path(hydra.runtime.cwd, hydra.sweep.dir, SWEEP_FILE)
-            return not file.is_file() or SWEEP_MARK in json.loads(file.read_text(encoding="utf-8"))
-        return hydra.job.config_name is not None
+        file = Path(hydra.runtime.cwd, hydra.sweep.dir, SWEEP_FILE)
+        return file.is_file() and mark not in json.loads(file.read_text(encoding="utf-8"))
+
+    @property
+    def _is_job_of_resumed_sweep(self) -> bool:
+        return bool(self._invocation.is_job and self._invocation.hydra.sweeper.get("resume"))
 
     def _in_our_file(self, key: str) -> Any:
         """Return a setting as it is written in our file of the innermost option that holds it."""

@@ -18,12 +18,12 @@ class Probe:
     """Tells whether one command line extends saved sweeps. It builds each job once, and writes nothing."""
 
     def __init__(self) -> None:
-        self._checks: dict[tuple[bool, Path | None], JobChecks] = {}
+        self._checks: dict[tuple[tuple[str, ...], Path | None], JobChecks] = {}
 
     def extends(self, saved: SavedSweep, arguments: Sequence[str]) -> bool:
         """Return whether the arguments, which resume this sweep, have all of its jobs. A mistake makes it False."""
         # Only its version and its calibration let a sweep's folder change the settings of a job.
-        kind = saved.has_suited_defaults, saved.directory if (saved.directory / COPY).is_file() else None
+        kind = saved.marks, saved.directory if (saved.directory / COPY).is_file() else None
         try:
             if kind not in self._checks:
                 self._checks[kind] = _compose_sweep(arguments)

@@ -46,7 +46,7 @@ def extend(saved: SavedSweep, arguments: Sequence[str], jobs: Sequence[SavedJob]
     """
     if RESUMES in arguments[-1:]:
         arguments = arguments[: -len(_going_on(saved.directory))]
-    save_sweep(saved.directory, arguments, jobs, saved.has_suited_defaults)
+    save_sweep(saved.directory, arguments, jobs, saved.marks)
 
 
 def how_to_continue(directory: Path) -> str:

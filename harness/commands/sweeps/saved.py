@@ -21,7 +21,7 @@ from harness.errors import UserError, unwritable
 from harness.records.canonical import digest, to_json
 from harness.records.places import places_entry
 from harness.settings.arguments import is_override, of_hydra
-from harness.settings.defaults import SWEEP_FILE, SWEEP_MARK
+from harness.settings.defaults import SWEEP_FILE, SWEEP_MARKS
 from harness.settings.folders import folders, shown
 from harness.settings.saved_command import SavedCommand
 
@@ -64,9 +64,9 @@ class SavedSweep:
         return FITS in self.content
 
     @property
-    def has_suited_defaults(self) -> bool:
-        """Whether the defaults of its jobs give way to their options, which they did not in earlier versions."""
-        return SWEEP_MARK in self.content
+    def marks(self) -> tuple[str, ...]:
+        """The keys that say which rules for defaults existed when the sweep began. All its jobs follow only these."""
+        return tuple(mark for mark in SWEEP_MARKS if mark in self.content)
 
     @cached_property
     def typed(self) -> list[str]:
@@ -107,7 +107,7 @@ class SavedSweep:
 
 
 def save_sweep(
-    directory: Path, arguments: Sequence[str], jobs: Sequence[SavedJob], has_suited_defaults: bool = True
+    directory: Path, arguments: Sequence[str], jobs: Sequence[SavedJob], marks: Sequence[str] = SWEEP_MARKS
 ) -> None:
     """Write the file of a sweep. An earlier one is replaced at once, so that an interrupt leaves a whole file.
 
@@ -115,8 +115,7 @@ def save_sweep(
         UserError: if the folder cannot be written.
     """
     content: dict[str, Any] = {"arguments": list(arguments), "command": identify_sweep(arguments), FITS: True}
-    if has_suited_defaults:
-        content[SWEEP_MARK] = True
+    content |= dict.fromkeys(marks, True)
     values = []
     for argument in arguments:
         values += [value.strip("'\"") for value in re.split("[=,]", argument)[1:]]

@@ -17,7 +17,7 @@ from harness.runner.settings import WORKERS
 from harness.runner.setup import Setup
 from harness.sampling.splits import ByUser, check_users
 from harness.settings.build import build
-from harness.settings.defaults import Defaults
+from harness.settings.defaults import USERS_MARK, Defaults
 
 CLIENTS = "algorithm.num_clients"
 NAMES_USERS = "algorithm.availability.names_users"
@@ -52,7 +52,9 @@ def name_users_in_trace_(defaults: Defaults, setup: Setup) -> Setup:
     # A user's subclass of Trace may read its file in another way.
     if not isinstance(algorithm, WithClients) or type(algorithm.availability) is not Trace:
         return setup
-    if not isinstance(algorithm.partition, ByUser) or defaults.is_chosen(NAMES_USERS):
+    if not isinstance(algorithm.partition, ByUser):
+        return setup
+    if defaults.is_chosen(NAMES_USERS) or defaults.sweep_predates(USERS_MARK):
         return setup
     algorithm.partition.check_labels(setup.problem, "algorithm/partition", "algorithm/partition=iid")
     if not algorithm.is_client_a_user(setup.problem):
