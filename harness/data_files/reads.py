@@ -5,9 +5,11 @@ The hook is installed only when a setting names code from outside the project.
 """
 
 import json
+import math
 import os
 import sys
 import tempfile
+import time
 from contextlib import suppress
 from importlib.util import source_from_cache
 from multiprocessing import util
@@ -38,6 +40,7 @@ packages: set[str] = set()  # the top-level packages that settings have named
 _first: dict[str, str] = {}  # the first stamp of each "kind:name"
 _log = -1  # the descriptor of a file to which this process and its workers append what they read
 _log_name = ""  # only off Linux does that file keep its name, by which workers open it
+_began_s = math.inf  # the `time.time` at which this process first turned to the user's code
 
 
 def is_users(module: str) -> bool:
@@ -88,8 +91,17 @@ def has_changed_since(time_s: float) -> bool:
     return False
 
 
+def is_written_by_command(path: str) -> bool:
+    """Return whether the user's code may have written a file in this command, even through native code."""
+    try:
+        return os.stat(path).st_ctime >= _began_s
+    except OSError:
+        return False
+
+
 def _create_log() -> None:
-    global _log_name
+    global _log_name, _began_s
+    _began_s = time.time()
     with tempfile.NamedTemporaryFile(prefix="twinclock-reads-", delete=is_linux()) as file:
         _start(file.name)
     if not is_linux():

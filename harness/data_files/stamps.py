@@ -11,7 +11,7 @@ from stat import S_ISREG
 HASHED_BYTES = 4 << 20  # larger files are stamped without being read
 MOST_FILES = 200_000  # a folder with more files gets no stamp
 UNKNOWN = "?"
-_MOST_HASHED_FILES = 100  # the content of a folder with more files is not read
+MOST_HASHED_FILES = 100  # the content of a folder with more files is not read
 _END_BYTES = 64 << 10  # this much is hashed at each end of a large input file
 _CONTENT = "#"  # the hash of an input's content follows this mark
 _PARTIAL = "~"  # begins a hash that covers only a part of the content
@@ -73,11 +73,16 @@ def input_stamp(pattern: str, skipped: str) -> str:
 
     The hash is the same for a copy on any host. Above `HASHED_BYTES` it covers the sizes and both ends of the files.
     """
-    return f"{tree_stamp(pattern, skipped)}{_CONTENT}{_hash_content(pattern, skipped)}"
+    return add_content(tree_stamp(pattern, skipped), pattern, skipped)
+
+
+def add_content(stamp: str, pattern: str, skipped: str) -> str:
+    """Return the time stamps of a file, folder or pattern, followed by a hash of its content."""
+    return f"{stamp}{_CONTENT}{_hash_content(pattern, skipped)}"
 
 
 def get_content(stamp: str) -> str:
-    """Return the hash of the content in an `input_stamp`; "" for any other stamp."""
+    """Return the hash of the content in a stamp; "" if it has none."""
     return stamp.partition(_CONTENT)[2]
 
 
@@ -100,8 +105,8 @@ def has_changed(then: str, now: str) -> bool:
 
 
 def _hash_content(pattern: str, skipped: str) -> str:
-    files = sorted(islice(filter(os.path.isfile, _list_tree(pattern, skipped)), _MOST_HASHED_FILES + 1))
-    if len(files) > _MOST_HASHED_FILES:
+    files = sorted(islice(filter(os.path.isfile, _list_tree(pattern, skipped)), MOST_HASHED_FILES + 1))
+    if len(files) > MOST_HASHED_FILES:
         return _PARTIAL
     try:
         if sum(map(os.path.getsize, files)) <= HASHED_BYTES:

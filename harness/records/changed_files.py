@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from harness.data_files.stamps import UNKNOWN, get_content, has_changed
+from harness.data_files import reads
+from harness.data_files.stamps import UNKNOWN, add_content, get_content, has_changed
 from harness.environment.hidden import unscrubbed
 from harness.records.dependencies import get_setting, is_path, read_stamps, stamp_entry
 from harness.records.places import Places
@@ -18,7 +19,8 @@ class ChangedFile:
 
     Args:
         setting: the setting that names it as an input; "" for the other files of the user's code.
-        is_edited: whether its content certainly differs. Otherwise it may have been only touched, copied or deleted.
+        is_edited: whether its content certainly differs. Otherwise it may have been only touched, copied or deleted, or
+            the user's code may have written it.
     """
 
     path: Path
@@ -31,7 +33,7 @@ class FileChanges:
 
     def __init__(self, runs_dir: Path) -> None:
         self._runs_dir = os.path.abspath(runs_dir)
-        self._stamps: dict[str, str] = {}
+        self._stamps: dict[tuple[str, bool], str] = {}
 
     def find(self, folder: Path, content: Mapping[str, Any]) -> list[ChangedFile]:
         """Return the changed files of the record in a folder; none if it has no stamps.
@@ -48,17 +50,23 @@ class FileChanges:
                 continue
             path = places.found(name) if has_moved else Path(name)
             then = unscrubbed(recorded).removeprefix(UNKNOWN)
-            now = self._stamp_once(f"{kind}:{path}")
+            now = self._stamp_once(f"{kind}:{path}", bool(get_content(then)))
             has_other_content = get_content(then) != get_content(now)
             if path == Path(name):
                 is_changed = has_changed(then, now)
             else:  # Moving changes paths and time stamps. The first word of a file's stamp is its hash or its size.
                 is_changed = has_other_content or (kind == "file" and then.split()[:1] != now.split()[:1])
             if is_changed:
-                changed.append(ChangedFile(path, get_setting(entry), has_other_content and path.exists()))
+                setting = get_setting(entry)
+                is_output = not setting and reads.is_written_by_command(str(path))
+                changed.append(ChangedFile(path, setting, has_other_content and path.exists() and not is_output))
         return changed
 
-    def _stamp_once(self, entry: str) -> str:
-        if entry not in self._stamps:
-            self._stamps[entry] = stamp_entry(entry, self._runs_dir)
-        return self._stamps[entry]
+    def _stamp_once(self, entry: str, with_content: bool) -> str:
+        key = entry, with_content
+        if key not in self._stamps:
+            stamp = stamp_entry(entry, self._runs_dir)
+            if with_content and not get_content(stamp):
+                stamp = add_content(stamp, entry.partition(":")[2], self._runs_dir)
+            self._stamps[key] = stamp
+        return self._stamps[key]

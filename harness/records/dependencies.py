@@ -12,6 +12,8 @@ has changed. Comparisons tell versions apart by these stamps, and resumes find e
 | module | a top-level module that is not installed | the place where it is found |
 | variable | an environment variable that the code mentions | a hash of its value |
 
+The stamp of a `file` or `tree` that is one of the user's data files has a hash of the content too (`users_data.py`).
+
 In doubt a baseline is measured again, for example if one of its files changed during the run. So is one whose initial
 loss differs from the run's. A change goes unnoticed if it keeps that loss and lies on a server, or in a file that only
 native code opens and nothing mentions. A problem's `data_version()` covers such data.
@@ -31,11 +33,22 @@ from pathlib import Path
 from typing import Any
 
 from harness.data_files import reads
-from harness.data_files.stamps import UNKNOWN, file_stamp, has_changed, input_stamp, joined, listing_stamp, tree_stamp
+from harness.data_files.stamps import (
+    UNKNOWN,
+    add_content,
+    file_stamp,
+    get_content,
+    has_changed,
+    input_stamp,
+    joined,
+    listing_stamp,
+    tree_stamp,
+)
 from harness.environment.hidden import scrubbed, unscrubbed
 from harness.libraries import FOLDERS, LIBRARIES
 from harness.records.mentions import existing, texts_in, texts_in_source
 from harness.records.record import Record
+from harness.records.users_data import select_data_files
 from twinclock_imports import HOME
 
 FILE = "dependencies.json.gz"
@@ -91,11 +104,16 @@ class Dependencies:
         The first stamp of a Python file or an input follows that mark, since the run has used what it loaded first.
         """
         self._collect()
+        opened = [entry.removeprefix("file:") for entry in self._first if entry.startswith("file:")]
+        data_files = select_data_files(self._list_named_paths(), opened)
         stamps = {}
         for entry, first in self._first.items():
+            kind, _, name = entry.partition(":")
             stamp = first
             if has_changed(first, self._stamp(entry)):
                 stamp = UNKNOWN + first if is_code(entry) or get_setting(entry) else UNKNOWN
+            elif kind in ("file", "tree") and name in data_files:
+                stamp = add_content(first, name, self._runs_dir)
             stamps[scrubbed(entry)] = scrubbed(stamp)
         return stamps
 
@@ -122,8 +140,11 @@ class Dependencies:
             return False
         return has_changed(then, now) or has_changed(self._first.get(entry, now), now)
 
+    def _list_named_paths(self) -> set[str]:
+        return set(existing(texts_in([*map(asdict, self._components)]), [Path()]))
+
     def _collect(self) -> None:
-        mentioned = {f"tree:{path}" for path in existing(texts_in([*map(asdict, self._components)]), [Path()])}
+        mentioned = {f"tree:{path}" for path in self._list_named_paths()}
         if self.has_user_code:
             first = reads.first_stamps()
             sources = [entry[5:] for entry in first if entry.endswith(".py") and _is_loose(entry[5:])]
@@ -142,6 +163,31 @@ class Dependencies:
 
     def _stamp(self, entry: str) -> str:
         return stamp_entry(entry, self._runs_dir)
+
+
+class WrittenFiles:
+    """Marks the stamps of data files as unknown as soon as these are written during a run or a tuning.
+
+    If the command is then killed, its resume does not take a log or a cache for an edit.
+    """
+
+    def __init__(self, record: Record) -> None:
+        self._record = record
+        self._stamps = read_stamps(record.directory) or {}
+        self._watched = [
+            entry for entry, stamp in self._stamps.items() if get_content(stamp) and not get_setting(entry)
+        ]
+
+    def mark(self) -> None:
+        """Rewrite the record's stamps if the time stamps of a data file have changed."""
+        written = []
+        for entry in self._watched:
+            if has_changed(self._stamps[entry], stamp_entry(unscrubbed(entry), os.devnull)):
+                written.append(entry)
+        if written:
+            self._watched = [entry for entry in self._watched if entry not in written]
+            self._stamps |= dict.fromkeys(written, UNKNOWN)
+            write_stamps(self._record, self._stamps)
 
 
 def stamp_entry(entry: str, runs_dir: str) -> str:

@@ -16,6 +16,7 @@ from harness.environment.hidden import scrubbed
 from harness.errors import UserError
 from harness.records import users_code
 from harness.records.canonical import find_versions
+from harness.records.dependencies import WrittenFiles
 from harness.records.index import RunIndex
 from harness.records.manifest import RunInfo, manifest
 from harness.records.metrics import Summary
@@ -74,6 +75,7 @@ class Recording:
                 self._origin.dependencies.keep_stamps(self._record, READ_ONCE)
             if setup.settings.checkpoint.is_on:  # a run that is killed is resumed too
                 self._origin.dependencies.write(self._record)
+                self.curves.on_row = WrittenFiles(self._record).mark
             record_users(setup, self._record)
 
     def keep_results(self, outcome: Outcome, status: Status) -> None:

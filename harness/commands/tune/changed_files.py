@@ -19,7 +19,7 @@ def check_files(rows: Sequence[Row], folder: Path) -> list[str]:
     """Record the stamps of a tuning that has no trial yet. For any other, return a note if its files have changed.
 
     Raises:
-        UserError: if an input file has been edited since the first trial.
+        UserError: if a file that the trials read has been edited since the first trial.
     """
     if not Journal(folder):
         stamps: dict[str, str] = {}

@@ -17,6 +17,8 @@ from harness.commands.tune.folder import ARGUMENTS, MAY_CHANGE
 from harness.environment.json_lines import append_line, read_lines
 from harness.errors import UserError, unwritable
 from harness.records.canonical import to_json
+from harness.records.dependencies import WrittenFiles
+from harness.records.record import Record
 from harness.settings.saved_command import SavedCommand
 from harness.tuning.trials import Result, Trial
 
@@ -58,6 +60,7 @@ class Journal:
             append_line(self._path, to_json({**asdict(trial), "result": asdict(result)}))
         except OSError as error:
             raise UserError(unwritable(self._path, error)) from error
+        WrittenFiles(Record(self._path.parent)).mark()
 
     def _restore_paths(self, trial: Trial) -> Trial:
         """Return a trial whose overrides name files as the tuning's first command did, before the project moved."""

@@ -41,7 +41,7 @@ class _File(NamedTuple):
 
     Args:
         kind: "code", "content" for the hash of an input, or the kind of dependency whose time stamps are compared.
-        scope: the host of time stamps, or the setting that names an input.
+        scope: the host of time stamps, the setting that names an input, or "" for any other hash.
     """
 
     kind: str
@@ -179,6 +179,8 @@ def _sort_stamps(run: Run, methods_modules: set[str]) -> dict[str, Stamps]:
         if kind != "tree" or "." in name or is_method or name in problem_settings:
             stamps = by_setting[ALGORITHM_CODE if is_method else PROBLEM_DATA]
             stamps[_File(kind, host, path)] = {stamp}
+            if content := get_content(stamp):
+                stamps[_File(kind, "", path)] = {content}
     return by_setting
 
 

@@ -1,6 +1,6 @@
 """Passes the rows of a run to its history file and its tracker during training."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from harness.records.metrics import Row
@@ -13,12 +13,14 @@ class Curves:
 
     Attributes:
         folder: the folder of the record, or None.
+        on_row: a function that is called before each row is added, or None.
     """
 
     def __init__(self, record: Record | None = None, tracker: Tracker | None = None) -> None:
         self._record = record
         self._tracker = tracker
         self.folder: Path | None = record.directory if record else None
+        self.on_row: Callable[[], None] | None = None
         self._tracked = -1  # the sample count of the last row sent to the tracker
         self._probes: list[Row] = []
 
@@ -48,6 +50,8 @@ class Curves:
 
     def add(self, row: Row) -> None:
         """Add a row to the record and to the tracker."""
+        if self.on_row is not None:
+            self.on_row()
         if self._record is not None:
             self._record.append(row)
         self.track([row])

@@ -24,7 +24,6 @@ from harness.records.jobs import AUTO, Command, Job, jobs_of
 from harness.records.mentions import texts_in
 from harness.records.places import MOST_FILES, Places, places_entry
 from harness.records.record import Record, has_run
-from harness.runner.input_files import name_files
 from harness.runner.resume.stored_settings import list_derived_settings
 from harness.runner.resume.unused_folder import delete_run_folder
 from harness.runner.setup import Setup
@@ -109,13 +108,11 @@ class Earlier(Record):
         return not others and all(key.startswith("tracking") for key in known)
 
     def notes(self) -> list[str]:
-        """Return one line for each change to the environment, the code or other files since the run last started."""
+        """Return one line for each change to the environment or the code since the run last started."""
         manifest, others = self._compare_environment()
         notes = [f"{key} comes from the environment, and has another value than before" for key in others]
         if files := users_code.changed_files(manifest.get("code", {})):
             notes.append(f"your code has changed since the run last started: {', '.join(map(shown, files))}")
-        if changed := self.list_changed_files():
-            notes.append(f"{name_files(changed)} changed after the run began")
         return notes
 
     def list_changed_files(self) -> list[ChangedFile]:

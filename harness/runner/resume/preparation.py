@@ -29,7 +29,7 @@ def prepare_resume(
 
     Args:
         info: the identity that `setup` would have as a new run.
-        changed_files: the files that have changed since the run last started. An edited input changes the run, as a
+        changed_files: the files that have changed since the run last started. An edited file changes the run, as a
             new learning rate does.
 
     Raises:
@@ -48,9 +48,11 @@ def prepare_resume(
     whence = f"epoch {start.samples / size:.3g}, checkpoint {start.number}" if start else "the start: none was saved"
     notes = [f"resuming from {whence}"]
     notes += [f"{key} was {old!r}, and is {new!r} from {whence}" for key, old, new in resume.changes]
-    edited = _name_edited_inputs(resume, changed_files)
+    edited_files = _select_edited_files(resume, changed_files)
+    edited = name_files(edited_files)
     if edited:
-        notes.append(f"the run has the new content of {edited} from {whence}")
+        notes.append(_describe_edit(edited_files, f"from epoch {resume.samples / size:.3g} on"))
+    notes += describe_changed_files(changed_files, edited_files)
     if manifest["problem_id"] != info.problem_id and not changed_files:
         notes.append("the files of the data or of the initial model were changed or copied since the run began")
     if later := [str(each.number) for each in folder.kept() if each.number > (start.number if start else 0)]:
@@ -68,11 +70,26 @@ def prepare_resume(
     return identity, notes
 
 
-def _name_edited_inputs(resume: Resume, changed_files: Sequence[ChangedFile]) -> str:
-    """Return the names of the edited files that the remaining steps read; "" if there are none."""
+def describe_changed_files(files: Sequence[ChangedFile], edited: Sequence[ChangedFile] = ()) -> list[str]:
+    """Return a note that names changed files, if any are left without the edited ones and their folders."""
+    others = []
+    for file in files:
+        if not any(edit.path.is_relative_to(file.path) for edit in edited):
+            others.append(file)
+    return [f"{name_files(others)} changed after the run began"] if others else []
+
+
+def _describe_edit(files: Sequence[ChangedFile], when: str) -> str:
+    if len({file.path for file in files}) == 1:
+        return f"{name_files(files)} was edited, and the run uses the edited file {when}"
+    return f"{name_files(files)} were edited, and the run uses the edited files {when}"
+
+
+def _select_edited_files(resume: Resume, changed_files: Sequence[ChangedFile]) -> list[ChangedFile]:
+    """Return the edited files that the remaining steps read."""
     unread = {*READ_ONCE} if resume.start else {*READ_ONCE} - {"weights.load"}
     unread.update(key for key, _, _ in resume.changes)  # such a setting names another file now
-    return name_files(file for file in changed_files if file.is_edited and file.setting not in unread)
+    return [file for file in changed_files if file.is_edited and file.setting not in unread]
 
 
 def _describe_changes(resume: Resume) -> list[str]:

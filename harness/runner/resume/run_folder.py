@@ -24,7 +24,7 @@ from harness.runner.defaults.notes import join_default_notes
 from harness.runner.identity import describe_run
 from harness.runner.resume.earlier_run import Earlier, choose_action, identify_command, reenter_earlier_folder
 from harness.runner.resume.lock import FolderInUse, lock_folder
-from harness.runner.resume.preparation import prepare_resume
+from harness.runner.resume.preparation import describe_changed_files, prepare_resume
 from harness.runner.resume.stored_settings import keep_earlier_values_, restore_settings, split_as_saved
 from harness.runner.resume.unused_folder import delete_run_folder
 from harness.runner.setup import Setup
@@ -105,7 +105,8 @@ class RunFolder:
         place = shown(earlier.directory)
         if summary["run/status"] == "diverged":
             raise Diverged(f"the run in {place} has diverged with these settings: {summary.get('run/error')}")
-        for note in (f"the run in {place} has finished already, so nothing is trained", *earlier.notes()):
+        notes = [f"the run in {place} has finished already, so nothing is trained", *earlier.notes()]
+        for note in notes + describe_changed_files(earlier.list_changed_files()):
             self._console.say(f"note: {note}")
         show(
             self._console,

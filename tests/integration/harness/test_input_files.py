@@ -107,7 +107,9 @@ def test_runs_from_before_and_after_an_edit_of_the_trace_are_not_averaged(file):
 def test_a_resume_names_an_edited_graph_and_marks_the_run_as_changed(file):
     run(*SMALL, *GRAPH, *SAVING, "baseline=none")
     file.write_text(PATH)
-    assert "input.txt changed" in run("resume=run", "budget.epochs=3")
+    printed = " ".join(run("resume=run", "budget.epochs=3").split())
+    assert "input.txt was edited, and the run uses the edited file from epoch 1.5 on" in printed
+    assert "input.txt changed" not in printed
     (change,) = Record(Path("run")).manifest()["changes"]
     assert "input.txt" in change
 

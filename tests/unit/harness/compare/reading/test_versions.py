@@ -121,3 +121,9 @@ def test_an_input_is_compared_with_the_time_stamps_of_an_earlier_release(tmp_pat
     add(tmp_path, {"tree:/s/graph.txt": earlier} if earlier else {}, graph)
     add(tmp_path, {"input algorithm.mixing.path:/s/graph.txt": "1#content"}, graph, seed=1)
     assert len(list_rows(tmp_path)) == rows
+
+
+def test_data_that_the_users_code_reads_are_told_apart_by_their_content_on_any_host(tmp_path):
+    for seed, (host, stamp) in enumerate((("a", "1#old"), ("a", "2#old"), ("b", "3#old"), ("c", "4#new"))):
+        add(tmp_path, {"file:/s/train.csv": stamp}, NET, name="ddp", seed=seed, host=host)
+    assert twinclock.compare(tmp_path).runs.sort_values("seed")["problem.data_version"].tolist() == [1, 1, 1, 2]
