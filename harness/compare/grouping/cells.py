@@ -46,6 +46,11 @@ class Cell:
         return any(run.is_disturbed for run in self.runs)
 
     @property
+    def has_one_seed(self) -> bool:
+        """Whether all runs repeat the same seed, so that they do not show how much seeds differ."""
+        return len({run.repetition for run in self.runs}) == 1
+
+    @property
     def has_blown_up(self) -> bool:
         """Whether one of the runs blew up or diverged. The cell then has no speedup."""
         return any(run.has_blown_up for run in self.runs)

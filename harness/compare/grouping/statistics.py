@@ -65,13 +65,13 @@ def geometric_mean(samples: Sequence[Sequence[float]]) -> Interval:
     Args:
         samples: the repetitions of each seed. Repetitions of a seed are not independent if seeds matter, so they are
             averaged first. If there is only one seed, its repetitions are the sample, and the result holds for that
-            seed.
+            seed. Equal repetitions, as those of a simulation, count as one run.
 
     >>> geometric_mean([[2.0], [8.0]]).value
     4.0
     """
     has_zero = any(0 in repetitions for repetitions in samples)
-    is_one_run = len(samples) == 1 and len(samples[0]) == 1
+    is_one_run = len(samples) == 1 and len(set(samples[0])) == 1
     if has_zero or is_one_run:
         smallest = min(min(repetitions) for repetitions in samples)
         return Interval(smallest, 0.0, math.inf, size=1)

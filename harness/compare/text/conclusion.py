@@ -231,6 +231,8 @@ def _describe_result(table: Table, line: Line, key: str) -> str:
         result = f"a speedup of {about}{factor(speedup.value)}"
         if speedup.is_known:
             remarks = [f"95% interval {factor(speedup.low)} to {factor(speedup.high)}"]
+            if line.cell.has_one_seed:
+                remarks.append("for one seed")
     elif key == TARGET:
         result = f"{describe_time(line)} to the target"
     elif table.unit:

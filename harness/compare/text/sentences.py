@@ -90,6 +90,8 @@ def lead_phrase(won: Winner) -> str:
     basis = f"from {counted(lead.size, 'run')} each"
     if lead.is_known:
         basis = f"95% interval {factor(lead.low)} to {factor(lead.high)}"
+        if first.has_one_seed or second.has_one_seed:
+            basis += ", for one seed"
     if won.is_tie:
         return f"a tie with {behind}, since a lead of {factor(lead.value)} is within the noise ({basis})"
     return f"{factor(lead.value)} as fast as {behind} ({basis}){doubt_predictions(won.first, won.second, lead.value)}"

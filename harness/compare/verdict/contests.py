@@ -173,7 +173,7 @@ def is_slowdown(line: Line) -> bool:
         return False
     times = {seed: [1 / speedup for speedup in dict.fromkeys(values)] for seed, values in speedups.items()}
     sequential = {seed: [1.0] * len(values) for seed, values in times.items()}
-    return judge(Times(sequential), Times(times)).wins
+    return judge(Times(sequential), Times(times, needs_seeds=True)).wins
 
 
 def collect_times(line: Line, key: str) -> Times:
@@ -192,4 +192,4 @@ def _read_times(line: Line, key: str) -> Times:
         else:
             times[seed] = [time_s / line.work for time_s in distinct]
     uncertainty = line.uncertainty if key == TARGET and line.is_rough else 0.0
-    return Times(times, uncertainty, is_exact=line.cell.kind != "real" and key != TARGET)
+    return Times(times, uncertainty, is_exact=line.cell.kind != "real" and key != TARGET, needs_seeds=key == TARGET)

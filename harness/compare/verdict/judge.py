@@ -2,7 +2,8 @@
 
 | the two methods have | the lead must be |
 |---|---|
-| several seeds or repetitions | above `SMALLEST`, with its whole 95% interval above 1 |
+| several seeds, or repetitions of a throughput | above `SMALLEST`, with its whole 95% interval above 1 |
+| repetitions of one seed, and compete to a target | above `NOISE`, with its whole 95% interval above 1 |
 | a single run each | above `NOISE` |
 | a single simulated run each, and compete in throughput | above `SMALLEST` |
 
@@ -27,11 +28,13 @@ class Times:
         by_seed: the times of the repetitions of each seed.
         uncertainty: the fraction by which the times may be off because they are rough.
         is_exact: whether one run is enough, since the times depend neither on the seed nor on the host.
+        needs_seeds: whether the times depend on the seed, which no repetition of a single seed can show.
     """
 
     by_seed: Mapping[Any, Sequence[float]]
     uncertainty: float = 0.0
     is_exact: bool = False
+    needs_seeds: bool = False
 
 
 @dataclass(frozen=True)
@@ -57,6 +60,9 @@ def judge(first: Times, second: Times) -> Verdict:
     """
     lead = _measure_lead(first.by_seed, second.by_seed)
     if lead.value <= max(SMALLEST, 1 + first.uncertainty, 1 + second.uncertainty):
+        return Verdict(lead, wins=False)
+    has_one_seed = any(times.needs_seeds and len(times.by_seed) == 1 for times in (first, second))
+    if has_one_seed and lead.value <= NOISE:
         return Verdict(lead, wins=False)
     if lead.is_known:
         return Verdict(lead, wins=lead.low > 1)

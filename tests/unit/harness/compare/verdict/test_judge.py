@@ -58,3 +58,24 @@ def test_numbers_and_options_that_are_two_percent_apart_both_tie(tmp_path, typed
     comparison = study.compare()
     assert " tie" in repr(comparison).splitlines()[1]
     assert comparison.to_dataframe()["simulated_ties_with_best"].all() and comparison.winners["winner"].isna().all()
+
+
+@pytest.mark.parametrize(
+    ("lead", "seeds", "wins"), [(1.05, [0, 0, 0], False), (1.05, [0, 1, 2], True), (2, [0, 0, 0], True)]
+)
+def test_real_repetitions_of_one_seed_do_not_stand_for_seeds(tmp_path, lead, seeds, wins):
+    study = Study(tmp_path)
+    for place, seed in enumerate(seeds):
+        study.add("a", 1 + place / 1000, seed=seed, kind="real")
+        study.add("b", lead + place / 500, seed=seed, kind="real")
+    comparison = study.compare()
+    assert comparison.winners["winner"].notna().all() == wins
+    assert ("for one seed" in repr(comparison)) == (len(set(seeds)) == 1)
+
+
+def test_equal_repetitions_of_a_simulation_have_no_interval(tmp_path):
+    study = Study(tmp_path)
+    for _ in range(3):
+        study.add("a", 0.5)
+        study.add("b", 1.0)
+    assert "interval" not in repr(study.compare())
