@@ -22,10 +22,10 @@ SHORT = ("budget.epochs=1", "budget.observations=2", "tracking=files")
 SMALL = ("problem.synthetic_samples=2000", *SHORT)
 SAMPLE = (  # of `make test`: each needs a fallback, or Linux
     "tests/unit/hardware/test_memory_file.py",
-    "tests/unit/hardware/test_real_metering.py",
-    "tests/unit/hardware/test_gloo_threads.py",
-    "tests/integration/hardware/test_shared_locks.py",
-    "tests/unit/harness/test_limits.py",
+    "tests/unit/hardware/real/timing/test_breakdown.py",
+    "tests/unit/hardware/real/workers/test_gloo_threads.py",
+    "tests/integration/hardware/real/test_locks.py",
+    "tests/unit/harness/environment/test_limits.py",
 )
 
 

@@ -21,7 +21,7 @@ from harness.errors import UserError
 from harness.runner.identity import describe_run
 from harness.runner.program.making import make_program
 from harness.runner.program.sparse_tables import explain_dense_gradients
-from tests.integration.algorithms.test_resume import assert_same, end_of, saved_and_resumed
+from tests.integration.algorithms.test_algorithms_resume import assert_same, end_of, saved_and_resumed
 from twinclock import Combining, Mean, Median, TrimmedMean
 
 EXACT = {"rtol": 1e-11, "atol": 1e-13}  # float64 sums in another order

@@ -11,7 +11,7 @@ from split_models import PIPEDREAM, PLAN, SPLITS, Split, frozen_start, hard_chai
 from torch.nn.functional import cross_entropy
 
 from harness.errors import UserError
-from tests.integration.algorithms.test_resume import assert_same, saved_and_resumed
+from tests.integration.algorithms.test_algorithms_resume import assert_same, saved_and_resumed
 
 SYNCHRONOUS = "algorithm=parameter_server", "algorithm.consistency=synchronous"
 ROUTES = SPLITS | {name: Split((f"algorithm={name}",), 2, 2) for name in ("ddp", "zero1", "zero1_plain")}

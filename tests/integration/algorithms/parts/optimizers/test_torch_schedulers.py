@@ -17,7 +17,7 @@ from torch.optim import lr_scheduler as lr
 from algorithms.parts.optimizers.schedules import Linear, WarmupStableDecay
 from harness.errors import UserError
 from harness.runner.baselines.setups import make_baseline
-from tests.integration.algorithms.test_resume import NEEDS
+from tests.integration.algorithms.test_algorithms_resume import NEEDS
 
 
 class Planned(own_models.Own):
