@@ -131,6 +131,6 @@ def test_copy_has_the_same_prediction(name, copy_file):
 
 def test_copy_of_federated_gets_a_worker_for_each_sampled_client(copy_file):
     chosen = "algorithm=federated", "problem=digits_mlp", "hardware=sim_ethernet", "hardware.num_workers=2"
-    original = composed.typed_setup(*chosen)
-    copy = composed.typed_setup(*chosen, copy_file(original.algorithm))
+    original = composed.setup(*chosen)
+    copy = composed.setup(*chosen, copy_file(original.algorithm))
     assert copy.num_workers == original.num_workers > 2

@@ -8,9 +8,7 @@ from importlib import import_module
 from pathlib import Path
 
 import pytest
-from composed import config
 
-from experiments import sweeping
 from experiments.sweeping import where
 
 ROOT = Path(__file__).parents[2]
@@ -73,8 +71,7 @@ def near(key, value):
 
 @pytest.mark.slow(except_for=["gossip_crossover-D-PSGD-1e-06-25000000.0"])
 @pytest.mark.parametrize(("name", "labels"), ROWS)
-def test_running_a_stored_case_again_gives_its_stored_row(name, labels, monkeypatch):
-    monkeypatch.setattr(sweeping, "composed", lambda chosen, as_hydra: config(*chosen))
+def test_running_a_stored_case_again_gives_its_stored_row(name, labels):
     experiment = import_module(f"experiments.{name}.__main__").EXPERIMENT
     (case,) = [case for case in experiment.cases if where([case.labels], **labels)]
     (stored,), now = where(experiment.rows(), **labels), case.row()

@@ -11,7 +11,7 @@ from pathlib import Path
 from urllib.parse import unquote
 
 import pytest
-from composed import config, typed_setup
+from composed import config, setup
 
 ROOT = Path(__file__).parents[2]
 OPTIONS = [
@@ -93,7 +93,7 @@ def test_the_command_of_a_page_passes_the_checks_of_a_run(option, site_module):
     if examples.find_example(group, name).needs:
         config(*overrides)
     else:
-        typed_setup(*overrides)
+        setup(*overrides)
 
 
 @pytest.fixture(scope="module")

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 import scipy.sparse as sp
 import torch
-from composed import setup, typed_setup
+from composed import setup
 from simulated_ranks import results, shared_memory
 from sklearn.linear_model import LogisticRegression
 from sklearn.svm import LinearSVC
@@ -169,7 +169,7 @@ def test_unsupported_settings_are_refused(options, message):
     problem = [] if any(option.startswith("problem=") for option in options) else LOSSES["logistic"]
     rows = [] if "problem=digits_mlp" in options else ROWS
     with pytest.raises(UserError, match=message):
-        typed_setup(*problem, *rows, *options)
+        setup(*problem, *rows, *options)
 
 
 @pytest.mark.parametrize("shared", [True, False])

@@ -5,7 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
-from composed import execution, setup, typed_setup
+from composed import execution, setup
 
 from algorithms import fedbuff
 from harness.errors import UserError, WorkerFailed
@@ -152,9 +152,7 @@ def test_what_clients_send_is_compressed_and_measured():
 )
 def test_unsupported_compression_is_refused(compression, words):
     with pytest.raises(UserError, match=words):
-        typed_setup(
-            "algorithm=fedbuff", *SQUARES, "hardware=sim_ethernet", *f"algorithm/compression={compression}".split()
-        )
+        setup("algorithm=fedbuff", *SQUARES, "hardware=sim_ethernet", *f"algorithm/compression={compression}".split())
 
 
 def test_a_server_that_dies_ends_the_run():

@@ -5,7 +5,7 @@ from itertools import product
 
 import pytest
 import torch
-from composed import checked, execution, setup, typed_setup
+from composed import checked, execution, setup
 from simulated_ranks import results
 
 from algorithms.parts.mixing.graphs import Exponential, Star
@@ -77,8 +77,8 @@ def test_a_single_compressing_worker_sends_nothing():
 def test_compressed_push_sum_refuses_a_changing_graph():
     changing = [*COMPRESSED[:2], "algorithm/mixing=one_peer_exponential", "hardware=sim_ethernet"]
     with pytest.raises(UserError, match="algorithm/mixing"):
-        typed_setup(*changing, "hardware.num_workers=4", *SMALL)
-    typed_setup(*changing, "hardware.num_workers=2", *SMALL)  # who have but one neighbour
+        setup(*changing, "hardware.num_workers=4", *SMALL)
+    setup(*changing, "hardware.num_workers=2", *SMALL)  # who have but one neighbour
 
 
 def test_consensus_step_without_compression_gets_a_note():

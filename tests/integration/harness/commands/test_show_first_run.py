@@ -4,7 +4,7 @@ import re
 
 import pytest
 from commands import command, module
-from composed import typed_setup
+from composed import setup
 
 from harness.runner.advice.better_problem import describe_better_problem
 from harness.runner.defaults.notes import join_default_notes
@@ -51,9 +51,9 @@ def test_show_refuses_a_folder_without_a_run(tmp_path, arguments, words):
 
 
 def test_the_default_problem_and_all_replaced_defaults_share_one_note():
-    setup = typed_setup("algorithm=pipeline", "hardware=sim_ethernet", "algorithm/optimizer=adam")
+    run = setup("algorithm=pipeline", "hardware=sim_ethernet", "algorithm/optimizer=adam")
     notes = ["a=1 replaces the default, since it must", "the cores are few", "b=x replaces the default, since it may"]
-    joined, other = join_default_notes(setup, notes)
+    joined, other = join_default_notes(run, notes)
     assert joined.startswith("defaults taken: problem=digits_mlp a=1 b=x")
     assert other == "the cores are few"
 
@@ -72,5 +72,5 @@ def test_the_default_problem_and_all_replaced_defaults_share_one_note():
     ],
 )
 def test_a_better_problem_is_named_only_in_place_of_the_default(typed, better):
-    line = describe_better_problem(typed_setup("hardware=sim_numa2", *typed.split()))
+    line = describe_better_problem(setup("hardware=sim_numa2", *typed.split()))
     assert line.partition(" ")[0] == better

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 import torch
-from composed import execution, setup, typed_setup
+from composed import execution, setup
 
 from hardware.real.cores.topology import read_topology
 from harness.errors import UserError
@@ -165,7 +165,7 @@ def test_rows_that_cannot_be_moved_are_refused(overrides, words):
 def test_moving_the_data_of_matrix_completion_is_refused(algorithm, words):
     chosen = [f"algorithm={algorithm}", "algorithm.batch_size=1", "hardware=cpu", "data=sharded_per_node"]
     with pytest.raises(UserError, match=words):
-        typed_setup("problem=matrix_completion", *chosen)
+        setup("problem=matrix_completion", *chosen)
 
 
 def test_the_worker_also_refuses_to_move_rows_that_a_kernel_cannot_copy():

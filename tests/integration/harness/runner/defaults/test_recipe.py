@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 import pytest
 import torch
-from composed import checked, execution, setup, typed_setup
+from composed import checked, execution, setup
 
 from algorithms.parts.optimizers.built_in import Adam, PlainSGD
 from harness.runner.baselines.setups import make_baseline
@@ -63,7 +63,7 @@ def test_the_recipes_optimizer_replaces_plain_sgd_unless_that_is_chosen():
     run = setup(*TINY, *ADAM, "algorithm=all_reduce", "algorithm.optimizer.weight_decay=0.5")
     assert isinstance(run.algorithm.optimizer, Adam) and run.algorithm.optimizer.weight_decay == 0.5
     assert (run.algorithm.learning_rate, make_baseline(run).algorithm.learning_rate) == (0.0141, 0.01)
-    chosen = typed_setup(*TINY, *ADAM, "algorithm=all_reduce", "algorithm/optimizer=sgd")
+    chosen = setup(*TINY, *ADAM, "algorithm=all_reduce", "algorithm/optimizer=sgd")
     assert (chosen.algorithm.optimizer, chosen.algorithm.learning_rate) == (PlainSGD(0.0), 0.2)
     assert isinstance(make_baseline(chosen).algorithm.optimizer, Adam)
 
@@ -77,10 +77,8 @@ def test_a_rate_that_the_recipe_gives_to_adam_is_not_called_one_for_sgd():
 
 def test_the_baseline_of_the_scaling_study_is_the_same_for_all_algorithms_and_workers():
     small = ["experiment=scaling", "problem.samples=3000", "problem.test_samples=10"]
-    runs = [typed_setup(*small, *more.split()) for more in ("seed=0", "algorithm=gossip hardware.num_workers=4")]
-    runs += [
-        typed_setup(*small, other) for other in ("algorithm=diloco", "algorithm=federated", "algorithm/optimizer=adam")
-    ]
+    runs = [setup(*small, *more.split()) for more in ("seed=0", "algorithm=gossip hardware.num_workers=4")]
+    runs += [setup(*small, other) for other in ("algorithm=diloco", "algorithm=federated", "algorithm/optimizer=adam")]
     assert [run.algorithm.batch_size for run in runs[:2]] == [32, 512]
     (baseline,) = {repr(make_baseline(run).algorithm) for run in runs}
     assert "batch_size=512" in baseline and "beta1=0.7" in baseline
@@ -88,7 +86,7 @@ def test_the_baseline_of_the_scaling_study_is_the_same_for_all_algorithms_and_wo
 
 def test_the_name_of_a_run_says_that_the_scaling_study_has_made_its_server_synchronous():
     small = ["experiment=scaling", "problem.samples=3000", "problem.test_samples=10"]
-    name = describe_run(typed_setup(*small, "algorithm=parameter_server"), {}, None).name
+    name = describe_run(setup(*small, "algorithm=parameter_server"), {}, None).name
     assert name.startswith("sim-parameter_server(consistency=synchronous)-")
 
 
