@@ -1,12 +1,14 @@
-"""An unchanged copy of an algorithm's file in a user's folder behaves like the original."""
+"""An unchanged copy of an algorithm's file in a user's folder behaves like the original.
 
-import inspect
-import shutil
+test_reference.py compares the weights, bytes and virtual times of copies.
+"""
+
 import sys
 
 import composed
 import pytest
-from reference_runs import RUNS, USUAL, compose_run, measure_run
+from copies import provide_copy_file  # noqa: F401 - the fixture copy_file
+from reference_runs import USUAL
 
 from harness.errors import UserError
 
@@ -44,63 +46,11 @@ KERNELS_ONLY = ("coordinate_descent", "dual_coordinate_descent", "svrg")
 
 
 @pytest.fixture
-def copy_file(tmp_path, monkeypatch):
-    """A function that copies the file of an algorithm, and returns the override that chooses the copy."""
-
-    def copy(algorithm):
-        shutil.copy(inspect.getfile(type(algorithm)), tmp_path / "copied.py")
-        monkeypatch.syspath_prepend(tmp_path)
-        return f"algorithm._target_=copied.{type(algorithm).__name__}"
-
+def misbehaving_model(tmp_path):
+    """Write the model's file into the folder from which the copy is imported."""
     (tmp_path / "copied_models.py").write_text(MODELS)
-    yield copy
-    sys.modules.pop("copied", None)
+    yield
     sys.modules.pop("copied_models", None)
-
-
-@pytest.mark.slow(
-    except_for=[
-        "ad_psgd",
-        "all_reduce",
-        "async_diloco",
-        "choco_sgd",
-        "coordinate_descent",
-        "ddp",
-        "diloco",
-        "dual_coordinate_descent",
-        "elastic_averaging",
-        "ensemble",
-        "fedbuff",
-        "federated",
-        "fsdp",
-        "fsdp_plain",
-        "gossip",
-        "hogwild",
-        "hyperparameter_search",
-        "local_sgd",
-        "model_parallel",
-        "parallel_3d",
-        "parameter_server",
-        "pipedream",
-        "pipeline",
-        "sgd",
-        "sgld",
-        "stochastic_gradient_push",
-        "streaming_diloco",
-        "svrg",
-        "tensor_parallel",
-        "zero1",
-        "zero1_plain",
-    ]
-)
-@pytest.mark.parametrize("name", RUNS)
-def test_copy_has_the_same_weights_bytes_and_virtual_time(name, copy_file):
-    original = compose_run(name)
-    copy = compose_run(name, copy_file(original.algorithm))
-    assert not copy.algorithm.is_built_in
-    assert copy.preflight == original.preflight
-    assert copy.algorithm.observes_together == original.algorithm.observes_together
-    assert measure_run(copy) == measure_run(original)
 
 
 def find_refusal(*overrides):
@@ -112,6 +62,7 @@ def find_refusal(*overrides):
 
 @pytest.mark.slow(except_for=["gossip", "hyperparameter_search", "sgd", "sgld", "zero1_plain"])
 @pytest.mark.parametrize("name", [each for each in USUAL if each not in KERNELS_ONLY])
+@pytest.mark.usefixtures("misbehaving_model")
 def test_copy_refuses_a_model_that_replaces_a_parameter_late(name, copy_file):
     kept = [each for each in USUAL[name] if each.startswith(("algorithm", "hardware="))]
     copy = copy_file(composed.unchecked(*USUAL[name]).algorithm)

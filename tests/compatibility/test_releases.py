@@ -9,8 +9,8 @@ import re
 import shutil
 import sys
 from dataclasses import field, make_dataclass
-from functools import cache
-from itertools import combinations
+from functools import cache, partial
+from itertools import combinations, pairwise
 from pathlib import Path
 from types import ModuleType
 
@@ -83,13 +83,25 @@ def count_runs(*folders):
     return sorted([len(line.cell.runs) for line in row.lines] for row in table.rows)
 
 
+def pair_with_next_and_last(folders):
+    """Return the pairs of each release with its successor, and with today's code."""
+    return [*pairwise(folders), *((folder, folders[-1]) for folder in folders[:-2])]
+
+
+@pytest.mark.parametrize(
+    "list_pairs",
+    [
+        pytest.param(pair_with_next_and_last, id="near"),
+        pytest.param(partial(combinations, r=2), id="all", marks=pytest.mark.slow(all_cases=True)),
+    ],
+)
 @pytest.mark.parametrize("case", CASES)
-def test_any_two_releases_share_rows_and_twins(case, stored, tmp_path):
+def test_any_two_releases_share_rows_and_twins(case, list_pairs, stored, tmp_path):
     for kind in HARDWARE:
         write_todays_run(tmp_path / "today" / kind, case, kind)
         write_todays_run(tmp_path / "next_seed" / kind, case, kind, "seed=1")
     folders = [*list_folders(stored, case), tmp_path / "today"]
-    for first, second in combinations(folders, 2):
+    for first, second in list_pairs(folders):
         assert count_runs(first, second) == [[2, 2]]
         assert count_runs(first / "real", second / "simulated") == [[1, 1]]
         assert count_runs(first / "simulated", second / "real") == [[1, 1]]

@@ -2,6 +2,7 @@
 
 import doctest
 import importlib
+import linecache
 import re
 from pathlib import Path
 
@@ -61,5 +62,6 @@ def test_named_files_exist(page):
 
 @pytest.mark.parametrize("module", MODULES)
 def test_doctests(module):
+    linecache.clearcache()  # otherwise every doctest checks the files of all earlier tracebacks for changes
     failures, tried = doctest.testmod(importlib.import_module(module))
     assert tried > 0 and failures == 0

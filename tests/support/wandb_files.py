@@ -17,6 +17,7 @@ class Offline:
     rows: list
     summary: dict
     files: list
+    exit_codes: list
 
     def read_file(self, value):
         """Return the JSON in the file that a logged value names, which must be among the files to upload."""
@@ -31,7 +32,9 @@ def read_offline(directory, run_id="*"):
     rows = [_values(each.history.item) for each in records if each.HasField("history")]
     summary = _values(item for each in records for item in each.summary.update)
     files = [item.path for each in records for item in each.files.files]
-    return Offline(file.parent, records[0].run, _values(records[0].run.config.update), rows, summary, files)
+    exit_codes = [record.exit.exit_code for record in records if record.HasField("exit")]
+    run = records[0].run
+    return Offline(file.parent, run, _values(run.config.update), rows, summary, files, exit_codes)
 
 
 def _values(items):

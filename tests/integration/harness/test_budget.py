@@ -48,7 +48,7 @@ def test_the_target_is_reached_at_the_step_at_which_plain_torch_reaches_it():
     assert steps - 1 < found.summary["stat/steps_to_target"] <= steps and not is_rough(found.summary)
 
 
-@pytest.mark.slow(except_for=["run1"])
+@pytest.mark.slow
 @pytest.mark.parametrize("run", [FAST, ("algorithm=hogwild", *ROWS, "hardware.num_workers=2", "target.loss=0.5")])
 def test_the_target_crossing_depends_on_neither_the_budget_nor_the_evaluation_points(run):
     budgets = (

@@ -63,6 +63,7 @@ def test_a_local_model_trains_as_in_a_plain_loop_and_the_caller_is_unchanged(cap
 
 
 def test_models_of_a_class_that_the_caller_lacks_each_keep_the_globals_of_their_run():
+    gc.freeze()  # so that the collection searches only newer objects
     cell = {"__name__": "__main__"}
     exec("class Scaled:\n    def get_scale(self): return SCALE", cell)
     pickles = []

@@ -256,7 +256,7 @@ def test_peft_loads_saved_prompt_tuning_weights(folder):
 
 @needs("peft")
 def test_files_of_earlier_versions_with_wrapper_prefixes_in_their_names_load(folder):
-    first, second = (torch.compile(with_lora(fresh("gpt_neox"))) for _ in range(2))
+    first, second = (torch.compile(with_lora(fresh("gpt_neox")), backend="eager") for _ in range(2))
     save_file(first.state_dict(), FILE)
     load_weights_(second, folder / FILE)
     torch.testing.assert_close(second.state_dict(), first.state_dict(), rtol=0, atol=0)

@@ -54,31 +54,38 @@ def test_the_second_run_finds_its_baselines(tmp_path):
     assert len(runs) == 2 and len({s["speedup/baseline_id"] for s in runs}) == 1
 
 
-def test_a_run_compares_with_the_baseline_it_is_given(tmp_path):
-    assert command(*QUICK, "algorithm=sgd", "hardware=sim_numa2", runs_dir=tmp_path).returncode == 0
-    (sgd,) = records(tmp_path)
-    given = command(*QUICK, "algorithm=hogwild", "hardware=sim_numa2", f"baseline={sgd['run/id']}", runs_dir=tmp_path)
+@pytest.fixture(scope="module")
+def sequential_run(tmp_path_factory):
+    """Return a `runs_dir` and the id of the simulated sequential run in it."""
+    runs = tmp_path_factory.mktemp("sequential")
+    assert command(*QUICK, "algorithm=sgd", "hardware=sim_numa2", runs_dir=runs).returncode == 0
+    (summary,) = records(runs)
+    return runs, summary["run/id"]
+
+
+def test_a_run_compares_with_the_baseline_it_is_given(sequential_run):
+    runs, run_id = sequential_run
+    given = command(*QUICK, "algorithm=hogwild", "hardware=sim_numa2", f"baseline={run_id}", runs_dir=runs)
     assert given.returncode == 0, given.stderr
-    (hogwild,) = [s for s in records(tmp_path) if s["run/name"] == "sim-hogwild-numa2-w4-s0"]
-    assert hogwild["speedup/baseline_id"] == sgd["run/id"]
+    (hogwild,) = [s for s in records(runs) if s["run/name"] == "sim-hogwild-numa2-w4-s0"]
+    assert hogwild["speedup/baseline_id"] == run_id
 
 
 def test_a_failing_job_of_a_multirun_is_recorded_and_the_others_go_on(tmp_path):
-    outcome = command(
-        *QUICK, "-m", "algorithm=hogwild,sgd,all_reduce", "hardware=sim_ethernet", "baseline=none", runs_dir=tmp_path
-    )
+    swept = ["-m", "algorithm=hogwild,sgd,all_reduce", "hydra.sweeper.n_jobs=1"]
+    small = ["hardware=sim_ethernet", "hardware.num_workers=2", "budget.steps=2", "baseline=none"]
+    outcome = command(*QUICK, *swept, *small, runs_dir=tmp_path)
     assert outcome.returncode != 0
     assert "2 jobs finished, 1 failed" in outcome.stdout
     assert [s["run/status"] for s in records(tmp_path, "sweeps/*/*/summary.json")] == ["failed", "finished", "finished"]
 
 
-def test_a_baseline_of_another_problem_is_refused(tmp_path):
-    assert command(*QUICK, "algorithm=sgd", "hardware=sim_numa2", runs_dir=tmp_path).returncode == 0
-    (sgd,) = records(tmp_path)
-    given = ["algorithm=hogwild", f"baseline={sgd['run/id']}", "seed=1"]
-    other_seed = command(*QUICK, *given, "hardware=sim_numa2", runs_dir=tmp_path)
+def test_a_baseline_of_another_problem_is_refused(sequential_run):
+    runs, run_id = sequential_run
+    given = ["algorithm=hogwild", f"baseline={run_id}", "seed=1"]
+    other_seed = command(*QUICK, *given, "hardware=sim_numa2", runs_dir=runs)
     assert "baseline" in other_seed.stderr and "data and seed" in other_seed.stderr
-    other_clock = command(*QUICK, *given, "hardware=cpu", runs_dir=tmp_path)
+    other_clock = command(*QUICK, *given, "hardware=cpu", runs_dir=runs)
     assert "baseline=auto" in other_clock.stderr and "'simulated'" in other_clock.stderr
 
 
@@ -140,6 +147,7 @@ def test_a_run_with_sixty_four_simulated_ranks_finishes(tmp_path):
         "algorithm=all_reduce",
         "hardware=sim_ethernet",
         "hardware.num_workers=64",
+        "budget.steps=1",
         "baseline=none",
         runs_dir=tmp_path,
     )

@@ -18,6 +18,7 @@ from commands import ROOT
 from composed import config
 from omegaconf import OmegaConf
 from plotly.graph_objects import Figure, Scatter
+from wandb_files import read_offline
 from wandb_server import environment, serving, streamed, summary_on
 
 from harness.core.evaluation.logged import catch_logs
@@ -242,8 +243,9 @@ def test_a_run_that_raises_is_finished_as_failed(tmp_path):
     with pytest.raises(KeyboardInterrupt), wandb(tmp_path).open(INFO) as tracker:
         tracker.log(ROWS)
         raise KeyboardInterrupt
-    assert json.loads(inspect(tmp_path, "--summary"))["exit_code"] == 1
-    assert len(history(tmp_path)) == len(ROWS)
+    logged = read_offline(tmp_path / "runs")
+    assert logged.exit_codes == [1]
+    assert len(logged.rows) == len(ROWS)
 
 
 def test_rows_are_thinned_to_what_wandb_can_draw(tmp_path, monkeypatch, server):
@@ -429,9 +431,9 @@ def test_name_tags_and_notes_come_from_settings_or_from_the_environment(tmp_path
     settings = build(config(f"runs_dir={tmp_path}/runs", "tracking=wandb", "tracking.project=q").tracking, "tracking")
     with settings.open(replace(INFO, group=None)):
         pass
-    run = records(tmp_path, "run")[0]
-    assert (run["display_name"], run["notes"], run["run_id"], run["project"]) == ("=1e3", "x: ${y}", "007", "q")
-    assert run["tags"] == [*INFO.tags, "a", "b"]
+    run = read_offline(tmp_path / "runs").run
+    assert (run.display_name, run.notes, run.run_id, run.project) == ("=1e3", "x: ${y}", "007", "q")
+    assert list(run.tags) == [*INFO.tags, "a", "b"]
     with pytest.raises(UserError, match=r"tracking\.id \(WANDB_RUN_ID\) names one run"):
         settings.open(INFO)
     with pytest.raises(UserError, match=r"tracking\.tags .* at most 64"):

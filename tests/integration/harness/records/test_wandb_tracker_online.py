@@ -3,12 +3,11 @@
 import base64
 import json
 import shutil
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-from commands import ROOT, command
+from commands import ROOT, Python, command
 from run_folders import write_twins
 from wandb_server import ENTITY, environment, serving, streamed
 
@@ -56,14 +55,13 @@ def talk(folder, *arguments, trials=()):
         settings["PATH"] = f"{Path(sys.executable).parent}:{settings['PATH']}"  # an agent starts `python`
         if trials:
             del settings["WANDB_MODE"]
-        done = subprocess.run(
-            [sys.executable, *arguments], cwd=folder, env=settings, capture_output=True, text=True, timeout=240
-        )
-    assert done.returncode == 0, done.stderr
+        with Python(arguments, cwd=folder, env=settings) as process:
+            printed, errors = process.communicate(timeout=240)
+    assert process.returncode == 0, errors
     assert not [name for name, _ in server.calls if name.startswith("CONNECT") or "http" in name], (
         "it left this machine"
     )
-    return done.stdout, server.calls
+    return printed, server.calls
 
 
 @pytest.fixture(scope="module")

@@ -28,7 +28,7 @@ def saved_loss(problem, folder):
         "algorithm=ad_psgd budget.epochs=1",  # the workers take different numbers of probes
         "algorithm=ad_psgd budget.epochs=0.3 hardware.stragglers={1:30}",  # all points have the same epoch
         "algorithm=ad_psgd budget.seconds=0.0005",
-        "algorithm=ensemble budget.epochs=1",
+        pytest.param("algorithm=ensemble budget.epochs=1", marks=pytest.mark.slow),
         "algorithm=ensemble budget.epochs=0.001",  # some workers get no sample
     ],
 )

@@ -2,6 +2,7 @@
 
 import re
 from dataclasses import dataclass
+from functools import cache
 
 import composed
 import pytest
@@ -49,10 +50,13 @@ FROM_MEASUREMENTS = {
 }
 
 
+compose_node = cache(composed.node)  # the tests only read or copy a node
+
+
 def load(component):
     group = component.split("/")[0]
     context = {"problem": PROBLEM_HINTS, "runs_dir": "runs"}
-    return OmegaConf.merge(context, {group: composed.node(component)})[group]
+    return OmegaConf.merge(context, {group: compose_node(component)})[group]
 
 
 def assert_names_every_field(part, name):
@@ -110,7 +114,7 @@ def test_help_lists_every_setting_with_the_value_that_hydra_composes(component):
     group, _, option = component.partition("/")
     shown = re.findall(r"^  ([\w.]+)=(.*?)(?:  .*)?$", help_page([f"{group}={option}", "--help"]), re.MULTILINE)
     values = OmegaConf.create("\n".join(f"{key}: {value}" for key, value in shown))
-    node = OmegaConf.to_container(composed.node(component))
+    node = OmegaConf.to_container(compose_node(component))
     assert dict(flat(OmegaConf.to_container(values))) == dict(flat(node, f"{group}."))
 
 
@@ -124,10 +128,10 @@ def test_yaml_of_a_part_builds_and_names_every_field(subgroup):
             assert_names_every_field(part, subgroup)
 
 
-@pytest.mark.parametrize("path", sorted(CONF.rglob("*.yaml")), ids=lambda p: p.relative_to(CONF).as_posix())
-def test_every_yaml_begins_with_a_description_for_the_help_page(path):
-    lines = [line for line in path.read_text().splitlines() if "@package" not in line]
-    assert lines[0].startswith("# ") and len(lines[0]) > 10
+def test_every_yaml_begins_with_a_description_for_the_help_page():
+    for path in CONF.rglob("*.yaml"):
+        lines = [line for line in path.read_text().splitlines() if "@package" not in line]
+        assert lines[0].startswith("# ") and len(lines[0]) > 10, path
 
 
 # of a mapping that is empty by default
@@ -150,7 +154,7 @@ def test_the_examples_in_comments_can_be_typed(hardware, override):
 
 def test_links_between_switches_can_be_named_on_the_command_line(tmp_path):
     options = ["experiment=smallest", "algorithm=all_reduce", "hardware=sim_edges", "hardware.num_workers=4"]
-    options += ["problem.samples=1000", "problem.features=10", "baseline=none"]
+    options += ["problem.samples=1000", "problem.features=10", "budget.steps=2", "baseline=none"]
     slow = command(*options, "hardware.network.background={left-right: 1.2e8}", runs_dir=tmp_path)
     assert slow.returncode == 0, slow.stderr
     wrong = command(*options, "hardware.network.changes={left-wrong: {0.0: 0.5}}", runs_dir=tmp_path)

@@ -120,6 +120,7 @@ MISTAKES = {  # what is typed, and the field, the value and the fix that the sen
 LIKE_OTHERS = {  # refused by the same code as another one of the table
     *("unknown hardware", "unknown problem", "unknown tracking", "misspelt top-level setting", "word for a seed"),
     *("fraction for a count", "negative seed", "never looking", "no workers", "unknown simulated pinning"),
+    *("negative step", "no budget", "infinite latency", "divergence"),
 }
 
 

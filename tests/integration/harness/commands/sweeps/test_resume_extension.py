@@ -141,21 +141,19 @@ def test_a_job_has_the_value_that_it_ran_with_although_the_default_has_changed()
     assert train("seed=7,0", "resume=last") == ["1-all_reduce-s0"]
 
 
-@pytest.mark.parametrize(
-    ("other", "said"),
-    [
-        ("seed=1,2", "it has seed=0,1 and this command has seed=1,2: .* without resume="),
-        ("seed=0,1,2 problem.condition=3", r"job 0 has problem\.condition=.* this command has problem\.condition=3"),
-        ("seed=0,1 algorithm=all_reduce,gosip", "did you mean gossip"),
-        ("seed=0,1,2 hydra.sweep.subdir=0-all_reduce-sim_ethernet-s0", r"hydra\.sweep\.subdir .* job 0"),
-    ],
-)
-def test_a_refused_extension_says_what_differs_and_changes_nothing(other, said):
+def test_a_refused_extension_says_what_differs_and_changes_nothing():
+    refusals = {
+        "seed=1,2": "it has seed=0,1 and this command has seed=1,2: .* without resume=",
+        "seed=0,1,2 problem.condition=3": r"job 0 has problem\.condition=.* this command has problem\.condition=3",
+        "seed=0,1 algorithm=all_reduce,gosip": "did you mean gossip",
+        "seed=0,1,2 hydra.sweep.subdir=0-all_reduce-sim_ethernet-s0": r"hydra\.sweep\.subdir .* job 0",
+    }
     train("seed=0,1")
     before = read_files()
-    with pytest.raises(UserError, match=said):
-        train(*other.split(), "resume=last")
-    assert read_files() == before
+    for other, said in refusals.items():
+        with pytest.raises(UserError, match=said):
+            train(*other.split(), "resume=last")
+        assert read_files() == before, other
 
 
 def test_a_plain_resume_goes_on_with_the_larger_command():

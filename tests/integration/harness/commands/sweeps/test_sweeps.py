@@ -81,7 +81,7 @@ def records(runs, name="summary"):
 def test_a_setting_applies_to_the_algorithms_that_have_it(tmp_path):
     swept = ["algorithm=all_reduce,parameter_server,gossip", "algorithm.consistency=synchronous,asynchronous"]
     fixed = ["algorithm/mixing=complete", "hardware/compute=fixed", "hardware.num_workers=2", "budget.steps=2"]
-    done = command("-m", *SIMULATED, *swept, *fixed, runs_dir=tmp_path)
+    done = command("-m", *SIMULATED, *swept, *fixed, "hydra.sweeper.n_jobs=1", runs_dir=tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr
     manifests = records(tmp_path, "manifest")
     assert {number: [*each["varied"].values()] for number, each in manifests.items()} == {
@@ -203,7 +203,7 @@ def test_job_names_and_folders_show_the_varied_settings(tmp_path):
 
 
 def test_an_interrupted_sweep_resumes_where_it_stopped(tmp_path, once):
-    swept = ["-m", *SIMULATED, "seed=0,1,2", "hydra.sweeper.max_batch_size=1"]
+    swept = ["-m", *SIMULATED, "seed=0,1,2", "hardware.num_workers=2", "hydra.sweeper.max_batch_size=1"]
     stopped = command(*once, *swept, runs_dir=tmp_path / "runs")
     assert stopped.returncode == 130 and f"resume={sweep(tmp_path / 'runs')}" in stopped.stderr
     first = records(tmp_path / "runs")

@@ -114,12 +114,12 @@ def test_the_printed_command_repeats_the_first_run_with_the_tuned_baseline(tunin
     assert again["target/time_s"] == pytest.approx(first["target/time_s"], rel=1e-3)  # threads round differently
 
 
-def test_a_resumed_tuning_runs_only_the_trials_that_it_lacks(tuning):
-    folder, _, entries = tuning
-    (path,) = folder.glob("runs/tunings/*/trials.jsonl")
+def test_a_resumed_tuning_runs_only_the_trials_that_it_lacks(tmp_path):
+    _, entries = tune(tmp_path, *SMALL[:-1], "hardware/compute=fixed", "--seeds=1", "--jobs=1")
+    (path,) = tmp_path.glob("runs/tunings/*/trials.jsonl")
     first, *rest = path.read_text().splitlines(keepends=True)
     path.write_text("".join(rest) + first[:20])
-    assert tune(folder, "resume=last")[1] == entries
+    assert tune(tmp_path, "resume=last")[1] == entries
     assert len(path.read_text().splitlines()) == len(rest) + 2
 
 

@@ -72,17 +72,18 @@ def test_goodput_over_many_seeds_matches_dalys_formula():
     assert abs(found["errors"]) < 3 and found["standard_error"] < 0.03
 
 
-def test_each_seed_has_the_time_of_dalys_model(tmp_path):
+@pytest.mark.slow(except_for=["0", "1"])
+@pytest.mark.parametrize("seed", range(4))
+def test_each_seed_has_the_time_of_dalys_model(seed, tmp_path):
     work_s, save_s, restart_s, _ = CASES[2]
-    for seed in range(4):
-        run = with_seed(setup(*overrides(*CASES[2])), seed)
-        faults, now_s = (each.time_s for each in run.settings.faults.schedule(seed, [0, 1])), 0.0
-        fault_s = next(faults)
-        for seconds in [work_s + save_s] * (STEPS - 1) + [work_s]:
-            while fault_s < now_s + seconds:
-                now_s, fault_s = fault_s + restart_s, next(faults)
-            now_s += seconds
-        assert outcome_of(run, tmp_path / str(seed)).summary["time/run_s"] == pytest.approx(now_s, rel=1e-5)
+    run = with_seed(setup(*overrides(*CASES[2])), seed)
+    faults, now_s = (each.time_s for each in run.settings.faults.schedule(seed, [0, 1])), 0.0
+    fault_s = next(faults)
+    for seconds in [work_s + save_s] * (STEPS - 1) + [work_s]:
+        while fault_s < now_s + seconds:
+            now_s, fault_s = fault_s + restart_s, next(faults)
+        now_s += seconds
+    assert outcome_of(run, tmp_path).summary["time/run_s"] == pytest.approx(now_s, rel=1e-5)
 
 
 @dataclass(frozen=True)

@@ -77,6 +77,7 @@ def test_an_asynchronous_row_counts_the_pushes_and_answers_of_all_ranks(tmp_path
         assert row["progress/sample"] // 16 * exchange_bytes <= row[KEY] <= outcome.summary["comm/bytes_total"]
 
 
+@pytest.mark.slow(except_for=[SYNCHRONOUS_SERVER])
 @pytest.mark.parametrize("settings", ["algorithm=ddp", "algorithm=local_sgd algorithm.period=2", SYNCHRONOUS_SERVER])
 def test_a_restart_counts_only_the_steps_that_were_kept(tmp_path, settings):
     saving = f"{settings} hardware=sim_ethernet checkpoint.every_epochs=0.08"

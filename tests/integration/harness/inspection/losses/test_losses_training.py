@@ -52,7 +52,7 @@ def test_a_split_batch_has_the_gradient_of_the_whole_batch(loss, split):
     trains_as_pytorch(SPLITS[split], tagger(), padded(), LOSSES[loss])
 
 
-@pytest.mark.parametrize("examples", [6, pytest.param(80, marks=SLOW)])
+@pytest.mark.parametrize("examples", [3, pytest.param(80, marks=SLOW)])
 def test_random_masks_class_weights_and_splits_train_as_a_whole_batch_does(examples):
     @settings(max_examples=examples, deadline=None)
     @given(

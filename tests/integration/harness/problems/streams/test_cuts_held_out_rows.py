@@ -48,11 +48,12 @@ CUTS = {
 }
 
 
-@pytest.mark.slow(except_for=["skip", "shuffled_before", "concatenated", "filtered"])
+@pytest.mark.slow(except_for=["shuffled_before", "concatenated", "filtered"])
 @pytest.mark.parametrize("kind", CUTS)
 @needs("datasets")
 def test_every_pass_has_exactly_the_rows_of_the_undivided_stream(kind):
     wanted = sorted(list_numbers(CUTS["skip" if kind == "split" else kind]()))
+    gc.freeze()  # so that the collection searches only newer objects
     stream = Stream(CUTS[kind], "stream", 0, 4)
     size = len(wanted)
     assert sorted(list_numbers(stream.__getitems__(range(size, 2 * size)))) == wanted
@@ -80,6 +81,7 @@ def test_a_shuffle_after_the_cut_gives_the_orders_of_a_plain_loop():
     assert plain[:24] != plain[24:]
 
 
+@pytest.mark.slow(except_for=["concatenated", "uncut"])
 @pytest.mark.parametrize("kind", ["skip", "concatenated", "uncut"])
 @needs("datasets")
 def test_cut_and_concatenated_streams_resume_with_loaders(kind):

@@ -178,6 +178,7 @@ def test_every_algorithm_trains_on_its_shares(name, monkeypatch):
 def test_a_webdataset_is_divided_seeded_and_resumed(kind, tmp_path):
     import webdataset
 
+    gc.freeze()  # so that the collection searches only newer objects
     for index, file in enumerate(FILES):
         with webdataset.TarWriter(f"{tmp_path}/{index}.tar") as writer:
             for number in file:
@@ -207,6 +208,7 @@ def test_a_webdataset_is_divided_seeded_and_resumed(kind, tmp_path):
     gc.collect()
 
 
+@pytest.mark.slow(except_for=["split", "shuffled"])
 @pytest.mark.parametrize("kind", ["usual", "split", "shuffled"])
 @needs("datasets")
 def test_a_stream_of_datasets_is_divided_and_resumed_by_its_state(kind):

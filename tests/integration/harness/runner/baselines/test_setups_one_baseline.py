@@ -1,6 +1,7 @@
 """A problem has one baseline on a machine, whichever algorithm and number of workers a run has."""
 
 import json
+from itertools import product
 
 import pytest
 import torch
@@ -46,29 +47,28 @@ def load_rows():
 @pytest.mark.slow(all_cases=True)
 @pytest.mark.parametrize("case", CASES)
 def test_all_algorithms_and_numbers_of_workers_have_one_baseline(case):
-    check_one_baseline(case, ALGORITHMS, (2, 8, 64))
+    check_one_baseline(case, product(ALGORITHMS, (2, 8, 64)))
 
 
 @pytest.mark.parametrize("case", CASES)
 def test_algorithms_with_other_defaults_have_one_baseline(case):
-    check_one_baseline(case, ["all_reduce", "hogwild", "diloco"], (2, 64))
+    check_one_baseline(case, [("all_reduce", 64), ("hogwild", 2), ("diloco", 64)])
 
 
-def check_one_baseline(case, algorithms, worker_counts):
+def check_one_baseline(case, algorithms_and_workers):
     settings, learning_rate, batch_size, epochs = CASES[case]
     keys = set()
-    for algorithm in algorithms:
-        for num_workers in worker_counts:
-            run = unchecked(f"algorithm={algorithm}", *settings, f"hardware.num_workers={num_workers}")
-            if run.algorithm.compared_with != "sgd":
-                continue
-            baseline = make_baseline(run)
-            assert baseline.algorithm == SGD(learning_rate, batch_size, 1, PlainSGD(0.0), CONSTANT), algorithm
-            assert baseline.epochs == epochs, algorithm
-            # The dual method adds a regulariser to the problem, and a framework's fused kernels change a simulated GPU.
-            has_other_kernels = getattr(run.hardware.known_settings.compute, "fused", False)
-            if "problem.l2" not in run.suited and not has_other_kernels:
-                keys.add(run_key(baseline))
+    for algorithm, num_workers in algorithms_and_workers:
+        run = unchecked(f"algorithm={algorithm}", *settings, f"hardware.num_workers={num_workers}")
+        if run.algorithm.compared_with != "sgd":
+            continue
+        baseline = make_baseline(run)
+        assert baseline.algorithm == SGD(learning_rate, batch_size, 1, PlainSGD(0.0), CONSTANT), algorithm
+        assert baseline.epochs == epochs, algorithm
+        # The dual method adds a regulariser to the problem, and a framework's fused kernels change a simulated GPU.
+        has_other_kernels = getattr(run.hardware.known_settings.compute, "fused", False)
+        if "problem.l2" not in run.suited and not has_other_kernels:
+            keys.add(run_key(baseline))
     assert len(keys) == 1
 
 

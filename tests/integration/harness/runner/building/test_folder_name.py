@@ -23,7 +23,7 @@ def test_the_folder_of_a_run_has_the_rate_that_has_given_way(tmp_path):
 
 def test_the_folders_of_jobs_have_their_rates(tmp_path):
     places = f"runs_dir={tmp_path}", f"hydra.sweep.dir={tmp_path}/out", f"hydra.sweep.subdir={RATE}"
-    done = command("-m", *RUN, "algorithm/optimizer=sgd,adam", *places)
+    done = command("-m", *RUN, "algorithm/optimizer=sgd,adam", "hydra.sweeper.n_jobs=1", *places)
     assert done.returncode == 0, done.stderr
     assert read_rates(tmp_path / "out") == {"lr0.15": 0.15, "lr0.004": 0.004}
 

@@ -150,7 +150,7 @@ def test_settings_with_an_effect_are_in_the_run_name():
 
 
 def test_more_hot_coordinates_than_the_model_has_are_noted():
-    few = ["problem.synthetic_features=300", "algorithm.sharing=hot_replica"]
+    few = ["problem.synthetic_samples=1000", "problem.synthetic_features=300", "algorithm.sharing=hot_replica"]
     _, notices = checked("algorithm=hogwild", "hardware=sim_numa2", *few)
     assert [lacks(each, "algorithm.hot_coordinates=16384", "300", "replica_per_worker") for each in notices] == [[]]
 

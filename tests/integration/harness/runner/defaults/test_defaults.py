@@ -218,7 +218,7 @@ def test_a_run_whose_workers_have_given_way_resumes(tmp_path):
 
 
 def test_a_run_from_before_defaults_gave_way_is_recognised_and_resumes_at_its_rate(tmp_path, monkeypatch):
-    chosen = ["algorithm=diloco", "hardware.num_workers=2"]
+    chosen = ["algorithm=diloco", FEW, "hardware.num_workers=2"]
     with monkeypatch.context() as earlier:
         earlier.setattr(Defaults, "is_unwritten", lambda defaults, key: False)
         first = run_in(tmp_path / "run", *chosen, "budget.steps=1")
@@ -240,6 +240,7 @@ def test_a_run_is_recognised_whose_default_no_longer_gives_way(tmp_path, monkeyp
 @pytest.mark.parametrize(("is_earlier", "rate"), [(False, 4e-3), (True, 0.15)])
 def test_the_remaining_jobs_of_a_sweep_have_the_defaults_that_it_began_with(is_earlier, rate, tmp_path):
     chosen = ["algorithm=all_reduce", ADAMW, DIGITS, SIMULATED, "budget.steps=1", "baseline=none", "tracking=files"]
+    chosen += ["hardware.num_workers=2", "budget.observations=1"]
     begin(tmp_path / "sweep", ["-m", *chosen, f"runs_dir={tmp_path}"], continues=False)
     if is_earlier:
         saved = json.loads((tmp_path / "sweep" / SWEEP_FILE).read_text())

@@ -1,5 +1,6 @@
 """Probes and rows of the history share their snapshots and evaluations, and snapshots wait in memory."""
 
+import gc
 import weakref
 
 import pytest
@@ -69,6 +70,7 @@ def test_the_chunks_of_a_native_kernel_do_not_depend_on_the_resolution():
 
 
 def test_the_large_snapshots_of_an_earlier_run_are_freed(monkeypatch, tmp_path):
+    gc.freeze()  # so that the collection searches only newer objects
     monkeypatch.setattr(spool, "BULKY_BYTES", spool.MAPPED_BYTES)
     cycle = [spool.hold_or_spool(Observation(0.0, 0.0, 1, 1, torch.ones(spool.MAPPED_BYTES // 4)), tmp_path)]
     cycle.append(cycle)
