@@ -1,11 +1,14 @@
 """Lectures: what their sweeps are, and that a lecture ends with its picture and its sentence."""
 
 import re
+import subprocess
 from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+from commands import python
 
 from experiments.lectures.__main__ import NAMES, listed, main, title
 from experiments.lectures.amdahl import LECTURE
@@ -162,6 +165,16 @@ def test_a_mistake_is_one_sentence():
         main(["no_such"])
 
 
+def run_forked(command: list[str], check: bool) -> subprocess.CompletedProcess:
+    """Run a lecture's sweep in a process that has imported torch already."""
+    return python(*command[1:])
+
+
+def lack_browser(figure: object, path: Path) -> None:
+    """Refuse to draw an SVG, as a machine without a browser does. A browser takes many seconds to start."""
+    raise UserError("there is no browser")
+
+
 SHORT = "amdahl hardware.num_workers=1,4 problem.hidden_sizes=[4]"
 
 
@@ -169,6 +182,9 @@ SHORT = "amdahl hardware.num_workers=1,4 problem.hidden_sizes=[4]"
 @pytest.mark.parametrize("typed", [SHORT, *NAMES])
 def test_a_lecture_ends_with_its_sentence_and_its_picture(typed, capfd, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    if typed == SHORT:
+        monkeypatch.setattr("experiments.lectures.lecture.subprocess", SimpleNamespace(run=run_forked))
+        monkeypatch.setattr("experiments.pictures.save", lack_browser)
     assert main(typed.split()) == 0
     assert re.search(r"\n.+\.\npicture: \S+picture\.html", capfd.readouterr().out)
     (page,) = tmp_path.rglob("picture.html")

@@ -59,7 +59,7 @@ def test_config_groups_of_the_user_are_found(capsys, tmp_path):
     yaml = "defaults: [logistic_regression]\n_target_: mine_to_count.Mine\n"
     (tmp_path / "problem/mine.yaml").write_text(yaml)
     (tmp_path / "mine_to_count.py").write_text(MINE)
-    found = counted(capsys, "hardware=sim_cpu", "problem=mine", "--config-dir", str(tmp_path))
+    found = counted(capsys, "hardware=sim_cpu", "problem=mine", "problem.dtype=float64", "--config-dir", str(tmp_path))
     assert found["additions"] > 0
 
 

@@ -51,6 +51,7 @@ def test_an_all_to_all_inside_a_host_runs_at_the_point_to_point_bandwidth():
     assert predicted_s == pytest.approx(0.75 * 2**32 / (0.83 * 2.4e11) + 9e-5, rel=1e-3)
 
 
+@pytest.mark.slow(except_for=["1-4"])
 @pytest.mark.parametrize(("tied", "kv_heads"), [("1", "4"), ("0", "2")])
 def test_a_published_row_with_a_zero_stage_is_predicted_as_nanotron(tied, kv_heads):
     sizes = dict(gpus=2, layers=1, width=64, hidden=128, heads=4, seq=32, vocabulary=256, global_batch=1, tp=2, zero=0)

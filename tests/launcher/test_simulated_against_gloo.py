@@ -63,7 +63,9 @@ def same(one, other):
 
 
 @pytest.mark.filterwarnings("ignore")  # torch warns of the deprecated calls among them
-@pytest.mark.parametrize("place", ["script", *HARDWARE])
+@pytest.mark.parametrize(
+    "place", ["script", "simulator", pytest.param("gloo", marks=pytest.mark.slow), "shared_memory"]
+)
 @pytest.mark.parametrize("num_ranks", NUM_RANKS)
 def test_every_parallel_program_and_collective_computes_what_it_does_on_gloo(num_ranks, place, tmp_path):
     if place == "shared_memory" and find_default_transport() == "gloo":

@@ -102,35 +102,23 @@ def test_a_training_script_computes_what_it_does_under_torchrun(script, launch, 
     assert virtual_loss == pytest.approx(real_loss, rel=1e-12)
 
 
-def test_a_subprocess_inherits_its_ranks_environment(script, launch):
+def test_a_rank_and_its_subprocesses_have_the_environment_of_torchrun(script, launch):
     path = script("""
-        import os, subprocess, sys
-        import torch.distributed as dist
-        dist.init_process_group()
-        os.environ["MINE"] = "mine" + os.environb[b"RANK"].decode()
-        dist.barrier()
-        ask = [sys.executable, "-c", "import os; print(os.environ.get('RANK'), os.environ.get('MINE'))"]
-        print(subprocess.check_output(ask).strip(), subprocess.check_output(ask, env={"RANK": "x"}).strip())
-    """)
-    assert launch(path)[1] == [f"[rank{rank}] b'{rank} mine{rank}' b'x None'" for rank in range(2)]
-    ask = [sys.executable, "-c", "import os; print(os.environ.get('RANK'), os.environ.get('MINE'))"]
-    assert subprocess.check_output(ask, text=True).split() == ["None", "None"]
-
-
-def test_the_environment_is_that_of_torchrun(script, launch):
-    path = script("""
-        import os
+        import os, subprocess
         names = ("RANK", "LOCAL_RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE", "GROUP_RANK", "MASTER_ADDR")
-        os.environ["MINE"] = os.environ["RANK"]
+        os.environ["MINE"] = os.environb[b"RANK"].decode()
         import torch.distributed as dist
         dist.init_process_group()
         dist.barrier()
-        print(*(os.environ[name] for name in names), os.environ["MINE"])
+        ask = ["/bin/sh", "-c", "echo $RANK/$MINE"]
+        answers = [subprocess.check_output(ask, env=env, text=True).strip() for env in (None, {"RANK": "x"})]
+        print(*(os.environ[name] for name in names), os.environ["MINE"], *answers)
     """)
     status, lines, _ = launch("--hardware", "sim_edges", path, workers=4)
     rows = ["0 0 4 2 0", "1 1 4 2 0", "2 0 4 2 1", "3 1 4 2 1"]
-    assert lines == [f"[rank{rank}] {row} 127.0.0.1 {rank}" for rank, row in enumerate(rows)]
+    assert lines == [f"[rank{rank}] {row} 127.0.0.1 {rank} {rank}/{rank} x/" for rank, row in enumerate(rows)]
     assert status == 0 and "MINE" not in os.environ and "RANK" not in os.environ
+    assert subprocess.check_output(["/bin/sh", "-c", "echo $RANK/$MINE"], text=True) == "/\n"
 
 
 @pytest.mark.slow(except_for=['"gloo"'])
@@ -523,11 +511,6 @@ def test_a_loop_that_sleeps_can_be_interrupted(script):
     assert process.returncode == 130 and errors.endswith("interrupted\n")
 
 
-def test_bytes_are_written_as_text(script, launch):
-    path = script("import sys; sys.stdout.buffer.write(b'bytes' + bytes([10])); print(sys.stdout.encoding)")
-    assert launch(path, workers=1)[1] == ["[rank0] bytes", "[rank0] utf-8"]
-
-
 def test_a_closed_output_pipe_ends_the_run(script):
     path = script("for number in range(100_000): print(number, flush=True)")
     command = ["-m", "hardware.simulated.launch", "--num-workers", "2", "tracking=none", path]
@@ -731,37 +714,26 @@ def test_installed_packages_are_per_rank(script, launch, tmp_path):
     assert sorted(launch(path)[1]) == ["[rank0] 0", "[rank1] 0"]
 
 
-def test_modules_of_the_script_are_per_rank(script, launch):
+def test_modules_of_the_script_are_per_rank_also_in_folders_without_init(script, launch, tmp_path):
+    (tmp_path / "bare" / "inner").mkdir(parents=True)
+    (tmp_path / "bare" / "inner" / "state.py").write_text("value = None")
     path = script(
         """
         import torch.distributed as dist
+        import bare.inner.state
         import state
         dist.init_process_group("gloo")
         state.ranks.append(dist.get_rank())
+        bare.inner.state.value = dist.get_rank()
         dist.barrier()
         import late
-        print(state.ranks, late.ranks is state.ranks, __name__)
+        print(state.ranks, late.ranks is state.ranks, __name__, bare.inner.state.value)
         """,
         state="ranks = []",
         late="from state import ranks",
     )
-    assert launch(path)[1] == [f"[rank{rank}] [{rank}] True __main__" for rank in range(2)]
-    assert "state" not in sys.modules and "late" not in sys.modules
-
-
-def test_folders_without_init_are_per_rank(script, launch, tmp_path):
-    (tmp_path / "own" / "inner").mkdir(parents=True)
-    (tmp_path / "own" / "inner" / "state.py").write_text("value = None")
-    path = script("""
-        import own.inner.state
-        import torch.distributed as dist
-        dist.init_process_group("gloo")
-        own.inner.state.value = dist.get_rank()
-        dist.barrier()
-        print(own.inner.state.value)
-    """)
-    assert launch(path)[1] == ["[rank0] 0", "[rank1] 1"]
-    assert "own" not in sys.modules
+    assert launch(path)[1] == [f"[rank{rank}] [{rank}] True __main__ {rank}" for rank in range(2)]
+    assert not {"state", "late", "bare"} & sys.modules.keys()
 
 
 @pytest.mark.slow
@@ -817,18 +789,20 @@ def test_dead_ranks_are_reported_at_the_end(script, launch):
     assert status == 0 and "died        rank 1 at 3 virtual s" in words and "rank 2" not in words
 
 
-def test_output_of_one_rank_is_shown(script, launch):
+def test_text_and_bytes_of_one_rank_are_shown(script, launch):
     path = script("""
         import os, sys
+        sys.stdout.buffer.write(b"bytes" + bytes([10]))
+        print(sys.stdout.encoding)
         print("out", os.environ["RANK"], end="")
         print("err", os.environ["RANK"], file=sys.stderr)
     """)
     _, lines, errors = launch(path, workers=3, log="1")
-    assert lines == ["[rank1] out 1"]
+    assert lines == ["[rank1] bytes", "[rank1] utf-8", "[rank1] out 1"]
     assert [line for line in errors.splitlines() if "err" in line] == ["[rank1] err 1"]
 
 
-@pytest.mark.slow(except_for=["dist.recv(torch.ones(2), 0)-1-deadlock at"])
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "status", "words"),
     [
@@ -880,17 +854,19 @@ def test_all_patches_are_undone(script, launch, monkeypatch, tmp_path):
         path = script(f"""
             import os, random, sys
             import numpy, torch, torch.distributed as dist
+            print(torch.get_default_dtype(), os.getcwd() == "/")
             torch.manual_seed(3), random.seed(3), numpy.random.seed(3)
             torch.set_default_dtype(torch.float64)
+            os.chdir("/")
             dist.init_process_group()
             dist.barrier()
             os.environ["MINE"] = "1"
             del os.environ["HOME"]
-            os.chdir("/")
             sys.path.clear()
             {line}
         """)
-        launch(os.path.basename(path))
+        _, lines, _ = launch(os.path.basename(path))
+        assert lines[:2] == [f"[rank{rank}] torch.float32 False" for rank in range(2)]
         assert state() == before
 
 
@@ -1022,6 +998,7 @@ def test_help_does_not_import_torch():
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
+@pytest.mark.slow
 def test_ranks_do_not_see_each_others_changes(script, launch, tmp_path, monkeypatch):
     script("""
         import os
@@ -1038,20 +1015,6 @@ def test_ranks_do_not_see_each_others_changes(script, launch, tmp_path, monkeypa
     assert torch.get_default_dtype() == dtype and np.random.get_state()[1].tolist() == numbers
 
 
-def test_a_folder_without_init_is_per_rank_too(script, launch, tmp_path):
-    (tmp_path / "bare").mkdir()
-    (tmp_path / "bare" / "state.py").write_text("value = None\n")
-    path = script("""
-        import torch.distributed as dist
-        import bare.state
-        dist.init_process_group("gloo")
-        bare.state.value = dist.get_rank()
-        dist.barrier()
-        print(bare.state.value)
-    """)
-    assert sorted(launch(path)[1]) == ["[rank0] 0", "[rank1] 1"]
-
-
 @pytest.mark.slow
 def test_the_script_may_follow_a_double_dash(script, launch):
     assert launch("--", script("print('here')"), log="0")[:2] == (0, ["[rank0] here"])
@@ -1064,7 +1027,7 @@ def test_options_are_not_abbreviated(script):
         main(["--num-worker", "2", script("")])
 
 
-@pytest.mark.slow(except_for=["sim_ethernet-gloo"])
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", ["gloo", "nccl"])
 @pytest.mark.parametrize("hardware", ["sim_ethernet", "sim_dgx"])
 def test_peers_of_the_dead_get_torchs_error_whatever_the_backend_is_called(script, launch, backend, hardware):

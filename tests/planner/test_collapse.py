@@ -179,6 +179,7 @@ def train(net, place, steps=2):
     place.timelines.synchronize()
 
 
+@pytest.mark.slow
 def test_collapse_is_exact_for_fsdp_across_hosts():
     def body(place):
         net = model(2)

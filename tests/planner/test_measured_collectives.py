@@ -1,6 +1,7 @@
 """`measured.collectives`: reading the output of nccl-tests, and collectives that take the measured times."""
 
 import re
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -8,6 +9,7 @@ from composed import execution, unchecked
 
 from experiments.benchmarks.playbook_collectives import format_test
 from hardware.simulated.communication.plan_cache import PlanCache
+from hardware.simulated.machine import Simulated
 from hardware.simulated.network.collapsed import _Quiet
 from hardware.simulated.network.links import Links
 from hardware.simulated.network.measured import KINDS
@@ -60,9 +62,13 @@ def save(tmp_path):
     return write
 
 
-def time_groups(file, kind, size_bytes, *groups):
+def build_hardware(file: Path | str) -> Simulated:
+    """Return GPUs whose collectives take the times of this file."""
+    return unchecked("hardware=sim_dgx", "problem=transformer_8b", f"measured.collectives={file}").hardware
+
+
+def time_groups(hardware, kind, size_bytes, *groups):
     """Return when the last of some concurrent exchanges on 64 GPUs ends."""
-    hardware = unchecked("hardware=sim_dgx", "problem=transformer_8b", f"measured.collectives={file}").hardware
     engine = _Quiet()
     links = Links(hardware.network, engine, 64)
     ends_s = []
@@ -113,38 +119,42 @@ def test_a_table_that_would_be_misread_is_refused(save, words):
 
 @pytest.mark.parametrize(("kind", "num_hosts"), [("all_reduce", 1), *((kind, 4) for kind in KINDS)])
 def test_a_measured_collective_takes_its_measured_time(save, kind, num_hosts):
-    file = save(format_test(kind, num_hosts, 8, TIMES_S))
+    hardware = build_hardware(save(format_test(kind, num_hosts, 8, TIMES_S)))
     for size_bytes, time_s in TIMES_S.items():
-        assert time_groups(file, kind, size_bytes, range(8 * num_hosts)) == pytest.approx(time_s)
+        assert time_groups(hardware, kind, size_bytes, range(8 * num_hosts)) == pytest.approx(time_s)
 
 
 def test_other_sizes_groups_and_kinds_get_the_measured_bus_bandwidth(save):
     """The tolerance is for the latency, which is 1% of the measured time."""
-    file = save(TABLE)
+    hardware = build_hardware(save(TABLE))
     rate = 2 * 256 * MIB * 15 / 16 / 1e-2
     size = 1024 * MIB
-    assert time_groups(file, "all_gather", size, range(32)) == pytest.approx(size * 31 / 32 / rate, rel=0.02)
+    assert time_groups(hardware, "all_gather", size, range(32)) == pytest.approx(size * 31 / 32 / rate, rel=0.02)
     rails = [(rank, rank + 8) for rank in range(8)]
-    assert time_groups(file, "all_reduce", size, *rails) == pytest.approx(8 * size / rate, rel=0.02)
-    assert time_groups(file, "message", size, *rails) == pytest.approx(8 * size / rate, rel=0.02)
-    assert time_groups(file, "all_reduce", size, range(16), range(16)) == pytest.approx(8e-2, rel=0.02)
-    assert time_groups(file, "all_reduce", size, range(8)) == time_groups("null", "all_reduce", size, range(8))
+    assert time_groups(hardware, "all_reduce", size, *rails) == pytest.approx(8 * size / rate, rel=0.02)
+    assert time_groups(hardware, "message", size, *rails) == pytest.approx(8 * size / rate, rel=0.02)
+    assert time_groups(hardware, "all_reduce", size, range(16), range(16)) == pytest.approx(8e-2, rel=0.02)
+    assert time_groups(hardware, "all_reduce", size, range(8)) == time_groups(
+        build_hardware("null"), "all_reduce", size, range(8)
+    )
 
 
 def test_rates_are_interpolated_between_numbers_of_hosts(save):
-    file = save(TABLE + format_test("all_reduce", 8, 8, {256 * MIB: 4e-2}))
-    assert 1.2e-2 < time_groups(file, "all_reduce", 256 * MIB, range(32)) < 3e-2
+    hardware = build_hardware(save(TABLE + format_test("all_reduce", 8, 8, {256 * MIB: 4e-2})))
+    assert 1.2e-2 < time_groups(hardware, "all_reduce", 256 * MIB, range(32)) < 3e-2
 
 
 def test_the_tree_between_two_hosts_does_not_make_the_cards_of_more_hosts_faster(save):
-    file = save(format_test("all_reduce", 2, 8, {1024 * MIB: 3e-3}))  # 670 GB/s, over cards of 400 GB/s
-    assert time_groups(file, "all_reduce", 1024 * MIB, range(16)) == pytest.approx(3e-3)
-    assert time_groups(file, "all_reduce", 1024 * MIB, range(64)) > 2 * 1024 * MIB * 63 / 64 / 4e11
+    hardware = build_hardware(
+        save(format_test("all_reduce", 2, 8, {1024 * MIB: 3e-3}))
+    )  # 670 GB/s, over cards of 400 GB/s
+    assert time_groups(hardware, "all_reduce", 1024 * MIB, range(16)) == pytest.approx(3e-3)
+    assert time_groups(hardware, "all_reduce", 1024 * MIB, range(64)) > 2 * 1024 * MIB * 63 / 64 / 4e11
 
 
 def test_two_gpus_do_not_get_the_rate_that_the_switch_gives_eight(save):
-    file = save(format_test("all_reduce", 1, 8, {1024 * MIB: 4e-3}))  # a bus bandwidth of 470 GB/s
-    assert time_groups(file, "all_reduce", 1024 * MIB, (0, 1)) > 1024 * MIB / 3.708e11
+    hardware = build_hardware(save(format_test("all_reduce", 1, 8, {1024 * MIB: 4e-3})))  # a bus bandwidth of 470 GB/s
+    assert time_groups(hardware, "all_reduce", 1024 * MIB, (0, 1)) > 1024 * MIB / 3.708e11
 
 
 @pytest.mark.parametrize(
@@ -162,8 +172,9 @@ def test_hardware_that_cannot_have_been_measured_is_refused(save, setting, words
 
 def test_a_message_takes_the_time_of_sendrecv_perf(save):
     for text in (format_test("message", 2, 8, TIMES_S), drop_names(format_test("message", 2, 8, TIMES_S))):
+        hardware = build_hardware(save(text))
         for size_bytes, time_s in TIMES_S.items():
-            assert time_groups(save(text), "message", size_bytes, (0, 8)) == pytest.approx(time_s)
+            assert time_groups(hardware, "message", size_bytes, (0, 8)) == pytest.approx(time_s)
 
 
 def test_a_run_asks_for_the_tests_that_are_missing_or_cut_off(save):

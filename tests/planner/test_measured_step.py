@@ -31,7 +31,7 @@ def predict_run(*overrides):
 
 
 def test_a_step_on_one_device_scales_the_computing_and_not_the_network():
-    own = ("algorithm=all_reduce", *LLAMA, *SLOW)
+    own = ("algorithm=all_reduce", *LLAMA, "problem.layers=1", *SLOW)
     plain = predict_run(*own)
     scaled = predict_run(*own, "measured.step_s=0.5")
     alone = predict_run(*own, "measured.step_s=0.5", "hardware.num_workers=1")

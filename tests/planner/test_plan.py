@@ -199,7 +199,7 @@ def test_the_command_writes_its_files(tmp_path):
         "algorithm.checkpointing=false",
         "algorithm.mesh.context=1",
     )
-    done = module("harness.commands.plan", "--global-batch", "2", *LLAMA, *pins, *files)
+    done = module("harness.commands.plan", "--global-batch", "2", *LLAMA, "problem.layers=1", *pins, *files)
     entries = json.loads((tmp_path / "a.json").read_text())
     assert done.returncode == 0, done.stderr
     assert {"data", "tensor", "pipeline", "micro_batch", "step_s", "memory_bytes", "command"} <= entries[0].keys()

@@ -173,5 +173,7 @@ def test_memory_of_micro_batches_matches_the_closed_form():
 def test_no_activation_is_kept_from_one_step_to_the_next(name):
     """Of longer samples rotations stay, in float32, and the tokens."""
     chosen = f"algorithm={name}", "algorithm/optimizer=sgd", "hardware.num_workers=2", "problem.samples=4"
-    kept = [peak_and_kept_bytes(*chosen, f"problem.context={context}")[1] for context in (128, 1024)]
+    kept = [
+        peak_and_kept_bytes(*chosen, "problem.layers=1", f"problem.context={context}")[1] for context in (128, 1024)
+    ]
     assert kept[1] - kept[0] < (1024 - 128) * (2 * 32 * 4 + 2 * 8)

@@ -1,9 +1,12 @@
 """Models without values: what is predicted of a step, by identities and closed forms."""
 
+from functools import cache
+
 import pytest
 from predicting import executed, setup_of
 from torch._subclasses.fake_tensor import FakeTensorMode
 
+from hardware.simulated.costs.compute import Roofline
 from hardware.simulated.prediction.known_error import Cluster, Feature, classify_model, find_beyond_dense, known_error
 from harness.errors import UserError
 from harness.problems.fake.tensors import FakeTensors
@@ -84,12 +87,17 @@ def test_workers_with_different_tensors_are_all_simulated():
     assert found["predicted/simulated_ranks"] == 4 and found["predicted/step_s"] > 0
 
 
+@cache
+def find_device(gpu: str) -> Roofline:
+    return setup_of(*SHARDED, f"hardware/compute={gpu}").hardware.compute
+
+
 @pytest.mark.parametrize(
     ("gpu", "ending"),
     [("a100", "of FSDP on A100s"), ("h100", "may differ")],
 )
 def test_the_known_error_depends_on_the_gpu_model(gpu, ending):
-    devices = [setup_of(*SHARDED, f"hardware/compute={gpu}").hardware.compute]
+    devices = [find_device(gpu)]
     found = known_error(devices, (), host_frac=0.0)
     low, high, worst = (found[f"predicted/step_error_frac_{end}"] for end in ("low", "high", "max"))
     assert found["predicted/error_basis"].endswith(ending) and low < high and worst == max(-low, high)
@@ -98,8 +106,7 @@ def test_the_known_error_depends_on_the_gpu_model(gpu, ending):
 
 def test_an_error_is_stated_only_for_runs_of_a_measured_kind():
     def find_basis(gpu="a100", **kind):
-        devices = [setup_of(*SHARDED, f"hardware/compute={gpu}").hardware.compute]
-        return known_error(devices, (), 0.0, **kind)["predicted/error_basis"]
+        return known_error([find_device(gpu)], (), 0.0, **kind)["predicted/error_basis"]
 
     assert classify_model(make_program(setup_of(*SHARDED))) == "transformer"
     assert "given another" in find_basis(cluster=Cluster(has_step=True))
@@ -114,9 +121,9 @@ def test_an_error_is_stated_only_for_runs_of_a_measured_kind():
 def test_the_known_error_names_features_that_the_measured_steps_lacked():
     assert find_beyond_dense(make_program(setup_of(*SHARDED))) == []
     assert find_beyond_dense(make_program(setup_of(*SHARDED, "algorithm.float8=true"))) == [Feature.FLOAT8]
-    found = known_error([setup_of(*SHARDED).hardware.compute], (), 0.0, beyond=[Feature.FLOAT8])
+    found = known_error([find_device("h100")], (), 0.0, beyond=[Feature.FLOAT8])
     assert "with float8 or context parallelism" in found["predicted/error_basis"]
-    dense = known_error([setup_of(*SHARDED).hardware.compute], (), 0.0)
+    dense = known_error([find_device("h100")], (), 0.0)
     assert found["predicted/step_error_frac_high"] > dense["predicted/step_error_frac_high"]
 
 

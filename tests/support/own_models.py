@@ -12,10 +12,12 @@ from hypothesis import strategies as st
 from torch import nn
 from torch.nn.functional import cross_entropy
 
+from hardware.base import Execution
 from harness.problems.layered import Layered
 from harness.runner.check import check_setup
 from harness.runner.evaluation.snapshots import average_snapshots, restore_models
 from harness.runner.program.making import make_program
+from harness.runner.setup import Setup
 
 GLOBAL_BATCH, STEPS, LEARNING_RATE, CLASSES = 12, 5, 0.015, 4
 ADAMW = ["algorithm/optimizer=adamw", "algorithm.optimizer.weight_decay=0.1"]
@@ -50,7 +52,7 @@ class Architecture:
     augmented: bool = False
 
     def build(self, seed, dtype):
-        torch.manual_seed(seed)
+        torch.default_generator.manual_seed(seed)  # torch.manual_seed takes milliseconds to seed absent devices
         hidden, head = [nn.Linear(self.width, self.width) for _ in range(self.depth)], nn.Linear(self.width, CLASSES)
         if self.tied:
             hidden[-1].weight = hidden[0].weight
@@ -125,7 +127,11 @@ def checked(problem, *overrides, workers=2, replicas=None):
 
 def executed(problem, *overrides, **sizes):
     """The execution, and the models that are evaluated at its end: one, or the members of an ensemble."""
-    setup, _ = checked(problem, *overrides, **sizes)
+    return execute_checked(problem, checked(problem, *overrides, **sizes)[0])
+
+
+def execute_checked(problem: Layered, setup: Setup) -> tuple[Execution, list[nn.Module]]:
+    """Return the execution of a checked setup, and the models that are evaluated at its end."""
     execution = setup.machine.execute(make_program(setup), lambda samples: None)
     assert execution.failure is None, (execution.failure, getattr(execution.failure, "details", ""))
     return execution, next(

@@ -85,7 +85,7 @@ class Tables:
     augmented = False
 
     def build(self, seed, dtype):
-        torch.manual_seed(seed)
+        torch.default_generator.manual_seed(seed)
         return globals()[self.kind](self.rows).to(dtype)
 
 

@@ -62,7 +62,7 @@ class Made:
         vars(self)["make"] = make
 
     def build(self, seed, dtype):
-        torch.manual_seed(seed)
+        torch.default_generator.manual_seed(seed)
         return self.make().to(dtype)
 
 
@@ -111,6 +111,11 @@ def frozen_start():
 def with_batch_norm():
     blocks = [Block(after=nn.BatchNorm1d(4)) for _ in range(2)]
     return nn.Sequential(*blocks, nn.utils.parametrizations.spectral_norm(nn.Linear(4, CLASSES)))
+
+
+def with_batch_norm_alone():
+    """Return a chain without spectral norm, whose reference cycle costs every check a full garbage collection."""
+    return nn.Sequential(*(Block(after=nn.BatchNorm1d(4)) for _ in range(2)), nn.Linear(4, CLASSES))
 
 
 def with_dropout():

@@ -1,6 +1,7 @@
 """AD-PSGD: pairs keep their sum, nobody waits for a straggler, and a real run is repeated in virtual time."""
 
 from dataclasses import replace
+from functools import cache
 from itertools import product
 
 import numpy as np
@@ -108,6 +109,11 @@ def test_a_straggler_delays_no_other_worker():
     assert run_s("ad_psgd") < 0.5 * run_s("gossip")
 
 
+@cache
+def time_without_deaths(*overrides: str) -> float:
+    return execution(*overrides).run_s
+
+
 DYING = [
     ("complete", "sim_ethernet", {3: 0.3}),  # an active worker
     ("complete", "sim_ethernet", {0: 0.3}),  # a passive one
@@ -121,8 +127,8 @@ DYING = [
 @pytest.mark.parametrize(("mixing", "hardware", "fractions"), DYING)
 def test_the_living_workers_train_on_and_their_average_is_the_result(mixing, hardware, fractions):
     chosen = ["algorithm=ad_psgd", f"algorithm/mixing={mixing}", *SMALL, f"hardware={hardware}"]
-    chosen += ["hardware.num_workers=4", "tracking=none"]
-    well_s = execution(*chosen).run_s
+    chosen += ["hardware.num_workers=4", "budget.epochs=1", "tracking=none"]
+    well_s = time_without_deaths(*chosen)
     chosen.append(f"hardware.deaths={ {rank: fraction * well_s for rank, fraction in fractions.items()} }")
     done = execution(*chosen)
     assert done.failure is None

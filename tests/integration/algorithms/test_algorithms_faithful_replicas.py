@@ -2,7 +2,7 @@
 
 import pytest
 import torch
-from own_models import CLASSES, checked, executed
+from own_models import CLASSES, checked, execute_checked, executed
 from split_models import made
 from torch import nn
 
@@ -58,9 +58,10 @@ class Lookup(nn.Module):
 @pytest.mark.parametrize("route", MIXED)
 def test_time_steps_reach_the_blocks_unrounded_and_activations_stay_narrow(route):
     problem = made(Denoiser)
-    executed(problem, *MIXED[route])
+    setup, notes = checked(problem, *MIXED[route])
+    execute_checked(problem, setup)
     assert set(SEEN[-8:]) == {(torch.float64, torch.bfloat16)}
-    (note,) = (each for each in checked(problem, *MIXED[route])[1] if "rounds" in each)
+    (note,) = (each for each in notes if "rounds" in each)
     assert "input 0 of Timed.forward" in note and "steps" not in note
 
 
@@ -73,15 +74,17 @@ def build_renormed():
     return Lookup(max_norm=1.0)
 
 
+@pytest.mark.slow(except_for=["algorithm=all_reduce", "algorithm=ddp hardware=cpu"])
 @pytest.mark.parametrize(
     "settings",
     ["algorithm=ddp", "algorithm=all_reduce", "algorithm=ddp hardware=cpu"],
 )
 def test_replicas_that_drift_apart_are_named(settings):
     problem = made(build_renormed)
-    execution, _ = executed(problem, *settings.split())
+    setup, _ = checked(problem, *settings.split())
+    execution, _ = execute_checked(problem, setup)
     assert execution.metrics["run/unequal_parameters"] == ["entities.weight"]
-    assert "entities.weight" in find_warning(checked(problem, *settings.split())[0], execution.metrics, [{}], None)
+    assert "entities.weight" in find_warning(setup, execution.metrics, [{}], None)
 
 
 @pytest.mark.parametrize("compression", ["none", "top_k", "power_sgd"])

@@ -7,7 +7,7 @@ import plain_loop
 import pytest
 import torch
 from commands import forked_torchrun
-from hypothesis import example, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 from own_models import (
     ADAMW,
@@ -46,17 +46,27 @@ BATCH_NORM = Architecture(norm="BatchNorm1d")
 RANDOM = Architecture(depth=3, tied=True, frozen=1, unused=True, norm="BatchNorm1d", dropout=0.3, augmented=True)
 
 
-@pytest.mark.slow(except_for=["algorithm=zero1"])
-@pytest.mark.parametrize("algorithm", MINIBATCH_SGD)
-@settings(max_examples=4, derandomize=True, database=None)
-@given(own_models.architectures, st.sampled_from(["sgd", "adamw", "groups"]), st.integers(2, 3), st.integers(1, 3))
-@example(EVERYTHING, "groups", 2, 2)
-@example(EVERYTHING, "adafactor", 3, 1)
-@example(Architecture(expert=True), "adamw", 2, 1)  # the optimizer has a flat vector until the expert idles
-def test_data_parallel_algorithms_equal_the_plain_loop(algorithm, architecture, optimizer, workers, accumulate):
+def assert_as_plain_loop(algorithm, architecture, optimizer, workers, accumulate):
     problem, chosen = problem_of(architecture), [*OPTIMIZERS[optimizer], CLIPPED, f"algorithm.accumulate={accumulate}"]
     found = by_twinclock(problem, *algorithm.split(), *chosen, workers=workers)
     assert_equal(found, by_pytorch(problem, optimizer, max_grad_norm=MAX_NORM))
+
+
+@pytest.mark.slow(except_for=["algorithm=zero1"])
+@pytest.mark.parametrize("algorithm", MINIBATCH_SGD)
+def test_data_parallel_algorithms_equal_the_plain_loop(algorithm):
+    assert_as_plain_loop(algorithm, EVERYTHING, "groups", workers=2, accumulate=2)
+    assert_as_plain_loop(algorithm, EVERYTHING, "adafactor", workers=3, accumulate=1)
+    # The optimizer has a flat vector until the expert idles.
+    assert_as_plain_loop(algorithm, Architecture(expert=True), "adamw", workers=2, accumulate=1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("algorithm", MINIBATCH_SGD)
+@settings(max_examples=4, derandomize=True, database=None)
+@given(own_models.architectures, st.sampled_from(["sgd", "adamw", "groups"]), st.integers(2, 3), st.integers(1, 3))
+def test_random_architectures_train_as_in_the_plain_loop(algorithm, architecture, optimizer, workers, accumulate):
+    assert_as_plain_loop(algorithm, architecture, optimizer, workers, accumulate)
 
 
 @pytest.mark.slow(except_for=["algorithm=zero1_plain"])
@@ -165,6 +175,7 @@ def test_evaluation_is_in_eval_mode_with_the_trained_statistics():
         assert evaluate_snapshots(problem, 0, execution.observations) == [problem.evaluate(model)]
 
 
+@pytest.mark.slow(except_for=["ddp"])
 @pytest.mark.parametrize("algorithm", ["ddp", "zero1"])
 def test_a_last_single_sample_is_dropped_if_batch_norm_cannot_take_it(algorithm):
     chosen = problem_of(BATCH_NORM), f"algorithm={algorithm}", *ADAMW

@@ -140,10 +140,8 @@ TRAINING = sorted({*options("algorithm")} - {*UNTRAINED})
 
 @pytest.mark.slow(
     except_for=[
-        "sgd",
         "sgd algorithm/optimizer=sign",
         "ddp algorithm/compression=power_sgd",
-        "parameter_server algorithm.pull_every=3 algorithm.push_buckets=3 algorithm/compression=top_k",
         "case75",
     ]
 )

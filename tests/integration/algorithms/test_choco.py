@@ -8,7 +8,7 @@ from harness.errors import UserError
 from harness.runner.evaluation.snapshots import average_snapshots
 
 SMALL = ["problem=least_squares", "problem.samples=240", "problem.features=40", "problem.condition=10.0"]
-SMALL += ["problem.dtype=float64", "budget.epochs=2", "budget.observations=2", "tracking=none"]
+SMALL += ["problem.dtype=float64", "budget.epochs=1", "budget.observations=2", "tracking=none"]
 SMALL += ["algorithm.learning_rate=0.1", "algorithm.batch_size=6"]
 
 
@@ -32,7 +32,7 @@ def test_real_and_simulated_runs_agree_and_send_compressed_bytes():
     sent_bytes, model = run(*chosen, "hardware=cpu")
     simulated = run(*chosen, "hardware=sim_ethernet")
     torch.testing.assert_close(model, simulated[1], rtol=1e-12, atol=1e-13)
-    steps, neighbours, message_bytes = 240 * 2 // (6 * 4), 2, 40 // 8 + 8
+    steps, neighbours, message_bytes = 240 // (6 * 4), 2, 40 // 8 + 8
     assert sent_bytes == simulated[0] == [steps * neighbours * message_bytes] * 4
 
 

@@ -26,11 +26,11 @@ def run(*overrides, hardware="sim_ethernet"):
 
 
 def test_fedbuff_with_one_client_and_a_buffer_of_one_equals_fedavg():
-    one = ["algorithm.num_clients=1", "hardware.num_workers=1", "algorithm/schedule=cosine"]
+    one = ["algorithm.num_clients=1", "hardware.num_workers=1", "algorithm/schedule=cosine", "budget.epochs=6"]
     mine = run(*one, "algorithm.buffer_size=1").observations[-1]
     whole = ["algorithm=federated", *SQUARES, "hardware=sim_ethernet", *one, "algorithm.participation=1"]
     theirs = execution(*whole).observations[-1]
-    assert (mine.samples, mine.updates) == (theirs.samples, theirs.updates) == (2400, 10)
+    assert (mine.samples, mine.updates) == (theirs.samples, theirs.updates) == (720, 3)
     torch.testing.assert_close(mine.parameters, theirs.parameters, **EXACT)
 
 
@@ -67,7 +67,7 @@ def test_stale_updates_match_a_reference_of_algorithm_1():
 
 
 def test_a_real_run_is_replayed_in_virtual_time():
-    chosen = ["algorithm=fedbuff", *SQUARES, "algorithm.buffer_size=2", "algorithm.num_clients=7"]
+    chosen = ["algorithm=fedbuff", *SQUARES, "algorithm.buffer_size=2", "algorithm.num_clients=7", "budget.epochs=8"]
     chosen += [
         "algorithm/compression=qsgd",
         "algorithm.compression.error_feedback=false",
@@ -106,8 +106,8 @@ def test_stale_updates_get_less_weight():
 
 
 def test_workers_take_turns_if_they_outnumber_the_clients():
-    done = run("algorithm.num_clients=2", "hardware.num_workers=4", "algorithm.buffer_size=1")
-    assert done.observations[-1].samples == 2400
+    done = run("algorithm.num_clients=2", "hardware.num_workers=4", "algorithm.buffer_size=1", "budget.epochs=8")
+    assert done.observations[-1].samples == 960
     assert done.metrics["async/staleness_max"] <= 1
 
 

@@ -7,6 +7,7 @@ from composed import execution, setup
 from tests.unit.algorithms.test_federated import ALL, DIFFERENT, EXACT, SHORT, SQUARES, final
 
 
+@pytest.mark.slow(except_for=["sim_ethernet"])
 @pytest.mark.parametrize("hardware", ["cpu", "sim_ethernet"])
 def test_one_client_per_worker_with_one_local_step_equals_all_reduce(hardware):
     whole = [*SQUARES, f"hardware={hardware}", "hardware.num_workers=2", "budget.epochs=5", "algorithm.batch_size=120"]

@@ -11,6 +11,7 @@ def minibatch_sgd():
     return run("sgd", "sim_ethernet", 1)[0]
 
 
+@pytest.mark.slow(except_for=["cpu"])
 @pytest.mark.parametrize("hardware", ["sim_dgx", "cpu"])
 def test_mixed_precision_keeps_full_precision_weights(hardware, minibatch_sgd):
     weights, _ = run("fsdp", hardware, 2, "algorithm.param_dtype=bfloat16")

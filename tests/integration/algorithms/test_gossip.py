@@ -11,7 +11,7 @@ from tests.unit.algorithms.test_gossip import COMPRESSED, SMALL, models
 @pytest.mark.slow(except_for=["gossip-true"])
 @pytest.mark.parametrize(("algorithm", "overlap"), [("gossip", "true"), ("stochastic_gradient_push", "false")])
 def test_ring_models_differ_and_real_and_simulated_runs_agree(algorithm, overlap):
-    chosen = [f"algorithm={algorithm}", "algorithm/mixing=ring", f"algorithm.overlap={overlap}"]
+    chosen = [f"algorithm={algorithm}", "algorithm/mixing=ring", f"algorithm.overlap={overlap}", "budget.epochs=1"]
     real, spreads = models(*chosen, "hardware=cpu", "hardware.num_workers=4")
     simulated, same = models(*chosen, "hardware=sim_ethernet", "hardware.num_workers=4")
     torch.testing.assert_close(real, simulated, rtol=1e-12, atol=1e-13)

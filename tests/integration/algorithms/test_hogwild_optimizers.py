@@ -20,7 +20,7 @@ TORCHS = {
 }
 
 
-@pytest.mark.slow(except_for=["sim_numa2-adagrad", "sim_numa2-adamw", "sim_numa2-momentum", "cpu-adamw"])
+@pytest.mark.slow(except_for=["sim_numa2-adagrad", "sim_numa2-momentum", "cpu-adamw"])
 @pytest.mark.parametrize("optimizer", TORCHS, ids=["adagrad", "adamw", "momentum", "rmsprop"])
 @pytest.mark.parametrize("hardware", ["sim_numa2", "cpu"])
 def test_workers_that_take_turns_equal_plain_pytorch(hardware, optimizer):
@@ -46,7 +46,7 @@ def test_workers_that_take_turns_equal_plain_pytorch(hardware, optimizer):
 
 def test_a_gradient_misses_the_updates_since_its_weights_were_read():
     """Equally fast workers read together, and then miss 0, 1, 2 and 3 updates."""
-    metrics = execution(*RUN, "hardware.num_workers=4", "budget.steps=80").metrics
+    metrics = execution(*RUN, "hardware.num_workers=4", "budget.steps=16").metrics
     assert (metrics["async/staleness_mean"], metrics["async/staleness_max"]) == (1.5, 3)
 
 

@@ -64,6 +64,7 @@ def test_the_result_depends_only_on_the_seed(strategy):
     assert three.run_s < 0.6 * alone.run_s  # 4 trials or more by 3 workers
 
 
+@pytest.mark.slow
 def test_real_and_simulated_searches_find_the_same_result():
     real, simulated = (run(f"hardware={name}", "hardware.num_workers=2") for name in ("cpu", "sim_ethernet"))
     assert found(real)["search/best_trial"] == found(simulated)["search/best_trial"]
@@ -156,12 +157,11 @@ def test_a_server_that_dies_ends_the_run():
     assert done.observations
 
 
-def test_a_budget_below_one_sample_per_trial_is_refused():
+def test_a_budget_below_one_sample_per_trial_is_refused_before_the_run():
     halving = ["algorithm.strategy=successive_halving", "algorithm.reduction=2"]  # 8, 4 and 2 trials
     for chosen, least, few in ((["algorithm.strategy=random"], 8, 7), (halving, 24, 23)):
-        done = execution(*SEARCH, ETHERNET, *chosen, f"budget.epochs={few / 1438}")
-        assert isinstance(done.failure, UserError)
-        assert f"budget.epochs must be at least {least / 1438:.6g}: a sample for each" in str(done.failure)
+        with pytest.raises(UserError, match=f"budget.epochs must be at least {least / 1438:.6g}: a sample for each"):
+            setup(*SEARCH, ETHERNET, *chosen, f"budget.epochs={few / 1438}")
         run(ETHERNET, *chosen, f"budget.epochs={least / 1438:.6g}")
 
 

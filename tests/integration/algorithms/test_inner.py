@@ -7,7 +7,7 @@ import plain_outer
 import pytest
 import torch
 from own_models import GLOBAL_BATCH, LEARNING_RATE, OPTIMIZERS, assert_equal, by_pytorch, checked, executed, job
-from split_models import PLAN, hard_chain, made, with_batch_norm, with_dropout
+from split_models import PLAN, hard_chain, made, with_batch_norm, with_batch_norm_alone, with_dropout
 
 from algorithms.local_sgd import LocalSGD
 from algorithms.parts.replica.fragments import fragments_of
@@ -17,6 +17,7 @@ from harness.runner.identity import describe_run
 from harness.runner.program.making import make_program
 
 CLIP = 0.3
+HARD_CHAIN = made(hard_chain, PLAN)  # the cases share it, so that its dry runs are made once
 
 
 def mesh(data, tensor, stages, *more):
@@ -60,7 +61,7 @@ def plain(problem, count=2, optimizer="groups"):
 @pytest.mark.slow(except_for=["fsdp"])
 @pytest.mark.parametrize("inner", INNER)
 def test_diloco_evaluates_the_mean_of_its_replicas(inner):
-    problem = made(hard_chain, PLAN)
+    problem = HARD_CHAIN
     replicas, batches = plain(problem)
     plain_outer.streaming_diloco(replicas, batches, period=2, rate=0.7)
     execution, found = trained(problem, inner, "algorithm=diloco", "algorithm.period=2")
@@ -74,7 +75,7 @@ def test_diloco_evaluates_the_mean_of_its_replicas(inner):
 @pytest.mark.slow(except_for=["none-sgd"])
 @pytest.mark.parametrize(("inner", "optimizer"), [*product(["none", "fsdp"], ["sgd", "adafactor"])])
 def test_diloco_can_evaluate_its_outer_weights(inner, optimizer):
-    problem, chosen = made(hard_chain, PLAN), ["algorithm=diloco", "algorithm.period=2", "algorithm.evaluate=outer"]
+    problem, chosen = HARD_CHAIN, ["algorithm=diloco", "algorithm.period=2", "algorithm.evaluate=outer"]
     expected = plain_outer.streaming_diloco(*plain(problem, optimizer=optimizer), period=2, rate=0.7)
     assert_equal(trained(problem, inner, *chosen, optimizer=optimizer)[1], expected)
 
@@ -91,7 +92,7 @@ def test_diloco_can_evaluate_its_outer_weights(inner, optimizer):
     ],
 )
 def test_streaming_diloco_equals_a_plain_loop_of_its_algorithm(inner, hardware):
-    problem = made(hard_chain, PLAN)
+    problem = HARD_CHAIN
     replicas, batches = plain(problem)
     fragments = fragments_of([*replicas[0].weights], 3, strided=True)
     expected = plain_outer.streaming_diloco(replicas, batches * 3, 7, 0.4, fragments, delay=1, alpha=0.5)
@@ -99,10 +100,10 @@ def test_streaming_diloco_equals_a_plain_loop_of_its_algorithm(inner, hardware):
     assert_equal(trained(problem, inner, *chosen, f"hardware={hardware}")[1], expected)
 
 
-@pytest.mark.slow(except_for=["fsdp-True"])
+@pytest.mark.slow
 @pytest.mark.parametrize(("inner", "overlap"), [*product(["fsdp", "tensor", "pipeline"], [True, False])])
 def test_gossip_mixes_each_shard_with_the_same_shard_of_neighbouring_replicas(inner, overlap):
-    problem, star = made(hard_chain, PLAN), [[1 / 3, 1 / 3, 1 / 3], [1 / 3, 2 / 3, 0], [1 / 3, 0, 2 / 3]]
+    problem, star = HARD_CHAIN, [[1 / 3, 1 / 3, 1 / 3], [1 / 3, 2 / 3, 0], [1 / 3, 0, 2 / 3]]
     chosen = "algorithm=gossip", "algorithm/mixing=star", f"algorithm.overlap={overlap}"
     assert_equal(trained(problem, inner, *chosen, replicas=3)[1], plain_outer.gossip(*plain(problem, 3), star, overlap))
 
@@ -120,7 +121,7 @@ NEIGHBOURS = {  # on a star the weights of push-sum differ from 1; `half` rounds
     [*product(NEIGHBOURS, ["fsdp", "tensor"]), *product(["push"], ["pipeline", "3d", "3d_sharded", "zero1"])],
 )
 def test_replicas_push_and_compress_as_single_workers_with_their_whole_batches(name, inner):
-    problem = made(hard_chain, PLAN)
+    problem = HARD_CHAIN
     chosen = *NEIGHBOURS[name].split(), "algorithm/mixing=star"
     assert_equal(*(trained(problem, each, *chosen, replicas=3)[1] for each in (inner, "none")))
 
@@ -131,7 +132,7 @@ def test_replicas_push_and_compress_as_single_workers_with_their_whole_batches(n
     [*product(INNER, ["sim_ethernet"]), ("fsdp", "cpu")],
 )
 def test_replicas_average_in_pairs_as_a_plain_loop_does_in_the_same_order(inner, hardware):
-    problem = made(hard_chain, PLAN)
+    problem = HARD_CHAIN
     execution, found = trained(problem, inner, "algorithm=ad_psgd", "budget.epochs=2", f"hardware={hardware}")
     leaders = execution.interleavings[:: INNER[inner][1]]
     turns = leaders[0].turns
@@ -148,7 +149,7 @@ def list_claimed_batches(problem, leaders):
 
 @pytest.mark.slow
 def test_groups_of_replicas_average_as_groups_of_workers_do():
-    problem = made(hard_chain, PLAN)
+    problem = HARD_CHAIN
     chosen = "algorithm=local_sgd", "algorithm.period=1", "algorithm.group_size=2", "algorithm.group_rounds=3"
     assert_equal(*(trained(problem, inner, *chosen, replicas=3)[1] for inner in ("fsdp", "none")))
 
@@ -156,7 +157,7 @@ def test_groups_of_replicas_average_as_groups_of_workers_do():
 @pytest.mark.slow(except_for=["fsdp-sim_ethernet"])
 @pytest.mark.parametrize(("inner", "hardware"), [*product(INNER, ["sim_ethernet"]), ("fsdp", "cpu")])
 def test_synchronous_servers_take_the_step_of_the_global_batch(inner, hardware):
-    problem = made(hard_chain, PLAN)
+    problem = HARD_CHAIN
     chosen = "algorithm=parameter_server", "algorithm.consistency=synchronous", "algorithm.num_servers=2"
     found = trained(problem, inner, *chosen, f"hardware={hardware}")[1]
     expected = by_pytorch(problem, "groups", max_grad_norm=CLIP)
@@ -178,7 +179,7 @@ def test_servers_follow_the_schedule_of_all_reduce():
     ],
 )
 def test_asynchronous_replicas_match_a_reference_applied_in_message_order(name, inner, hardware):
-    problem, size = made(hard_chain, PLAN), INNER[inner][1]
+    problem, size = HARD_CHAIN, INNER[inner][1]
     slow = ["hardware.stragglers={0:3.0}"] if hardware != "cpu" else []
     chosen = f"algorithm={name}", "algorithm.period=2", "budget.epochs=2", f"hardware={hardware}", *slow
     execution, found = trained(problem, inner, *chosen)
@@ -196,7 +197,7 @@ def test_asynchronous_replicas_match_a_reference_applied_in_message_order(name, 
 @pytest.mark.slow(except_for=["all_reduce"])
 @pytest.mark.parametrize("inner", ["all_reduce", "fsdp", "tensor"])
 def test_a_replica_sends_each_weight_once(inner):
-    problem = made(hard_chain, PLAN)
+    problem = HARD_CHAIN
     execution, found = trained(problem, inner, "algorithm=local_sgd")
     parts = torch.cat([seen.part for seen in execution.observations if seen.member < INNER[inner][1]])
     assert parts.sort().values.tolist() == [*range(sum(each.numel() for each in found.values()))]
@@ -218,7 +219,7 @@ def test_statistics_of_batch_norm_are_averaged_over_replicas():
         (with_dropout, "fsdp", "algorithm.inner.shard_size=3", "inner.shard_size must divide algorithm.inner.num_work"),
         (with_dropout, "fsdp", "algorithm/optimizer@algorithm.outer=muon", "@algorithm.outer=sgd"),
         (hard_chain, "pipeline", "algorithm/compression=top_k", "copies of the tied parameter 3.up.weight differ"),
-        (with_batch_norm, "pipeline", "algorithm=async_diloco", "server's model"),
+        (with_batch_norm_alone, "pipeline", "algorithm=async_diloco", "server's model"),
     ],
 )
 def test_compositions_that_would_train_the_model_wrongly_are_refused(make, inner, settings, message):
@@ -229,7 +230,7 @@ def test_compositions_that_would_train_the_model_wrongly_are_refused(make, inner
 @pytest.mark.parametrize(("period", "is_too_long"), [(4, False), (400, True)])
 def test_streaming_diloco_notes_a_budget_that_ends_within_its_first_period(period, is_too_long):
     chosen = "algorithm=streaming_diloco", f"algorithm.period={period}", "algorithm.fragments=2", "budget.epochs=3"
-    _, notes = run(checked, made(hard_chain, PLAN), "fsdp", *chosen)
+    _, notes = run(checked, HARD_CHAIN, "fsdp", *chosen)
     assert any(note.startswith(f"algorithm.period={period}: budget.epochs=3") for note in notes) == is_too_long
 
 

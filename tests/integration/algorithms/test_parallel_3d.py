@@ -1,5 +1,7 @@
 """Every mesh trains the unsplit model on the same batch."""
 
+from functools import cache
+
 import pytest
 import torch
 from closed_forms import bytes_per_update
@@ -11,6 +13,7 @@ from harness.runner.evaluation.snapshots import average_snapshots
 SIZES = {"layers": 2, "width": 8, "hidden": 12, "heads": 2, "key_value_heads": 2, "context": 4, "vocabulary": 10}
 LLAMA = ["problem=transformer_8b", "problem.fake=false", *(f"problem.{name}={size}" for name, size in SIZES.items())]
 LLAMA += ["problem.samples=16", "problem.dtype=float64", "tracking=none", "budget.observations=2", "budget.epochs=1"]
+TWO_STEPS = [*LLAMA, "problem.samples=8"]
 MLP = ["problem=digits_mlp", "problem.hidden_sizes=[8,12,8]", "problem.dtype=float64", "tracking=none"]
 MLP += ["budget.observations=2", f"budget.epochs={40 / 1437}"]
 GLOBAL_BATCH, STEP = 4, "algorithm.learning_rate=0.1"
@@ -34,10 +37,9 @@ def meshed(problem, hardware, data, tensor, pipeline, *overrides):
     return "algorithm=parallel_3d", mesh, *chosen, f"algorithm.batch_size={GLOBAL_BATCH // data}", *overrides
 
 
-@pytest.fixture(scope="module")
-def sequential():
-    chosen = "algorithm=sgd", "hardware=sim_dgx", f"algorithm.batch_size={GLOBAL_BATCH}"
-    return {problem[0]: weights(problem, *chosen) for problem in (LLAMA, MLP)}
+@cache
+def train_sequentially(*problem: str) -> torch.Tensor:
+    return weights(problem, "algorithm=sgd", "hardware=sim_dgx", f"algorithm.batch_size={GLOBAL_BATCH}")
 
 
 CASES = [
@@ -53,14 +55,14 @@ CASES = [
 
 @pytest.mark.slow(except_for=["cpu-2-2-1"])
 @pytest.mark.parametrize("case", CASES, ids=lambda case: "-".join(map(str, case[1:])))
-def test_parallel_3d_matches_the_unsplit_model(sequential, case):
+def test_parallel_3d_matches_the_unsplit_model(case):
     # rtol 1e-12: the order of sums differs
-    torch.testing.assert_close(weights(case[0], *meshed(*case)), sequential[case[0][0]], rtol=1e-12, atol=1e-13)
+    torch.testing.assert_close(weights(case[0], *meshed(*case)), train_sequentially(*case[0]), rtol=1e-12, atol=1e-13)
 
 
 @pytest.mark.parametrize("overrides", [(), (SEQUENCE,)], ids=["sums", "sequence"])
 def test_sent_bytes_are_as_the_algorithm_declares(overrides):
-    chosen = [*LLAMA, STEP, *meshed(LLAMA, "sim_dgx", 2, 2, 1, *overrides)]
+    chosen = [*TWO_STEPS, STEP, *meshed(LLAMA, "sim_dgx", 2, 2, 1, *overrides)]
     done, composed = execution(*chosen), setup(*chosen)
     declared = bytes_per_update(composed.algorithm, composed.problem, torch.zeros(1), 4)
     assert sum(report.sent_bytes for report in done.workers) == declared * done.observations[-1].updates
@@ -69,7 +71,10 @@ def test_sent_bytes_are_as_the_algorithm_declares(overrides):
 def test_sharded_gradients_are_reduce_scattered():
     """FSDP2 sends what an all-reduce does and gathers weights once more; on one micro-batch."""
     whole, shards = (
-        sum(report.sent_bytes for report in execution(*LLAMA, STEP, *meshed(LLAMA, "sim_dgx", 2, 1, 1, *more)).workers)
+        sum(
+            report.sent_bytes
+            for report in execution(*TWO_STEPS, STEP, *meshed(LLAMA, "sim_dgx", 2, 1, 1, *more)).workers
+        )
         for more in ((), (SHARD,))
     )
     assert shards == 2 * whole  # of n bytes on 2 workers: n scattered, n / 2 gathered twice, against n reduced
@@ -79,7 +84,10 @@ def test_sharded_gradients_are_reduce_scattered():
 @pytest.mark.parametrize("order", [(), INTERLEAVED], ids=["gpipe", "interleaved"])
 def test_a_single_stage_all_gathers_per_micro_batch_under_any_schedule(order):
     once, twice = (
-        sum(report.sent_bytes for report in execution(*LLAMA, STEP, *meshed(LLAMA, "sim_dgx", 2, 1, 1, *more)).workers)
+        sum(
+            report.sent_bytes
+            for report in execution(*TWO_STEPS, STEP, *meshed(LLAMA, "sim_dgx", 2, 1, 1, *more)).workers
+        )
         for more in ((SHARD,), (SHARD, TWO, *order))
     )
     assert twice == 2 * once

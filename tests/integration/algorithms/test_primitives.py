@@ -30,6 +30,7 @@ def test_every_primitive_is_timed_on_every_hardware(hardware):
     assert all(value >= 0 for value in found.values())
 
 
+@pytest.mark.slow(except_for=["sim_ethernet"])
 @pytest.mark.parametrize("hardware", ["cpu", "sim_ethernet"])
 def test_a_single_worker_skips_push_and_pull(hardware):
     assert named(timed(f"hardware={hardware}", "hardware.num_workers=1")) == sorted({*NAMES} - {"push", "pull"})

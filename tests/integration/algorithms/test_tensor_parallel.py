@@ -1,6 +1,7 @@
 """Tensor parallelism: the unsplit model's weights, and activations alone are sent, as many as the papers count."""
 
 import copy
+from functools import cache
 
 import pytest
 import torch
@@ -40,12 +41,10 @@ def weights(done):
     return torch.stack([observation.parameters for observation in observations])
 
 
-@pytest.fixture(scope="module")
-def sequential():
-    """By problem."""
-    chosen = "algorithm=sgd", "hardware=sim_ethernet"
-    done = {problem[0]: execution(*problem, *chosen) for problem in (LLAMA, MLP)}
-    return {name: torch.stack([each.parameters for each in one.observations]) for name, one in done.items()}
+@cache
+def train_sequentially(*problem: str) -> torch.Tensor:
+    done = execution(*problem, "algorithm=sgd", "hardware=sim_ethernet")
+    return torch.stack([observation.parameters for observation in done.observations])
 
 
 CASES = [(LLAMA, "sim_ethernet", 1, SEQUENCE), (LLAMA, "sim_dgx", 4), (LLAMA, "cpu", 2, SEQUENCE), (MLP, "sim_dgx", 2)]
@@ -53,9 +52,9 @@ CASES = [(LLAMA, "sim_ethernet", 1, SEQUENCE), (LLAMA, "sim_dgx", 4), (LLAMA, "c
 
 @pytest.mark.slow(except_for=["problem=digits_mlp-sim_dgx-2"])
 @pytest.mark.parametrize("case", CASES, ids=lambda case: "-".join(map(str, [case[0][0], *case[1:]])))
-def test_tensor_parallelism_matches_the_unsplit_model(sequential, case):
+def test_tensor_parallelism_matches_the_unsplit_model(case):
     # rtol 1e-12: the order of sums differs
-    torch.testing.assert_close(weights(run(*case)), sequential[case[0][0]], rtol=1e-12, atol=1e-13)
+    torch.testing.assert_close(weights(run(*case)), train_sequentially(*case[0]), rtol=1e-12, atol=1e-13)
 
 
 def test_activations_of_a_layer_are_reduced_four_times_a_step():

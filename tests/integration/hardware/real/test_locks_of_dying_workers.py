@@ -34,7 +34,7 @@ def updates(locking, begin_s, counts, num_updates=1):
     words = lock_words(locking, 3)
 
     def body(worker):
-        model = worker.memory.shared("model", torch.zeros(3))
+        model = worker.memory.shared("model", torch.zeros(3, dtype=torch.float64))
         access = Access(locking, worker.memory.shared("locks", words) if len(words) else words)
         compute_for(worker, begin_s[worker.rank])
         sample = 0 if len(words) else worker.rank

@@ -16,6 +16,7 @@ from harness.kernels.counting import CountingKernel
 from harness.runner.program.making import make_program
 
 SAMPLES = 2000
+TRAINING_SAMPLES = 1800  # a tenth is held out
 SMALL = (
     f"problem.synthetic_samples={SAMPLES}",
     "problem.synthetic_features=50",
@@ -87,14 +88,14 @@ def test_a_snapshot_has_exactly_the_samples_that_it_reports(count):
     for snapshot in execution.observations:
         assert snapshot.parameters.sum() == snapshot.samples + snapshot.in_flight
     last = execution.observations[-1]
-    assert (last.samples, last.in_flight) == (3 * setup(*on_threads(count)).problem.num_samples, 0)
+    assert (last.samples, last.in_flight) == (3 * TRAINING_SAMPLES, 0)
 
 
 @pytest.mark.parametrize(("merge", "share"), [("delta_sum", 1), ("ring", 1), ("average", 1 / 4)])
 def test_merges_lose_no_update(merge, share):
     settings = ("algorithm.sharing=replica_per_worker", f"algorithm.merge={merge}", "algorithm.merge_every=37")
     last = execute(*on_threads(4), *settings, "algorithm.learning_rate=1", algorithm=Counting).observations[-1]
-    assert last.samples == 3 * setup(*on_threads(4)).problem.num_samples
+    assert last.samples == 3 * TRAINING_SAMPLES
     assert last.parameters.sum() == share * last.samples
 
 
@@ -138,7 +139,7 @@ def test_workers_that_cannot_take_each_others_chunks_stay_in_python(settings, is
     run_job = ThreadPlace.run_job
     monkeypatch.setattr(ThreadPlace, "run_job", lambda place, job: ranks.add(place.rank) or run_job(place, job))
     execution = execute(*on_threads(5), *settings.split())
-    assert execution.observations[-1].samples == 3 * setup(*on_threads(5)).problem.num_samples
+    assert execution.observations[-1].samples == 3 * TRAINING_SAMPLES
     assert len(ranks) == (5 if is_compiled else 0)
 
 

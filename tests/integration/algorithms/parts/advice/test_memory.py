@@ -20,16 +20,7 @@ CHOSEN = {
 }
 
 
-@pytest.mark.slow(
-    except_for=[
-        "fsdp",
-        "pipeline of single samples",
-        "model_parallel",
-        "tensor_parallel",
-        "parallel_3d",
-        "mesh of single samples",
-    ]
-)
+@pytest.mark.slow(except_for=["fsdp", "pipeline of single samples", "tensor_parallel", "parallel_3d", "model_parallel"])
 @pytest.mark.parametrize("case", CHOSEN)
 def test_advised_settings_are_valid_overrides(case):
     own = [] if " " in case else [f"algorithm={case}"]

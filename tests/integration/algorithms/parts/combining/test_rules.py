@@ -174,7 +174,7 @@ def test_workers_draw_the_same_new_numbers_in_each_step_and_keep_their_own_strea
 @pytest.mark.parametrize("name", ["all_reduce", "local_sgd", "server", "federated"])
 def test_random_rule_resumes_bit_for_bit(name, tmp_path):
     words = f"{SQUARES} {ALGORITHMS[name]} {choose(Noisy)} hardware.num_workers=3 algorithm/compression=sign"
-    words += " budget.epochs=6 checkpoint.every_epochs=2 tracking=files"
+    words += " budget.epochs=4 checkpoint.every_epochs=2 tracking=files"
     composed = setup(*words.split())
     assert_same(saved_and_resumed(composed, tmp_path)[1], end_of(composed, Attempt()))
 

@@ -228,6 +228,7 @@ def test_compressed_pushes_have_the_expected_bytes(compression):
     assert sent == [(STEPS + 1) * push] * 2 + [2 * STEPS * PARAMETERS * 8]
 
 
+@pytest.mark.slow
 def test_compressed_pushes_are_equal_in_real_and_simulated_runs():
     chosen = ["algorithm=parameter_server", "algorithm/compression=top_k", "algorithm.consistency=synchronous"]
     real, simulated = run("cpu", *chosen), run("sim_ethernet", *chosen)
@@ -245,7 +246,7 @@ def test_local_sgd_sends_one_compressed_message_per_round(compression):
 def test_parameter_server_refuses_power_sgd():
     refusal = "algorithm/compression must support send/recv with algorithm=parameter_server, got PowerS"
     with pytest.raises(UserError, match=refusal):
-        setup("algorithm=parameter_server", "algorithm/compression=power_sgd", "hardware=sim_ethernet")
+        setup(*CONVEX, "algorithm=parameter_server", "algorithm/compression=power_sgd")
 
 
 @pytest.mark.parametrize("compression", ["none", "sign"])

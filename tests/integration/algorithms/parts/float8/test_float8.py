@@ -103,7 +103,7 @@ CASES = [(recipe, layout) for recipe in RECIPES for layout in ("ddp", "cached")]
 CASES += [("tensorwise", layout) for layout in LAYOUTS if layout not in ("ddp", "cached")]
 
 
-@pytest.mark.slow(except_for=["tensorwise-fsdp", "tensorwise-pipeline"])
+@pytest.mark.slow(except_for=["tensorwise-fsdp"])
 @pytest.mark.parametrize(("recipe", "layout"), CASES)
 def test_float8_training_gives_the_weights_of_a_plain_loop_that_rounds(recipe, layout):
     split, parts = LAYOUTS[layout]

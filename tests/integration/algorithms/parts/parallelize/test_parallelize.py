@@ -44,7 +44,7 @@ def short_chain():
     return nn.Sequential(Block(), nn.Linear(4, 4))
 
 
-@pytest.mark.slow(except_for=["checkpointed_stages", "checkpointed_tensors"])
+@pytest.mark.slow(except_for=["checkpointed_stages"])
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_combined_techniques_match_plain_pytorch(layout):
     split, *settings = LAYOUTS[layout]
@@ -91,8 +91,12 @@ def test_settings_of_fsdp_are_noted_in_a_mesh_without_it():
     [
         ("mesh.tensor=3", "algorithm.inner.mesh must .*set algorithm.inner.num_workers=3"),
         ("mesh.context=2", "algorithm.inner.mesh.context needs .*set algorithm.inner.mesh.context=1"),
-        ("mesh.expert=2", "set algorithm.inner.mesh.expert=1"),
-        ("mesh.tensor=2 sequence_parallel=true", "algorithm.inner.sequence_parallel=true needs"),
+        pytest.param("mesh.expert=2", "set algorithm.inner.mesh.expert=1", marks=pytest.mark.slow),
+        pytest.param(
+            "mesh.tensor=2 sequence_parallel=true",
+            "algorithm.inner.sequence_parallel=true needs",
+            marks=pytest.mark.slow,
+        ),
         ("micro_batches=9", "set algorithm.inner.micro_batches=3, or algorithm.batch_size=9"),
         ("float8=true float8_skip=[head]", "algorithm.inner.float8_skip must"),
         ("checkpointing=some", "algorithm.inner.checkpointing must"),

@@ -35,10 +35,8 @@ def run(*overrides):
 
 @pytest.mark.slow(
     except_for=[
-        "adamw-algorithm.push_buckets=3",
         "adamw-algorithm.push_buckets=20 algorithm/inner=all_reduce algorithm.inner.num_workers=2",
         "muon-algorithm.push_buckets=3 algorithm.num_servers=2",
-        "muon-algorithm.push_buckets=20 algorithm/inner=all_reduce algorithm.inner.num_workers=2",
     ]
 )
 @pytest.mark.parametrize(
@@ -119,7 +117,7 @@ def test_a_gradient_that_grows_after_its_bucket_has_left_is_refused():
     [
         "algorithm.pull_every=3 algorithm.staleness_aware=true",
         "algorithm.pull_every=5 algorithm.push_buckets=3 algorithm.num_servers=2",
-        "algorithm.pull_every=5 hardware=cpu",
+        pytest.param("algorithm.pull_every=5 hardware=cpu", marks=pytest.mark.slow),
     ],
 )
 def test_one_worker_that_pulls_rarely_trains_as_pytorch_does(words):

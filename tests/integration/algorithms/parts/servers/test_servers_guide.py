@@ -19,7 +19,7 @@ def train(folder, *arguments):
     return load_file(file)
 
 
-@pytest.mark.slow(except_for=["simulated-one", "real-all"])
+@pytest.mark.slow(except_for=["simulated-all"])
 @pytest.mark.parametrize(
     ("hardware", "quorum", "consistency"),
     [(SIMULATED, 2, "synchronous"), (SIMULATED, 1, "asynchronous"), (["hardware=cpu"], 2, "synchronous")],

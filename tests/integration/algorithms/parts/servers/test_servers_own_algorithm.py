@@ -58,7 +58,7 @@ CHOSEN = {
 CASES = [(kind, hardware) for kind in CHOSEN for hardware in ("sim_ethernet", "cpu")]
 
 
-@pytest.mark.slow(except_for=["own-sim_ethernet", "own-cpu", "derived-sim_ethernet"])
+@pytest.mark.slow(except_for=["own-sim_ethernet", "own-cpu"])
 @pytest.mark.parametrize(("kind", "hardware"), CASES)
 def test_algorithm_with_a_server_stops_at_its_target(kind, hardware, tmp_path):
     (tmp_path / "algorithm").mkdir()

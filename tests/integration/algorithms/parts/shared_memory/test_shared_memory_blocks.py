@@ -82,7 +82,8 @@ def test_a_kernel_on_a_private_model_is_charged_the_cost_of_its_rows():
     assert results(body, 1, memory=FREE, compute=COMPUTE)[0] == pytest.approx(expected_s, rel=1e-12)
 
 
-@pytest.mark.parametrize("precision", [pytest.param("bfloat16", marks=pytest.mark.slow), "int8"])
+@pytest.mark.slow
+@pytest.mark.parametrize("precision", ["int8", "bfloat16"])
 def test_quantized_rows_match_the_native_kernel_bit_for_bit(precision):
     kernel, access = factorization(dtype=torch.float32), Access(quantum=1 / 64)
     native = encode(start(kernel), precision, 1 / 64)
@@ -221,12 +222,9 @@ def sequential():
 @pytest.mark.slow(
     except_for=[
         "cpu-shared-atomic",
-        "cpu-shared-per_coordinate",
-        "cpu-replica_per_worker-global_mutex",
         "sim_numa2-shared-none",
         "sim_numa2-shared-atomic",
         "sim_numa2-shared-per_coordinate",
-        "sim_numa2-hot_replica-per_coordinate",
         "sim_numa2-replica_per_node-round_robin",
     ]
 )
@@ -254,7 +252,7 @@ def test_a_planted_matrix_is_recovered(algorithm, hardware, workers):
     assert evaluate_snapshots(composed.problem, 0, execution.observations)[-1]["eval/rmse"] < 1e-6
 
 
-@pytest.mark.slow(except_for=["int8-sim_numa2"])
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("precision", "hardware"),
     [*product(["bfloat16", "int8"], ["cpu", "sim_numa2"])],

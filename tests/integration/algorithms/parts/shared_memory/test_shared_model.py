@@ -101,8 +101,12 @@ SHARINGS = [
 
 
 def way(sharing, merge, locking):
-    """Every lock on the shared model and every merge under one lock; all of both when asked for."""
-    marks = () if sharing == "shared" or locking == "per_coordinate" else pytest.mark.slow
+    """CI takes every lock on the shared model, and every merge with one locking.
+
+    For hot replicas that is none, since real locks would need a kernel of their own.
+    """
+    usual = "none" if sharing == "hot_replica" else "per_coordinate"
+    marks = () if sharing == "shared" or locking == usual else pytest.mark.slow
     return pytest.param(sharing, merge, locking, marks=marks)
 
 
@@ -247,7 +251,7 @@ def test_a_regularised_step_matches_the_formula():
     ],
 )
 def test_advice_for_diverging_replicas_suggests_another_merge(settings, ways):
-    chosen = setup("algorithm=hogwild", "hardware=sim_numa4", *(f"algorithm.{each}" for each in settings))
+    chosen = setup("algorithm=hogwild", "hardware=sim_numa4", *ROWS, *(f"algorithm.{each}" for each in settings))
     *first, last = chosen.algorithm.suggest_steadier_settings()
     assert first == ways and "algorithm.learning_rate=" in last
 

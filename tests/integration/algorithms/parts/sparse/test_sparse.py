@@ -1,12 +1,13 @@
 """Steps on sparse embeddings give plain PyTorch's weights, and their cost does not grow with the table."""
 
 from dataclasses import dataclass, replace
+from functools import cache
 
 import numpy as np
 import pytest
 import torch
-from own_models import assert_equal, by_twinclock, checked, executed
-from sparse_models import Centred, Mixed, OnlyTables, SometimesWhole, TiedHead, make_problem, train_plainly
+from own_models import assert_equal, by_twinclock, checked, execute_checked, executed
+from sparse_models import Centred, Lookups, Mixed, OnlyTables, SometimesWhole, TiedHead, make_problem, train_plainly
 
 from algorithms.all_reduce import AllReduce
 from algorithms.parts.sparse.model import flatten_sparsely_
@@ -26,6 +27,12 @@ SERVERS = f"{SERVER} algorithm.consistency=synchronous algorithm.num_servers=3"
 MAX_NORM = 0.2  # below the norms of most gradients here
 
 
+@cache
+def share_problem(kind: type = Mixed) -> Lookups:
+    """Return one problem for all cases, so that its dry runs are made once."""
+    return make_problem(kind)
+
+
 def choose_optimizer(name):
     return [] if name == "SGD" else ["algorithm/optimizer=torch", f"algorithm.optimizer.name=torch.optim.{name}"]
 
@@ -40,39 +47,40 @@ def run_program(setup, **changes):
 @pytest.mark.parametrize(
     ("settings", "workers", "kind", "optimizer"),
     [
-        (SGD, 1, Mixed, "SGD"),
+        pytest.param(SGD, 1, Mixed, "SGD", marks=pytest.mark.slow),
         (SGD, 1, Mixed, "SparseAdam"),
         (SGD, 1, SometimesWhole, "Adagrad"),
         (HOGWILD, 1, Mixed, "SGD"),
         (ALL_REDUCE, 2, Mixed, "Adagrad"),
         (ALL_REDUCE, 3, SometimesWhole, "SGD"),
-        (ALL_REDUCE, 12, OnlyTables, "SparseAdam"),
-        (DDP, 2, Mixed, "SparseAdam"),
+        pytest.param(ALL_REDUCE, 12, OnlyTables, "SparseAdam", marks=pytest.mark.slow),
+        pytest.param(DDP, 2, Mixed, "SparseAdam", marks=pytest.mark.slow),
         (DDP, 2, OnlyTables, "SGD"),
         (DDP, 2, TiedHead, "Adagrad"),
         (SERVER, 1, OnlyTables, "SparseAdam"),
-        (SERVERS, 2, Mixed, "Adagrad"),
+        pytest.param(SERVERS, 2, Mixed, "Adagrad", marks=pytest.mark.slow),
         (SERVERS, 3, Mixed, "SparseAdam"),
         (f"{SERVERS} algorithm.num_servers=7", 2, Mixed, "SGD"),
         (f"{DDP} hardware=sim_dgx", 2, Mixed, "Adagrad"),
         (f"{SERVERS} hardware=sim_dgx", 2, Mixed, "SGD"),
         ("algorithm=hogwild hardware=cpu", 1, Mixed, "SGD"),
-        (f"{ALL_REDUCE} hardware=cpu", 2, Mixed, "SGD"),
+        pytest.param(f"{ALL_REDUCE} hardware=cpu", 2, Mixed, "SGD", marks=pytest.mark.slow),
         (f"{DDP} hardware=cpu", 2, Mixed, "SparseAdam"),
         (f"{SERVERS} hardware=cpu algorithm.num_servers=2", 2, Mixed, "Adagrad"),
     ],
 )
 def test_accumulated_and_clipped_steps_equal_the_plain_loop(settings, workers, kind, optimizer):
-    problem = make_problem(kind)
+    problem = share_problem(kind)
     chosen = [*settings.split(), *choose_optimizer(optimizer), f"algorithm.max_grad_norm={MAX_NORM}"]
-    assert find_sparse_tables(checked(problem, *chosen, workers=workers)[0])
-    found = by_twinclock(problem, *chosen, "algorithm.accumulate=2", workers=workers)
+    setup, _ = checked(problem, *chosen, "algorithm.accumulate=2", workers=workers)
+    assert find_sparse_tables(setup)
+    found = execute_checked(problem, setup)[1][0].state_dict()
     assert_equal(found, train_plainly(problem, optimizer, MAX_NORM))
 
 
 @pytest.mark.parametrize(("settings", "workers"), [(SGD, 1), (HOGWILD, 1), (ALL_REDUCE, 2), (DDP, 2), (SERVERS, 2)])
 def test_steps_with_all_defaults_equal_the_plain_loop(settings, workers):
-    problem = make_problem()
+    problem = share_problem()
     assert_equal(by_twinclock(problem, *settings.split(), workers=workers), train_plainly(problem, "SGD"))
 
 
@@ -101,7 +109,7 @@ def test_virtual_time_and_bytes_do_not_grow_with_the_table(settings, optimizer):
 )
 def test_pulling_changed_rows_from_a_server_equals_pulling_all(settings, monkeypatch):
     monkeypatch.setattr("algorithms.parts.servers.sparse_server._MOST_LISTED", 2)
-    setup, _ = checked(make_problem(), SERVER, *settings.split(), workers=3)
+    setup, _ = checked(share_problem(), SERVER, *settings.split(), workers=3)
     sparse = setup.machine.execute(make_program(setup), lambda samples: None)
     dense = run_program(setup, sparse_tables=(), replay=sparse.interleavings)
     assert_equal(sparse.observations[-1].parameters, dense)
@@ -114,14 +122,14 @@ def test_pulling_changed_rows_from_a_server_equals_pulling_all(settings, monkeyp
         (HOGWILD, 1, "SGD", False),
         (DDP, 2, "SparseAdam", False),
         (ALL_REDUCE, 2, "Adagrad", True),
-        (SERVERS, 2, "SparseAdam", False),
+        pytest.param(SERVERS, 2, "SparseAdam", False, marks=pytest.mark.slow),
         (SERVERS, 2, "Adagrad", True),
         (f"{SERVER} algorithm.pull_every=3", 1, "Adagrad", False),
     ],
 )
 def test_a_run_resumes_also_from_the_dense_steps_of_earlier_versions(settings, workers, optimizer, was_dense, tmp_path):
     saving = ["budget.epochs=2", "checkpoint.every_epochs=0.72", "tracking=files"]
-    setup, _ = checked(make_problem(), *settings.split(), *choose_optimizer(optimizer), *saving, workers=workers)
+    setup, _ = checked(share_problem(), *settings.split(), *choose_optimizer(optimizer), *saving, workers=workers)
     folder = CheckpointFolder(tmp_path)
     folder.path.mkdir()
     first = Attempt(setup.settings.checkpoint, folder)
@@ -149,7 +157,7 @@ def test_a_run_resumes_also_from_the_dense_steps_of_earlier_versions(settings, w
     ],
 )
 def test_one_note_says_why_a_run_goes_over_the_whole_table(settings, reason):
-    _, notes = checked(make_problem(), *settings.split())
+    _, notes = checked(share_problem(), *settings.split())
     assert [reason in note for note in notes if "sparse table words.weight" in note] == ([True] if reason else [])
 
 
@@ -165,21 +173,21 @@ def test_ddp_broadcasts_the_buffers_of_a_model_without_dense_parameters():
 
 
 def test_momentum_on_dense_gradients_equals_the_plain_loop():
-    problem = make_problem()
+    problem = share_problem()
     found = by_twinclock(problem, DDP, "algorithm/optimizer=momentum", "algorithm.optimizer.momentum=0.9")
     assert_equal(found, train_plainly(problem, "SGD", momentum=0.9))
 
 
 def test_sparse_adam_is_refused_without_sparse_gradients():
     with pytest.raises(UserError, match=r"algorithm.optimizer is SparseAdam.*algorithm=zero1.*torch.optim.Adam"):
-        checked(make_problem(), "algorithm=zero1", *choose_optimizer("SparseAdam"))
+        checked(share_problem(), "algorithm=zero1", *choose_optimizer("SparseAdam"))
 
 
 @pytest.mark.slow(except_for=["algorithm=ddp-True", f"{SERVERS}-False"])
 @pytest.mark.parametrize("is_decoupled", [False, True])
 @pytest.mark.parametrize("settings", [DDP, SERVERS, f"{DDP} hardware=cpu"])
 def test_dense_layers_beside_sparse_adam_take_weight_decay(settings, is_decoupled):
-    problem = make_problem()
+    problem = share_problem()
     decay = f"weight_decay:0.1,decoupled_weight_decay:{is_decoupled}"
     groups = f"algorithm.optimizer.groups=[{{names:[gate.*,rare_layer.*,head.*],{decay}}}]"
     found = by_twinclock(problem, *settings.split(), *choose_optimizer("SparseAdam"), groups)
@@ -196,7 +204,7 @@ def test_dense_layers_beside_sparse_adam_take_weight_decay(settings, is_decouple
 )
 def test_sparse_adam_refuses_weight_decay_on_a_table(setting, message):
     with pytest.raises(UserError, match=message):
-        checked(make_problem(), DDP, *choose_optimizer("SparseAdam"), f"algorithm.optimizer.{setting}")
+        checked(share_problem(), DDP, *choose_optimizer("SparseAdam"), f"algorithm.optimizer.{setting}")
 
 
 def test_a_subclass_gets_dense_gradients():
@@ -204,7 +212,7 @@ def test_a_subclass_gets_dense_gradients():
     class Derived(AllReduce):
         pass
 
-    setup, _ = checked(make_problem(), ALL_REDUCE)
+    setup, _ = checked(share_problem(), ALL_REDUCE)
     assert not find_sparse_tables(replace(setup, algorithm=Derived(**vars(setup.algorithm))))
 
 

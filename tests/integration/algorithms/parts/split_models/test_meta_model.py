@@ -25,6 +25,7 @@ from split_models import (
     hard_chain,
     made,
     with_batch_norm,
+    with_batch_norm_alone,
     with_dropout,
 )
 from torch import nn
@@ -140,11 +141,11 @@ def test_a_loss_whose_dry_run_fits_no_device_is_still_weighted(monkeypatch):
 
 def test_weights_from_a_file_are_loaded_into_the_shards(tmp_path):
     torch.manual_seed(7)
-    save_file(state := with_batch_norm()[:2].double().state_dict(), path := tmp_path / "model.safetensors")
-    built = on_meta(large(lambda: with_batch_norm()[:2]).starting_from(path), 0, CPU)
+    save_file(state := with_batch_norm_alone()[:2].double().state_dict(), path := tmp_path / "model.safetensors")
+    built = on_meta(large(lambda: with_batch_norm_alone()[:2]).starting_from(path), 0, CPU)
     assert all(torch.equal(built.initial(name), state[name]) for name, _ in built.model.named_parameters())
-    with pytest.raises(UserError, match=r"weights\.load=.* lacks 2\.bias"):
-        assert large(with_batch_norm).starting_from(path).is_large
+    with pytest.raises(UserError, match=r"weights\.load=.* lacks 2\.weight"):
+        assert large(with_batch_norm_alone).starting_from(path).is_large
 
 
 def of_numpy():

@@ -29,6 +29,7 @@ class Reentrant(Own):
         return self.objective(hidden, labels)
 
 
+@pytest.mark.slow(except_for=["late-1", "early-3"])
 @pytest.mark.parametrize("micro_batches", [1, 3])
 @pytest.mark.parametrize("architecture", [EVERYTHING, Architecture(tied=True, expert=True)], ids=["late", "early"])
 def test_buckets_give_the_weights_of_a_plain_loop(monkeypatch, architecture, micro_batches):

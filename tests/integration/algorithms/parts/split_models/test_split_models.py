@@ -67,7 +67,7 @@ def test_real_processes_skip_unused_and_sum_tied_parameters(name):
     assert_plain(SPLITS[name], made(hard_chain), "hardware=cpu")
 
 
-@pytest.mark.slow(except_for=["zero_bubble"])
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["fsdp", "fsdp_plain", "zero_bubble"])
 @settings(max_examples=5, derandomize=True, deadline=None, database=None, phases=[Phase.generate])
 @given(architecture=architectures)
@@ -249,7 +249,7 @@ def test_dropout_masks_differ_between_shards_and_not_between_replicas():
     assert len({*masks["inside", 0], *masks["inside", 1]}) == 10
 
 
-@pytest.mark.slow(except_for=["algorithm.checkpointing=true"])
+@pytest.mark.slow
 @pytest.mark.parametrize("other", [CHECKPOINTING, "hardware=cpu"])
 def test_random_numbers_are_the_same_with_checkpointing_and_on_real_or_simulated_hardware(other):
     problem, split = made(with_dropout, PLAN, augmented=True), mesh(1, 2, 2)

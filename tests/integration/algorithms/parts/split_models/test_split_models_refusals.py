@@ -17,7 +17,7 @@ from split_models import (
     made,
     mesh,
     pipeline,
-    with_batch_norm,
+    with_batch_norm_alone,
 )
 from torch import nn
 
@@ -78,10 +78,14 @@ REFUSED = [
     (STAGES, made(tied_pair, kind=Penalised), "0.bias is read outside of its layer"),
     (STAGES, made(lambda: nn.Sequential(nn.Linear(4, 4), Detaches(4, 4))), "0.weight gets no gradient"),
     (STAGES, made(lambda: nn.Sequential(*[nn.BatchNorm1d(4)] * 2)), "would update the buffer 0.running_mean"),
-    (pipeline("gpipe", 2, 7), made(with_batch_norm), "0.after needs 2 samples in each of 7"),
+    (pipeline("gpipe", 2, 7), made(with_batch_norm_alone), "0.after needs 2 samples in each of 7"),
     (PIPEDREAM, made(tied_pair), "0.weight is tied across pipeline stages"),
     (mesh(2, 1, 2, SHARD, "algorithm/pipeline_schedule=interleaved"), made(hard_chain), "1.up.weight is tied"),
-    (Split(("algorithm=fsdp", "algorithm.param_dtype=bfloat16")), made(with_batch_norm), "buffer 0.after.running_mean"),
+    (
+        Split(("algorithm=fsdp", "algorithm.param_dtype=bfloat16")),
+        made(with_batch_norm_alone),
+        "buffer 0.after.running_mean",
+    ),
     (SPLITS["fsdp"], made(lambda: Clamps(4, 4)), "changes the parameter weight"),
 ]
 
@@ -96,7 +100,7 @@ def test_a_model_that_cannot_be_split_is_refused_with_the_reason(split, problem,
 @pytest.mark.parametrize("field", ["algorithm.accumulate", "algorithm.max_grad_norm"])
 def test_pipedream_refuses_settings_that_need_a_flush(field):
     with pytest.raises(UserError, match=field):
-        PIPEDREAM(preflight, made(with_batch_norm), f"{field}=2")
+        PIPEDREAM(preflight, made(with_batch_norm_alone), f"{field}=2")
 
 
 def test_a_refusal_recommends_only_problems_that_can_be_trained():

@@ -28,6 +28,7 @@ def test_random_operations_give_gloos_results_whatever_the_strides(num_ranks):
     check_exit_codes([0] * num_ranks, "random_operations_equal_gloos")
 
 
+@pytest.mark.slow(except_for=["0"])
 @pytest.mark.parametrize("seed", range(3))
 def test_a_kill_amid_random_operations_breaks_the_connections_of_the_others(seed):
     check_exit_codes([-signal.SIGKILL, 0, 0], "a_rank_is_killed", seed)
@@ -36,7 +37,7 @@ def test_a_kill_amid_random_operations_breaks_the_connections_of_the_others(seed
 @pytest.mark.parametrize(
     ("name", "num_ranks"),
     [
-        ("sums_follow_the_order_of_ranks", 3),
+        pytest.param("sums_follow_the_order_of_ranks", 3, marks=pytest.mark.slow),
         ("sums_follow_the_order_of_ranks", 5),
         ("operations_go_on_while_a_rank_is_elsewhere", 2),
         ("unreceived_messages_block_no_others", 2),

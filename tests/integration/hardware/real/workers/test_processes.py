@@ -7,6 +7,7 @@ import subprocess
 import sys
 import tempfile
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -18,6 +19,7 @@ from leftovers import SHARED, shared_by
 from naming import lacks
 from patience import PATIENCE_S, wait_for
 
+from hardware.base import Execution
 from hardware.real.workers.fork_server import FOLDER_VARIABLE
 from harness.commands.run import following
 from harness.environment.processes import has_ended
@@ -52,6 +54,12 @@ def run(algorithm=Averaging, num_workers=2, settings=None, **options):
     return machine(num_workers, **settings or {}).execute(program(algorithm, **options), no_progress)
 
 
+@cache
+def run_once(algorithm: type, num_workers: int) -> Execution:
+    """Return an execution that several tests read."""
+    return run(algorithm, num_workers)
+
+
 def test_workers_on_cpus_see_no_gpu_and_the_main_process_keeps_its_own(monkeypatch):
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "0")
     assert run(ReportsGPUs, 1).metrics["toy/gpus"] == "none"
@@ -76,7 +84,7 @@ def test_two_workers_take_the_steps_of_one_with_twice_the_batch():
 
 
 def test_worker_reports_account_for_the_time_of_the_run():
-    execution = run()
+    execution = run_once(Averaging, 2)
     assert execution.facts["workers"] == "processes"
     for worker in execution.workers:
         assert worker.sent_bytes == 32 * 8  # 32 steps, one float64
@@ -97,7 +105,7 @@ def test_waiting_for_a_late_worker_counts_as_idle_time():
 
 @pytest.mark.parametrize("num_workers", [2, 3])
 def test_every_collective_gives_the_right_values(num_workers):
-    execution = run(Everything, num_workers)
+    execution = run_once(Everything, num_workers)
     total = num_workers * (num_workers + 1) / 2  # of 1 .. P
     root = 2 * total + 2 + 2 * total  # all-reduce, broadcast of rank 0's, reduce
     expected = root + 2 * total + 2 * total + total + 2 * num_workers  # ring: rank 0 hears the last rank
@@ -107,7 +115,7 @@ def test_every_collective_gives_the_right_values(num_workers):
 
 def test_the_bytes_of_every_collective_are_counted():
     bytes_of_two = 8  # float32
-    root, other = (worker.sent_bytes for worker in run(Everything, 2).workers)
+    root, other = (worker.sent_bytes for worker in run_once(Everything, 2).workers)
     common = bytes_of_two * (
         1 + 1 + 2 + 1 + 1
     )  # all-reduce, all-gather, reduce-scatter of 4, all-to-all of 2, a message
@@ -116,7 +124,7 @@ def test_the_bytes_of_every_collective_are_counted():
 
 def test_unmodified_ddp_is_metered():
     execution = run(Wrapped)
-    plain = run(Averaging).observations[-1].parameters
+    plain = run_once(Averaging, 2).observations[-1].parameters
     torch.testing.assert_close(execution.observations[-1].parameters, plain, rtol=1e-12, atol=0)
     assert all(worker.sent_bytes >= 32 * 8 and worker.comm_s > 0 for worker in execution.workers)
 

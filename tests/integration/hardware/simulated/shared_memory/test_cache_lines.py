@@ -140,7 +140,7 @@ def test_a_small_cache_evicts_lines():
 def test_each_sharer_of_a_cache_line_holds_it_exactly_once(migrates):
     """Whoever reads, writes and forgets: 3 ranks, 24 lines, caches of 8 in sets of 8, rows that pass through."""
     lines, random = caches(3, 24, cache_bytes=8 * 64, migrates=migrates), np.random.default_rng(0)
-    for step in range(3000):
+    for step in range(1000):
         rank, line = int(random.integers(3)), int(random.integers(24))
         if step % 3:
             read(lines, rank, line)

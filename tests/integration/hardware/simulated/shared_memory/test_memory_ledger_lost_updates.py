@@ -46,16 +46,7 @@ def counted(workers, locking="none", memory=NUMA_WITH_LOCKS, samples=None, block
 PRESETS = sorted({path.stem for path in (CONF / "hardware" / "memory").glob("*.yaml")} - {"here"})  # any machine
 
 
-@pytest.mark.slow(
-    except_for=[
-        "atomic-epyc_7742",
-        "global_spin-epyc_7742",
-        "global_mutex-epyc_7742",
-        "per_coordinate-epyc_7742",
-        "round_robin-cascade_lake",
-        "round_robin-epyc_7742",
-    ]
-)
+@pytest.mark.slow(except_for=["atomic-epyc_7742", "per_coordinate-epyc_7742", "round_robin-cascade_lake"])
 @pytest.mark.parametrize("preset", PRESETS)
 @pytest.mark.parametrize("locking", LOCKING)
 def test_reported_lost_updates_match_counters_with_the_constants_of_a_device_file(locking, preset):
@@ -202,7 +193,7 @@ def test_the_later_store_overwrites_the_earlier_one():
     kernel = CountKernel([[0]], 64)
 
     def body(worker):
-        model = worker.memory.shared("model", torch.zeros(64))
+        model = worker.memory.shared("model", torch.zeros(64, dtype=torch.float64))
         worker.kernels.run(kernel, model, torch.zeros(1, dtype=torch.int32), 1.0)
         stored_s = worker.clock.now()
         worker.barrier()
@@ -213,6 +204,7 @@ def test_the_later_store_overwrites_the_earlier_one():
     assert execute(body, 2, memory=NUMA_WITH_LOCKS, compute=KERNELS_ALONE).metrics["async/lost_frac"] == 0.5
 
 
+@pytest.mark.slow(except_for=["dtype1-8"])
 @pytest.mark.parametrize(("dtype", "in_line"), [(torch.float32, 16), (torch.float64, 8)])
 def test_sixteen_coordinate_locks_share_a_cache_line_for_any_model_dtype(dtype, in_line):
     """Two workers on coordinates of their own, on lines of their own but for the locks of those less than 16 apart."""

@@ -52,7 +52,7 @@ def metered(work, compute, repeats):
     return events, [each.item() for each in results], meter.unpriced
 
 
-@pytest.mark.parametrize("device", DEVICES)
+@pytest.mark.parametrize("device", [pytest.param("core", marks=pytest.mark.slow), "core_with_views", "gpu"])
 @pytest.mark.parametrize("work", WORKS)
 def test_cached_prices_give_the_meters_charges_and_values_when_the_work_changes(work, device):
     compute = DEVICES[device]()
