@@ -33,6 +33,7 @@ def records(runs, pattern="**/summary.json"):
     return [json.loads(path.read_text()) for path in sorted(runs.glob(pattern))]
 
 
+@pytest.mark.slow
 def test_a_run_prints_its_summary_and_leaves_its_record(tmp_path):
     outcome = command(*QUICK, "algorithm=hogwild", "hardware=cpu", runs_dir=tmp_path)
     assert outcome.returncode == 0, outcome.stderr
@@ -44,6 +45,7 @@ def test_a_run_prints_its_summary_and_leaves_its_record(tmp_path):
     assert summary["run/status"] == "finished"
 
 
+@pytest.mark.slow
 def test_the_second_run_finds_its_baselines(tmp_path):
     arguments = [*QUICK, "algorithm=hogwild", "hardware=sim_numa2"]
     for _ in range(2):
@@ -127,18 +129,19 @@ def test_virtual_sockets_are_noted_tagged_and_refused_when_strict(tmp_path):
     assert strict.returncode != 0 and "virtual sockets: hardware.strict=true refuses this" in strict.stderr
 
 
-def test_a_users_bug_is_shown_and_recorded(tmp_path):
+@pytest.mark.slow(except_for=["cpu"])
+@pytest.mark.parametrize("hardware", ["cpu", "sim_ethernet"])
+def test_a_users_bug_is_shown_and_recorded(hardware, tmp_path):
     (tmp_path / "algorithm").mkdir()
     (tmp_path / "algorithm" / "buggy.yaml").write_text(BUGGY_YAML)
     (tmp_path / "buggy.py").write_text(BUGGY)
     own = ["--config-dir", str(tmp_path), "algorithm=buggy", "baseline=none"]
-    for hardware in ("cpu", "sim_ethernet"):
-        runs = tmp_path / hardware
-        outcome = command(*own, *QUICK, f"hardware={hardware}", runs_dir=runs)
-        assert outcome.returncode == 1
-        assert "KeyError: 'oops'" in outcome.stderr and "buggy.py" in outcome.stderr
-        (summary,) = records(runs)
-        assert summary["run/status"] == "failed" and "oops" in summary["run/error"]
+    runs = tmp_path / hardware
+    outcome = command(*own, *QUICK, f"hardware={hardware}", runs_dir=runs)
+    assert outcome.returncode == 1
+    assert "KeyError: 'oops'" in outcome.stderr and "buggy.py" in outcome.stderr
+    (summary,) = records(runs)
+    assert summary["run/status"] == "failed" and "oops" in summary["run/error"]
 
 
 def test_a_run_with_sixty_four_simulated_ranks_finishes(tmp_path):

@@ -6,7 +6,6 @@ from functools import cache
 
 import composed
 import pytest
-from commands import command
 from omegaconf import DictConfig, OmegaConf
 
 from hardware.simulated.network.base import GroupedNetwork
@@ -152,14 +151,12 @@ def test_the_examples_in_comments_can_be_typed(hardware, override):
     build(composed.config(f"hardware={hardware}", override).hardware, "hardware").check()
 
 
-def test_links_between_switches_can_be_named_on_the_command_line(tmp_path):
+def test_links_between_switches_can_be_named_on_the_command_line():
     options = ["experiment=smallest", "algorithm=all_reduce", "hardware=sim_edges", "hardware.num_workers=4"]
-    options += ["problem.samples=1000", "problem.features=10", "budget.steps=2", "baseline=none"]
-    slow = command(*options, "hardware.network.background={left-right: 1.2e8}", runs_dir=tmp_path)
-    assert slow.returncode == 0, slow.stderr
-    wrong = command(*options, "hardware.network.changes={left-wrong: {0.0: 0.5}}", runs_dir=tmp_path)
-    line = wrong.stderr.strip().splitlines()[-1]
-    assert line.startswith("error: hardware.network.changes ") and "left-right" in line and "got left-wrong" in line
+    options += ["problem.samples=1000", "problem.features=10", "budget.steps=2"]
+    assert composed.execution(*options, "hardware.network.background={left-right: 1.2e8}").failure is None
+    with pytest.raises(UserError, match=r"^hardware\.network\.changes .*left-right.*got left-wrong"):
+        composed.execution(*options, "hardware.network.changes={left-wrong: {0.0: 0.5}}")
 
 
 @dataclass(frozen=True)

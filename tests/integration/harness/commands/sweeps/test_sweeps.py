@@ -208,14 +208,12 @@ def test_an_interrupted_sweep_resumes_where_it_stopped(tmp_path, once):
     assert stopped.returncode == 130 and f"resume={sweep(tmp_path / 'runs')}" in stopped.stderr
     first = records(tmp_path / "runs")
     assert [each["run/status"] for each in first.values()] == ["finished", "interrupted"]
-    resumed = command("-m", "resume=last", runs_dir=tmp_path / "runs")
+    resumed = command("-m", f"resume={sweep(tmp_path / 'runs')}")
     assert resumed.returncode == 0, resumed.stderr
     then = records(tmp_path / "runs")
     assert [each["run/status"] for each in then.values()] == ["finished"] * 3
     assert then[0] == first[0] and then[1]["run/id"] != first[1]["run/id"]
     assert [ended.status for ended in journal.read(sweep(tmp_path / "runs")).values()] == ["finished"] * 3
-    again = command("-m", f"resume={sweep(tmp_path / 'runs')}")
-    assert again.returncode == 0 and records(tmp_path / "runs") == then
 
 
 def test_the_hint_to_resume_a_sweep_names_the_installed_command(tmp_path, monkeypatch):

@@ -77,6 +77,16 @@ def test_sequential_sgd_gets_the_same_weights_under_any_placement():
     assert torch.equal(first.observations[-1].parameters, second.observations[-1].parameters)
 
 
+@pytest.mark.slow(
+    except_for=[
+        "numa2-2-2.5-partitioned-permuted",
+        "numa2-3-0.3-sharded_per_node-permuted",
+        "numa2-2-2.5-replicated_per_node-index",
+        "sim_numa2-3-0.3-partitioned-index",
+        "sim_numa2-5-2.5-sharded_per_node-index",
+        "sim_numa2-5-2.5-replicated_per_node-permuted",
+    ]
+)
 @pytest.mark.parametrize(
     ("hardware", "workers", "epochs", "data", "order"),
     [

@@ -37,6 +37,7 @@ def test_the_exchange_takes_as_long_as_an_average_of_the_algorithm_itself(slow):
     assert "time/exchange_s" not in once
 
 
+@pytest.mark.slow(except_for=["gossip", "ad_psgd", "parameter_server"])
 @pytest.mark.parametrize("algorithm", ["gossip", "ad_psgd", "choco_sgd", "all_reduce", "parameter_server"])
 def test_no_target_is_reached_before_a_message_can_arrive(algorithm):
     initial = train("algorithm=sgd", *CLUSTER, "algorithm.learning_rate=1e-9")["train/loss"]
