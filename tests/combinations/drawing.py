@@ -4,52 +4,36 @@ Options come from the YAML files, and the values of switches and choices from th
 ones are drawn as soon as they exist. Numbers come from the tables here. Most draws fit together, and some are careless.
 """
 
-import functools
 import hashlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from pathlib import Path
-from typing import Any, Literal, TypeVar, get_args, get_origin
-
-from hydra.utils import get_class
+from typing import TypeVar
 
 from harness.rules import hints_of
-from harness.settings.folders import CONF
-from harness.settings.options import plain
+from tests.combinations.options import (
+    INPUTS,
+    Settings,
+    find_class,
+    is_simulated,
+    list_options,
+    list_values,
+    read_option,
+    shrink_problem,
+)
 
 T = TypeVar("T")
-Settings = dict[str, Any]  # each item is the override `key=value`
 
 CARELESS = 0.04  # the probability that a choice ignores what was chosen before
-SPARSE = {"synthetic_samples": 59, "synthetic_features": 24, "synthetic_nonzeros_per_sample": 5, "l2": 0.01}
-IMAGES = {"test_fraction": 0.97, "evaluated_samples": 64}
-TINY = {  # Each has about 50 training samples, and `train/loss` covers all of them.
-    "least_squares": {"samples": 53, "features": 6, "condition": 3.0, "minibatch_learning_rate": 0.05},
-    "logistic_regression": SPARSE | {"minibatch_learning_rate": 1.0},
-    "svm": SPARSE | {"minibatch_learning_rate": 0.3},
-    "matrix_completion": {
-        "synthetic_users": 14,
-        "synthetic_items": 13,
-        "synthetic_ratings": 60,
-        "synthetic_rank": 2,
-        "rank": 3,
-        "minibatch_learning_rate": 0.2,
-    },
-    "digits_mlp": {"test_fraction": 0.97, "hidden_sizes": "[12,12,12]"},
-    "mnist1d": {"samples": 53, "test_samples": 10, "channels": 4, "minibatch_learning_rate": 0.01},
-    "cnn": IMAGES | {"channels": 2, "hidden": 12, "minibatch_learning_rate": 0.05},
-    "resnet20": IMAGES | {"channels": 2, "blocks": 1, "groups": 2, "minibatch_learning_rate": 0.05},
-    "transformer": {"synthetic_characters": 480, "width": 16, "hidden": 16, "context": 8, "heads": 4},
-    "table": {"path": Path(__file__).with_name("table.csv"), "label": "kind", "hidden_sizes": "[12,12,12]"},
-}
 KERNELS = ("least_squares", "logistic_regression", "svm", "matrix_completion")
 CHAINS = ("digits_mlp", "transformer", "table")  # every axis of a mesh but `context` can split these models
 UNLABELLED = ("least_squares", "matrix_completion", "transformer")
+WITH_USERS = ("custom", "matrix_completion", "table")
+ASYNCHRONOUS_SERVERS = ("async_diloco", "elastic_averaging", "fedbuff", "parameter_server")
 PROBLEMS_OF = {  # for algorithms that train only some problems
     "coordinate_descent": ("least_squares", "logistic_regression"),
     "dual_coordinate_descent": ("logistic_regression", "svm"),
 }
-LEFT_OUT = ("custom", "huggingface", "sized")  # these problems are a user's code, files or measurements
+LEFT_OUT = ("huggingface", "sized")  # these problems need downloads or measurements
 LEFT_OUT += ("a9a", "cifar10", "fashion_mnist", "mnist", "mnist1d_published", "movielens", "rcv1", "shakespeare")
 LEFT_OUT += ("word2vec",)  # each variant of its kernel would be compiled for one run
 ALWAYS = {  # The defaults of these settings suit larger runs.
@@ -62,6 +46,9 @@ ALWAYS = {  # The defaults of these settings suit larger runs.
     "members": (2, 3, 4),
     "merge_every": (8, 50),
     "micro_batches": (2, 4),
+    "period_s": (0.0001, 0.01),
+    "share": (0.5,),
+    "repeat_s": (0.002,),  # the traces in inputs/ end before that
 }
 SOMETIMES = {
     "accumulate": (2, 3),
@@ -80,7 +67,17 @@ SOMETIMES = {
     "hot_coordinates": (3,),
     "warmup_epochs": (0.3,),
     "weight_decay": (0.05,),
+    "generator": ("path_graph", "complete_graph"),
+    "graphs": (3,),
 }
+TROUBLES = (
+    "none",
+    "restarts",  # a fault kills a rank, and the run restarts by itself
+    "gives up",  # a fault ends the run, and the command that it prints continues it
+    "stop",  # the run is told to save and stop, and the command that it prints continues it
+    "back",  # the run finishes, and is resumed from its first checkpoint
+)
+DEATH = "death"  # this trouble is only for asynchronous servers: a worker dies, and the others finish without it
 
 
 @dataclass(frozen=True)
@@ -132,7 +129,19 @@ class Draw:
                 settings |= shrink_problem(value)
             if key == "algorithm":
                 settings |= _draw_fields(self.dice, "algorithm", value, "algorithm", 0.0)
-        return replace(self, settings={key: value for key, value in settings.items() if value is not None})
+        settings = {key: value for key, value in settings.items() if value is not None}
+        return replace(self, settings=settings | _name_files(settings))
+
+    @property
+    def trouble(self) -> str:
+        """What happens to the twin: one of `TROUBLES`, or `DEATH`."""
+        settings = self.settings
+        if _survives_death(settings) and self.dice.happens("death", 0.8):
+            return DEATH
+        balances = (settings.get("algorithm.balance"), settings.get("algorithm.inner.balance"))
+        if settings.get("data.order") == "permuted" or "measured" in balances:  # these runs have no checkpoints
+            return "none"
+        return self.dice.pick("trouble", TROUBLES)
 
 
 def draw_run(seed: int, number: int) -> Draw:
@@ -148,6 +157,8 @@ def draw_run(seed: int, number: int) -> Draw:
     settings |= _draw_meshes(dice, settings)
     settings |= _draw_data(dice, settings)
     settings |= _draw_budget(dice, settings)
+    settings |= _draw_absences(dice, settings)
+    settings |= _name_files(settings)
     if dice.happens("large", 0.12):
         settings["weights.large_bytes"] = 1  # the model is built shard by shard
     if not is_simulated(settings["hardware"]):  # real workers would compile for a minute
@@ -156,49 +167,14 @@ def draw_run(seed: int, number: int) -> Draw:
     return Draw(settings, dice)
 
 
-def list_options(group: str) -> list[str]:
-    """Return the names of a group's options."""
-    return sorted(path.stem for path in (CONF / group).glob("*.yaml"))
-
-
 def list_drawn(group: str) -> list[str]:
-    """Return the options of a group that train on every machine, with no code or files of a user."""
+    """Return the options of a group that train on every machine, without downloads."""
     options = list_options(group)
     if group == "problem":  # those of `timed_as` have fake tensors
         return [each for each in options if each not in (*LEFT_OUT, *list_options("timed_as"))]
     if group == "hardware":
         return [each for each in options if is_simulated(each) or find_class(group, each) is find_class(group, "cpu")]
-    return [each for each in options if read_option(group, each).get("path", "") is not None]
-
-
-@functools.cache
-def read_option(group: str, option: str) -> Settings:
-    """Return an option's settings, with those that it inherits. The key `defaults` maps its parts to their options."""
-    own = plain(CONF / group / f"{option}.yaml")
-    settings: Settings = {}
-    parts: Settings = {}
-    for entry in own.get("defaults", []):
-        if isinstance(entry, dict):
-            parts |= {key.split()[-1]: value for key, value in entry.items()}
-        elif entry in list_options(group):
-            settings |= read_option(group, entry)
-            parts |= settings["defaults"]
-    return settings | own | {"defaults": parts}
-
-
-def find_class(group: str, option: str) -> Any:
-    """Return the class of an option."""
-    return get_class(read_option(group, option)["_target_"])
-
-
-def shrink_problem(problem: str) -> Settings:
-    """Return the settings that make a problem tiny."""
-    return {f"problem.{key}": value for key, value in (TINY.get(problem, {}) | {"minibatch_size": 4}).items()}
-
-
-def is_simulated(hardware: str) -> bool:
-    """Return whether a hardware option has a virtual clock."""
-    return find_class("hardware", hardware).kind == "simulated"
+    return options
 
 
 def _draw_fields(dice: Dice, group: str, option: str, place: str, probability: float) -> Settings:
@@ -207,23 +183,12 @@ def _draw_fields(dice: Dice, group: str, option: str, place: str, probability: f
     settings = {}
     for name, default in read_option(group, option).items():
         key = f"{place}.{name}"
-        others = [each for each in SOMETIMES.get(name) or _list_values(hints.get(name)) if each != default]
+        others = [each for each in SOMETIMES.get(name) or list_values(hints.get(name)) if each != default]
         if name in ALWAYS:
             settings[key] = dice.pick(key, ALWAYS[name])
         elif others and dice.happens(key, probability):
             settings[key] = dice.pick(key, others)
     return settings
-
-
-def _list_values(hint: Any) -> Iterator[Any]:
-    """Yield the values of a switch or a choice; other types have none."""
-    if hint is bool:
-        yield from (False, True)
-    elif get_origin(hint) is Literal:
-        yield from get_args(hint)
-    elif get_origin(hint) not in (list, dict, tuple):
-        for each in get_args(hint):
-            yield from _list_values(each)
 
 
 def _draw_parts(dice: Dice, algorithm: str) -> Settings:
@@ -258,6 +223,10 @@ def _draw_problem(dice: Dice, settings: Settings) -> Settings:
         fitting = CHAINS
     elif algorithm not in PROBLEMS_OF and settings.get("algorithm.batch_size", own.get("batch_size")) == 1:
         fitting = KERNELS
+    if "balance" in own and "mesh" not in own:  # only a pipeline can split the nested model without a plan
+        fitting = (*CHAINS, "custom")
+    if settings.get("algorithm/partition") == "by_user":
+        fitting = WITH_USERS
     problem = dice.pick_fitting("problem", options, fitting)
     drawn = {"problem": problem} | shrink_problem(problem)
     has_autocast = "algorithm.autocast" in settings
@@ -331,19 +300,21 @@ def _draw_data(dice: Dice, settings: Settings) -> Settings:
     fitting = [each for each in options if is_native or not each.endswith("_per_node")]
     if settings["problem"] in UNLABELLED:
         fitting = [each for each in fitting if each not in ("by_label", "dirichlet")]
-    if settings["problem"] != "matrix_completion":
+    if settings["problem"] not in WITH_USERS:
         fitting.remove("by_user")
+    elif dice.happens("users", 0.4):
+        fitting = ["by_user"]
     data = dice.pick_fitting("data", options, ["partitioned"] if takes == "own" else fitting)
-    return {"data": data} | _draw_fields(dice, "data", data, "data", 0.15)
+    return {"data": data} | _draw_fields(dice, "data", data, "data", 0.25)
 
 
 def _draw_budget(dice: Dice, settings: Settings) -> Settings:
     if settings["problem"] == "transformer" and dice.happens("tokens", 0.3):
-        return {"budget.tokens": 220}
+        return {"budget.tokens": 140}
     if _splits_layers(settings):  # each step is dear
         return dice.pick("few steps", ({"budget.steps": 3}, {"budget.epochs": 0.55}))
     if dice.happens("steps", 0.3):
-        return {"budget.steps": dice.pick("steps", (1, 5, 8))}
+        return {"budget.steps": dice.pick("steps", (1, 4, 6))}
     budget: Settings = {"budget.epochs": dice.pick("epochs", (0.6, 1, 1.3))}
     if dice.happens("early end", 0.12):
         budget |= {"budget.until_target": True, "target.loss": dice.pick("target", (0.3, 0.68, 2.29))}
@@ -352,6 +323,33 @@ def _draw_budget(dice: Dice, settings: Settings) -> Settings:
     return budget
 
 
-def format_overrides(settings: Settings) -> list[str]:
-    """Return settings as the words of a command line."""
-    return [f"{key}={str(value).lower() if isinstance(value, bool) else value}" for key, value in settings.items()]
+def _draw_absences(dice: Dice, settings: Settings) -> Settings:
+    """Let workers leave and return in some draws. Algorithms that choose their own samples refuse that."""
+    takes = find_class("algorithm", settings["algorithm"]).takes
+    if not dice.happens("absences", CARELESS if takes == "own" else 0.15):
+        return {}
+    group = "faults/availability"
+    option = dice.pick(group, list_options(group))
+    return {group: option} | _draw_fields(dice, group, option, "faults.availability", 0.0)
+
+
+def _name_files(settings: Settings) -> Settings:
+    """Return the paths of the graph and the traces that the options read, for this number of workers."""
+    num_workers = settings["hardware.num_workers"]
+    paths = {}
+    if settings.get("algorithm/mixing") == "edge_file":
+        num_replicas = num_workers // settings.get("algorithm.inner.num_workers", 1)
+        paths["algorithm.mixing.path"] = INPUTS / f"edges-{max(2, num_replicas)}.txt"
+    if settings.get("algorithm/availability") == "trace":
+        paths["algorithm.availability.path"] = INPUTS / f"trace-{min(ALWAYS['num_clients'])}.csv"
+    if settings.get("faults/availability") == "trace":
+        paths["faults.availability.path"] = INPUTS / f"trace-{num_workers}.csv"
+    return paths
+
+
+def _survives_death(settings: Settings) -> bool:
+    """Return whether a run has asynchronous servers, and nothing that rules out `hardware.deaths`."""
+    if settings["algorithm"] not in ASYNCHRONOUS_SERVERS or settings.get("algorithm.consistency") == "synchronous":
+        return False
+    obstacles = {"algorithm/inner", "faults/availability", "budget.until_target", "budget.seconds"} & settings.keys()
+    return is_simulated(settings["hardware"]) and settings["hardware.num_workers"] > 1 and not obstacles

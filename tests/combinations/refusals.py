@@ -2,7 +2,8 @@
 
 import re
 
-from tests.combinations.drawing import Draw, Settings, list_drawn
+from tests.combinations.drawing import Draw, list_drawn
+from tests.combinations.options import Settings
 
 KEY = r"(?:algorithm|hardware|problem|data|budget|target|checkpoint|faults|weights|evaluate_on)(?:[./@]\w+)*"
 OVERRIDE = re.compile(rf"(?<![\w./])({KEY})=([\w.|\[\]-]*[\w\]])")
@@ -15,6 +16,8 @@ BOUND = re.compile(rf"({KEY}) must be (?:<=|>=|at most|at least)\D*(\d+)")
 
 def find_fix(sentence: str, draw: Draw) -> Settings:
     """Return the changes that a refusal asks for. The dice choose among several fixes; None deletes a setting."""
+    if sentence.startswith("faults.availability cannot be set") and sentence.endswith("leave out one of them"):
+        return {"faults/availability": None}
     advice = sentence.rpartition(": ")[2] if ": " in sentence else ""
     fixes = [found for each in re.split(r"\bor\b", advice) if (found := OVERRIDE.findall(each))]
     if fixes:

@@ -1,8 +1,9 @@
 """What must hold for every draw. To add a rule, add a function `check_...(case)`; they run in the order of this file.
 
-`Case` (running.py) has the runs: `first` and its `twin`. A further run is `case.run_draw(...)`.
+`Case` (running.py) has the runs: `first` and its `twin`. A further run is `case.run_variant(...)`.
 """
 
+import re
 from pathlib import Path
 
 import pytest
@@ -15,13 +16,17 @@ from harness.commands.tune.cases import rows_of
 from harness.problems.base import Problem
 from harness.settings.build import build
 from harness.settings.invocation import restored
-from tests.combinations.drawing import KERNELS, Settings, find_class
-from tests.combinations.running import Case, Run
+from harness.target import BLEW_UP
+from tests.combinations.drawing import DEATH, KERNELS
+from tests.combinations.options import Settings, find_class
+from tests.combinations.running import Case
+from tests.combinations.runs import Run
 
 # The relative error of a mean of about 50 losses that is summed in another order: some roundings of the dtype.
 TOLERANCES = {"float64": 1e-12, "float32": 1e-5, "bfloat16": 2e-2}
 SYMMETRIC = ("all_reduce", "ddp", "diloco", "fsdp", "fsdp_plain", "local_sgd", "zero1")  # all ranks do the same work
 OF_THE_HOST = ("run/id", "run/name", "time/wall_s", "sim/events_per_s", "sim/slowdown")  # these differ in any two runs
+COMPARISONS = ("speedup/", "stat/efficiency")
 DEAR = 0.12  # the fraction of the draws that get a further run for one rule
 CPU = torch.device("cpu")
 
@@ -40,6 +45,11 @@ def check_runs_end(case: Case) -> None:
     _assert_has_ended(case.first)
     if case.trains and not _has_nothing_to_resume(case.twin):
         _assert_has_ended(case.twin)
+
+
+def check_living_workers_finish(case: Case) -> None:
+    if case.trains and case.draw.trouble == DEATH and case.twin.has_finished:
+        assert len(case.twin.summary["run/deaths"]) == 1, case.twin.arguments
 
 
 def check_saved_model_gives_reported_loss(case: Case) -> None:
@@ -68,7 +78,7 @@ def check_federated_run_ends_with_whole_round(case: Case) -> None:
     if case.draw.settings["algorithm"] != "federated" or not (_is_deterministic(case) and case.first.has_finished):
         return
     changes: Settings = dict.fromkeys(("budget.epochs", "budget.steps", "budget.tokens", "budget.until_target"))
-    by_rounds = case.run_draw(changes | {"budget.rounds": case.first.summary["progress/update"]})
+    by_rounds = case.run_variant(changes | {"budget.rounds": case.first.summary["progress/update"]})
     if not by_rounds.has_diverged:
         for key in ("progress/update", "progress/sample"):
             assert by_rounds.summary[key] == case.first.summary[key], by_rounds.arguments
@@ -80,7 +90,7 @@ def check_slower_network_is_never_faster(case: Case) -> None:
         return
     least_s = _find_time_per_sample(case.first) * (1 - 1e-9)  # virtual times are sums of floats
     if _find_time_per_sample(case.twin) < least_s:
-        assert _find_time_per_sample(case.run_draw(case.choose_other_times())) >= least_s
+        assert _find_time_per_sample(case.run_variant(case.choose_other_times())) >= least_s
 
 
 def check_no_result_arrives_before_its_messages(case: Case) -> None:
@@ -111,8 +121,9 @@ def check_times_depend_on_nothing_irrelevant(case: Case) -> None:
     is_constant = case.timed.config["algorithm"].get("schedule", {}).get("_target_", "Constant").endswith("Constant")
     is_early = summary["stat/steps_to_target"] < summary["progress/update"] - summary["run/num_workers"]
     if is_constant and is_early and not is_planned:  # the last batches of a budget are cut short
-        changes |= {key: 3 * settings[key] for key in ("budget.epochs", "budget.steps") if key in settings}
-    if settings["algorithm"] in SYMMETRIC and "hardware.stragglers" in settings and is_early:
+        changes |= {key: 2 * settings[key] for key in ("budget.epochs", "budget.steps") if key in settings}
+    are_alike = settings["algorithm"] in SYMMETRIC and "faults/availability" not in settings
+    if are_alike and "hardware.stragglers" in settings and is_early:
         ((rank, factor),) = case.timed.config["hardware"]["stragglers"].items()
         changes["hardware.stragglers"] = f"{{{summary['run/num_workers'] - 1 - int(rank)}:{factor}}}"
     other = case.run_timed(changes)
@@ -158,15 +169,15 @@ def check_job_of_sweep_equals_run_alone(case: Case) -> None:
         return
     job = case.run_as_job()
     assert job.config == case.first.config
-    for own, alone in zip([job.summary, *job.rows], [case.first.summary, *case.first.rows], strict=True):
-        assert own | dict.fromkeys(OF_THE_HOST) == alone | dict.fromkeys(OF_THE_HOST)
+    for of_job, alone in zip([job.summary, *job.rows], [case.first.summary, *case.first.rows], strict=True):
+        assert _keep_results(of_job) == _keep_results(alone)
 
 
 def check_run_that_blew_up_has_no_speedup(case: Case) -> None:
     """Few draws blow up by themselves, so some get a far too high learning rate."""
     if case.trains and case.is_simulated and case.draw.dice.happens("blows up", DEAR):
         rate = 300 * case.first.config["algorithm"]["learning_rate"]
-        case.run_draw({"algorithm.learning_rate": f"{rate:.3e}", "baseline": "auto"})
+        case.run_variant({"algorithm.learning_rate": f"{rate:.3e}", "baseline": "auto"})
     for run in (each for each in case.runs if each.has_diverged or _has_tenfold_loss(each)):
         assert not [key for key in run.summary if key.startswith("speedup/") or "efficiency" in key], run.arguments
 
@@ -178,7 +189,7 @@ def check_steps_of_baseline_have_efficiency_one(case: Case) -> None:
     changes: Settings = {"algorithm": "all_reduce", "hardware.num_workers": 1, "hardware.stragglers": None}
     if case.draw.settings["problem"] in KERNELS:  # the baseline is a kernel, which is evaluated only between chunks
         changes |= {"algorithm.batch_size": 1, "algorithm.learning_rate": 0.02}
-    run = case.run_draw(changes | case.choose_target() | {"baseline": "auto"})
+    run = case.run_variant(changes | case.choose_target() | {"baseline": "auto"})
     efficiency = run.summary.get("stat/efficiency_ratio", run.summary.get("stat/efficiency_at_common_value"))
     if efficiency is None:
         return
@@ -191,7 +202,7 @@ def check_printed_commands_run(case: Case) -> None:
     """Run each printed `twinclock run`. A tuning takes minutes, so it only gets the checks before its first trial."""
     for run in _list_finished(case):
         for arguments in run.find_commands("run"):
-            again = case.run_command([*arguments, "baseline=none"])
+            again = case.run_quickly([*arguments, "baseline=none"])
             if not again.has_given_up:
                 _assert_has_ended(again)
         for arguments in run.find_commands("tune"):
@@ -199,6 +210,19 @@ def check_printed_commands_run(case: Case) -> None:
             with restored():
                 _, refused = rows_of(parsed(arguments).settings, [], None)
             assert not refused
+
+
+def check_no_baseline_fails(case: Case) -> None:
+    """A run only notes that its baseline has failed, and goes on. This rule comes last, so that it sees all runs."""
+    for run in case.runs:
+        assert not re.search("ended with an error|the algorithm refuses it", run.output), run.output
+    if case.trains and BLEW_UP not in case.first.summary and not case.first.baseline_limits:
+        assert "speedup/throughput" in case.first.summary, case.first.output
+
+
+def _keep_results(values: Settings) -> Settings:
+    """Return a summary or a row without its comparisons, since a sweep gives its jobs one baseline."""
+    return {key: value for key, value in values.items() if not key.startswith((*OF_THE_HOST, *COMPARISONS))}
 
 
 def _has_virtual_time_to_target(case: Case) -> bool:
@@ -245,7 +269,7 @@ def _is_deterministic(case: Case) -> bool:
     if not case.is_simulated and case.is_retimed and settings["hardware.num_workers"] > 2:
         return False  # gloo and the simulator add in different orders, which gives the same bits only for two terms
     if algorithm == "pipedream":  # it drains its pipeline before each checkpoint
-        return case.trouble == "none"
+        return case.draw.trouble == "none"
     if algorithm in ("federated", "ensemble"):
         return "algorithm/availability" not in settings
     if algorithm == "parameter_server":

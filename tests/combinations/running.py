@@ -1,86 +1,25 @@
 """Runs a draw and its twin through the real command. Each runs when a rule first asks for it, and only once."""
 
 import json
-import re
 import shlex
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from commands import CALIBRATION, command
+from commands import CALIBRATION
 
-from tests.combinations.drawing import Draw, Settings, find_class, format_overrides, is_simulated
+from tests.combinations.drawing import DEATH, Draw
+from tests.combinations.options import Settings, find_class, format_overrides, is_simulated
 from tests.combinations.refusals import find_fix
+from tests.combinations.runs import Run, run_in_new_process, run_in_this_process
 
 MOST_FIXES = 5  # a careless draw may have several mistakes, and each refusal names one
-TROUBLES = (
-    "none",
-    "restarts",  # a fault kills a rank, and the run restarts by itself
-    "gives up",  # a fault ends the run, and the command that it prints continues it
-    "stop",  # the run is told to save and stop, and the command that it prints continues it
-    "back",  # the run finishes, and is resumed from its first checkpoint
-)
-USUAL = {"tracking": "files", "baseline": "none", "budget.observations": 2}
+USUAL = {"tracking": "files", "budget.observations": 2}
 SLOWER = 100.0  # the factor by which the bandwidths of the slower network are lower
-
-
-@dataclass(frozen=True)
-class Run:
-    """A command that has ended.
-
-    Args:
-        output: all that it printed.
-        folder: the folder of its record; None if it was refused.
-        summary: its `summary.json` when it ended; empty if it was refused.
-    """
-
-    arguments: Sequence[str]
-    status: int
-    output: str
-    folder: Path | None
-    summary: dict[str, Any]
-
-    @property
-    def error(self) -> str:
-        """The sentence of the error; "" if there was none."""
-        return self.output.partition("error: ")[2].strip() if self.status else ""
-
-    @property
-    def has_finished(self) -> bool:
-        """Whether the run has trained to its end."""
-        return self.status == 0
-
-    @property
-    def has_diverged(self) -> bool:
-        """Whether the run has ended with a loss that is not finite, as some drawn learning rates make it."""
-        return self.summary.get("run/status") == "diverged"
-
-    @property
-    def has_given_up(self) -> bool:
-        """Whether the run has ended at its first fault, as it was told to."""
-        return "faults.max_restarts=0" in self.error
-
-    @cached_property
-    def config(self) -> dict[str, Any]:
-        """All settings of the run."""
-        assert self.folder is not None
-        return json.loads((self.folder / "manifest.json").read_text())["config"]
-
-    @cached_property
-    def rows(self) -> list[dict[str, Any]]:
-        """The evaluations of the run."""
-        assert self.folder is not None
-        return [*map(json.loads, (self.folder / "history.jsonl").read_text().splitlines())]
-
-    def find_commands(self, word: str) -> list[list[str]]:
-        """Return the arguments of each `twinclock <word>` that the run has printed, or left to `twinclock show`."""
-        details = [self.summary.get(key, "") for key in ("run/twin_command", "speedup/tune_command")]
-        lines = re.findall(rf"twinclock {word} (.+)", "\n".join([self.output, *details]))
-        return [shlex.split(line) for line in dict.fromkeys(lines)]
 
 
 class Case:
@@ -101,19 +40,27 @@ class Case:
         self._directory = directory
 
     def run_command(self, arguments: Sequence[str]) -> Run:
-        """Run `twinclock run` with these arguments. It fails the test if it takes longer than `PATIENCE_S`."""
+        """Run `twinclock run` with these arguments."""
         self.script.append(f"twinclock run {shlex.join(arguments)}")
-        before = self._list_folders()
-        done = command(*arguments, cwd=self._directory)
-        resumed = [self._directory / each.removeprefix("resume=") for each in arguments if each.startswith("resume=")]
-        folder = next(iter(resumed or self._list_folders() - before), None)
-        summary = {} if folder is None else json.loads((folder / "summary.json").read_text())
-        self.runs.append(Run(arguments, done.returncode, done.stdout + done.stderr, folder, summary))
+        self.runs.append(run_in_new_process(arguments, self._directory))
+        return self.runs[-1]
+
+    def run_quickly(self, overrides: Sequence[str]) -> Run:
+        """Run a new single run, in this process if its hardware is simulated."""
+        options = dict(word.partition("=")[::2] for word in overrides)
+        if "hardware" not in options or not is_simulated(options["hardware"]):
+            return self.run_command(overrides)
+        self.script.append(f"twinclock run {shlex.join(overrides)}")
+        self.runs.append(run_in_this_process(overrides, self._directory))
         return self.runs[-1]
 
     def run_draw(self, changes: Settings) -> Run:
-        """Run the draw with other settings, by default without baselines."""
-        return self.run_command(format_overrides(self.draw.change(USUAL | changes).settings))
+        """Run the command of the draw with other settings."""
+        return self.run_command(self._format_draw(changes))
+
+    def run_variant(self, changes: Settings) -> Run:
+        """Run the draw quickly with other settings, by default without baselines. Such a run is never resumed."""
+        return self.run_quickly(self._format_draw({"baseline": "none"} | changes))
 
     def run_as_job(self) -> Run:
         """Run the draw as the last job of a sweep, after another algorithm that may lack some of its settings."""
@@ -144,19 +91,23 @@ class Case:
     def twin(self) -> Run:
         """The last part of a run that differs from the first in all that should not matter, since runs are dear.
 
-        It has other evaluations, and the `trouble` of this draw. Its target is one that the first run has reached, so
+        It has other evaluations, and the `trouble` of the draw. Its target is one that the first run has reached, so
         that it usually has a speedup if it has baselines.
         """
         changes = {"budget.observations": 5} | self.choose_target()
-        if self.draw.dice.happens("baseline", 0.4):
-            changes["baseline"] = "auto"
+        changes["baseline"] = "auto" if self.draw.dice.happens("baseline", 0.4) else "none"
         if self.is_retimed:
             changes |= self.choose_other_times()
-        if self.trouble == "none":
-            return self.run_draw(changes)
-        with self._stop_after_checkpoint(self.trouble == "stop"):
-            run = self.run_draw(changes | self._choose_checkpoints_and_faults())
-        return run if self.trouble == "restarts" else self._resume(run)
+        if self.draw.trouble == "none":
+            return self.run_variant(changes)
+        if self.draw.trouble == DEATH:
+            return self.run_variant(changes | self._choose_death())
+        changes |= self._choose_checkpoints_and_faults()
+        if self.draw.trouble == "restarts":
+            return self.run_variant(changes)
+        with self._stop_after_checkpoint(self.draw.trouble == "stop"):
+            run = self.run_draw(changes)
+        return self._resume(run)
 
     @cached_property
     def timed(self) -> Run:
@@ -165,23 +116,15 @@ class Case:
 
     def run_timed(self, changes: Settings) -> Run:
         """Run `timed` with other settings."""
-        return self.run_draw(self.choose_target() | self.choose_other_times() | changes)
-
-    @cached_property
-    def trouble(self) -> str:
-        """What happens to the twin; one of `TROUBLES`."""
-        has_no_checkpoints = self.draw.settings.get("data.order") == "permuted" or (
-            "measured" in (self.draw.settings.get(f"{place}.balance") for place in ("algorithm", "algorithm.inner"))
-        )
-        return "none" if has_no_checkpoints else self.draw.dice.pick("trouble", TROUBLES)
+        return self.run_variant(self.choose_target() | self.choose_other_times() | changes)
 
     @property
     def is_retimed(self) -> bool:
         """Whether the twin has a slower network, or the virtual clock in place of the real one.
 
-        A twin with a fault has neither, since the time of the fault is taken from the first run.
+        A twin with a fault or a death has neither, since the time of these is taken from the first run.
         """
-        return self.trouble not in ("restarts", "gives up")
+        return self.draw.trouble not in ("restarts", "gives up", DEATH)
 
     @property
     def is_simulated(self) -> bool:
@@ -193,6 +136,9 @@ class Case:
         """Whether the first run has trained a model to the end."""
         finished = self.first.has_finished
         return finished and find_class("algorithm", self.draw.settings["algorithm"]).compared_with != "nothing"
+
+    def _format_draw(self, changes: Settings) -> list[str]:
+        return format_overrides(self.draw.change(USUAL | changes).settings)
 
     def _resume(self, run: Run) -> Run:
         """Continue a run by the command that it has printed, or go back to its first checkpoint if it has finished."""
@@ -217,6 +163,12 @@ class Case:
             return _slow_down(self.first.config["hardware"]["network"])
         return {"hardware": "sim_cpu"}
 
+    def _choose_death(self) -> Settings:
+        dice = self.draw.dice
+        rank = dice.pick("dead worker", range(self.first.summary["run/num_workers"]))
+        time_s = self.first.summary["time/run_s"] * (0.1 + 0.4 * dice.roll("death"))
+        return {"hardware.deaths": f"{{{rank}:{time_s:.3e}}}"}
+
     def _choose_checkpoints_and_faults(self) -> Settings:
         dice = self.draw.dice
         run_s = self.first.summary["time/run_s"]
@@ -225,16 +177,13 @@ class Case:
             changes["checkpoint.every_s"] = f"{0.35 * run_s:.3e}"
         else:
             changes["checkpoint.every_epochs"] = round(0.35 * self.first.summary["progress/epoch"], 3)
-        if self.is_simulated and self.trouble == "restarts" and dice.happens("random faults", 0.3):
+        if self.is_simulated and self.draw.trouble == "restarts" and dice.happens("random faults", 0.3):
             changes["faults.mtbf_s"] = f"{run_s * self.draw.settings['hardware.num_workers']:.3e}"
         elif not self.is_retimed:
             changes["faults.times_s"] = f"[{run_s * (0.5 + 0.5 * dice.roll('fault')):.3e}]"
-        if self.trouble == "gives up":
+        if self.draw.trouble == "gives up":
             changes["faults.max_restarts"] = 0
         return changes
-
-    def _list_folders(self) -> set[Path]:
-        return {each.parent for each in self._directory.glob("runs/[0-9]*/*/summary.json")}
 
     @contextmanager
     def _stop_after_checkpoint(self, is_on: bool) -> Iterator[None]:

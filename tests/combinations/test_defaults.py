@@ -14,7 +14,8 @@ from harness.errors import UserError
 from harness.runner.build import build_setup
 from harness.settings.composing import composed
 from harness.settings.invocation import restored
-from tests.combinations.drawing import Dice, Settings, draw_run, format_overrides, list_options, shrink_problem
+from tests.combinations.drawing import Dice, draw_run
+from tests.combinations.options import Settings, format_overrides, list_options, shrink_problem
 
 SEED, COUNT = map(int, os.environ.get("COMBINATIONS", f"0:{len(list_options('algorithm'))}").split(":"))
 WITH_RECIPE = ("logistic_regression", "digits_mlp", "mnist1d")
@@ -71,7 +72,6 @@ def vary(value: bool | int | float) -> bool | int | float:
     return value + 1 if isinstance(value, int) else 0.9 * value or 1e-12
 
 
-@pytest.mark.slow(except_for=[str(number) for number in range(COUNT if "COMBINATIONS" in os.environ else 10)])
 @pytest.mark.parametrize("number", range(COUNT))
 def test_a_setting_changes_no_other(number: int) -> None:
     settings, dice = draw_with_defaults(number)
