@@ -17,12 +17,16 @@ import caches
 import pytest
 from browser import browser  # noqa: F401 - a fixture of every test
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 from leftovers import SHARED, children, command_of, links, listening_at, shared_by
+from merged_groups import merge_groups_once
 
 from harness.environment.system import allowed_cpus, is_linux
 
 settings.register_profile("repeatable", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("repeatable")
+# Hypothesis would search our imported modules for constants, which is slow and makes draws depend on earlier tests.
+providers.is_local_module_file = lambda path: False
 
 SETTLE_S = 30.0  # a process that has been told to end may take this long to be gone on busy cores
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or hundreds of processes would compile every module that they import
@@ -32,6 +36,7 @@ os.environ["OMP_WAIT_POLICY"] = "passive"  # idle threads of torch would spin on
 os.environ["OPENBLAS_NUM_THREADS"] = "1"  # and so would numpy's
 caches.cache_yaml()
 caches.compile_once()
+merge_groups_once()
 # One fork server starts the real workers of all tests, and it would import only what the first of them needs.
 _preload = forkserver.set_forkserver_preload
 if sys.platform == "linux":  # macOS cannot fork torch safely

@@ -1,4 +1,4 @@
-"""Makes Hydra parse each file, and merge each choice of options, once in a process.
+"""Makes Hydra parse each file and each override, and merge each choice of options, once in a process.
 
 Hydra composes in three steps: it follows the defaults lists, merges their files, and applies the other overrides. The
 first two take nearly all the time, and are the same for jobs that differ only in values. Their result is used again
@@ -9,15 +9,18 @@ import copy
 import re
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from importlib import resources
 from pathlib import Path
 from typing import Any
 
-from hydra._internal import config_loader_impl
+from hydra._internal import config_loader_impl, defaults_list
 from hydra._internal.config_loader_impl import ConfigLoaderImpl
 from hydra._internal.config_repository import CachingConfigRepository, IConfigRepository
 from hydra._internal.defaults_list import DefaultsList, Overrides, create_defaults_list
 from hydra.core.config_store import ConfigStore
+from hydra.core.default_element import InputDefault
+from hydra.core.override_parser.overrides_parser import OverridesParser
 from hydra.core.override_parser.types import Override
 from hydra.plugins.config_source import ConfigResult, ConfigSource
 from omegaconf import DictConfig, OmegaConf
@@ -36,6 +39,8 @@ SearchPath = tuple[tuple[str, str, str], ...]  # the scheme, path and provider o
 Lookup = tuple[SearchPath, str]  # where Hydra looks for a file, and its name
 
 _merge = ConfigLoaderImpl._compose_config_from_defaults_list
+_parse_rule = OverridesParser.parse_rule
+_create_interpolation_map = defaults_list._create_interpolation_map
 
 
 @dataclass
@@ -57,6 +62,8 @@ def cache_compositions() -> None:
     patch(config_loader_impl, "CachingConfigRepository", _Repository)
     patch(config_loader_impl, "create_defaults_list", _defaults_list)
     patch(ConfigLoaderImpl, "_compose_config_from_defaults_list", _merged)
+    patch(OverridesParser, "parse_rule", _parse_once)
+    patch(defaults_list, "_create_interpolation_map", _create_map_if_needed)
 
 
 def list_read_files(group: str) -> list[bytes]:
@@ -148,6 +155,25 @@ def _merged(loader: ConfigLoaderImpl, defaults: list[Any], repo: _Repository) ->
         found.merged = _merge(loader, defaults, repo)
         OmegaConf.clear_cache(found.merged)  # merging has cached ${now:...}
     return copy.deepcopy(found.merged)
+
+
+def _parse_once(parser: OverridesParser, text: str, rule_name: str) -> Any:
+    """Return a new copy of a parsed override. One that calls a function, such as shuffle, is parsed every time."""
+    if rule_name != "override" or "(" in text:
+        return _parse_rule(parser, text, rule_name)
+    return copy.deepcopy(_parse_override(text))
+
+
+@lru_cache(4 * MOST_KEPT)
+def _parse_override(text: str) -> Override:
+    return _parse_rule(OverridesParser.create(), text, "override")
+
+
+def _create_map_if_needed(overrides: Overrides, entries: list[InputDefault], self_added: bool) -> DictConfig | None:
+    """Return the choices that a defaults list may refer to. Hydra would collect them for every file, in vain."""
+    if not any(entry.is_interpolation() for entry in entries):
+        return None
+    return _create_interpolation_map(overrides, entries, self_added)
 
 
 def _contents(search_path: SearchPath, config_path: str) -> list[object]:

@@ -29,11 +29,16 @@ def option_files(sources: Any, group: str) -> Iterator[Path]:
     A user's file hides ours of the same name.
     """
     folders: dict[str, str] = {}
-    for source in sorted((each for each in sources if each.schema == "file"), key=is_ours):
-        folder = source.path
+    for folder in _list_folders(sources):
         for name in glob.glob(f"{group}/*.yaml", root_dir=folder, include_hidden=True):
             folders.setdefault(name, folder)
     yield from (Path(folder, name) for name, folder in folders.items())
+
+
+def _list_folders(sources: Any) -> list[str]:
+    """Return the folders among Hydra's `config_sources`, the user's first."""
+    folders = [source for source in sources if source.schema == "file"]
+    return [source.path for source in sorted(folders, key=is_ours)]
 
 
 def with_parts(path: Path, group: str) -> DictConfig:
@@ -70,9 +75,12 @@ def _inherited(path: Path, group: str) -> tuple[DictConfig, dict[str, Any]]:
 
 
 def _file(group: str, option: object) -> Path | None:
-    folder, _, name = str(option).removesuffix("@_here_").rpartition("/")  # @_here_ marks settings that options share
-    files = option_files(Invocation.current().sources, f"{group}/{folder}".rstrip("/"))
-    return next((file for file in files if name in (file.stem, file.name)), None)
+    name = str(option).removesuffix("@_here_").removesuffix(".yaml")  # @_here_ marks settings that options share
+    for folder in _list_folders(Invocation.current().sources):
+        file = Path(folder, f"{group}/{name}.yaml")
+        if file.is_file():
+            return file
+    return None
 
 
 def plain(path: Path) -> dict[str, Any]:

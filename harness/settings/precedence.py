@@ -23,7 +23,7 @@ def prefer_users_options() -> None:
 
 def is_ours(source: Any) -> bool:
     """Return whether one of Hydra's sources is conf/."""
-    return source.provider == "main" and Path(source.path).resolve() == CONF.resolve()
+    return source.provider == "main" and (source.path == str(CONF) or Path(source.path).resolve() == CONF.resolve())
 
 
 def _source(self: ConfigRepository, config_path: str, object_type: ObjectType | None) -> Any:

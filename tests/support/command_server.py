@@ -25,6 +25,7 @@ from pathlib import Path
 from types import ModuleType
 
 from caches import cache_yaml, compose_once
+from merged_groups import merge_groups_once
 from omegaconf import OmegaConf
 
 ROOT = Path(__file__).parents[2]
@@ -34,6 +35,13 @@ IMPORTED = (
     "harness.compare.reports.report",
     "hardware.simulated.machine",
     "harness.commands.launch.launch",
+    "harness.commands.run.hydra_main",
+)
+USUAL_CHOICES = (
+    "algorithm=all_reduce hardware=sim_ethernet problem=digits_mlp tracking=files",
+    "algorithm=ddp hardware=cpu problem=least_squares tracking=none",
+    "algorithm=hogwild hardware=sim_numa2",
+    "algorithm=sgd hardware=sim_cpu problem=custom",
 )
 PIDFD_OPEN = 434  # the number of Linux's system call
 
@@ -48,7 +56,9 @@ def warm_up():
     for path in (ROOT / "conf").rglob("*.yaml"):
         OmegaConf.load(path)
         sys.modules["harness.settings.options"].plain(path)
-    importlib.import_module("harness.settings.composing").composed(["algorithm=ddp", "budget.epochs=0.5", "+a=[1,b]"])
+    merge_groups_once()
+    for choices in USUAL_CHOICES:
+        importlib.import_module("harness.settings.composing").composed([*choices.split(), "seed=1", "+a=[0.5,b]"])
     sys.modules["harness.data_files.image_files"]._load_digits()
     sys.modules["harness.runner.baselines.origin"]._hash_own_code()
     compose_once()

@@ -18,7 +18,7 @@ FAR_ABOVE = 10.0  # a rate also has to be this many times one that the problem's
 def warn_about_settings(setup: Setup) -> list[str]:
     """Return a warning for each setting that has no effect, and for a batch larger than the training set."""
     reasons = setup.preflight.unused
-    given = find_changed_settings(setup)
+    given = find_changed_settings(setup) if reasons else {}
     notices = [f"algorithm.{key}={given[key]} has no effect with {reasons[key]}" for key in given if key in reasons]
     size = setup.algorithm.batch_size
     num_samples = setup.problem.num_samples

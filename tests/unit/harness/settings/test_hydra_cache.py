@@ -1,6 +1,5 @@
 """Cached compositions equal Hydra's own, and follow every change of what they come from."""
 
-import copy
 import os
 import sys
 from datetime import datetime
@@ -10,6 +9,7 @@ from hydra._internal import config_loader_impl, config_repository, defaults_list
 from hydra.core import utils
 from hydra.core.config_store import ConfigStore
 from hydra.errors import MissingConfigException
+from merged_groups import merge_as_hydra
 from omegaconf import OmegaConf
 
 from harness.settings import composing, hydra_cache
@@ -48,7 +48,9 @@ def test_a_cached_composition_equals_that_of_hydra(more, monkeypatch):
     cached = whole(*CHOICES, "seed=3", *more)
     monkeypatch.setattr(config_loader_impl, "CachingConfigRepository", config_repository.CachingConfigRepository)
     monkeypatch.setattr(config_loader_impl, "create_defaults_list", defaults_list.create_defaults_list)
-    monkeypatch.setattr(config_loader_impl.ConfigLoaderImpl, "_compose_config_from_defaults_list", hydra_cache._merge)
+    monkeypatch.setattr(config_loader_impl.ConfigLoaderImpl, "_compose_config_from_defaults_list", merge_as_hydra)
+    monkeypatch.setattr(hydra_cache.OverridesParser, "parse_rule", hydra_cache._parse_rule)
+    monkeypatch.setattr(defaults_list, "_create_interpolation_map", hydra_cache._create_interpolation_map)
     uncached = whole(*CHOICES, "seed=3", *more)
     assert OmegaConf.to_yaml(cached) == OmegaConf.to_yaml(uncached)
     assert OmegaConf.get_type(cached.hydra.launcher) is OmegaConf.get_type(uncached.hydra.launcher)
@@ -109,11 +111,7 @@ def test_each_composition_has_its_own_date(monkeypatch):
     assert whole(*CHOICES, "+day=${now:%Y-%m-%d}").day == "2999-01-02"
 
 
-def test_a_copy_has_its_own_flags_and_resolved_values():
-    config = OmegaConf.create({"part": {"value": 1}})
-    OmegaConf.get_cache(config)["now"]["a"] = 1
-    copied = copy.deepcopy(config)
-    OmegaConf.set_readonly(copied.part, True)
-    OmegaConf.get_cache(copied)["now"]["b"] = 2
-    assert not OmegaConf.is_readonly(config.part)
-    assert (OmegaConf.get_cache(config), OmegaConf.get_cache(copied)) == ({"now": {"a": 1}}, {"now": {"a": 1, "b": 2}})
+def test_each_parsed_override_has_its_own_value():
+    parser = hydra_cache.OverridesParser.create()
+    parser.parse_override("sizes=[1,2]")._value.append(3)
+    assert parser.parse_override("sizes=[1,2]").value() == [1, 2]
