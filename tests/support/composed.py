@@ -1,4 +1,4 @@
-"""Composes and runs setups in the test's process, as the command does. tests/suite/test_composed.py compares the two."""
+"""Composes and runs setups in the process of a test, as the command does (tests/suite/test_composed.py)."""
 
 from caches import cache_default_data
 from omegaconf import DictConfig, OmegaConf, open_dict
