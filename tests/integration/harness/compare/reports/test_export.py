@@ -19,7 +19,6 @@ def figure():
     return lines([Line([1, 2], [1, 2], "a line"), hidden], Axis("x"), Axis("y"), "A < B")
 
 
-@pytest.mark.slow
 def test_one_browser_exports_both_bitmap_and_vector_figures(browser, tmp_path):
     paths = [tmp_path / "figure.svg", tmp_path / "figure.png", tmp_path / "figure.pdf"]
     save(dict.fromkeys(paths, figure()))
