@@ -8,6 +8,11 @@ TORCH = auto
 # The second torch of `make test-slow`.
 OTHER_TORCH := 2.14.1
 PIP := .venv/bin/python -m pip --disable-pip-version-check
+# CI installs with uv, which is several times as quick. Users get pip, whose settings may name their mirror.
+INSTALLER = pip
+INSTALL_pip := $(PIP) install
+INSTALL_uv := $(PIP) install --quiet -c constraints.txt uv && .venv/bin/uv pip install --python .venv/bin/python
+INSTALL = $(INSTALL_$(INSTALLER)) --quiet -c constraints.txt
 PACKAGING := pyproject.toml setup.py twinclock.py hydra_plugins/twinclock_sweeper.py
 
 .PHONY: run test test-ci test-slow test-all check docs
@@ -70,23 +75,23 @@ endif
 	touch $@
 
 .venv/run: .venv/torch $(PACKAGING)
-	$(PIP) install --quiet -c constraints.txt -e .
+	$(INSTALL) -e .
 	touch $@
 
 .venv/test: .venv/torch $(PACKAGING)
-	$(PIP) install --quiet -c constraints.txt -e '.[test]'
+	$(INSTALL) -e '.[test]'
 	touch .venv/run $@
 
 .venv/docs: .venv/torch $(PACKAGING)
-	$(PIP) install --quiet -c constraints.txt -e '.[docs]'
+	$(INSTALL) -e '.[docs]'
 	touch $@
 
 .venv/dev: .venv/torch $(PACKAGING)
-	$(PIP) install --quiet -c constraints.txt -e '.[dev]'
+	$(INSTALL) -e '.[dev]'
 	touch .venv/run .venv/test .venv/docs $@  # it has what they have
 
 .venv/ci: .venv/test
-	$(PIP) install --quiet -c constraints.txt -e '.[ci]'
+	$(INSTALL) -e '.[ci]'
 	touch $@
 
 KERNELS := tests/support/compile_kernels.py $(wildcard harness/kernels/*.py hardware/simulated/shared_memory/*.py)

@@ -3,6 +3,7 @@
 import copy
 import fcntl
 import functools
+import gc
 import io
 import pickle
 from pathlib import Path
@@ -52,6 +53,12 @@ def compile_once():
             return compile_now(function, signature)
 
     compile_now, Dispatcher.compile = Dispatcher.compile, compile_in_turn
+
+
+def count_frozen_once():
+    """Spare each simulation a count of the frozen objects, in a process that never unfreezes them."""
+    count = gc.get_freeze_count()
+    gc.get_freeze_count = lambda: count
 
 
 def cache_default_data():

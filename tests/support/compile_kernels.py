@@ -52,14 +52,14 @@ def compile_for(settings):
         execution(*settings.split(), "hardware.num_workers=2", "budget.epochs=1", "budget.observations=1")
 
 
-def take_turns():
-    import caches
-
-    caches.compile_once()
+def warm_up():
+    import warm_imports  # noqa: F401
 
 
 if __name__ == "__main__":
     kernels, others = {"usual": (USUAL, [MESSAGES]), "all": (USUAL + OTHERS, [GPU, MESSAGES])}[sys.argv[1]]
     runs = [*others, *map(" ".join, product(kernels, CLOCKS))]
-    with ProcessPoolExecutor(2, get_context("spawn"), initializer=take_turns) as pool:
+    warm_up()  # before the pool starts, so that only one process compiles the bytecode of the libraries
+    context = get_context("fork" if sys.platform == "linux" else "spawn")  # macOS cannot fork torch safely
+    with ProcessPoolExecutor(2, context, initializer=warm_up) as pool:
         list(pool.map(compile_for, runs))

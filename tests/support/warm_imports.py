@@ -7,7 +7,7 @@ import gc
 from importlib import import_module
 from pathlib import Path
 
-from caches import compile_once
+from caches import compile_once, count_frozen_once
 
 gc.disable()
 compile_once()
@@ -19,5 +19,6 @@ for package in ("algorithms", "harness/problems", "harness/problems/built_in", "
         import_module(f"{package.replace('/', '.')}.{path.stem}")
 import_module("numba.core.registry").cpu_target.target_context.refresh()
 gc.freeze()  # so that no collection in a forked process touches, and so copies, these objects
+count_frozen_once()
 gc.set_threshold(20_000)
 gc.enable()
