@@ -95,14 +95,22 @@ class LastInput:
 
     def __init__(self) -> None:
         self._kept: tuple[Any, tuple, Input] | None = None
+        self._readers: set[int] = set()
 
-    def of(self, recipe: Recipe, x: Tensor, group: TensorGroup | None) -> Input:
-        """Return the `Input` of a tensor."""
+    def of(self, recipe: Recipe, x: Tensor, group: TensorGroup | None, reader: int = 0) -> Input:
+        """Return the `Input` of a tensor.
+
+        Args:
+            reader: the id of the weight that asks. If it has read the cached input already, a new pass has begun. A
+                pipeline stage receives each pass into the same tensor, and a message does not change its version.
+        """
         key = x._version, group, torch.is_grad_enabled(), torch.is_autocast_enabled(x.device.type)
         kept = self._kept
-        if kept is None or kept[0]() is not x or kept[1] != key:
+        if kept is None or kept[0]() is not x or kept[1] != key or reader in self._readers:
             self._kept = kept = None  # free the old input before the new one is made
             self._kept = kept = weakref.ref(x, self._forget), key, Input(recipe, x, group)
+            self._readers.clear()
+        self._readers.add(reader)
         return kept[2]
 
     def _forget(self, _: object) -> None:

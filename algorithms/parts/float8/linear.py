@@ -67,7 +67,7 @@ class Float8Weight:
 
     def column(self, group: TensorGroup, x: Tensor) -> Tensor:
         """Compute `column_parallel_linear` in float8."""
-        return self._with_bias(_Call(self, self.last.of(self.recipe, x, group)).output())
+        return self._with_bias(_Call(self, self.last.of(self.recipe, x, group, id(self))).output())
 
     def row(self, group: TensorGroup, x: Tensor) -> Tensor:
         """Compute `row_parallel_linear` in float8."""
@@ -79,7 +79,7 @@ class Float8Weight:
 
     def times(self, x: Tensor, ends: Tensor | None = None) -> Tensor:
         """Return the matmul of an input with this weight. For experts, `ends` has the end offset of each one's rows."""
-        return _Call(self, self.last.of(self.recipe, x, None), ends).output()
+        return _Call(self, self.last.of(self.recipe, x, None, id(self)), ends).output()
 
     def _with_bias(self, y: Tensor) -> Tensor:
         return y if self.module.bias is None else y + self.module.bias.to(y.dtype)

@@ -117,6 +117,16 @@ def test_tensor_parallel_in_float8_gives_the_weights_of_a_plain_loop_that_rounds
     assert_equal(found, by_plain_loop("mxfp8", 1))
 
 
+def test_a_layer_casts_an_input_again_that_a_message_has_overwritten():
+    layer = Float8Weight(nn.Linear(WIDTH, WIDTH), "weight", False, RECIPES["rowwise"], LastInput())
+    received = torch.ones(4, WIDTH, requires_grad=True)
+    layer.linear(received).sum().backward()
+    received.data.fill_(2.0)  # like a message, this does not change the tensor's version
+    output = layer.linear(received)
+    output.sum().backward()
+    assert torch.equal(output, layer.linear(torch.full((4, WIDTH), 2.0)))
+
+
 @pytest.mark.parametrize("recipe", RECIPES)
 def test_scaled_matmuls_equal_matmuls_of_the_rounded_matrices(recipe):
     torch.manual_seed(0)
