@@ -110,6 +110,7 @@ class HyperparameterSearch(GradientAlgorithm):
             ranges = self._parse_ranges()
             sides = (len(each.numbers) if each.kind == "one_of" else self.grid_points for _, each in ranges)
             MODELS.check(math.prod(sides), "algorithm.grid_points")
+        self.jobs(max(1, round(epochs * problem.num_samples)), problem.num_samples)  # this refuses too small a budget
         strategy = f"algorithm.strategy={self.strategy}"
         unused = {name: strategy for name, strategies in USED_BY.items() if self.strategy not in strategies}
         searched = {name: values for name, values in self.space.items() if values}
