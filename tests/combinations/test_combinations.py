@@ -31,7 +31,7 @@ RARE = (  # A draw for each algorithm would miss some of these, so CI takes the 
     "problem.user=owner data=by_user algorithm=gossip",
     "problem.user=2 data=by_user",
     "algorithm/partition=by_user",
-    "data.weights=size algorithm=fsdp_plain",  # the first draws of other algorithms refuse it
+    "data.weights=size algorithm=zero1",  # many algorithms refuse it
     "algorithm=pipeline problem=custom",  # this model has nested `nn.Sequential`s
 )
 MOST_DRAWS = 1000
