@@ -335,7 +335,8 @@ def _draw_absences(dice: Dice, settings: Settings) -> Settings:
 
 def _name_files(settings: Settings) -> Settings:
     """Return the paths of the graph and the traces that the options read, for this number of workers."""
-    num_workers = settings["hardware.num_workers"]
+    is_sequential = find_class("algorithm", settings["algorithm"]).max_workers == 1
+    num_workers = 1 if is_sequential else settings["hardware.num_workers"]
     paths = {}
     if settings.get("algorithm/mixing") == "edge_file":
         num_replicas = num_workers // settings.get("algorithm.inner.num_workers", 1)

@@ -14,6 +14,7 @@ from safetensors.torch import load_file
 from harness.commands.tune.arguments import parsed
 from harness.commands.tune.cases import rows_of
 from harness.problems.base import Problem
+from harness.records.accuracy import TWIN
 from harness.settings.build import build
 from harness.settings.invocation import restored
 from harness.target import BLEW_UP
@@ -101,6 +102,8 @@ def check_no_result_arrives_before_its_messages(case: Case) -> None:
     algorithm = find_class("algorithm", case.draw.settings["algorithm"])
     if algorithm.needs_shared_memory or algorithm.compared_with != "sgd":
         return
+    if "faults/availability" in case.draw.settings and algorithm.synchronous is not True:
+        return  # one worker may reach the target while all others are absent
     network = config["hardware"]["network"]
     least_s = min(value for key, value in network.items() if key.endswith("latency_s"))
     if case.draw.settings["algorithm"] in SYMMETRIC and "algorithm/compression" not in case.draw.settings:
@@ -202,6 +205,8 @@ def check_printed_commands_run(case: Case) -> None:
     """Run each printed `twinclock run`. A tuning takes minutes, so it only gets the checks before its first trial."""
     for run in _list_finished(case):
         for arguments in run.find_commands("run"):
+            if run.summary["time/clock"] != "virtual" and f"hardware={TWIN}" not in arguments:
+                continue  # the advice after a real run depends on its timing
             again = case.run_quickly([*arguments, "baseline=none"])
             if not again.has_given_up:
                 _assert_has_ended(again)
