@@ -104,6 +104,8 @@ def _suggest_sequential_run(setup: Setup, is_faster_alone: bool) -> list[str]:
     one_worker = _suggest_one_worker(setup)
     is_usual = setup.settings.baseline in FOUND and setup.algorithm.compared_with == "sgd"
     if one_worker and is_usual and (sgd := _switch_algorithm(make_baseline(setup), "sgd")):
+        if setup.settings.evaluate_on == "workers":  # the threads of a native kernel cannot evaluate
+            one_worker.append("evaluate_on=auto")
         return sgd + one_worker + (["data=partitioned"] if setup.data.servers() else [])
     return one_worker if is_faster_alone else []
 
