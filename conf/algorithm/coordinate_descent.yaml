@@ -7,7 +7,7 @@ _target_: algorithms.coordinate_descent.CoordinateDescent
 learning_rate: 1.0  # fraction of a feature's safe step size 1 / L_j, in (0, 1]
 batch_size: 1  # features per update: 1
 sharing: shared  # how workers hold the margins: must be shared
-layout: as_given  # memory layout of the model; only hogwild supports other layouts
+layout: as_given  # memory layout of the model; only hogwild and sgld support other layouts
 merge: delta_sum  # no effect with this algorithm: how replicas are merged
 merge_every: 8192  # no effect with this algorithm: samples between two merges
 hot_coordinates: 1024  # no effect with this algorithm: coordinates that hot_replica replicates

@@ -7,7 +7,7 @@ _target_: algorithms.coordinate_descent.DualCoordinateDescent
 learning_rate: 1.0  # fraction of the way to the maximum along a dual variable, in (0, 1]
 batch_size: 1  # samples per update: 1
 sharing: shared  # shared, replica_per_worker, replica_per_node or hot_replica (of the hottest coordinates only)
-layout: as_given  # memory layout of the model; only hogwild supports other layouts
+layout: as_given  # memory layout of the model; only hogwild and sgld support other layouts
 merge: delta_sum  # how replicas are merged: delta_sum or ring
 merge_every: 8192  # samples that a worker processes between two merges of its replica; with too many, delta_sum diverges
 hot_coordinates: 1024  # coordinates that hot_replica replicates

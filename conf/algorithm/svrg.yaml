@@ -8,7 +8,7 @@ learning_rate: ${problem.learning_rate}  # learning rate
 inner_epochs: 2  # epochs of updates after each full gradient, which is an epoch itself (Johnson and Zhang: 2 if convex)
 batch_size: 1  # samples per update; 1 runs the native kernel where the problem is a linear model on sparse rows
 sharing: shared  # shared, replica_per_worker, replica_per_node or hot_replica (of the hottest coordinates only)
-layout: as_given  # memory layout of the model; only hogwild supports other layouts
+layout: as_given  # memory layout of the model; only hogwild and sgld support other layouts
 merge: delta_sum  # how replicas are merged: delta_sum, average or ring
 merge_every: 8192  # samples that a worker processes between two merges of its replica; with too many, delta_sum diverges
 hot_coordinates: 1024  # coordinates that hot_replica replicates
