@@ -113,8 +113,9 @@ def _facts(problem: "Problem", recording: Recording | None) -> ModelFacts:
     shared = facts._replace(key=secrets.token_hex(16) if is_large and can_be_shared(model) else "")
     alive = [*map(weakref.ref, parameters)]
     del model, parameters
-    if any(each() is not None for each in alive):
-        gc.collect()
+    for generation in (1, 2):  # the model is young, and a search of all objects takes a second
+        if any(reference() is not None for reference in alive):
+            gc.collect(generation)
     if any(each() is not None for each in alive):
         return shared._replace(why_whole="other objects keep its parameters", is_reused=True)
     return shared._replace(why_whole="its constructor makes its weights outside of torch") if is_held else facts
