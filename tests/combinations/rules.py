@@ -123,6 +123,8 @@ def check_times_depend_on_nothing_irrelevant(case: Case) -> None:
     is_planned = find_class("algorithm", settings["algorithm"]).plans_by_budget
     is_constant = case.timed.config["algorithm"].get("schedule", {}).get("_target_", "Constant").endswith("Constant")
     is_early = summary["stat/steps_to_target"] < summary["progress/update"] - summary["run/num_workers"]
+    if settings["algorithm"] == "ensemble":  # a quick worker's members may use up their shares long before the run ends
+        is_early = False
     if is_constant and is_early and not is_planned:  # the last batches of a budget are cut short
         changes |= {key: 2 * settings[key] for key in ("budget.epochs", "budget.steps") if key in settings}
     are_alike = settings["algorithm"] in SYMMETRIC and "faults/availability" not in settings
