@@ -126,7 +126,7 @@ def test_an_all_reduce_in_shared_memory_takes_one_round_or_two(workers, size_byt
 
 
 def test_the_calls_of_shared_memory_count_as_communication():
-    protocol = ["hardware.protocol.transport=shared_memory", "hardware.protocol.call_s=1"]
+    protocol = ["+hardware.protocol.transport=shared_memory", "hardware.protocol.call_s=1"]
     case = setup(*HERE[1:], "hardware=sim_cpu", "hardware.num_workers=2", *protocol, "budget.epochs=0.1")
     execution = case.machine.execute(make_program(case), lambda samples: None)
     assert execution.workers[0].comm_s == pytest.approx(execution.run_s, rel=0.01)
