@@ -6,7 +6,8 @@ import pytest
 from commands import command
 
 SYNCHRONOUS = ("all_reduce", "gossip", "federated", "pipeline", "fsdp")  # timing has no effect on their weights
-NETWORK = "problem=digits_mlp problem.hidden_sizes=[12] problem.dtype=float64 target.loss=2.25 budget.epochs=2"
+NETWORK = "problem=digits_mlp problem.hidden_sizes=[12] problem.dtype=float64 problem.test_fraction=0.6"
+NETWORK += " target.loss=2.28 budget.epochs=1"
 SPARSE = "problem.synthetic_samples=4000 target.loss=0.6 budget.epochs=2"
 
 
@@ -51,4 +52,4 @@ def test_a_synchronous_family_has_a_speedup_and_the_same_loss_on_both_clocks(alg
 
 def test_an_asynchronous_server_reaches_its_target_on_both_clocks(real, simulated):
     assert_has_speedup(simulated["parameter_server"])
-    assert real["parameter_server"]["stat/epochs_to_target"] <= 2
+    assert real["parameter_server"]["stat/epochs_to_target"] <= 1

@@ -1,5 +1,7 @@
 """Composes and runs setups in the process of a test, as the command does (tests/suite/test_composed.py)."""
 
+import functools
+
 from caches import cache_default_data
 from omegaconf import DictConfig, OmegaConf, open_dict
 
@@ -45,6 +47,11 @@ def execution(*overrides: str):
 
 def node(component: str) -> DictConfig:
     """Return the composed YAML of an option, such as "hardware/cpu". The current run stays as it is."""
+    return _compose_node(component).copy()
+
+
+@functools.cache
+def _compose_node(component: str) -> DictConfig:
     group, _, option = component.rpartition("/")
     with restored():
         return OmegaConf.select(config(f"{group}={option}"), group.replace("/", "."))

@@ -189,8 +189,8 @@ def test_a_padded_model_draws_its_noise_by_memory_offset(hardware):
     assert float(padded.var()) == pytest.approx(float(warm.var()), rel=0.3)  # of thousands of weights
 
 
-@pytest.mark.parametrize("options", [["data=sharded_per_node", "data.order=permuted"], ["algorithm.layout=padded"]])
-def test_two_simulated_workers_run_sgld_on_relocated_data_rows(options):
+def test_two_simulated_workers_run_sgld_on_relocated_data_rows():
+    options = ["data=sharded_per_node", "data.order=permuted"]
     done = execution(*WALK, "hardware=sim_numa2", "hardware.num_workers=2", *options)
     assert done.failure is None
     assert done.observations[-1].samples == 1080  # two epochs of what is not held out

@@ -142,6 +142,9 @@ def test_a_shard_size_that_does_not_divide_the_workers_is_refused():
 @pytest.mark.parametrize("problem", ["least_squares", "logistic_regression", "matrix_completion"])
 def test_a_problem_without_layers_is_sharded_too(problem):
     chosen = [f"problem={problem}", "problem.dtype=float64", "hardware=sim_ethernet", "hardware.num_workers=2"]
+    if problem == "logistic_regression":
+        chosen += ["problem.synthetic_samples=100", "problem.synthetic_features=101"]
+        chosen += ["problem.synthetic_nonzeros_per_sample=5"]
     composed, found = setup(*chosen, "algorithm=all_reduce"), []
     for name in ("all_reduce", "fsdp", "fsdp_plain"):
         algorithm = unchecked(*chosen, f"algorithm={name}", "algorithm.batch_size=4").algorithm

@@ -85,10 +85,10 @@ def test_a_group_averages_only_its_own_workers():
 
 
 def test_bytes_fall_as_the_period_grows():
-    all_reduce = sent_bytes(run("algorithm=all_reduce", *SIMULATED, epochs=0.9))
-    steps = 41  # of 1,294 samples, 32 at a time
+    all_reduce = sent_bytes(run("algorithm=all_reduce", *SIMULATED, epochs=0.4))
+    steps = 18  # of 575 samples, 32 at a time
     for period in (1, 4, 16):
-        sent = sent_bytes(run("algorithm=local_sgd", f"algorithm.period={period}", *SIMULATED, epochs=0.9))
+        sent = sent_bytes(run("algorithm=local_sgd", f"algorithm.period={period}", *SIMULATED, epochs=0.4))
         assert sent * steps == pytest.approx(all_reduce * (steps // period))
 
 

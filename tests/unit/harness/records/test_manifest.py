@@ -34,7 +34,8 @@ def test_names_show_settings_that_differ_from_the_yaml_file():
 
 def test_a_part_of_an_algorithm_is_named_by_its_option():
     def name(*overrides):
-        return describe_run(setup(*overrides, "hardware=sim_numa2", "problem=least_squares"), {}, None).name
+        small = ["problem=least_squares", "problem.samples=400", "problem.features=5"]
+        return describe_run(setup(*overrides, "hardware=sim_numa2", *small), {}, None).name
 
     assert name("algorithm=sgd") == "sim-sgd-numa2-w1-s0"
     assert name("algorithm=sgd", "algorithm/optimizer=adam") == "sim-sgd(optimizer=adam)-numa2-w1-s0"
