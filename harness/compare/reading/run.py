@@ -142,6 +142,11 @@ class Run:
         return self.manifest["tags"][2]
 
     @property
+    def options(self) -> dict[str, str]:
+        """The names of algorithm, hardware and problem without their settings, under the keys that W&B has."""
+        return {"option.algorithm": self.option, "option.hardware": self.machine, "option.problem": self.problem_option}
+
+    @property
     def name(self) -> str:
         """The run's name, such as `sim-hogwild-numa2-w4-s0`."""
         return self.manifest["name"]

@@ -3,6 +3,7 @@
 Keys that do not apply are absent. The suffixes `_low` and `_high` mark the ends of a 95% interval. A row has:
 
     problem, algorithm, num_workers, target   which row it is
+    option.algorithm, .hardware, .problem     their names without settings, as on W&B; of twins, those of the real one
     global_batch                              the samples of one update
     algorithm.*, hardware.*, data, ...        the settings that were varied, and the defaults that differ between rows
     ranked_by                                 a key of `summary.json`, `samples_per_s` or `batches_per_s`
@@ -208,6 +209,7 @@ def _identify_row(table: Table, row: Row) -> Record:
         "ranked_by": ranked_by,
         "algorithm": row.name,
         "num_workers": row.first_cell.num_workers,
+        **row.first_cell.first_run.options,
     }
     if table.key == TARGET:
         record["target"] = str(table.target)
