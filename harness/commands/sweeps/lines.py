@@ -10,6 +10,7 @@ from pathlib import Path
 from harness.commands.sweeps.journal import Ended
 from harness.compare.reading.run import Run
 from harness.compare.text.sentences import blank_details
+from harness.compare.text.tuning import widen_tune_command
 from harness.terminal.console import Terminal
 
 WARNINGS = ("run/warning", "data/advice")  # the keys of a summary that cast doubt on the run's results
@@ -36,14 +37,16 @@ def _get_printed_errors(directory: Path) -> dict[str, int]:
 def list_warnings(directory: Path, jobs: Sequence[Ended], runs: Sequence[Run]) -> Iterator[str]:
     """Yield a line for each warning of a sweep's finished jobs, which names the jobs that it concerns.
 
-    Warnings that differ only in their numbers and commands count as one, and the first job's text is shown.
+    Warnings that differ only in their numbers and commands count as one, and the first job's text is shown. A
+    command that tunes a job is shown as the command that tunes the whole sweep.
     """
     by_folder = {run.directory.resolve(): run for run in runs}
     finished = sorted((job for job in jobs if job.status == "finished"), key=lambda job: job.number)
     found: dict[tuple[str, str], dict[Ended, str]] = {}
     for job in finished:
         run = by_folder.get((directory / job.folder).resolve())
-        for kind, text in _read_warnings(run) if run else ():
+        for kind, recorded in _read_warnings(run) if run else ():
+            text = widen_tune_command(recorded, runs)
             found.setdefault((kind, blank_details(text)), {}).setdefault(job, text)
     for wanted in ("note", "advice", "warning"):  # the gravest come last, next to the table
         yield from (_describe_warning(kind, texts, finished) for (kind, _), texts in found.items() if kind == wanted)

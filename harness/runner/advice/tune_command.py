@@ -24,7 +24,7 @@ def summarize_tuning(setup: Setup) -> Summary:
         return {}
     folders = [f"--config-dir={shown(Path(each))}" for each in setup.invocation.config_dirs]
     budget = ("budget.seconds", "budget.until_target") if why_length_matters(setup) else ("budget.",)
-    left_out = (*budget, "baseline=", "resume=", "checkpoint.", "faults.", "faults/")
+    left_out = (*budget, "baseline=", "resume=", "sweep=", "checkpoint.", "faults.", "faults/")
     settings = [
         each for each in merge_overrides(setup.invocation.overrides, []) if not each.lstrip("+").startswith(left_out)
     ]

@@ -1,0 +1,55 @@
+"""Joins the commands that tune single jobs into the one that tunes their whole sweep."""
+
+import shlex
+from collections.abc import Sequence
+
+from harness.compare.reading.run import Run
+
+COMMAND = "speedup/tune_command"
+CHOSEN_BY_TUNING = ("seed", "algorithm.learning_rate")  # a tuning refuses several values of these
+
+
+def widen_tune_command(warning: str, runs: Sequence[Run]) -> str:
+    """Return a job's warning, in which the command that tunes the job is replaced by one that tunes all these runs."""
+    commands = [run.summary[COMMAND] for run in runs if COMMAND in run.summary]
+    quoted = [command for command in commands if command in warning]
+    if not quoted:
+        return warning
+    return warning.replace(max(quoted, key=len), join_commands(commands))
+
+
+def list_jobs(job: Run, runs: Sequence[Run]) -> list[Run]:
+    """Return those of some runs that belong to a job's sweep; none if it is no job of a sweep."""
+    sweep = job.manifest.get("group")
+    return [run for run in runs if sweep and run.manifest.get("group") == sweep]
+
+
+def join_commands(commands: Sequence[str]) -> str:
+    """Return one command with all values that some commands give each setting.
+
+    >>> join_commands(["twinclock tune algorithm=ddp seed=0", "twinclock tune algorithm=diloco algorithm.period=4 seed=1"])
+    'twinclock tune algorithm=ddp,diloco algorithm.period=4'
+    """  # noqa: E501
+    values_by_key: dict[str, list[str]] = {}
+    for command in commands:
+        for key, value in _read_settings(command).items():
+            values = values_by_key.setdefault(key, [])
+            if value not in values:
+                values.append(value)
+    words = []
+    for key, values in values_by_key.items():
+        if len(values) == 1 or key.strip("+=") not in CHOSEN_BY_TUNING:
+            words.append(key + ",".join(values))
+    return shlex.join(words)
+
+
+def _read_settings(command: str) -> dict[str, str]:
+    """Return the values of a command by their keys, such as "seed=". Any other word is a key without a value."""
+    values = {}
+    for word in shlex.split(command):
+        key, equals, value = word.partition("=")
+        if word.startswith("-"):
+            values[word] = ""
+        else:
+            values[key + equals] = value
+    return values
