@@ -77,9 +77,12 @@ def label(overrides: Iterable[Override], varies: Iterable[str]) -> str:
     """Return the values of one job for the settings that vary, as typed.
 
     >>> label(parsed(["algorithm=ddp", "seed=0", "algorithm.linear_scaling=true"]), ["algorithm.linear_scaling"])
-    'algorithm.linear_scaling=True'
+    'algorithm.linear_scaling=true'
     """
-    texts = {each.get_key_element().lstrip("+~"): each.get_value_element_as_str() for each in overrides}
+    texts = {}
+    for override in overrides:
+        text = override.get_value_element_as_str()
+        texts[override.get_key_element().lstrip("+~")] = text.lower() if isinstance(override.value(), bool) else text
     return " ".join(f"{key}={texts[key]}" for key in varies if key in texts)
 
 

@@ -20,7 +20,8 @@ from harness.compare.plots.lines import Line
 from harness.compare.plots.style import BLUE, GREEN, GREY, ORANGE, PURPLE, RED, Axis, pale
 from harness.compare.ranking import lines as results
 from harness.compare.ranking.rows import Row, Table
-from harness.compare.reading.labels import format_label, shorten_labels
+from harness.compare.reading.labels import shorten_labels
+from harness.compare.text.partners import name_algorithm, name_hardware
 
 # Sky blue is left out, since it looks like a pale shade of blue.
 PALETTE = BLUE, ORANGE, GREEN, RED, PURPLE, "#442299", "#99992B", "#881144", "#00BBCC", "#664411"
@@ -145,15 +146,15 @@ def _name_cells(table: Table) -> dict[int, tuple[str, str, str]]:
     """Return each look's `pair`, `series` and `name` by its cell's id, with only the parts that tell cells apart."""
     cells = [line.cell for line in table.lines]
     other_machines = {row.last_cell.hardware for row in table.rows if row.is_another_machine}
-    labels = shorten_labels(cell.algorithm for cell in cells)
+    labels = shorten_labels(map(name_algorithm, cells))
     num_kinds = len({cell.kind for cell in cells})
     has_workers = len({cell.num_workers for cell in cells}) > 1
     has_machines = len({(cell.kind, cell.hardware) for cell in cells}) > num_kinds
     is_one_machine = len({cell.machine for cell in cells}) == 1
     names = {}
     for cell in cells:
-        pair = format_label(labels[cell.algorithm])
-        hardware = format_label(cell.hardware)
+        pair = labels[name_algorithm(cell)]
+        hardware = name_hardware(cell)
         if has_machines and is_one_machine and hardware != cell.machine:
             pair += f", {hardware.removeprefix(cell.machine)[1:-1]}"
         elif has_machines:

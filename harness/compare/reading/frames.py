@@ -5,6 +5,7 @@
     a3519cd380  simulated  all_reduce                    4                       0         0.0374          0.86
 
 Both begin with the run's id, its clock, its options, its workers, every other setting that varies, and its seed. The
+columns `option.algorithm`, `option.hardware` and `option.problem` repeat the options, as on W&B and in the records. The
 keys of `summary.json` follow in the table of runs, and those of `history.jsonl` in the table of evaluations.
 """
 
@@ -13,10 +14,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from harness.compare.reading.labels import in_brackets, split_settings
+from harness.compare.reading.options import name_options
 from harness.compare.reading.roles import list_varied_settings
 from harness.compare.reading.run import Run
-from harness.compare.reading.settings import UNSET, WORKERS, ClassName, list_swept_settings
+from harness.compare.reading.settings import UNSET, WORKERS
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -31,20 +32,14 @@ def tabulate_settings(runs: Sequence[Run]) -> pd.DataFrame:
     """Return the columns with which both tables begin. Values keep their types, and what a run lacks is None."""
     columns: dict[str, list] = {RUN: [run.id for run in runs], CLOCK: [run.kind for run in runs]}
     for setting in dict.fromkeys([*ALWAYS_SHOWN, *list_varied_settings(runs)]):
-        options = _name_options(setting, runs)
-        columns[setting] = []
-        for run in runs:
-            value = run.settings.get(setting, UNSET)
-            if isinstance(value, ClassName):
-                value = options.get(value, str(value))
-            columns[setting].append(None if value == UNSET else value)
+        columns[setting] = [None if value == UNSET else value for value in name_options(setting, runs)]
     columns[SEED] = [run.seed for run in runs]
     return make_frame(columns, dtype=object)
 
 
 def tabulate_runs(runs: Sequence[Run]) -> pd.DataFrame:
     """Return a row for each run: its settings, its folder, and the numbers and texts of its summary."""
-    frame = tabulate_settings(runs).infer_objects()
+    frame = _tabulate_names(runs)
     frame["folder"] = [str(run.directory) for run in runs]
     summaries = []
     for run in runs:  # lists, such as histograms, do not fit into a table
@@ -57,7 +52,7 @@ def tabulate_evaluations(runs: Sequence[Run]) -> pd.DataFrame:
     places = []
     for place, run in enumerate(runs):
         places += [place] * len(run.evaluations)
-    frame = tabulate_settings(runs).infer_objects().take(places).reset_index(drop=True)
+    frame = _tabulate_names(runs).take(places).reset_index(drop=True)
     return _join_results(frame, tabulate_histories(runs))
 
 
@@ -88,27 +83,11 @@ def make_frame(data: Any, dtype: Any = None) -> pd.DataFrame:
     return pd.DataFrame(data, dtype=dtype)
 
 
+def _tabulate_names(runs: Sequence[Run]) -> pd.DataFrame:
+    """Return the settings of each run, followed by its options under the names that they have on W&B."""
+    return tabulate_settings(runs).infer_objects().join(make_frame([run.options for run in runs]))
+
+
 def _join_results(settings: pd.DataFrame, results: pd.DataFrame) -> pd.DataFrame:
     """Return both tables side by side. A user's metric may have the name of a setting."""
     return settings.join(results.rename(columns={name: f"{name}_result" for name in settings.columns}))
-
-
-def _name_options(setting: str, runs: Sequence[Run]) -> dict[str, str]:
-    """Return the option that stands for each class of a component, such as {"TopK": "top_k"}, where runs tell it."""
-    options_by_class: dict[str, set[str]] = {}
-    prefix = f"{setting.removeprefix('algorithm.')}="
-    for run in runs:
-        class_name = run.settings.get(setting)
-        if not isinstance(class_name, ClassName):
-            continue
-        option = list_swept_settings(run.manifest).get(setting)
-        for text in split_settings(in_brackets(run.name, run.option)):
-            if text.startswith(prefix) and option is None:
-                option = text.removeprefix(prefix)
-        if isinstance(option, str):
-            options_by_class.setdefault(class_name, set()).add(option)
-    names: dict[str, str] = {}
-    for name, options in options_by_class.items():
-        if len(options) == 1 and options.isdisjoint(names.values()):
-            names[name] = options.pop()
-    return names

@@ -1,6 +1,7 @@
 """Labels such as `local_sgd(period=4)`, which show where runs differ.
 
-Files and W&B get a label with the settings' own names and values. `format_label` gives it units for people.
+Files and W&B get a label with the settings' own names and values. `format_label` writes it for people, and
+`options.spell_label` also replaces the names of classes by their options.
 """
 
 import math
@@ -18,6 +19,9 @@ _BYTES = {"TB": 1e12, "GB": 1e9, "MB": 1e6, "kB": 1e3, "B": 1.0}
 _BINARY_BYTES = {"GiB": 2.0**30, "MiB": 2.0**20, "KiB": 2.0**10}
 _UNIT_SUFFIX = re.compile(r"(_bytes_per_s|_bytes|(?<!_per)_s)$")
 _NUMERIC_SETTING = re.compile(r"(?<=[(,])([\w.]+)=(\d[\d.]*(?:e[+-]?\d+)?)(?=[,)])")
+_CONSTANT = re.compile(r"(?<==)(True|False|None)(?=[,)]|$| )")
+_TYPED = {"True": "true", "False": "false", "None": "null"}
+_NUMBERS = re.compile(r"(?<==)\(([\d.e, -]*)\)")  # a list of numbers, which Python has written as a tuple
 
 
 def differing(found: Sequence[Mapping[str, Any]]) -> list[str]:
@@ -60,8 +64,10 @@ def format_value(name: str, value: Any) -> str:
     >>> format_value("bandwidth_bytes_per_s", 1e10), format_value("latency_s", 5e-5), format_value("a_bytes", 2**21)
     ('10 GB/s', '50 µs', '2 MiB')
     """
-    if value is None:
-        return "none"
+    if value is None or isinstance(value, bool):
+        return _TYPED[str(value)]
+    if isinstance(value, tuple):
+        return f"[{','.join(format_value('', item) for item in value)}]"
     if type(value) not in (int, float) or not math.isfinite(value):
         return str(value)
     suffix = name.removeprefix(drop_unit(name))
@@ -77,8 +83,10 @@ def format_value(name: str, value: Any) -> str:
 
 
 def format_label(label: str) -> str:
-    """Return a label in which times, sizes and bandwidths have units.
+    """Return a label in which times, sizes and bandwidths have units, and other values are written as they are typed.
 
+    >>> format_label("mlp(hidden_sizes=(64, 32),bias=True,dropout=None)")
+    'mlp(hidden_sizes=[64,32],bias=true,dropout=null)'
     >>> format_label("sim_ethernet(bandwidth_bytes_per_s=10000000000.0,ports=4)")
     'sim_ethernet(bandwidth=10 GB/s,ports=4)'
     """
@@ -89,7 +97,13 @@ def format_label(label: str) -> str:
             return match[0]
         return f"{drop_unit(name)}={format_value(name, float(number))}"
 
-    return _NUMERIC_SETTING.sub(format_match, label)
+    label = _NUMBERS.sub(lambda match: f"[{match[1].replace(' ', '').rstrip(',')}]", label)
+    return _NUMERIC_SETTING.sub(format_match, spell_constants(label))
+
+
+def spell_constants(settings: str) -> str:
+    """Return a text with settings, in which Python's True, False and None are written as they are typed."""
+    return _CONSTANT.sub(lambda match: _TYPED[match[0]], settings)
 
 
 def in_brackets(name: str, option: str) -> str:
@@ -135,7 +149,7 @@ def shorten_labels(labels: Iterable[str]) -> dict[str, str]:
         labels_by_option.setdefault(_parse_label(label)[0], []).append(label)
     short_labels = {}
     for variants in labels_by_option.values():
-        shared = _list_common_settings(variants) if max(map(len, variants)) > SHORT else []
+        shared = list_common_settings(variants) if max(map(len, variants)) > SHORT else []
         for label in variants:
             short_labels[label] = drop_settings(label, shared)
     return short_labels
@@ -150,7 +164,7 @@ def find_shared_settings(labels: Sequence[str]) -> list[str]:
     """
     if len(set(labels)) < 2 or max(map(len, labels)) <= LONG:
         return []
-    return _list_common_settings(labels)
+    return list_common_settings(labels)
 
 
 def drop_settings(label: str, dropped: Collection[str]) -> str:
@@ -161,7 +175,8 @@ def drop_settings(label: str, dropped: Collection[str]) -> str:
     return labelled(option, *(setting for setting in settings if setting not in dropped))
 
 
-def _list_common_settings(labels: Sequence[str]) -> list[str]:
+def list_common_settings(labels: Sequence[str]) -> list[str]:
+    """Return the settings that all labels have."""
     common = _parse_label(labels[0])[1]
     for label in labels[1:]:
         settings = _parse_label(label)[1]

@@ -14,7 +14,14 @@ from difflib import get_close_matches
 from typing import Any
 
 from harness.compare.reading.run import CHANGES, CONDITION, METHOD, REPETITION, ROLES, Run
-from harness.compare.reading.settings import COLUMNS, VERSIONS, WORKERS, belongs_to_problem, list_swept_settings
+from harness.compare.reading.settings import (
+    COLUMNS,
+    VERSIONS,
+    WORKERS,
+    ClassName,
+    belongs_to_problem,
+    list_swept_settings,
+)
 from harness.errors import UserError
 
 METHOD_GROUPS = ("algorithm", "budget", "checkpoint", CHANGES)
@@ -67,16 +74,20 @@ def get_default_role(setting: str) -> str:
 def list_varied_settings(runs: Sequence[Run]) -> list[str]:
     """Return the settings that have several values, or that only some runs of the same options have."""
     values_by_name: dict[str, set] = {}
+    swept_options: dict[str, set[str]] = {}  # two options may have one class, as `adam` and `adamw` have
     names_by_options: dict[tuple, list[frozenset]] = {}
     for run in runs:
         for name, value in run.settings.items():
             values_by_name.setdefault(name, set()).add(value)
+        for name, option in list_swept_settings(run.manifest).items():
+            if isinstance(run.settings.get(name), ClassName) and isinstance(option, str):
+                swept_options.setdefault(name, set()).add(option)
         options = run.kind, run.option, run.machine, run.problem_option
         names_by_options.setdefault(options, []).append(frozenset(run.settings))
     for name_sets in names_by_options.values():
         for name in frozenset.union(*name_sets) - frozenset.intersection(*name_sets):
             values_by_name[name].add(_LACKING)
-    return [name for name, values in values_by_name.items() if len(values) > 1]
+    return [name for name, values in values_by_name.items() if len(values) > 1 or len(swept_options.get(name, ())) > 1]
 
 
 def _is_seed(setting: str) -> bool:

@@ -21,6 +21,7 @@ from rich.console import Console
 from rich.table import Table as Grid
 
 from hardware.timeline import FILE, Event, microseconds, save
+from harness.compare.reading.options import spell_label
 from harness.compare.reading.run import Run
 from harness.compare.reports.steps import WHOLE, Difference, Kind, Steps, differences, first_steady
 from harness.environment.whole_files import explain_unwritable, replace_whole
@@ -201,7 +202,7 @@ def _choose_labels(upper: Run, lower: Run) -> tuple[str, str]:
     if upper.hardware != lower.hardware:
         return upper.hardware, lower.hardware
     if upper.algorithm != lower.algorithm:
-        return upper.algorithm, lower.algorithm
+        return spell_label(upper.algorithm, upper), spell_label(lower.algorithm, lower)
     if upper.name != lower.name:
         return upper.name, lower.name
     return "above", "below"

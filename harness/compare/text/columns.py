@@ -15,8 +15,11 @@ from harness.compare.ranking.baselines import LIMIT
 from harness.compare.ranking.lines import RANKED_BY, SCRIPT_STEP, SPEEDUPS, TARGET, Line
 from harness.compare.ranking.rows import Row, Table
 from harness.compare.ranking.unnamed import find_unnamed_settings
-from harness.compare.reading.labels import drop_settings, drop_unit, find_shared_settings, format_label, format_value
+from harness.compare.reading.labels import drop_settings, drop_unit, find_shared_settings, format_value
+from harness.compare.reading.options import name_option, spell_label
+from harness.compare.reading.settings import ClassName
 from harness.compare.text.grids import lay_out_grid
+from harness.compare.text.partners import name_hardware
 from harness.compare.verdict.contests import KINDS, hold_contests, list_map_contests, list_races
 from harness.records.accuracy import signed
 from harness.terminal.numbers import BYTE_UNITS, TIME_UNITS, choose_unit, format_quantity, format_ratio, round_to_digits
@@ -29,11 +32,11 @@ BATCH = "global\nbatch"
 
 def lay_out_ranking(table: Table) -> Grid:
     """Return the ranking of a table in columns, with a line for each cell."""
-    unit = _choose_time_unit(table)
+    unit = choose_time_unit(table)
     undecided = _find_undecided_cells(table)
     unnamed = _format_settings(table)
     rows, ranks = _order_by_condition(table)
-    shared = find_shared_settings([format_label(row.name) for row in rows])
+    shared = find_shared_settings([spell_label(row.name, row.first_cell.first_run) for row in rows])
     has_errors = any(row.error and not row.is_another_machine for row in rows)
     lines = {}
     for row in rows:
@@ -43,7 +46,7 @@ def lay_out_ranking(table: Table) -> Grid:
             if cell_id in ranks:
                 shown = replace(line, rank=ranks[cell_id])
             texts = _format_line(row, shown, table, unit, cell_id in undecided, unnamed[cell_id])
-            texts["algorithm"] = drop_settings(format_label(texts["algorithm"]), shared).replace(",", ", ")
+            texts["algorithm"] = drop_settings(texts["algorithm"], shared).replace(",", ", ")
             if not has_errors:  # the column has only marks
                 texts = _rename_column(texts, "error", "   ")
             # A real cell with several twins is listed once.
@@ -55,7 +58,7 @@ def lay_out_ranking(table: Table) -> Grid:
     return lay_out_grid(list(lines.values()))
 
 
-def _choose_time_unit(table: Table) -> str:
+def choose_time_unit(table: Table) -> str:
     """Return the time unit in which the shortest time of a table is at least 1."""
     times_s = []
     for row in table.rows:
@@ -96,13 +99,17 @@ def _format_settings(table: Table) -> dict[int, dict[str, str]]:
     unnamed = find_unnamed_settings(table)
     names = sorted(set().union(*unnamed.values()))
     columns: dict[int, dict[str, str]] = {}
-    for cell_id, values in unnamed.items():
+    for line in table.lines:
+        cell_id = id(line.cell)
+        values = unnamed[cell_id]
         columns[cell_id] = {}
         for name in names:
             header = re.sub("[._]", "\n", drop_unit(name).removeprefix("algorithm."), count=1)
             value = values.get(name, "")
             if isinstance(value, float):
                 value = round_to_digits(value, 4)
+            elif isinstance(value, ClassName):
+                value = name_option(name, line.cell.first_run)
             columns[cell_id][header] = format_value(name, value)
     return columns
 
@@ -132,16 +139,18 @@ def _format_line(
     metric = table.target.metric
     metric_header = LOSS if metric == target.LOSS else f"{metric}\nat the end"
     sent_header = "sent\na step" if table.key == SCRIPT_STEP else "sent"
+    time = _format_time(line, unit)
+    clock_unit = f"virtual {unit}" if line.cell.clock == "virtual" else unit
     return {
         "#": rank,
-        "algorithm": row.name if line.cell is row.first_cell else row.alias,
+        "algorithm": spell_label(row.name if line.cell is row.first_cell else row.alias, line.cell.first_run),
         "workers": str(line.cell.num_workers),
         BATCH: _format_batch(line),
         **settings,
-        "hardware": line.cell.hardware,
+        "hardware": name_hardware(line.cell),
         **_format_rates(line, table.unit),
-        time_header: _format_time(line, unit),
-        " ": f"virtual {unit}" if line.cell.clock == "virtual" else unit,
+        time_header: time,
+        " ": clock_unit if time else "",
         "95%\ninterval": _format_interval(line.time, unit),
         "  ": _format_remarks(line, is_undecided),
         metric_header: _format_number(line.missed_loss),
@@ -178,15 +187,19 @@ def _format_rates(line: Line, unit: str) -> dict[str, str]:
 
 def _format_time(line: Line, unit: str) -> str:
     if line.time is not None:
-        marks = ""
-        if line.has_ended_too_soon:
-            marks += "^"
-        if line.is_rough:
-            marks += "~"
-        return marks + written(line.time.value / TIME_UNITS[unit])
+        about = "~" if line.is_rough else ""
+        time = about + written(line.time.value / TIME_UNITS[unit])
+        return _mark(time, "^" if line.has_ended_too_soon else "")
     if any(run.status == "diverged" for run in line.cell.runs):
         return "diverged"
-    return f"> {written((line.missed_s or 0.0) / TIME_UNITS[unit])}"
+    if line.missed_s:
+        return f"> {written(line.missed_s / TIME_UNITS[unit])}"
+    return ""  # a run that passed the target and fell back has no time, and its length is no bound
+
+
+def _mark(text: str, marks: str) -> str:
+    """Put marks before a number, in brackets so that they cannot be read as digits."""
+    return f"({marks}) {text}" if marks else text
 
 
 def _format_interval(interval: Interval | None, unit: str) -> str:
@@ -237,26 +250,30 @@ def _format_difference(row: Row, line: Line) -> str:
 
 
 def _format_speedup(line: Line) -> str:
-    factors = [_format_factor(line.speedups[name].value) for name in SPEEDUPS if name in line.speedups]
+    factors = [format_factor(line.speedups[name].value) for name in SPEEDUPS if name in line.speedups]
     marks = ""
     if any(run.has_disturbed_baseline for run in line.cell.runs):
         marks += "!"
     if line.doubt:
         marks += "?"
+    if line.has_baseline_ended_too_soon:
+        marks += "^"
     if len(factors) == len(SPEEDUPS):
-        if line.has_rough_speedup:
-            marks += "~"
-        return marks + "{} = {} x {}".format(*factors)
+        return _mark(_format_product(factors, line.has_rough_speedup), marks)
     if line.common_speedups:
         speedup = line.common_speedups["time_to_target"].value
         efficiency = line.common_speedups["statistical_efficiency"].value
-        if line.has_rough_common_value:
-            marks += "~"
-        throughput = _format_factor(speedup / efficiency)
-        return f"{marks}*{_format_factor(speedup)} = {throughput} x {_format_factor(efficiency)}"
+        factors = [format_factor(value) for value in (speedup, speedup / efficiency, efficiency)]
+        return _mark(_format_product(factors, line.has_rough_common_value), f"{marks}*")
     if factors:
-        return f"{marks}throughput {factors[0]}"
+        return _mark(f"throughput {factors[0]:>4}", marks)
     return ""
+
+
+def _format_product(factors: Sequence[str], is_rough: bool) -> str:
+    speedup, throughput, efficiency = factors
+    about = "~" if is_rough else ""
+    return f"{about}{speedup} = {throughput:>4} x {efficiency:>4}"
 
 
 def _format_shares(line: Line) -> dict[str, str]:
@@ -307,7 +324,8 @@ def _format_bytes(interval: Interval | None) -> str:
     return format_quantity(interval.value, BYTE_UNITS)
 
 
-def _format_factor(value: float) -> str:
+def format_factor(value: float) -> str:
+    """Return a speedup or one of its factors, such as "0.40" or "12.5"."""
     if value < 1:
         return format_ratio(value, digits=2)
-    return format_ratio(value).rjust(4)
+    return format_ratio(value)

@@ -7,8 +7,9 @@ from rich.table import Table as Grid
 from harness.compare.grouping.quantities import QUANTITIES, period
 from harness.compare.ranking.errors import Error
 from harness.compare.ranking.rows import Row
-from harness.compare.reading.labels import format_label
+from harness.compare.reading.options import spell_label
 from harness.compare.text.grids import lay_out_grid
+from harness.compare.text.partners import name_hardware
 from harness.records.accuracy import signed
 
 CAUSES = {
@@ -39,9 +40,9 @@ def lay_out_causes(rows: Sequence[Row], word: str) -> Grid:
         if not row.causes:
             continue
         texts = {
-            "algorithm": row.name,
+            "algorithm": spell_label(row.name, row.first_cell.first_run),
             "workers": str(row.first_cell.num_workers),
-            "hardware": row.last_cell.hardware,
+            "hardware": name_hardware(row.last_cell),
             word: signed(row.errors[f"time_per_{period(row.first_cell)}"].signed),
         }
         for activity, header in CAUSES.items():
@@ -53,9 +54,9 @@ def lay_out_causes(rows: Sequence[Row], word: str) -> Grid:
 def _format_error_lines(row: Row) -> Iterator[dict[str, str]]:
     """Yield the lines of the table of errors for a pair of twins, without empty ones."""
     names = {
-        "algorithm": format_label(row.name).replace(",", ", "),
+        "algorithm": spell_label(row.name, row.first_cell.first_run).replace(",", ", "),
         "workers": str(row.first_cell.num_workers),
-        "hardware": " / ".join(line.cell.hardware for line in reversed(row.lines)),
+        "hardware": " / ".join(name_hardware(line.cell) for line in reversed(row.lines)),
     }
     formats = DIFFERENCES if row.is_another_machine else LINES
     for label, format_error in formats.items():

@@ -5,7 +5,8 @@ from typing import Any
 
 from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.twins import Twins, unlike
-from harness.compare.reading.labels import format_label
+from harness.compare.reading.labels import format_value
+from harness.compare.reading.options import spell_label
 from harness.compare.reading.run import Run
 from harness.compare.reading.settings import list_shared_versions, schedule
 from harness.records.canonical import differences
@@ -28,7 +29,7 @@ def alone(pairs: Sequence[Twins]) -> Iterator[str]:
             if reason:
                 yield f"{described(pair.real)} has no simulated twin: {reason}"
             else:
-                never_simulated.append(pair.real.algorithm)
+                never_simulated.append(name_algorithm(pair.real))
     if never_simulated:
         yield f"never simulated: {', '.join(dict.fromkeys(never_simulated))}"
 
@@ -53,7 +54,17 @@ def versions(runs: Sequence[Run]) -> str:
 
 def described(cell: Cell) -> str:
     """Describe a cell in words, such as "hogwild on numa2 with 2 workers"."""
-    return format_label(f"{cell.algorithm} on {cell.hardware} with {workers(cell)}")
+    return f"{name_algorithm(cell)} on {name_hardware(cell)} with {workers(cell)}"
+
+
+def name_algorithm(cell: Cell) -> str:
+    """Return the label of a cell's algorithm as people read it, such as "gossip(data=by_label)"."""
+    return spell_label(cell.algorithm, cell.first_run)
+
+
+def name_hardware(cell: Cell) -> str:
+    """Return the label of a cell's hardware as people read it, such as "sim_ethernet(latency=1 ms)"."""
+    return spell_label(cell.hardware, cell.first_run)
 
 
 def workers(cell: Cell) -> str:
@@ -68,7 +79,7 @@ def _describe_lacking_seeds(cell: Cell, twin: Cell) -> Iterator[str]:
     lacking = sorted({run.seed for run in cell.runs} - {run.seed for run in twin.runs})
     if lacking:
         noun = "seed" if len(lacking) == 1 else "seeds"
-        yield f"{described(cell)}: {noun} {', '.join(map(str, lacking))} not run on {twin.hardware}"
+        yield f"{described(cell)}: {noun} {', '.join(map(str, lacking))} not run on {name_hardware(twin)}"
 
 
 def _explain_lacking_twin(cell: Cell, simulated: Sequence[Cell]) -> str:
@@ -86,7 +97,7 @@ def _explain_lacking_twin(cell: Cell, simulated: Sequence[Cell]) -> str:
     fewest = min(mismatches, key=len)
     if fewest:
         name, real_value, simulated_value = fewest[0]
-        return f"{name} is {real_value} here and {simulated_value} there"
+        return f"{name} is {format_value('', real_value)} here and {format_value('', simulated_value)} there"
     if any(run.settings_id in simulated_ids for run in cell.runs):
         return "the simulated runs are paired with other real ones"
     return "no seed in common"

@@ -8,7 +8,7 @@ from harness.compare.grouping.machines import ANOTHER, name_true_twin
 from harness.compare.ranking.errors import Error, predicted
 from harness.compare.ranking.lines import RANKED_BY
 from harness.compare.ranking.rows import Row, Table
-from harness.compare.reading.labels import format_label
+from harness.compare.text.partners import name_algorithm
 from harness.compare.verdict.decisions import Choice, choices
 from harness.records.accuracy import signed
 
@@ -101,17 +101,28 @@ def _describe_choices(table: Table) -> str:
         return _describe_choice(made[0])
     num_right = sum(choice.chosen is choice.best for choice in made)
     num_ties = sum(choice.is_tie for choice in made)
-    sentence = f"it picks the real winner in {num_right} of {len(made)} configurations"
+    num_undecided = sum(choice.is_undecided for choice in made)
+    sentence = f"it picks {_name_best(made)} in {num_right} of {len(made)} configurations"
     if num_ties:
         sentence += f", and a method that ties with it in {num_ties}"
+    if num_undecided:
+        sentence += f"; the real runs leave its choice undecided in {num_undecided}"
     return sentence
+
+
+def _name_best(made: Sequence[Choice]) -> str:
+    if all(choice.has_real_winner for choice in made):
+        return "the real winner"
+    return "the leader of the real runs"
 
 
 def _describe_choice(choice: Choice) -> str:
     if choice.chosen is choice.best:
-        return "it picks the real winner"
-    chosen = format_label(choice.chosen.name)
-    best = format_label(choice.best.name)
+        return f"it picks {_name_best([choice])}"
+    chosen = name_algorithm(choice.chosen.first_cell)
+    best = name_algorithm(choice.best.first_cell)
     if choice.is_tie:
         return f"it picks {chosen}, which ties with {best}"
+    if choice.is_undecided:
+        return f"it picks {chosen}, and the real runs do not show whether {best} is faster"
     return f"it picks {chosen}, but {best} won"

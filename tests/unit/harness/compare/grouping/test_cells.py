@@ -34,7 +34,7 @@ def test_a_run_with_faults_is_no_twin_of_one_without(tmp_path):
     write_run(tmp_path / "real", config={"faults": {"mtbf_s": 2}})
     write_run(tmp_path / "simulated", kind="simulated")
     (reason,) = alone(twins(cells(read_runs([tmp_path])[0])))
-    assert "no simulated twin: faults.mtbf_s is 2 here and None there" in reason
+    assert "no simulated twin: faults.mtbf_s is 2 here and null there" in reason
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
 """A table's times divide to its speedups, also with repeated timings, and it says which rows it cannot believe."""
 
 import math
+import re
 import shutil
 
 import pytest
@@ -144,7 +145,7 @@ def test_a_table_says_which_row_it_cannot_believe(tmp_path, speedup, more, words
     write_timed(tmp_path / "run", 0.1, write_sequential(tmp_path, 0.1, config=ADAM), speedup, **more)
     doubt = dict(answer(read_table(tmp_path))).get("doubt", "")
     assert words in doubt and ("baseline=fresh" in doubt) == bool(words)
-    assert (" ?" in print_table(tmp_path)) == bool(words)
+    assert bool(re.search(r"\(\?\) +\d", print_table(tmp_path))) == bool(words)
 
 
 def test_the_report_has_the_doubt_too(tmp_path):
@@ -174,11 +175,11 @@ def test_a_time_by_an_earlier_rule_has_a_mark_and_a_sentence(tmp_path):
     assert "^" not in print_table(tmp_path)
     write_trained(tmp_path / "old", "gossip", curve(3), target__earlier_rule=True)
     text = print_table(tmp_path)
-    assert "^3" in text and "^2" not in text and "the time that its release recorded" in text
+    assert "(^) 3" in text and "(^) 2" not in text and "the time that its release recorded" in text
 
 
 def test_a_noisy_crossing_that_is_not_decided_has_that_mark_too(tmp_path):
     write_trained(tmp_path / "smooth", "ddp", curve(2), target__decided=False)
     write_trained(tmp_path / "noisy", "gossip", curve(3), target__decided=False, target__noise_frac=0.05)
     text = print_table(tmp_path)
-    assert "^3" in text and "^2" not in text
+    assert "(^) 3" in text and "(^) 2" not in text

@@ -161,7 +161,7 @@ def test_a_map_of_throughputs_says_so(tmp_path):
     assert not comparison.to_dataframe()["simulated_ties_with_best"].any()
 
 
-@pytest.mark.parametrize(("value", "name"), [(None, "a(clip=none)"), ("inf", "a(clip=inf)")])
+@pytest.mark.parametrize(("value", "name"), [(None, "a(clip=null)"), ("inf", "a(clip=inf)")])
 def test_a_swept_value_that_is_no_number_is_a_named_level_line(tmp_path, value, name):
     study = Study(tmp_path)
     for clip, epoch_s in ((value, 0.25), (1, 1.0), (2, 0.5)):

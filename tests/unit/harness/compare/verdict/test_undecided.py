@@ -60,7 +60,7 @@ def test_a_run_that_needs_its_length_in_advance_is_given_a_budget_in_epochs(tmp_
     assert twinclock.compare(tmp_path).undecided == ["budget.epochs=48"]
 
 
-@pytest.mark.parametrize(("needs", "fastest"), [(20, "diloco(seconds=4.8,until_target=True)"), (99, "ddp")])
+@pytest.mark.parametrize(("needs", "fastest"), [(20, "diloco(seconds=4.8,until_target=true)"), (99, "ddp")])
 def test_a_longer_run_of_an_undecided_cell_decides_the_winner(race, needs, fastest):
     budget = {"budget": {"seconds": 4.8, "until_target": True}}
     write_trained(race.with_name("long"), "diloco", curve(needs, epoch_s=0.1, epochs=48), config=budget)

@@ -1,0 +1,101 @@
+"""Names the option that a run has chosen for a component, such as `by_label` for `data`. Runs record only its class."""
+
+from collections.abc import Mapping, Sequence
+from functools import cache
+from typing import Any
+
+from harness.compare.reading.labels import format_label, in_brackets, shorten_setting, split_settings
+from harness.compare.reading.run import Run
+from harness.compare.reading.settings import ClassName, list_swept_settings
+from harness.records.canonical import update_class_name
+from harness.settings.folders import CONF
+
+
+def spell_label(label: str, run: Run) -> str:
+    """Return one of a run's labels for people: with units, and with options in place of the names of classes."""
+    for setting, value in run.settings.items():
+        if isinstance(value, ClassName):
+            key = shorten_setting(setting)
+            for opening, closing in ("()", "(,", ",)", ",,"):
+                recorded = f"{opening}{key}={value}{closing}"
+                if recorded in label:
+                    label = label.replace(recorded, f"{opening}{key}={name_option(setting, run)}{closing}")
+    return format_label(label)
+
+
+def name_option(setting: str, run: Run) -> str:
+    """Return the option that a run has for a component, or the name of its class if no option is known."""
+    return _find_typed_option(setting, run) or _find_built_in_option(setting, run) or str(run.settings[setting])
+
+
+def name_options(setting: str, runs: Sequence[Run]) -> list[Any]:
+    """Return each run's value of a setting, with options in place of classes. Equal components get the same name."""
+    values = [run.settings.get(setting) for run in runs]
+    places_by_class: dict[str, list[int]] = {}
+    for place, value in enumerate(values):
+        if isinstance(value, ClassName):
+            places_by_class.setdefault(value, []).append(place)
+    taken: set[str] = set()
+    for class_name, places in places_by_class.items():
+        names = _name_components(setting, [runs[place] for place in places])
+        if not taken.isdisjoint(names):  # the file of an option has named another class meanwhile
+            names = [str(class_name)] * len(places)
+        taken.update(names)
+        for place, name in zip(places, names, strict=True):
+            values[place] = name
+    return values
+
+
+def _name_components(setting: str, runs: Sequence[Run]) -> list[str]:
+    """Return an option for each of some runs whose component has the same class, as `adam` and `adamw` have."""
+    runs_by_component: dict[frozenset, list[Run]] = {}
+    components = []
+    for run in runs:
+        component = frozenset(item for item in run.settings.items() if item[0].startswith(f"{setting}."))
+        components.append(component)
+        runs_by_component.setdefault(component, []).append(run)
+    names = {}
+    for component, alike in runs_by_component.items():
+        typed = [run for run in alike if _find_typed_option(setting, run)]
+        names[component] = name_option(setting, (typed or alike)[0])
+    return [names[component] for component in components]
+
+
+def _find_typed_option(setting: str, run: Run) -> str:
+    """Return the option that a run's sweep or its name tells; "" if they do not."""
+    option = list_swept_settings(run.manifest).get(setting)
+    if isinstance(option, str):
+        return option
+    prefix = f"{setting.removeprefix('algorithm.')}="
+    for text in split_settings(in_brackets(run.name, run.option)):
+        if text.startswith(prefix):
+            return text.removeprefix(prefix)
+    return ""
+
+
+def _find_built_in_option(setting: str, run: Run) -> str:
+    """Return the only option with a component's class, or else the only one that also has its switches; or ""."""
+    component: Any = run.config
+    for key in setting.split("."):
+        component = component.get(key) or {}
+    target = update_class_name(str(component.get("_target_")))
+    options = _list_options(setting).get(target, {})
+    if len(options) > 1:
+        options = {name: switches for name, switches in options.items() if switches.items() <= component.items()}
+    return next(iter(options)) if len(options) == 1 else ""
+
+
+@cache
+def _list_options(setting: str) -> Mapping[str, Mapping[str, Mapping[str, bool]]]:
+    """Return the options that may fill a setting, by their class, each with its settings that are true or false."""
+    import yaml  # noqa: PLC0415 - few comparisons need it
+
+    files = list(CONF.glob(f"{setting.replace('.', '/')}/*.yaml"))
+    if not files and setting.startswith("algorithm."):  # `algorithm.outer`, for one, takes an optimizer
+        files = list(CONF.glob("algorithm/*/*.yaml"))
+    options: dict[str, dict[str, dict[str, bool]]] = {}
+    for file in files:
+        content = yaml.safe_load(file.read_text(encoding="utf-8")) or {}
+        switches = {key: value for key, value in content.items() if isinstance(value, bool)}
+        options.setdefault(content.get("_target_", ""), {})[file.stem] = switches
+    return options

@@ -1,0 +1,27 @@
+"""The texts in the columns of the ranking."""
+
+import re
+
+from trained_runs import curve, write_baseline, write_trained
+
+import twinclock
+
+
+def find_row(folder, name):
+    return re.search(rf"^\d {name} .*", repr(twinclock.compare(folder)), re.M)[0]
+
+
+def test_a_run_that_passed_its_target_and_fell_back_has_no_time(tmp_path):
+    rows = curve(2)
+    write_trained(tmp_path / "held", "held", rows)
+    write_trained(tmp_path / "lost", "lost", rows[:22] + [row | {"train/loss": 0.9} for row in rows[22:]])
+    row = find_row(tmp_path, "lost")
+    assert "not held" in row and ">" not in row and "virtual" not in row
+
+
+def test_a_mark_stands_apart_from_its_number_and_keeps_the_columns_aligned(tmp_path):
+    baseline = write_baseline(tmp_path, "sgd", curve(2), kind="real")
+    write_trained(tmp_path / "calm", "calm", curve(4), baseline, kind="real")
+    write_trained(tmp_path / "noisy", "noisy", curve(5), baseline, kind="real", speedup__baseline_disturbed_frac=0.9)
+    noisy = find_row(tmp_path, "noisy")
+    assert "(!) 0.40 = 1.00 x 0.40" in noisy and noisy.index(" = ") == find_row(tmp_path, "calm").index(" = ")
