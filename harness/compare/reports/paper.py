@@ -1,221 +1,170 @@
-"""A table for a paper, in LaTeX and Markdown: the mean and the standard deviation over seeds of each method's results.
+"""Sets a table for a paper in LaTeX and in Markdown. `sheets.py` provides its text.
 
-The LaTeX needs no package. Names that users typed are escaped in both formats.
+The LaTeX needs no package. To fit the width of `article`, it puts intervals and settings below their numbers and names,
+and if necessary conditions above their rows. Names that users typed are escaped in both formats.
 """
 
-import math
 import re
 import unicodedata
 from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import NamedTuple
+from dataclasses import replace
+from itertools import zip_longest
 
-from harness.compare.grouping.quantities import SENT, Spread, measure_spread
-from harness.compare.ranking.lines import RANKED_BY, SPEEDUPS, TARGET, Line
 from harness.compare.ranking.rows import Table
-from harness.compare.reading.labels import format_value
-from harness.compare.text.table import title
-from harness.compare.verdict.contests import KINDS, hold_contests
-from harness.terminal.numbers import BYTE_UNITS, TIME_UNITS, choose_unit, written
+from harness.compare.reading.labels import split_settings
+from harness.compare.reports.sheets import Sheet, SheetRow, list_sheets
+from harness.compare.verdict.judge import TIED, UNDECIDED, WON
 
-LEGEND = "Arithmetic mean ± standard deviation over n seeds."
-BOLD = "Bold: the fastest method under its condition, and those that tie with it."
-MARKS = {
-    "of": "Where n reads 2 of 3, the results at the target are those of the seeds that held it.",
-    "~": "~: the time lies between evaluations that are far apart.",
-    "!": "!: other programs disturbed a run or its baseline.",
-    "?": "?: the timings cannot be believed.",
-}
-RATE = "rate"  # stands in place of a key for the work per second by which steps are ranked
-PAGE_ROWS = 40  # LaTeX cannot break a table across pages, so a longer one is split
+PAGE_LINES = 30  # LaTeX cannot break a table across pages, so one with more lines is split
+TEXT_WIDTH_PT = 345  # that of `article` at 10 pt
+LETTER_PT = 4.5  # the width of a letter or a digit in the font of the tables; narrow signs count half
+GAP_PT = 6  # the space between two columns
+_MARKDOWN_STYLES = {WON: "**", TIED: "**", UNDECIDED: "*"}
+_LATEX_STYLES = {WON: r"\textbf", TIED: r"\textbf", UNDECIDED: r"\textit"}
 _LATEX = {"\\": r"\textbackslash{}", "~": r"\textasciitilde{}", "^": r"\textasciicircum{}", "<": "$<$", ">": "$>$"}
 _LATEX["λ"] = r"$\lambda$"  # Unicode spells it differently
 _LATEX |= {"|": "$|$", "±": r"$\pm$", "µ": r"$\mu$", '"': r'\texttt{"}', "[": "{[}", "]": "{]}", "*": "{*}", "`": "{`}"}
 _LATEX |= {letter: f"\\{letter}" for letter in "&%$#_{}"} | {letter: letter for letter in "ßæÆœŒøØłŁ"}
+_LATEX |= {"≈": r"$\approx$", "≤": r"$\leq$", "≥": r"$\geq$"}
 _ACCENTS = "\u0300\u0301\u0302\u0303\u0308\u030a\u030c\u0327"  # those that LaTeX's default font has
 _GREEK = "αβγδεζηθκμνξπρστφχψω"
 
 
-class _Column(NamedTuple):
-    """A result: its header, its key of `summary.json`, and the size of its unit."""
-
-    header: str
-    key: str
-    size: float = 1.0
-
-
-@dataclass(frozen=True)
-class _Sheet:
-    """The text of a table. The first `num_names` columns name a row, and the others hold numbers."""
-
-    caption: str
-    headers: list[str]
-    num_names: int
-    rows: list[list[str]]
-    is_bold: list[bool]
-
-
 def write_markdown(ranked: Sequence[Table]) -> str:
-    """Return a Markdown table with its caption for each problem and clock."""
+    """Return a Markdown table with its caption and its notes for each problem and clock."""
     lines = []
-    for sheet in _list_sheets(ranked):
+    for sheet in list_sheets(ranked):
         lines += [_escape_markdown(sheet.caption), ""]
-        lines.append(f"| {' | '.join(map(_escape_markdown, sheet.headers))} |")
-        lines.append("|" + ":--|" * sheet.num_names + "--:|" * (len(sheet.headers) - sheet.num_names))
-        for row, is_bold in zip(sheet.rows, sheet.is_bold, strict=True):
-            texts = list(map(_escape_markdown, row))
-            if is_bold:
-                texts[sheet.num_names - 1] = f"**{texts[sheet.num_names - 1]}**"
-            lines.append(f"| {' | '.join(texts)} |")
+        lines.append(_join_markdown([_escape_markdown(text) for text in (*sheet.factors, "method", *sheet.headers)]))
+        lines.append("|" + ":--|" * (len(sheet.factors) + 1) + "--:|" * len(sheet.headers))
+        for row in sheet.rows:
+            style = _MARKDOWN_STYLES.get(row.outcome, "")
+            method = style + _escape_markdown(row.method) + style
+            if row.letters:
+                method += f" ({', '.join(row.letters)})"
+            texts = [*map(_escape_markdown, row.values), method]
+            texts += [_escape_markdown(" ".join(parts)) for parts in row.results]
+            lines.append(_join_markdown(texts))
         lines.append("")
+        for paragraph in _list_paragraphs(sheet):
+            lines += [_escape_markdown(paragraph), ""]
     return "\n".join(lines)
 
 
 def write_latex(ranked: Sequence[Table]) -> str:
-    """Return a LaTeX `table` environment for each problem and clock."""
-    lines: list[str] = []
-    for sheet in _list_sheets(ranked):
-        for first in range(0, len(sheet.rows), PAGE_ROWS):
-            if lines:
-                lines.append(r"\clearpage" if len(sheet.rows) > PAGE_ROWS or len(ranked) > 8 else "")
-            lines += _write_latex_page(sheet, first)
-    return "\n".join([*lines, ""])
+    """Return a LaTeX `table` environment for each problem and clock, or several for a long table."""
+    pages = []
+    for sheet in list_sheets(ranked):
+        has_headings = bool(sheet.factors) and _estimate_width_pt(sheet, has_headings=False) > TEXT_WIDTH_PT
+        for rows in _split_pages(sheet, has_headings):
+            pages.append("\n".join(_write_latex_page(replace(sheet, rows=rows), has_headings)))
+    separator = "\n\\clearpage\n" if len(pages) > 8 else "\n\n"  # LaTeX holds back only so many tables
+    return separator.join(pages) + "\n" if pages else ""
 
 
-def _write_latex_page(sheet: _Sheet, first: int) -> list[str]:
-    columns = "l" * sheet.num_names + "r" * (len(sheet.headers) - sheet.num_names)
-    lines = [r"\begin{table}[htbp]", r"\centering\footnotesize\setlength{\tabcolsep}{4pt}"]
-    lines += [rf"\caption{{{_escape_latex(sheet.caption)}}}\smallskip", rf"\begin{{tabular}}{{{columns}}}", r"\hline"]
-    upper, lower = zip(*map(_split_header, sheet.headers), strict=True)
-    for words in (upper, lower):
-        lines.append(" & ".join(map(_escape_latex, words)) + r" \\")
-    lines.append(r"\hline")
-    for place in range(first, min(first + PAGE_ROWS, len(sheet.rows))):
-        texts = list(map(_escape_latex, sheet.rows[place]))
-        condition = slice(sheet.num_names - 1)
-        if place > first and any(sheet.is_bold) and sheet.rows[place][condition] != sheet.rows[place - 1][condition]:
+def _join_markdown(texts: Sequence[str]) -> str:
+    return f"| {' | '.join(texts)} |"
+
+
+def _list_paragraphs(sheet: Sheet) -> list[str]:
+    """Return the notes on the whole table as one paragraph, and then each note that has a letter."""
+    paragraphs = [" ".join(sentence for letter, sentence in sheet.notes if not letter)]
+    return paragraphs + [f"({letter}) {sentence}" for letter, sentence in sheet.notes if letter]
+
+
+def _split_pages(sheet: Sheet, has_headings: bool) -> list[list[SheetRow]]:
+    pages: list[list[SheetRow]] = [[]]
+    num_lines = 0
+    for row in sheet.rows:
+        height = max(map(len, _stack_row(row, has_headings)))
+        if has_headings and (not pages[-1] or pages[-1][-1].values != row.values):
+            height += 1
+        if pages[-1] and num_lines + height > PAGE_LINES:
+            pages.append([])
+            num_lines = 0
+        pages[-1].append(row)
+        num_lines += height
+    return pages
+
+
+def _write_latex_page(sheet: Sheet, has_headings: bool) -> list[str]:
+    headers = _stack_headers(sheet, has_headings)
+    columns = "l" * (len(headers) - len(sheet.headers)) + "r" * len(sheet.headers)
+    size = rf"\footnotesize\setlength{{\tabcolsep}}{{{GAP_PT // 2}pt}}"
+    if _estimate_width_pt(sheet, has_headings) > TEXT_WIDTH_PT:
+        size = r"\scriptsize\setlength{\tabcolsep}{2pt}"
+    lines = [r"\begin{table}[htbp]", rf"\caption{{{_escape_latex(sheet.caption)}}}\smallskip"]
+    lines.append(rf"\centering{size}\renewcommand{{\arraystretch}}{{1.15}}")
+    lines += [rf"\begin{{tabular}}{{@{{}}{columns}@{{}}}}", r"\hline"]
+    lines += _join_latex([list(map(_escape_latex, header)) for header in headers])
+    has_groups = len({row.condition for row in sheet.rows}) < len(sheet.rows)
+    previous = None
+    for row in sheet.rows:
+        if row.values != previous and (previous is None or has_headings or has_groups):
             lines.append(r"\hline")
-        if sheet.is_bold[place]:
-            texts[sheet.num_names - 1] = rf"\textbf{{{texts[sheet.num_names - 1]}}}"
-        lines.append(" & ".join(texts) + r" \\")
-    return [*lines, r"\hline", r"\end{tabular}", r"\end{table}"]
+        if row.values != previous and has_headings:
+            lines.append(rf"\multicolumn{{{len(columns)}}}{{@{{}}l}}{{{_escape_latex(row.condition)}}} \\")
+        previous = row.values
+        lines += _write_latex_row(row, has_headings)
+    lines += [r"\hline", r"\end{tabular}\par\smallskip", r"\parbox{\linewidth}{\footnotesize\raggedright"]
+    lines.append(" ".join(map(_escape_latex, _list_paragraphs(sheet))) + "}")
+    return [*lines, r"\end{table}"]
 
 
-def _split_header(header: str) -> tuple[str, str]:
-    """Break a header into two lines, before its unit or its last word, so that the table fits a page."""
-    for separator in (" (", " ", "/"):
-        upper, found_separator, lower = header.rpartition(separator)
-        if found_separator:
-            return (upper + separator, lower) if separator == "/" else (upper, separator.lstrip() + lower)
-    return "", header
+def _write_latex_row(row: SheetRow, has_headings: bool) -> list[str]:
+    stacks = [list(map(_escape_latex, stack)) for stack in _stack_row(row, has_headings)]
+    method = stacks[-len(row.results) - 1]
+    if row.outcome in _LATEX_STYLES:
+        method[0] = f"{_LATEX_STYLES[row.outcome]}{{{method[0]}}}"
+    if row.letters:
+        method[0] += rf"\textsuperscript{{\,{','.join(row.letters)}}}"
+    if has_headings:
+        method[:] = [rf"\enspace {text}" for text in method]
+    for stack in stacks:
+        stack[1:] = [rf"{{\scriptsize {text}}}" for text in stack[1:]]
+    return _join_latex(stacks)
 
 
-def _list_sheets(ranked: Sequence[Table]) -> list[_Sheet]:
-    return [_fill_sheet(table, kind) for table in ranked for kind in KINDS if table.key and table.on(kind)]
+def _join_latex(stacks: Sequence[Sequence[str]]) -> list[str]:
+    """Return the lines of a row of the table, given the lines of each of its columns."""
+    return [" & ".join(texts) + r" \\" for texts in zip_longest(*stacks, fillvalue="")]
 
 
-def _fill_sheet(table: Table, kind: str) -> _Sheet:
-    """Return the text of a table on one clock, condition by condition."""
-    design = table.design
-    contests = hold_contests(table, kind)
-    conditions = [name for name in design.condition_factors if len({one.condition[name] for one in contests}) > 1]
-    columns = _choose_columns(table, table.on(kind))
-    rows = []
-    is_bold = []
-    for contest in contests:
-        best = {id(line) for line in (*contest.finishers[:1], *contest.tied)}
-        is_decided = len(contest.lines) > 1 and not contest.races and contest.key == table.key
-        for line in contest.standing:
-            names = [format_value(name, contest.condition[name]) for name in conditions]
-            results = [_format_result(line, column) for column in columns]
-            rows.append([*names, design.name_method(line.cell), _count_seeds(line), *results])
-            is_bold.append(is_decided and id(line) in best)
-
-    sentences = [f"{title(table)}, {_describe_hardware(table, kind)}.", LEGEND]
-    if any(is_bold):
-        sentences.append(BOLD)
-    numbers = " ".join(text for row in rows for text in row[len(conditions) + 1 :])
-    sentences += [meaning for mark, meaning in MARKS.items() if mark in numbers]
-    headers = [*map(design.name_factor, conditions), "method", "n", *(column.header for column in columns)]
-    return _Sheet(" ".join(sentences), headers, len(conditions) + 1, rows, is_bold)
+def _stack_headers(sheet: Sheet, has_headings: bool) -> list[list[str]]:
+    """Return the lines of each column's header."""
+    factors = [] if has_headings else sheet.factors
+    return [_split_header(header) for header in (*factors, "method", *sheet.headers)]
 
 
-def _describe_hardware(table: Table, kind: str) -> str:
-    cells = [line.cell for line in table.on(kind)]
-    words = "measured" if kind == "real" else "simulated"
-    if len({cell.machine for cell in cells}) == 1:
-        words += f" on {cells[0].machine}"
-    counts = sorted({cell.num_workers for cell in cells})
-    if len(counts) == 1:
-        words += f" with {counts[0]} worker{'' if counts == [1] else 's'}"
-    return words
+def _split_header(header: str) -> list[str]:
+    """Break a header into lines: before its unit and before its last word, or else after a slash."""
+    name, bracket, unit = header.partition(" (")
+    upper, separator, lower = name.rpartition(" " if " " in name else "/")
+    lines = [(upper + separator).rstrip(), lower] if upper and not name.endswith("/s") else [name]
+    if lines[0] == "throughput":  # the word is twice as wide as its numbers
+        lines[:1] = ["through-", "put"]
+    return [*lines, f"({unit}"] if bracket else lines
 
 
-def _choose_columns(table: Table, lines: Sequence[Line]) -> list[_Column]:
-    """Return the results that some cell has, in the units in which the smallest values are at least 1."""
-    times = [value for line in lines for value in line.cell.values(table.key)]
-    time_unit, time_size = choose_unit(min(filter(None, times), default=1.0), TIME_UNITS)
-    if lines[0].cell.clock == "virtual":
-        time_unit = f"virtual {time_unit}"
-    sizes = [value for line in lines for value in line.cell.values(SENT)]
-    byte_unit, byte_size = choose_unit(max(sizes, default=0), BYTE_UNITS)
-    columns = [
-        _Column(f"{RANKED_BY[table.key]} ({time_unit})", table.key, time_size),
-        _Column("speedup", SPEEDUPS["time_to_target"]),
-        _Column("throughput speedup", SPEEDUPS["throughput"]),
-        _Column("statistical efficiency", SPEEDUPS["statistical_efficiency"]),
-        _Column(f"sent ({byte_unit})", SENT, byte_size),
-    ]
-    shown = columns[:1]
-    if table.unit:
-        shown.append(_Column(f"{table.unit}/s", RATE))
-    shown += [column for column in columns[1:] if any(any(line.cell.values(column.key)) for line in lines)]
-    return shown + [_Column(key, key) for key in table.metrics]
+def _stack_row(row: SheetRow, has_headings: bool) -> list[list[str]]:
+    """Return the lines of each column of a row. A method has its settings below its name."""
+    option, bracket, settings = row.method.partition("(")
+    method = [option, *split_settings(settings[:-1])] if bracket and settings.endswith(")") else [row.method]
+    values = [] if has_headings else [[value] for value in row.values]
+    return [*values, method, *row.results]
 
 
-def _count_seeds(line: Line) -> str:
-    """Return the number of seeds, with the number of those that held the target if some did not."""
-    repetitions = {run.repetition for run in line.cell.runs}
-    held = measure_spread(line.cell, line.key).size
-    total = len(repetitions) if len(repetitions) > 1 else max(held, 1)
-    return f"{held} of {total}" if 0 < held < total else str(total)
-
-
-def _format_result(line: Line, column: _Column) -> str:
-    if column.key == RATE:
-        return written(line.rate) if line.rate else ""
-    spread = measure_spread(line.cell, column.key)
-    is_time = column.key == line.key
-    if spread.mean is None and is_time:
-        if line.cell.has_blown_up:
-            return "blew up"
-        return "not held" if line.lost else f"> {written((line.missed_s or 0.0) / column.size)}"
-    if spread.mean is None or (line.cell.has_blown_up and column.key in SPEEDUPS.values()):
-        return ""
-    marks = ""
-    if column.key == SPEEDUPS["time_to_target"]:
-        marks += "~" if line.has_rough_speedup else ""
-        marks += "!" if any(run.has_disturbed_baseline for run in line.cell.runs) else ""
-        marks += "?" if line.doubt else ""
-    elif is_time:
-        marks += "~" if line.key == TARGET and line.is_rough else ""
-        marks += "!" if line.cell.is_disturbed else ""
-    return marks + _format_spread(spread, column.size)
-
-
-def _format_spread(spread: Spread, size: float) -> str:
-    """Return a mean with three significant digits, and its deviation with as many decimals.
-
-    >>> _format_spread(Spread(0.02153, 0.00041, 3), 1e-3), _format_spread(Spread(0.9, None, 1), 1)
-    ('21.5 ± 0.4', '0.900')
-    """
-    assert spread.mean is not None
-    mean = spread.mean / size
-    magnitude = math.floor(math.log10(abs(float(f"{mean:.3g}")))) if mean else 0
-    style = ".2e" if not -5 < magnitude < 7 else f".{max(0, 2 - magnitude)}f"
-    if spread.deviation is None:
-        return format(mean, style)
-    return f"{mean:{style}} ± {spread.deviation / size:{style}}"
+def _estimate_width_pt(sheet: Sheet, has_headings: bool) -> float:
+    """Return about how wide a table is in LaTeX, and rather too much than too little."""
+    rows = [_stack_headers(sheet, has_headings), *(_stack_row(row, has_headings) for row in sheet.rows)]
+    width_pt = LETTER_PT * max(len(row.letters) for row in sheet.rows)
+    for column in zip(*rows, strict=True):
+        letters = 0.0
+        for stack in column:
+            for text in stack:
+                letters = max(letters, len(text) - 0.5 * len(re.findall(r"[ .,\[\]()ilt]", text)))
+        width_pt += GAP_PT + LETTER_PT * letters
+    return width_pt
 
 
 def _escape_markdown(words: str) -> str:

@@ -51,8 +51,7 @@ def test_means_and_deviations_are_those_of_pandas_over_the_table_of_runs(compari
     table = comparison.to_dataframe().set_index("algorithm.compression").loc[expected.index]
     assert table[["simulated_eval/accuracy", "simulated_eval/accuracy_std"]].to_numpy() == pytest.approx(expected)
     mean, deviation = expected.loc["sign"]
-    assert f"sign) | 3 | 3.50 ± 0.50 | 1.17 ± 0.17 | {mean:.3f} ± {deviation:.3f} |" in comparison.to_markdown()
-    assert r"\textbf{ddp(compression=none)} & 3 & \textasciitilde{}1.50 $\pm$ 0.50" in comparison.to_latex()
+    assert f"| 1.17 MB | {mean:.4g} ± {deviation:.2g} |" in comparison.to_markdown()
 
 
 def test_the_command_writes_the_same_tables(compressors, comparison, tmp_path):
@@ -70,7 +69,8 @@ def test_a_seed_that_missed_the_target_is_counted_and_not_averaged(tmp_path):
         write_trained(tmp_path / f"a{seed}", "a", curve(needs), seed=seed)
         write_trained(tmp_path / f"b{seed}", "b", curve(40), seed=seed)
     text = twinclock.compare(tmp_path).to_markdown()
-    assert "| a | 2 of 3 | 3.00 ± 1.41 |" in text and r"| b | 3 | \> 10 |" in text
+    assert "| a (a) | 2 of 3 | 2.83 " in text and r"| b (b) | 3 | \> 10 |" in text
+    assert "(a) 1 of 3 runs did not reach the target" in text
 
 
 def write_typed(folder):

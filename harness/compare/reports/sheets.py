@@ -1,0 +1,293 @@
+"""The content of a table for a paper: its rows with the numbers of the terminal's ranking, and its caption.
+
+`footnotes.py` writes the sentences on the baseline and the caveats, and `paper.py` sets everything in type.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from statistics import fmean
+from string import ascii_lowercase
+from typing import NamedTuple
+
+from harness.compare.grouping.quantities import SENT, average_bytes_to_target, measure_spread
+from harness.compare.grouping.statistics import Interval
+from harness.compare.ranking.lines import COMMON, RANKED_BY, SPEEDUPS, Line
+from harness.compare.ranking.rows import Table
+from harness.compare.reading.labels import format_value, list_common_settings
+from harness.compare.reports.footnotes import describe_baseline, list_row_notes, list_table_notes
+from harness.compare.text.columns import choose_time_unit, format_factor
+from harness.compare.text.partners import name_algorithm, workers
+from harness.compare.text.sentences import join_words
+from harness.compare.text.table import title
+from harness.compare.verdict.contests import KINDS, Contest, hold_contests
+from harness.compare.verdict.judge import TIED, UNDECIDED, WON
+from harness.terminal.numbers import BYTE_UNITS, TIME_UNITS, format_estimate, format_quantity, written
+
+ABOUT = "≈"
+SPEEDUP_HEADERS = {"time_to_target": "speedup", "throughput": "throughput speedup"}
+SPEEDUP_HEADERS["statistical_efficiency"] = "statistical efficiency"
+OUTCOMES = {
+    WON: "A method in bold is faster than all others under its condition.",
+    TIED: "Where a note says so, bold marks a tie for the first place.",
+    UNDECIDED: "Italics mark an undecided contest: the runs show neither a win nor a tie.",
+}
+
+
+class Entry(NamedTuple):
+    """One result of a row.
+
+    Args:
+        spread: its interval or its standard deviation, as text.
+        num_seeds: the number of seeds from which it is taken; 0 if it is no number.
+    """
+
+    text: str = ""
+    spread: str = ""
+    num_seeds: int = 0
+
+
+@dataclass(frozen=True)
+class SheetRow:
+    """One method under one condition.
+
+    Args:
+        values: the condition's value of each of the sheet's `factors`.
+        condition: the same in words, such as "4 workers, data=by_label".
+        outcome: how the method stands in its contest; "" if it has no rival, or if throughput decides.
+        results: n and the results, each in parts that may stand on separate lines.
+        letters: those of its notes.
+    """
+
+    values: list[str]
+    condition: str
+    method: str
+    outcome: str
+    results: list[list[str]]
+    letters: list[str]
+
+
+@dataclass(frozen=True)
+class Sheet:
+    """The text of a table on one clock.
+
+    Args:
+        factors: the names of the settings that tell its conditions apart.
+        headers: the headers of the rows' `results`.
+        notes: the sentences below the table, each with its letter, or with "" if it concerns the whole table.
+    """
+
+    caption: str
+    factors: list[str]
+    headers: list[str]
+    rows: list[SheetRow]
+    notes: list[tuple[str, str]]
+
+
+def list_sheets(ranked: Sequence[Table]) -> list[Sheet]:
+    """Return a sheet for each problem and clock."""
+    sheets = []
+    for table in ranked:
+        for kind in KINDS:
+            if table.key and table.on(kind):
+                sheets.append(_fill_sheet(table, kind))
+    return sheets
+
+
+def _fill_sheet(table: Table, kind: str) -> Sheet:
+    design = table.design
+    contests = hold_contests(table, kind)
+    factors = [name for name in design.condition_factors if len({one.condition[name] for one in contests}) > 1]
+    entries = {id(line): _list_entries(table, line) for line in table.on(kind)}
+    headers = _choose_headers(list(entries.values()))
+    placed: list[tuple[Contest, Line]] = []
+    for contest in contests:
+        placed += [(contest, line) for line in contest.standing]
+    outcomes = [_rate_line(table, contest, line) for contest, line in placed]
+    sentences = [list_row_notes(table, *pair, outcome) for pair, outcome in zip(placed, outcomes, strict=True)]
+    letters = _assign_letters(sentences)
+
+    rows = []
+    for (contest, line), outcome, row_notes in zip(placed, outcomes, sentences, strict=True):
+        results = _format_results(line, [entries[id(line)].get(header, Entry()) for header in headers])
+        marks = sorted(filter(None, map(letters.get, row_notes)))
+        method = design.name_method(line.cell)
+        condition = {name: contest.condition[name] for name in factors}
+        values = [format_value(name, value) for name, value in condition.items()]
+        rows.append(SheetRow(values, design.name_condition(condition), method, outcome, results, marks))
+
+    caption = [_describe_setting(table, kind), describe_baseline(table, kind)]
+    caption += [sentence for outcome, sentence in OUTCOMES.items() if outcome in outcomes]
+    notes = [("", sentence) for sentence in (*_explain_numbers(table, kind, headers), *list_table_notes(table, kind))]
+    notes += [(letter, sentence) for sentence, letter in letters.items()]
+    names = list(map(design.name_factor, factors))
+    return Sheet(" ".join(filter(None, caption)), names, ["n", *headers], rows, notes)
+
+
+def _rate_line(table: Table, contest: Contest, line: Line) -> str:
+    """Return the outcome that a row's type shows; "" if it has no rival, or if the table's time does not decide."""
+    if len(contest.lines) < 2 or contest.key != table.key:
+        return ""
+    outcome = contest.result.rate(line)
+    if outcome == TIED and contest.result.outcome == UNDECIDED:  # a third method may still beat both
+        return UNDECIDED
+    return outcome
+
+
+def _assign_letters(sentences_by_row: Sequence[Sequence[str]]) -> dict[str, str]:
+    """Return a letter for each note, in the order of the rows. A note of a table's only row needs none."""
+    letters: dict[str, str] = {}
+    for sentences in sentences_by_row:
+        for sentence in sentences:
+            rounds, place = divmod(len(letters), len(ascii_lowercase))
+            letters.setdefault(sentence, ascii_lowercase[place] * (rounds + 1))
+    return letters if len(sentences_by_row) > 1 else dict.fromkeys(letters, "")
+
+
+def _choose_headers(entries_by_row: Sequence[dict[str, Entry]]) -> list[str]:
+    """Return the headers of the time and of the other results that some row has."""
+    time, *others = entries_by_row[0]
+    return [time, *(header for header in others if any(entries[header].text for entries in entries_by_row))]
+
+
+def _list_entries(table: Table, line: Line) -> dict[str, Entry]:
+    """Return all results of a row by their headers, the time first."""
+    unit = choose_time_unit(table)
+    clock_unit = f"virtual {unit}" if line.cell.clock == "virtual" else unit
+    time = _format_time(line, TIME_UNITS[unit])
+    entries = {f"{RANKED_BY[table.key]} ({clock_unit})": time}
+    if table.unit:
+        entries[f"{table.unit}/s"] = Entry(written(line.rate), "", time.num_seeds) if line.rate else Entry()
+    speedups = _format_speedups(line)
+    for name, header in SPEEDUP_HEADERS.items():
+        entries[header] = speedups.get(name, Entry())
+    sent_bytes = average_bytes_to_target(line.cell)
+    entries["sent"] = Entry()
+    if sent_bytes:
+        entries["sent"] = Entry(format_quantity(sent_bytes, BYTE_UNITS), "", _count_seeds(line, SENT))
+    for key in table.metrics:
+        entries[key] = _format_metric(line, key)
+    return entries
+
+
+def _count_seeds(line: Line, *keys: str) -> int:
+    """Return the number of seeds with a run that has all these keys of `summary.json`."""
+    return len({run.repetition for run in line.cell.runs if all(key in run.summary for key in keys)})
+
+
+def _format_results(line: Line, entries: Sequence[Entry]) -> list[list[str]]:
+    """Return n and the parts of each result. A result of other seeds than the time has its own n."""
+    total = _count_seeds(line)
+    count = entries[0].num_seeds or total
+    results = [[f"{count} of {total}" if count < total else str(total)]]
+    for entry in entries:
+        other_count = "" if entry.num_seeds in (0, count) else f"(n = {entry.num_seeds})"
+        results.append(list(filter(None, [entry.text, entry.spread, other_count])))
+    return results
+
+
+def _format_time(line: Line, unit_s: float) -> Entry:
+    if line.time is not None:
+        about = ABOUT if line.is_rough else ""
+        interval = _format_interval(line.time, lambda time_s: written(time_s / unit_s))
+        return Entry(about + written(line.time.value / unit_s), interval, _count_seeds(line, line.key))
+    if line.cell.has_blown_up:
+        return Entry("blew up")
+    if line.lost:
+        return Entry("not held")
+    return Entry(f"> {written(line.missed_s / unit_s)}" if line.missed_s else "")
+
+
+def _format_speedups(line: Line) -> dict[str, Entry]:
+    """Return the speedup and its factors by the names in `SPEEDUPS`: to the target, or else at the common value."""
+    speedups = dict(line.speedups)
+    keys = [SPEEDUPS[name] for name in speedups]
+    is_rough = line.has_rough_speedup
+    if line.common_speedups:
+        speedups = dict(line.common_speedups)
+        throughput = speedups["time_to_target"].value / speedups["statistical_efficiency"].value
+        speedups["throughput"] = Interval(throughput, throughput, throughput, 1)
+        keys = list(COMMON.values())
+        is_rough = line.has_rough_common_value
+    entries = {}
+    for name, speedup in speedups.items():
+        about = ABOUT if is_rough and name != "throughput" else ""
+        interval = ""
+        if name != "throughput":
+            interval = _format_interval(speedup, format_estimate if line.cell.has_one_seed else format_factor)
+        entries[name] = Entry(about + format_factor(speedup.value), interval, _count_seeds(line, *keys))
+    return entries
+
+
+def _format_interval(interval: Interval, format_end: Callable[[float], str]) -> str:
+    if not interval.is_known:
+        return ""
+    ends = [format_end(end).replace(",", "") for end in (interval.low, interval.high)]  # a comma separates the ends
+    return f"[{', '.join(ends)}]"
+
+
+def _format_metric(line: Line, key: str) -> Entry:
+    values = line.cell.values(key)
+    if not values:
+        return Entry()
+    deviation = measure_spread(line.cell, key).deviation
+    spread = "" if deviation is None else f"± {written(deviation, digits=2)}"
+    return Entry(f"{fmean(values):.4g}", spread, _count_seeds(line, key))
+
+
+def _describe_setting(table: Table, kind: str) -> str:
+    """Return the first sentence of the caption: the problem, the target, and what all rows share."""
+    cells = [line.cell for line in table.on(kind)]
+    words = "measured" if kind == "real" else "simulated"
+    if len({cell.machine for cell in cells}) == 1:
+        words += f" on {cells[0].machine}"
+    shared = list_common_settings(list(map(name_algorithm, cells)))
+    if len({cell.num_workers for cell in cells}) == 1:
+        shared.insert(0, workers(cells[0]))
+    if shared:
+        words += f" with {join_words(shared)}"
+    return f"{title(table).replace('<=', '≤').replace('>=', '≥')}, {words}."
+
+
+def _explain_numbers(table: Table, kind: str, headers: Sequence[str]) -> list[str]:
+    """Return the sentences that say which averages and which intervals a sheet has."""
+    lines = table.on(kind)
+    has_speedups = SPEEDUP_HEADERS["time_to_target"] in headers
+    averaged = "Times and speedups" if SPEEDUP_HEADERS["throughput"] in headers else "Times"
+    sentences = ["n is the number of seeds."]
+    if any(len(line.cell.runs) > 1 for line in lines):
+        sentences = [f"{averaged} are geometric means over n seeds."]
+    if any(0 < _count_seeds(line, line.key) < _count_seeds(line) for line in lines):
+        sentences.append("Where n reads k of m, only k of the m seeds have these results.")
+    sentences += _explain_intervals(lines)
+    if has_speedups:
+        sentences.append("The speedup is the throughput speedup times the statistical efficiency.")
+    if "sent" in headers:
+        sentences.append("Sent is the arithmetic mean of the bytes that all workers sent until the target.")
+    metrics = [key for key in table.metrics if key in headers]
+    if metrics:
+        deviation = " ± standard deviation" if any(len(line.cell.runs) > 1 for line in lines) else ""
+        sentences.append(f"For {join_words(metrics)}, the table has the arithmetic mean{deviation} of the final value.")
+    return sentences
+
+
+def _explain_intervals(lines: Sequence[Line]) -> list[str]:
+    """Return a sentence for each kind of interval that some lines have."""
+    sentences = {}
+    for line in lines:
+        speedups = line.common_speedups or line.speedups
+        intervals = [line.time, speedups.get("time_to_target"), speedups.get("statistical_efficiency")]
+        if not any(interval and interval.is_known for interval in intervals):
+            continue
+        if not line.cell.has_one_seed and _count_seeds(line, line.key) != 1:
+            sentences[0] = "Brackets hold 95% intervals over the seeds."
+        elif line.time and line.time.is_known:
+            sentences[1] = (
+                "For a single seed that was repeated, brackets hold 95% intervals over the repetitions, "
+                "which for speedups are widened by the noise of the curves."
+            )
+        else:
+            sentences[2] = (
+                "For a single run, brackets hold the range that the noise of its curve, of the baseline's curve and "
+                "of repeated timings allows, which is no interval over seeds."
+            )
+    return [sentences[place] for place in sorted(sentences)]
