@@ -16,6 +16,7 @@ from harness.commands.tune.panels import draw_panels, rank_winners
 from harness.commands.tune.scaling import Scaling
 from harness.commands.tune.study import grouped
 from harness.compare.grouping.statistics import Interval, geometric_mean
+from harness.compare.plots.captions import add_caption, get_caption
 from harness.compare.plots.lines import Line, Stroke, lines
 from harness.compare.plots.looks import PALETTE, SHAPES
 from harness.compare.plots.style import INK, Axis, mark_timed, pale
@@ -24,13 +25,14 @@ from harness.compare.reports import report
 from harness.compare.reports.export import Captioned, write_drawn
 from harness.compare.text.answer import headlines
 
-READING = {
-    "speedup_over_workers": "Runs with fresh seeds, and their 95% intervals. Hollow marks are predictions.",
-    "epochs_over_learning_rate": "Trials that held the target. Rings are winners; paler lines have fewer workers.",
-    "steps_over_batch": "Runs with fresh seeds and their 95% intervals. The dotted curve is the fit, if it holds; "
-    "its ring and horizontal bar are the critical batch size and its interval.",
+READING = {  # what each figure always shows; `_describe_lines` explains the rest
+    "speedup_over_workers": "The speedup is the tuned baseline's time to the target divided by that of the runs with "
+    "fresh seeds. The black line at 1 is the baseline.",
+    "epochs_over_learning_rate": "The points are trials that held the target, and rings are the winners.",
+    "steps_over_batch": "The points are the runs with fresh seeds.",
 }
 APART = 1.025  # the factor between the marks of two algorithms at one x, whose bars would otherwise hide each other
+CRITICAL_WIDTH = 3  # the width in pixels of the interval of a critical batch size
 HEADLINES = ("fastest", "baseline")  # the labels of the sentences above the panels; the others follow the table
 
 Answered = tuple[Contest, Sequence[Scaling]]
@@ -97,7 +99,8 @@ def _own_figures(answers: Sequence[Answered]) -> dict[str, Captioned]:
     for contest, scalings in answers:
         clock = f"_{contest.setup.hardware.kind}" if len(answers) > 1 else ""
         for name, figure in figures(contest, scalings).items():
-            found[f"{name.replace('speedup_over_workers', 'speedup_with_intervals')}{clock}"] = READING[name], figure
+            stem = name.replace("speedup_over_workers", "speedup_with_intervals")
+            found[f"{stem}{clock}"] = get_caption(figure), figure
     return found
 
 
@@ -119,7 +122,7 @@ def figures(contest: Contest, scalings: Sequence[Scaling]) -> dict[str, go.Figur
             [line for look in shifted for line in _speedups(contest, *look)],
             Axis("workers", log=True, ticks=workers),
             Axis(f"speedup to the target, in {clock}", log=True, suffix="x"),
-            "Speedup over workers, with 95% intervals",
+            "Speedup over workers",
         ),
         "epochs_over_learning_rate": (
             [line for look in looks for line in _rates(*look)],
@@ -136,10 +139,32 @@ def figures(contest: Contest, scalings: Sequence[Scaling]) -> dict[str, go.Figur
     }
     if parts["speedup_over_workers"][0]:
         parts["speedup_over_workers"][0].append(Line(workers, [1.0] * len(workers), "tuned baseline", INK, width=1))
-    drawn = {name: lines(*part) for name, part in parts.items() if part[0]}
+    drawn = {}
+    for name, (shown, x, y, title) in parts.items():
+        if not shown:
+            continue
+        has_intervals = name == "speedup_over_workers" and any(line.has_error_bars for line in shown)
+        figure = lines(shown, x, y, f"{title}, with 95% intervals" if has_intervals else title)
+        drawn[name] = add_caption(figure, [READING[name], *_describe_lines(shown)])
     for figure in drawn.values() if contest.setup.timed_as is not None else ():
         mark_timed(figure, contest.setup.choices["timed_as"])
     return drawn
+
+
+def _describe_lines(shown: Sequence[Line]) -> list[str]:
+    """Return a sentence for each kind of thing that only some figures of a tuning have."""
+    sentences = []
+    if any(line.has_error_bars for line in shown):
+        sentences.append("Error bars are 95% intervals over the seeds.")
+    if any(line.marks == "hollow" for line in shown):
+        sentences.append("Hollow marks are predictions.")
+    if any(line.colour.lower() not in {colour.lower() for colour in (*PALETTE, INK)} for line in shown):
+        sentences.append("Paler lines have fewer workers.")
+    if any(line.stroke == "dot" for line in shown):
+        sentences.append("A dotted curve is the fit of the critical batch size.")
+    if any(line.width == CRITICAL_WIDTH for line in shown):
+        sentences.append("Its ring is that batch size, and the horizontal bar is the interval of it.")
+    return sentences
 
 
 def _speedups(contest: Contest, scaling: Scaling, name: str, colour: str, shape: str, shift: float) -> Iterator[Line]:
@@ -190,7 +215,7 @@ def _steps(scaling: Scaling, name: str, colour: str, shape: str, shift: float) -
     if is_bounded:
         steps = fit.steps(fit.batch)
         hover = [words.critical_batch(scaling)]
-        yield Line([fit.low, fit.high], [steps, steps], name, colour, width=3, group=name, hover=hover * 2)
+        yield Line([fit.low, fit.high], [steps, steps], name, colour, width=CRITICAL_WIDTH, group=name, hover=hover * 2)
         yield Line([fit.batch], [steps], name, colour, "", "ring", group=name, hover=hover)
 
 

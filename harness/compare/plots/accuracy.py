@@ -1,10 +1,12 @@
 """Plots the simulator's accuracy: predicted against measured times, and the signed error against workers."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 import plotly.graph_objects as go
 
 from harness.compare.grouping.machines import ANOTHER
+from harness.compare.plots import captions
 from harness.compare.plots.lines import Line, agreement, lines
 from harness.compare.plots.looks import Look, series, twins, workers_axis
 from harness.compare.plots.selection import Selection
@@ -13,6 +15,7 @@ from harness.compare.ranking.errors import TOLERANCE, predicted
 from harness.compare.ranking.rows import Table
 
 QUANTITY = "time_per_epoch"  # runs of scripts use their time per step instead
+WITHIN = 0.1  # the band around the diagonal spans this fraction to each side
 
 
 def predicted_and_measured(table: Table) -> go.Figure | None:
@@ -45,12 +48,20 @@ def predicted_and_measured(table: Table) -> go.Figure | None:
         name_of_pair = first.pair
         if first.is_another_machine and not are_others:
             name_of_pair += f" ({ANOTHER})"
-        drawn.append(Line(real, simulated, name_of_pair, first.tint, "", "filled", labels=labels, symbol=first.symbol))
+        points = Line(real, simulated, name_of_pair, first.tint, "", "filled", labels=labels, symbol=first.symbol)
+        drawn.append(replace(points, are_labels_optional=all(map(_is_undisturbed, group))))
     period = "a step" if table.period == "step" else "an epoch"
     x = Axis(f"real time of {period} ({name})", log=True)
     y = Axis(f"simulated (virtual {name})", log=True)
     title = f"A model of {ANOTHER} against real time" if are_others else "Simulated against real time"
-    return _select_cells(table, known).noted(agreement(drawn, x, y, title))
+    sentences = ["Each point compares a real setting with its simulated twin."]
+    sentences.append(f"On the dotted line their times are equal, and in the band they differ by at most {WITHIN:.0%}.")
+    if do_workers_vary:
+        sentences.append(captions.WORKERS)
+    if not all(map(_is_undisturbed, known)):
+        sentences.append("With !, other programs disturbed the real runs.")
+    figure = captions.add_caption(agreement(drawn, x, y, title, WITHIN), sentences)
+    return _select_cells(table, known).noted(figure)
 
 
 def error_over_workers(table: Table) -> go.Figure | None:
@@ -73,7 +84,15 @@ def error_over_workers(table: Table) -> go.Figure | None:
         errors.extend(line.y)
     room = max(10, 0.3 * (max(errors) - min(errors)))
     y = Axis("error of the simulated time", limits=(min(errors) - room, max(errors) + room), suffix="%")
-    return _select_cells(table, known).noted(lines(drawn, x, y, "The simulator's error"))
+    sentences = [
+        f"Each point is the error of the simulated time of {'a step' if table.period == 'step' else 'an epoch'}."
+    ]
+    if any(line.has_error_bars for line in drawn):
+        sentences.append("Error bars are 95% intervals over the runs.")
+    sentences.append(f"On the dotted line there is no error, and in the grey band it is at most {TOLERANCE:.0%}.")
+    return _select_cells(table, known).noted(
+        captions.add_caption(lines(drawn, x, y, "The simulator's error"), sentences)
+    )
 
 
 def _draw_errors(group: Sequence[Look]) -> Line:
@@ -105,12 +124,16 @@ def _choose_quantity(look: Look) -> str:
 
 def _label_point(look: Look, do_workers_vary: bool) -> str:
     """Return the text at a pair's point: its workers if they vary, and "!" if its real time is of disturbed runs."""
-    label = ""
+    parts = []
     if do_workers_vary:
-        label += str(look.cell.num_workers)
-    if _choose_quantity(look) not in look.row.errors:
-        label += "!"
-    return label
+        parts.append(str(look.cell.num_workers))
+    if not _is_undisturbed(look):
+        parts.append("!")
+    return " ".join(parts)
+
+
+def _is_undisturbed(look: Look) -> bool:
+    return _choose_quantity(look) in look.row.errors
 
 
 def _select_cells(table: Table, known: Sequence[Look]) -> Selection:

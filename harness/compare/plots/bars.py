@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 import plotly.graph_objects as go
 
+from harness.compare.plots.lines import is_spread, plan_error_bars
 from harness.compare.plots.style import (
     CHARACTER,
     COLOURS,
@@ -26,7 +27,7 @@ from harness.compare.plots.style import (
 THICKNESS = 0.7  # a bar's thickness, as a fraction of its row; 1 would leave no gap
 BAR_PIXELS = 26  # the least height of a bar with its gap that keeps names apart
 MIN_HEIGHT = 240  # the least height in pixels, however few the bars
-ROOM = 1.25  # the axis of paired bars is this many times as long as the longest, for the labels
+ROOM = 1.08  # the axis of paired bars is this many times as long as the longest, so that nothing comes near the labels
 ONE_LINE = 20  # the number of characters of a name that fit into one line
 LONGEST_LINE = 30  # a longer line would leave a panel no room for its bars, so even a word is broken
 
@@ -78,7 +79,7 @@ def bars(
 
 
 class Bar(NamedTuple):
-    """A bar of `paired`: its name, its clock, its length with the ends of its error bar, and the text behind it."""
+    """A bar of `paired`: its name, its clock, its length with the ends of its error bar, and its label."""
 
     name: str
     kind: str
@@ -89,13 +90,17 @@ class Bar(NamedTuple):
     label: str
 
 
-def paired(drawn: Sequence[Bar], x: Axis, title: str = "", baseline: float | None = None) -> go.Figure:
+def paired(
+    drawn: Sequence[Bar], x: Axis, title: str = "", baseline: float | None = None, is_beside_real: bool = False
+) -> go.Figure:
     """Return a bar chart in which the real and the simulated bar of a name stand together.
 
-    Beside real bars, simulated ones are hatched.
+    Beside real bars, simulated ones are hatched. The labels stand in a column to the right of the plot, where no line
+    can cross them.
 
     Args:
         baseline: the value at which a line crosses all bars.
+        is_beside_real: whether other panels have real bars, from which simulated ones must be told apart.
     """
     rows: dict[str, int] = {}
     bars_by_kind: dict[str, list[Bar]] = {}
@@ -104,7 +109,8 @@ def paired(drawn: Sequence[Bar], x: Axis, title: str = "", baseline: float | Non
         bars_by_kind.setdefault(bar.kind, []).append(bar)
     kinds = sorted(bars_by_kind)
     width = THICKNESS / len(kinds)
-    behind = {"showarrow": False, "xanchor": "left", "xshift": 4}
+    end = ROOM * max(baseline or 0, *(bar.high for bar in drawn)) or 1
+    behind = {"showarrow": False, "xanchor": "left", "xshift": 8, "x": end}
     traces: list[dict[str, Any]] = []
     notes = []
     for number, kind in enumerate(kinds):
@@ -113,17 +119,17 @@ def paired(drawn: Sequence[Bar], x: Axis, title: str = "", baseline: float | Non
         for bar in bars_by_kind[kind]:
             place = rows[bar.name] + offset
             places.append(place)
-            notes.append(behind | {"x": bar.high, "y": place, "text": text(bar.label)})
-        traces.extend(_draw_bars_of_clock(bars_by_kind[kind], places, width, is_hatched=number > 0))
+            notes.append(behind | {"y": place, "text": text(bar.label)})
+        is_hatched = kind != "real" and (is_beside_real or "real" in kinds)
+        traces.extend(_draw_bars_of_clock(bars_by_kind[kind], places, width, is_hatched))
     if baseline is not None:
         across = {"type": "scatter", "mode": "lines", "x": [baseline] * 2, "y": [-0.5, len(rows) - 0.5]}
         style = {"name": "baseline", "legendgroup": "baseline", "showlegend": True, "line": {"color": INK, "width": 1}}
         traces.append(across | style)
-    longest = max(baseline or 0, *(bar.high for bar in drawn))
-    axis = replace(x, limits=(0, ROOM * longest))
-    figure = _build_figure(traces, dict.fromkeys(rows, 0.0), {}, axis, title, barmode="overlay")
-    height = max(figure.layout.height, HEIGHT, 100 + BAR_PIXELS * len(drawn))
-    return figure.update_layout(annotations=notes, height=height)
+    figure = _build_figure(traces, dict.fromkeys(rows, 0.0), {}, replace(x, limits=(0, end)), title, barmode="overlay")
+    height = max(figure.layout.height, HEIGHT, 100 + BAR_PIXELS * len(rows) * len(kinds))
+    right = 16 + CHARACTER * max(len(bar.label) for bar in drawn)
+    return figure.update_layout(annotations=notes, height=height, margin_r=right)
 
 
 def _draw_bars_of_clock(
@@ -132,20 +138,20 @@ def _draw_bars_of_clock(
     """Return the trace with the bars of one clock, and an empty grey bar that stands for them in the legend."""
     kind = drawn[0].kind
     lengths = []
-    above = []
-    below = []
+    low = []
+    high = []
     colours = []
     hover = []
     for bar in drawn:
         lengths.append(bar.value)
-        above.append(bar.high - bar.value)
-        below.append(bar.value - bar.low)
+        low.append(bar.low)
+        high.append(bar.high)
         colours.append(bar.colour)
         hover.append(f"{bar.name}, {kind}: {bar.label}")
     pattern = {"shape": "/" if is_hatched else "", "bgcolor": "white", "size": 6, "solidity": 0.7}
     style: dict[str, Any] = {"width": width, "legendgroup": kind, "name": kind}
-    if any(bar.low < bar.high for bar in drawn):
-        style["error_x"] = {"array": above, "arrayminus": below, "color": INK, "thickness": 1, "width": 2}
+    if any(map(is_spread, low, high)):
+        style["error_x"] = plan_error_bars(lengths, low, high, INK)
     trace = _draw_bars(lengths, places, hover, marker={"color": colours, "pattern": pattern}, **style)
     key = {"marker": {"color": GREY, "pattern": pattern}, "name": kind, "legendgroup": kind, "showlegend": True}
     return [trace, _draw_bars([0], [0], [""], **key)]
@@ -270,6 +276,7 @@ def _place_labels(ends: Mapping[str, float], labels: Mapping[str, str], x: Axis)
     # Plotly hides a label that exceeds the limit even by a rounding error.
     limit = math.inf if x.limits[1] is None else x.limits[1]
     behind: dict[str, Any] = {"showarrow": False, "xanchor": "left", "xshift": 6}
+    behind["bgcolor"] = "white"  # it hides the lines of the grid
     annotations = []
     for row, (name, end) in enumerate(ends.items()):
         if name in labels:

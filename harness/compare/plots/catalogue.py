@@ -1,4 +1,8 @@
-"""All figures of a comparison, in the order of a report, each with a sentence that explains how to read it."""
+"""All figures of a comparison, in the order of a report, each with its caption.
+
+A caption has three parts: what is drawn, which the drawing function records (`captions.py`); how to read such a figure,
+which holds whatever is drawn; and the caveats of the table.
+"""
 
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -8,14 +12,19 @@ from typing import NamedTuple
 import plotly.graph_objects as go
 
 from harness.compare.plots import accuracy, causes, curves, measures, scaling, timelines, tradeoffs, varied, winners
+from harness.compare.plots.captions import describe_tuning, get_caption
 from harness.compare.plots.panels import has_panels, in_two_columns
 from harness.compare.plots.style import mark_timed
-from harness.compare.ranking.lines import TARGET
+from harness.compare.ranking.lines import SPEEDUPS, TARGET, Line
 from harness.compare.ranking.rows import Table
 from harness.compare.ranking.sweeps import Sweep, find_sweeps
 from harness.compare.reading.settings import WORKERS
-from harness.compare.text.sentences import describe_earlier_rule, rough_sentence
+from harness.compare.text.sentences import rough_sentence
+from harness.compare.text.winners import map_winners
 from harness.compare.verdict.contests import KINDS, list_races
+from harness.compare.verdict.duels import THROUGHPUT
+from harness.compare.verdict.judge import NOISE, TIED, UNDECIDED, WON
+from harness.target import EARLIER_RULE
 
 
 class Plot(NamedTuple):
@@ -23,7 +32,7 @@ class Plot(NamedTuple):
 
     Args:
         draw: returns the figure of a table, or None if there is no data for it.
-        reading: a sentence that explains how to read the figure.
+        reading: how to read any figure of this kind. `draw_plots` replaces it with the figure's whole caption.
         key: the metric that the figure shows, if the user has asked for one.
         setting: the setting against which the figure plots, if any.
         quantity: what it plots against that setting.
@@ -49,43 +58,21 @@ class Plot(NamedTuple):
         return self.draw.__name__
 
 
-SPREAD = " Error bars reach from the lowest to the highest seed."
-QUANTITIES: dict[str, tuple[varied.Choose, str]] = {  # the first panels, each over the swept setting
-    "speedup": (
-        measures.measure_speedup,
-        "The baseline's time to the target / the run's, or without a baseline that time itself." + SPREAD,
-    ),
-    "throughput": (measures.measure_throughput, "How fast samples are processed, whatever is learned from them."),
-    "statistical_efficiency": (
-        measures.measure_efficiency,
-        "How much is learned from a sample: the baseline's samples to the target / the run's, or the epochs to it.",
-    ),
-    "memory": (measures.measure_memory, "The memory of the worker that needs the most."),
-    "idle_time": (
-        partial(measures.measure_share, activity="idle", title="Idle time"),
-        "Workers are idle while they wait for a slower one, or for another stage of a pipeline.",
-    ),
-    "communication": (
-        partial(measures.measure_share, activity="comm", title="Communication"),
-        "Only communication that does not overlap with computing counts.",
-    ),
-    "staleness": (measures.measure_staleness, "The updates between reading the weights and applying their gradient."),
+QUANTITIES: dict[str, varied.Choose] = {  # the first panels, each over the swept setting
+    "speedup": measures.measure_speedup,
+    "throughput": measures.measure_throughput,
+    "statistical_efficiency": measures.measure_efficiency,
+    "memory": measures.measure_memory,
+    "idle_time": partial(measures.measure_share, activity="idle", title="Idle time"),
+    "communication": partial(measures.measure_share, activity="comm", title="Communication"),
+    "staleness": measures.measure_staleness,
 }
 OVER_OTHERS = ("speedup", "statistical_efficiency")  # these are also drawn over the further settings of a sweep
-MARKS = {
-    "*": " With *, a seed missed the target, or the value is taken at the best loss that run and baseline both reach.",
-    "!": " With !, other programs disturbed the run or its baseline.",
-    "?": " With ?, the timings cannot be believed: measure them again.",
-}
 PLOTS = (
-    Plot(
-        curves.loss_over_time,
-        "Means over seeds, each on its own clock; bands reach from the lowest to the highest seed.",
-        is_panel=True,
-    ),
+    Plot(curves.loss_over_time, "", is_panel=True),
     Plot(
         accuracy.predicted_and_measured,
-        "Above the line the real run takes less time than the simulated one. Numbers are workers; ! is disturbed.",
+        "Above the line, the real run takes less time than the simulated one.",
         is_panel=True,
     ),
     Plot(
@@ -93,36 +80,22 @@ PLOTS = (
         "A curve that improves sooner learns more from the same samples, whatever time they take.",
     ),
     Plot(curves.loss_over_updates, "A curve that improves sooner learns more from each update of the model."),
-    Plot(scaling.throughput_speedup, "On the dotted diagonal twice the workers process samples twice as fast."),
-    Plot(
-        scaling.time_speedup,
-        "Sequential time to the target / the run's time to it; drawn where every seed reaches the target.",
-    ),
-    Plot(scaling.parallel_efficiency, "At 1 parallelism costs nothing; below, workers lose time to each other."),
-    Plot(tradeoffs.efficiency_plane, "Right is faster hardware, up is better learning; a dotted line is one speedup."),
-    Plot(
-        causes.time_shares, "A longer first part means less time lost; on the right is the time of an epoch or a step."
-    ),
-    Plot(causes.bytes_per_update, "A shorter bar means less traffic on the network; dots are single runs."),
+    Plot(scaling.throughput_speedup, ""),
+    Plot(scaling.time_speedup, ""),
+    Plot(scaling.parallel_efficiency, ""),
+    Plot(tradeoffs.efficiency_plane, "A point further right processes samples faster, and a higher one needs fewer."),
+    Plot(causes.time_shares, "The longer the part for computing is, the less time is lost."),
+    Plot(causes.bytes_per_update, "A shorter bar means less traffic on the network."),
     Plot(tradeoffs.time_and_bytes, "Nearer to the lower left corner is better; on a slow network bytes cost more."),
     Plot(causes.staleness, "The further right, the older are the weights that gradients were computed with."),
     Plot(causes.cumulative_staleness, "The height is the fraction of updates with at most this staleness."),
     Plot(causes.update_times, "A steep curve means even steps; a long tail means stragglers or a busy machine."),
-    Plot(accuracy.error_over_workers, "Above 0% the prediction is too slow; bands are 95% intervals over seeds."),
-    Plot(timelines.first_steps, "Look for simulated steps that last longer than the real ones, or differ in order."),
+    Plot(accuracy.error_over_workers, "Above 0%, the prediction is too slow."),
+    Plot(timelines.first_steps, ""),
 )
-
-
-MEANS = "Means over seeds after the same number of samples; bands reach from the lowest to the highest seed."
-OVER_SETTING = (
-    "A line joins runs that differ in this setting alone; if its best point is at an end, try further values."
-)
-FINAL = "Means over seeds of the value at the end of a run." + SPREAD
-WINNERS = Plot(
-    winners.winners,
-    "The factor is the next method's time / the winner's. In a tie, the runs do not show which method is faster.",
-    is_panel=True,
-)
+MEANS = ""  # the curves of a metric need no advice on how to read them
+OVER_SETTING = "If the best point is at an end of the axis, try further values."
+WINNERS = Plot(winners.winners, "", is_panel=True)
 OVER_BYTES = Plot(curves.loss_over_bytes, "A curve that improves sooner learns more from the same traffic.")
 AT_TARGET = (
     winners.winners,
@@ -131,6 +104,7 @@ AT_TARGET = (
     tradeoffs.efficiency_plane,
     tradeoffs.time_and_bytes,
 )
+AGAINST_BASELINE = (winners.winners, scaling.time_speedup, tradeoffs.efficiency_plane)
 OVERVIEW = 4  # the most panels of the figure for a paper
 
 
@@ -158,9 +132,8 @@ def list_plots(table: Table) -> list[Plot]:
 
 
 def _plan_plot(sweep: Sweep, quantity: str) -> Plot:
-    choose, reading = QUANTITIES[quantity]
-    draw = partial(varied.draw_sweep, sweep=sweep, choose=choose)
-    return Plot(draw, reading, setting=_name_setting(sweep), quantity=quantity)
+    draw = partial(varied.draw_sweep, sweep=sweep, choose=QUANTITIES[quantity])
+    return Plot(draw, "", setting=_name_setting(sweep), quantity=quantity)
 
 
 def _plan_metric(table: Table, sweeps: Sequence[Sweep], key: str) -> list[Plot]:
@@ -174,7 +147,7 @@ def _plan_metric(table: Table, sweeps: Sequence[Sweep], key: str) -> list[Plot]:
     for sweep in sweeps:
         if sweep.is_varied or sweep is sweeps[0]:
             draw = partial(varied.draw_sweep, sweep=sweep, choose=partial(measures.measure_final_value, key=key))
-            plots.append(Plot(draw, FINAL, key, _name_setting(sweep), quantity=f"final_{key}", is_panel=True))
+            plots.append(Plot(draw, "", key, _name_setting(sweep), quantity=f"final_{key}", is_panel=True))
     return plots
 
 
@@ -182,47 +155,104 @@ def _name_setting(sweep: Sweep) -> str:
     return "workers" if sweep.setting == WORKERS else sweep.setting
 
 
-def overview(figures: Mapping[str, go.Figure]) -> go.Figure:
-    """Return the first panels as one figure, given a table's figures by name in the order of `drawn`.
+def choose_overview(figures: Mapping[str, go.Figure]) -> list[str]:
+    """Return the names of the figures that make the overview, given a table's figures in the order of `drawn`.
 
     If the first figure has panels of its own, it is the overview.
     """
-    first, *others = figures.values()
-    if has_panels(first):
-        return first
-    fitting = [figure for figure in others if not has_panels(figure) and figure.layout.width is None]
-    return in_two_columns(first, *fitting[: OVERVIEW - 1])
+    first, *others = figures
+    if has_panels(figures[first]):
+        return [first]
+    fitting = []
+    for name in others:
+        if name != WINNERS.name and not has_panels(figures[name]) and figures[name].layout.width is None:
+            fitting.append(name)
+    return [first, *fitting[: OVERVIEW - 1]]
+
+
+def overview(figures: Mapping[str, go.Figure]) -> go.Figure:
+    """Return the figures of `choose_overview` as one."""
+    chosen = [figures[name] for name in choose_overview(figures)]
+    if has_panels(chosen[0]):
+        return chosen[0]
+    return in_two_columns(*chosen)
 
 
 def draw_plots(table: Table, plots: Sequence[Plot]) -> Iterator[tuple[Plot, go.Figure]]:
-    """Draw those of some plots for which a table has data, with the table's caveats in their readings."""
-    doubts = _describe_doubts(table)
+    """Draw those of some plots for which a table has data. The reading of each is then its whole caption."""
+    races = _describe_races(table)
     for plot in plots:
         figure = plot.draw(table)
         if figure is None:
             continue
         if table.first_run.timed_as:
             mark_timed(figure, table.first_run.timed_as)
-        reading = plot.reading + _explain_marks(figure)
+        sentences = [get_caption(figure), plot.reading]
+        if plot.draw is winners.winners:
+            sentences += _describe_winners(table)
         if (plot.setting and plot.quantity in ("result", "speedup")) or plot.draw in AT_TARGET:
-            reading += doubts
-        yield plot._replace(reading=reading), figure
+            sentences.append(races)
+            if plot.draw is not curves.loss_over_time:  # curves do not depend on how a time to the target is found
+                is_speedup = plot.quantity == "speedup" or plot.draw in AGAINST_BASELINE
+                sentences += _describe_doubts(table, is_speedup)
+        yield plot._replace(reading=" ".join(filter(None, sentences))), figure
 
 
-def _explain_marks(figure: go.Figure) -> str:
-    """Return what the marks at a figure's points or bars mean."""
-    labels = [label for trace in figure.data for label in trace.text or ()]
-    labels += [note.text for note in figure.layout.annotations]
-    return "".join(meaning for mark, meaning in MARKS.items() if any(mark in label[-len(MARKS) :] for label in labels))
+def _describe_winners(table: Table) -> list[str]:
+    """Return a sentence for each kind of tile that the map of winners has."""
+    winner_map = map_winners(table)
+    assert winner_map is not None
+    contests = list(winner_map.contests.values())
+    won = [contest for contest in contests if contest.result.outcome == WON]
+    outcomes = {contest.result.outcome for contest in contests}
+    cells = [line.cell for contest in contests for line in contest.lines]
+    sentences = ["Each tile is the contest under one condition."]
+    if any(cell.values(SPEEDUPS["throughput"]) for cell in cells):
+        sentences += ["The sequential baseline competes too.", describe_tuning(cells)]
+    if any(not contest.result.is_led_by_baseline for contest in won):
+        sentences.append("A tile in colour is won by the method that it names first.")
+    if any(contest.result.is_led_by_baseline for contest in won):
+        sentences.append("A dark grey tile is won by the sequential baseline.")
+    keys = {contest.key for contest in won if contest.result.closest_duel}
+    if keys - {THROUGHPUT}:
+        sentences.append("The factor is the next competitor's time divided by the winner's.")
+    if THROUGHPUT in keys:
+        sentences.append("A factor in throughput is the winner's samples a second divided by the next competitor's.")
+    if any(not contest.result.closest_duel for contest in won):
+        sentences.append("A winner without a factor has no competitor with a result to compare.")
+    if TIED in outcomes:
+        sentences.append(f"In a tie, the interval of the lead lies within {NOISE - 1:.0%} of equality.")
+    if UNDECIDED in outcomes:
+        sentences.append("Where a contest is undecided, the runs do not show which competitor is faster.")
+    return sentences
 
 
-def _describe_doubts(table: Table) -> str:
-    """Return a caption's caveats about times to the target, since a figure may be printed without its table."""
-    caveats = ""
+def _describe_races(table: Table) -> str:
+    """Return a caveat if some runs were too short to have lost; else ""."""
     if table.key == TARGET and any(list_races(table, kind) for kind in KINDS):
-        caveats += " The winner is undecided: some runs stopped before the leader reached the target."
-    if rough := rough_sentence(table):
-        caveats += f" Rough: {rough.partition(':')[0]}."
-    if describe_earlier_rule(table):
-        caveats += " Some times are those that an earlier release recorded, by its own rule."
+        return "Some runs stopped before the leader reached the target, so they have not lost."
+    return ""
+
+
+def _describe_doubts(table: Table, is_speedup: bool) -> list[str]:
+    """Return a caption's caveats about times to the target, since a figure may be printed without its table."""
+    caveats = []
+    rough = rough_sentence(table).partition(":")[0]
+    if rough:
+        caveats.append(f"Rough: {rough.replace(' (~)', '')}.")  # only the table has that mark
+    if any(map(_rests_on_earlier_rule, table.lines)):
+        caveats.append("Some times are those that an earlier release recorded, by its own rule.")
+    fresh = [line for line in table.lines if not _rests_on_earlier_rule(line)]
+    if any(line.has_ended_too_soon for line in fresh):
+        caveats.append("A run ended just after its target, so a larger budget may move its time.")
+    if is_speedup and any(line.has_baseline_ended_too_soon for line in fresh):
+        caveats.append("A baseline ended just after its target, so a larger budget may move the speedups.")
     return caveats
+
+
+def _rests_on_earlier_rule(line: Line) -> bool:
+    """Return whether an earlier release has recorded the time to the target of a cell, or of its baseline."""
+    if line.key != TARGET:
+        return False
+    baselines = [run.baseline for run in line.cell.runs if run.baseline]
+    return line.has_earlier_rule or any(baseline.summary.get(EARLIER_RULE) for baseline in baselines)

@@ -1,5 +1,6 @@
 """Plots that explain a cell's time: the workers' activities, the bytes sent, and the staleness of gradients."""
 
+from collections.abc import Sequence
 from itertools import zip_longest
 from typing import Literal
 
@@ -8,6 +9,7 @@ import plotly.graph_objects as go
 
 from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.quantities import SHARES
+from harness.compare.plots import captions
 from harness.compare.plots.bars import bars, stacked
 from harness.compare.plots.lines import Line, Numbers, lines
 from harness.compare.plots.looks import COMMUNICATING, COMPUTING, LOADING, OTHER, WAITING, Look, clock
@@ -34,10 +36,15 @@ def time_shares(table: Table) -> go.Figure | None:
     labels = {}
     for look in chosen.kept:
         percentages[look.name] = {DOING[activity]: 100 * share for activity, share in look.line.shares.items()}
-        labels[look.name] = _format_epoch_time(look)
+        labels[look.name] = _format_epoch_time(look, table.period)
     period = "a step" if table.period == "step" else "an epoch"
     x = Axis(f"% of the time of {period}", limits=(0, 100))
-    return chosen.noted(stacked(percentages, x, "Where the time goes", COLOURS, labels))
+    sentences = [captions.describe_means("bar", [look.cell for look in chosen.kept])]
+    if any(labels.values()):
+        sentences.append(f"The number on its right is the time of {period}.")
+    return chosen.noted(
+        captions.add_caption(stacked(percentages, x, "Where the time goes", COLOURS, labels), sentences)
+    )
 
 
 def bytes_per_update(table: Table) -> go.Figure | None:
@@ -56,7 +63,10 @@ def bytes_per_update(table: Table) -> go.Figure | None:
         scaled[name] = [value / size for value in sent_bytes]
     x = Axis(f"{unit_name} that all workers send")
     colours = [look.shade for look in chosen.kept]
-    return chosen.noted(bars(scaled, x, "Bytes of an update", colours))
+    sentences = [captions.describe_means("bar", [look.cell for look in chosen.kept])]
+    if any(len(values) > 1 for values in scaled.values()):
+        sentences.append("Dots are single runs.")
+    return chosen.noted(captions.add_caption(bars(scaled, x, "Bytes of an update", colours), sentences))
 
 
 def staleness(table: Table) -> go.Figure | None:
@@ -70,7 +80,8 @@ def staleness(table: Table) -> go.Figure | None:
         drawn.append(_draw_distribution(look, ages, fractions, steps="middle"))
     x = Axis("updates in between")
     y = Axis("fraction of all updates")
-    return chosen.noted(lines(drawn, x, y, "Staleness of gradients"))
+    figure = lines(drawn, x, y, "Staleness of gradients")
+    return chosen.noted(captions.add_caption(figure, _describe_distributions(drawn, chosen.kept)))
 
 
 def cumulative_staleness(table: Table) -> go.Figure | None:
@@ -84,7 +95,8 @@ def cumulative_staleness(table: Table) -> go.Figure | None:
         drawn.append(_draw_distribution(look, ages, np.cumsum(fractions), steps="after"))
     x = Axis("updates in between, at most")
     y = Axis("fraction of all updates", limits=(0, 1))
-    return chosen.noted(lines(drawn, x, y, "Staleness of gradients, cumulative"))
+    figure = lines(drawn, x, y, "Staleness of gradients, cumulative")
+    return chosen.noted(captions.add_caption(figure, _describe_distributions(drawn, chosen.kept)))
 
 
 def update_times(table: Table) -> go.Figure | None:
@@ -109,12 +121,21 @@ def update_times(table: Table) -> go.Figure | None:
         drawn.append(_draw_distribution(look, np.quantile(times_s, fractions) / size, fractions, steps="after"))
     x = Axis(f"time of an update ({clock(chosen.kept, name)})", log=True)
     y = Axis("fraction of all updates", limits=(0, 1))
-    return chosen.noted(lines(drawn, x, y, "How much updates vary"))
+    sentences = ["The curves are cumulative distributions of the mean time of an update between two evaluations."]
+    sentences += _describe_distributions(drawn, chosen.kept)
+    return chosen.noted(captions.add_caption(lines(drawn, x, y, "How much updates vary"), sentences))
 
 
-def _format_epoch_time(look: Look) -> str:
-    """Return the time of an epoch, such as "8.1 virtual ms"."""
-    epoch = look.line.quantity("time_per_epoch") or look.line.quantity("time_per_step")
+def _describe_distributions(drawn: Sequence[Line], shown: Sequence[Look]) -> list[str]:
+    pooling = "Each curve is a single run."
+    if any(len(look.cell.runs) > 1 for look in shown):
+        pooling = "Each curve pools all runs of its setting."
+    return [pooling, captions.SHAPES, captions.describe_clocks(drawn)]
+
+
+def _format_epoch_time(look: Look, period: str) -> str:
+    """Return the time of an epoch, or of a script's step, such as "8.1 virtual ms"."""
+    epoch = look.line.quantity(f"time_per_{period}")
     if not epoch:
         return ""
     number, name = seconds(float(f"{epoch.value:.2g}")).split()

@@ -1,7 +1,8 @@
 """Learning curves with a band over seeds: any metric over epochs, run time, updates, rounds or bytes.
 
-Where methods compete under several conditions, each condition gets a panel. Curves are drawn to their ends. Only a loss
-that blew up may leave the plot, since it would flatten all others.
+Where methods compete under several conditions, each condition gets a panel. If one panel needs a logarithmic x axis,
+all get one. Curves are drawn to their ends. Only a loss that blew up may leave the plot, since it would flatten all
+others.
 """
 
 import math
@@ -10,7 +11,7 @@ from dataclasses import dataclass, replace
 
 import plotly.graph_objects as go
 
-from harness.compare.plots import facets
+from harness.compare.plots import captions, facets
 from harness.compare.plots.averaging import Curve, curve, smooth_if_noisy
 from harness.compare.plots.lines import Line, Plan, plan_lines
 from harness.compare.plots.looks import Look, choose_shape, clock, foremost, legend_group, legend_keys, list_clock_keys
@@ -102,7 +103,8 @@ def draw_curves(table: Table, over: str, key: str = "") -> go.Figure | None:
     if not chosen.kept:
         return None
 
-    baselines = _draw_baselines(table, axes)
+    baseline_curves = _average_baselines(table, axes)
+    baselines = _draw_baselines(table, baseline_curves, axes)
     methods = list(dict.fromkeys(table.design.name_method(look.cell) for look in chosen.kept))
     drawn: dict[str, tuple[list[Line], list[Line]]] = {}
     for heading, panel in panels.items():
@@ -115,11 +117,35 @@ def draw_curves(table: Table, over: str, key: str = "") -> go.Figure | None:
             for look, group in groups:
                 panel_lines += _draw_curve(look, curves[id(look.cell)], group, axes, has_band=len(kept) <= SHOWN)
             drawn[heading] = [*panel_lines, *baselines], keys
-    y = _make_y_axis(axes, [line for panel_lines, _ in drawn.values() for line in panel_lines], chosen.kept)
+    all_lines = [line for panel_lines, _ in drawn.values() for line in panel_lines]
+    y = _make_y_axis(axes, all_lines, chosen.kept)
+    is_log = any(_needs_log_axis(axes, panel_lines) for panel_lines, _ in drawn.values())
     plans = []
     for heading, (panel_lines, keys) in drawn.items():
-        plans.append(_draw_panel(panel_lines, keys, axes, y, heading or axes.title))
-    return chosen.noted(go.Figure(plans[0]) if len(panels) == 1 else join_facets(plans, axes.title))
+        x = _make_log_axis(axes.x, panel_lines) if is_log else axes.x
+        plans.append(_draw_panel(panel_lines, keys, axes.target, x, y, heading or axes.title))
+    figure = go.Figure(plans[0]) if len(panels) == 1 else join_facets(plans, axes.title)
+    sentences = _describe_curves(all_lines, chosen.kept, list(baseline_curves.values()), axes)
+    return chosen.noted(captions.add_caption(figure, sentences))
+
+
+def _describe_curves(
+    drawn: Sequence[Line], shown: Sequence[Look], baselines: Sequence[Curve], axes: _Axes
+) -> list[str]:
+    """Return a sentence for each kind of thing among the lines of all panels."""
+    cells = [look.cell for look in shown]
+    sentences = [captions.describe_means("curve", cells), captions.describe_spread(drawn, cells), captions.SHAPES]
+    sentences.append(captions.describe_clocks(drawn))
+    if not all(line.name for line in drawn):
+        sentences.append("A noisy curve is drawn as a running mean, over a pale line of its values.")
+    if baselines:
+        sentence = "The black curve is the baseline" if len(baselines) == 1 else "The black curves are the baselines"
+        if any(smooth_if_noisy(mean.y) is not None for mean in baselines):
+            sentence += ", with noise smoothed by a running mean"
+        sentences += [f"{sentence}.", captions.describe_tuning(cells)]
+    if axes.target:
+        sentences.append("The dotted line is the target.")
+    return sentences
 
 
 def _plan_axes(table: Table, all_looks: Sequence[Look], over: str, key: str) -> _Axes:
@@ -193,52 +219,66 @@ def _draw_curve(look: Look, mean: Curve | None, group: str, axes: _Axes, has_ban
     return [replace(line, y=smoothed), Line(line.x, line.y, colour=pale(look.shade, PALE), width=0.7, group=group)]
 
 
-def _draw_baselines(table: Table, axes: _Axes) -> list[Line]:
-    """Return the curve of each clock's sequential baseline, unless its history is gone or damaged."""
+def _average_baselines(table: Table, axes: _Axes) -> dict[str, Curve]:
+    """Return the curve of each clock's sequential baseline by the clock, unless its history is gone or damaged."""
+    means = {}
+    for baseline in table.baselines if axes.over != SENT else ():
+        _, damaged = with_readable_rows(baseline.cell.runs)
+        mean = None if damaged else curve(baseline.cell, axes.over, axes.key)
+        if mean:
+            means[baseline.cell.kind] = mean
+    return means
+
+
+def _draw_baselines(table: Table, means: dict[str, Curve], axes: _Axes) -> list[Line]:
     drawn = []
     has_real = any(row.real for row in table.rows)
-    for baseline in table.baselines if axes.over != SENT else ():
-        cell = baseline.cell
-        _, damaged = with_readable_rows(cell.runs)
-        mean = None if damaged else curve(cell, axes.over, axes.key)
-        if mean:
-            name = f"baseline, {cell.kind}" if len(table.baselines) > 1 else "baseline"
-            smoothed = smooth_if_noisy(mean.y)
-            line = Line(mean.x / axes.size, mean.y if smoothed is None else smoothed, name, INK, width=1.5)
-            drawn.append(
-                replace(line, group="baseline", stroke="dash" if has_real and cell.kind != "real" else "solid")
-            )
+    for kind, mean in means.items():
+        name = f"baseline, {kind}" if len(table.baselines) > 1 else "baseline"
+        smoothed = smooth_if_noisy(mean.y)
+        line = Line(mean.x / axes.size, mean.y if smoothed is None else smoothed, name, INK, width=1.5)
+        drawn.append(replace(line, group="baseline", stroke="dash" if has_real and kind != "real" else "solid"))
     return drawn
 
 
-def _draw_panel(drawn: Sequence[Line], keys: Sequence[Line], axes: _Axes, y: Axis, title: str) -> Plan:
-    x = _make_x_axis(axes, drawn)
+def _draw_panel(
+    drawn: Sequence[Line], keys: Sequence[Line], target: Target | None, x: Axis, y: Axis, title: str
+) -> Plan:
     keys = list(keys)
     if sum(line.group == "baseline" for line in drawn) > 1:
         keys.append(Line((), (), "baseline", INK, width=1.5, group="baseline"))
     guides = []
     if not all(line.name for line in drawn):
         keys.append(Line((), (), "before smoothing", pale(GREY, PALE), width=0.7))
-    if axes.target and axes.target.level is not None:
+    if target and target.level is not None:
         places = [value for line in drawn for value in line.x if value > 0 or not x.log]
         ends = [min(places), max(places)]
-        if not all(_find_arrival(line, axes.target) for line in drawn if line.name):
+        arrivals = [_find_arrival(line, target) for line in drawn if line.name]
+        if not all(arrivals) or _has_more_room_at_start(x, ends, list(filter(None, arrivals))):
             ends.reverse()  # the name stands at the last point, where no curve should pass
-        guides.append(Line(ends, [axes.target.level] * 2, "target", GREY, "dot", width=1, is_guide=True))
+        guides.append(Line(ends, [target.level] * 2, "target", GREY, "dot", width=1, is_guide=True))
     ordered = sorted(drawn, key=lambda line: bool(line.name))  # pale lines lie below the others
     return plan_lines([*ordered, *guides], x, y, title, keys=keys)
 
 
-def _make_x_axis(axes: _Axes, drawn: Sequence[Line]) -> Axis:
-    """Return the x axis. It is logarithmic if the fastest curve would otherwise be squeezed against the y axis."""
+def _has_more_room_at_start(x: Axis, ends: Sequence[float], arrivals: Sequence[float]) -> bool:
+    """Return whether the curves cross the target's line further from its start than from its end."""
+    return x.place(min(arrivals)) - x.place(ends[0]) > x.place(ends[1]) - x.place(max(arrivals))
+
+
+def _needs_log_axis(axes: _Axes, drawn: Sequence[Line]) -> bool:
+    """Return whether a linear x axis would squeeze a panel's fastest curve against the y axis."""
     lengths = [_find_arrival(line, axes.target) or line.x[-1] for line in drawn]
     is_wide = max(line.x[-1] for line in drawn) > WIDE * min(lengths) > 0
-    if not is_wide or axes.over not in (OVER["time"], SENT):
-        return axes.x
+    return is_wide and axes.over in (OVER["time"], SENT)
+
+
+def _make_log_axis(x: Axis, drawn: Sequence[Line]) -> Axis:
+    """Return the x axis of a panel as a logarithmic one."""
     places = [value for line in drawn for value in line.x if value > 0]
     powers = range(math.ceil(math.log10(min(places))), math.floor(math.log10(max(places))) + 1)
     ticks = [10.0**power for power in powers] if 2 <= len(powers) <= TICKS else []  # more would not fit a narrow panel
-    return replace(axes.x, log=True, ticks=ticks)
+    return replace(x, log=True, ticks=ticks)
 
 
 def _find_arrival(line: Line, target: Target | None) -> float | None:

@@ -1,12 +1,15 @@
 """Draws lines, dots and bands from plain numbers, for curves, scaling plots, distributions and scatter plots."""
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from itertools import pairwise
 from typing import Any, Literal
 
 import numpy as np
 import plotly.graph_objects as go
 
+from harness.compare.plots.placing import Canvas, Point
 from harness.compare.plots.style import (
     BLUE,
     CHARACTER,
@@ -46,7 +49,7 @@ class Line:
         low, high: the edges of a band, such as the interval over seeds.
         band_x: the x values of the band's edges, if they differ from `x`.
         width: the line's width in pixels.
-        labels: a short plain text above each point.
+        labels: a short plain text for each point, which stands above it or wherever else there is room.
         hover: a plain text for each point, instead of its numbers.
         group: lines of the same group share the legend entry of the first one.
         shown: whether the line is visible at first; a click on its name shows a hidden line.
@@ -54,6 +57,8 @@ class Line:
         sparse: whether only a few points get their mark, as on a curve.
         bars: whether `low` and `high` are drawn as a bar at each point, instead of a band.
         is_guide: whether the name stands at the last point and not in the legend, where all guides would look alike.
+        label_size: the font size of the labels.
+        are_labels_optional: whether a label is left out if there is no room for it.
     """
 
     x: Numbers
@@ -75,6 +80,29 @@ class Line:
     sparse: bool = False
     bars: bool = False
     is_guide: bool = False
+    label_size: float = FONT_SIZE - 2
+    are_labels_optional: bool = False
+
+    @property
+    def has_error_bars(self) -> bool:
+        """Whether a point has an error bar of some length."""
+        return self.bars and any(map(is_spread, self.low, self.high))
+
+    @property
+    def has_band(self) -> bool:
+        """Whether the line has a band of some area."""
+        return not self.bars and len(self.low) > 1 and any(map(is_spread, self.low, self.high))
+
+
+def is_spread(low: float, high: float) -> bool:
+    """Return whether the ends of a range differ by more than the rounding errors of a mean."""
+    return not math.isclose(low, high, rel_tol=1e-9)
+
+
+def plan_error_bars(values: Numbers, low: Numbers, high: Numbers, colour: str) -> dict[str, Any]:
+    """Return Plotly's `error_x` or `error_y` for bars that reach from `low` to `high`."""
+    lengths = {"array": _short(np.subtract(high, values)), "arrayminus": _short(np.subtract(values, low))}
+    return lengths | {"color": colour, "thickness": 1, "width": 2}
 
 
 def lines(
@@ -100,14 +128,7 @@ def plan_lines(
 ) -> Plan:
     """Return the figure of `lines` as dictionaries, which take far less time to make than Plotly's objects."""
     if x.log:
-        drawn = [_above_zero(line) for line in drawn if max(line.x, default=0) > 0]
-    traces = []
-    named_groups = set()
-    for number, line in enumerate([*keys, *drawn]):
-        group = line.group or f"{number}"
-        traces += _traces(line, group, in_legend=names == "legend" and group not in named_groups)
-        if line.name:
-            named_groups.add(group)
+        drawn = [_above_zero(line) for line in drawn if max(line.x, default=1) > 0]
     layout: dict[str, Any] = {"template": TEMPLATE, "height": HEIGHT, **titled(title)}
     x_values: list[float] = []
     y_values: list[float] = []
@@ -116,6 +137,16 @@ def plan_lines(
         y_values.extend(line.y)
         if line.bars:
             y_values += [*line.low, *line.high]
+    sides: list[list[str]] = [[] for _ in drawn]
+    if any(line.labels for line in drawn):
+        sides = _place_labels(drawn, Canvas(x, y, x_values, y_values))
+    traces = []
+    named_groups = set()
+    for number, (line, label_sides) in enumerate([*((key, []) for key in keys), *zip(drawn, sides, strict=True)]):
+        group = line.group or f"{number}"
+        traces += _traces(line, group, label_sides, in_legend=names == "legend" and group not in named_groups)
+        if line.name:
+            named_groups.add(group)
     layout["xaxis"] = x.settings(x_values)
     layout["yaxis"] = y.settings(y_values)
     layout["height"] += SLANTED * x.slanted
@@ -160,10 +191,50 @@ def _above_zero(line: Line) -> Line:
     return replace(kept, marks=line.marks or "filled") if len(kept.x) == 1 else kept
 
 
-def _traces(line: Line, group: str, in_legend: bool) -> list[dict[str, Any]]:
+def _place_labels(drawn: Sequence[Line], canvas: Canvas) -> list[list[str]]:
+    """Return the side of its point on which each label of each line stands; "" for a label that is not shown."""
+    for line in drawn:
+        points = list(zip(line.x, line.y, strict=True))
+        if line.stroke:
+            canvas.add_stroke(_list_corners(points) if line.steps == "after" else points)
+        if line.marks:
+            for point in points:
+                canvas.add_mark(point)
+        if line.is_guide:
+            canvas.add_label(points[-1], line.name, FONT_SIZE, _choose_guide_side(line))
+        if line.has_error_bars:
+            for place, low, high in zip(line.x, line.low, line.high, strict=True):
+                canvas.add_stroke([(place, low), (place, high)])
+                canvas.add_mark((place, low))
+                canvas.add_mark((place, high))
+    sides: list[list[str]] = [[] for _ in drawn]
+    for number, line in sorted(enumerate(drawn), key=lambda pair: pair[1].are_labels_optional):
+        for x, y, label in zip(line.x, line.y, line.labels, strict=False):
+            side = canvas.find_side((x, y), label, line.label_size, line.are_labels_optional) if label else ""
+            if side:
+                canvas.add_label((x, y), label, line.label_size, side)
+            sides[number].append(side)
+    return sides
+
+
+def _choose_guide_side(guide: Line) -> str:
+    """Return the side of its last point on which a guide's name stands, which is above the guide."""
+    return "top left" if guide.x[-1] > guide.x[0] else "top right"
+
+
+def _list_corners(points: Sequence[Point]) -> list[Point]:
+    """Return the corners of steps on which each value stays until the next point."""
+    corners = list(points[:1])
+    for (_, before), (x, y) in pairwise(points):
+        corners += [(x, before), (x, y)]
+    return corners
+
+
+def _traces(line: Line, group: str, sides: Sequence[str], in_legend: bool) -> list[dict[str, Any]]:
     common: dict[str, Any] = {"type": "scatter", "legendgroup": group, "visible": True if line.shown else "legendonly"}
     common |= {"name": text(wrap_name(line.name)), "x": _short(line.x) or NO_POINT}
-    parts = {"lines": line.stroke, "markers": line.marks, "text": line.labels}
+    has_text = bool(line.labels) or line.is_guide
+    parts = {"lines": line.stroke, "markers": line.marks or has_text, "text": has_text}
     main = common | {
         "y": _short(line.y) or NO_POINT,
         "mode": "+".join(name for name, used in parts.items() if used),
@@ -177,22 +248,23 @@ def _traces(line: Line, group: str, in_legend: bool) -> list[dict[str, Any]]:
     }
     if line.marks:
         main["marker"] = _marker(line)
+    elif has_text:
+        main["marker"] = {"size": 7, "opacity": 0}  # Plotly keeps a label away from a mark, but not from a line
     if line.labels:
-        main |= {"text": list(map(text, line.labels)), "textposition": "top center", "cliponaxis": False}
-        main["textfont"] = {"color": line.colour, "size": FONT_SIZE - 2}
+        main["text"] = [text(label) if side else "" for label, side in zip(line.labels, sides, strict=False)]
+        main["textposition"] = [side or "top center" for side in sides]
+        main |= {"textfont": {"color": line.colour, "size": line.label_size}, "cliponaxis": False}
     if line.is_guide:
-        main |= {"mode": "lines+text", "text": [""] * (len(line.x) - 1) + [text(line.name)], "showlegend": False}
-        side = "left" if line.x[-1] > line.x[0] else "right"
-        main |= {"textposition": f"top {side}", "textfont": {"color": line.colour}, "cliponaxis": False}
+        main |= {"text": [""] * (len(line.x) - 1) + [text(line.name)], "showlegend": False}
+        main |= {"textposition": _choose_guide_side(line), "textfont": {"color": line.colour}, "cliponaxis": False}
     if line.hover:
         main |= {"hovertext": list(map(text, line.hover)), "hoverinfo": "text"}
     elif not line.name:
         main["hoverinfo"] = "skip"
-    if not len(line.low):
+    if line.has_error_bars:
+        return [main | {"error_y": plan_error_bars(line.y, line.low, line.high, line.colour)}]
+    if line.bars or not len(line.low):
         return [main]
-    if line.bars:
-        bars = {"array": _short(np.subtract(line.high, line.y)), "arrayminus": _short(np.subtract(line.y, line.low))}
-        return [main | {"error_y": bars | {"color": line.colour, "thickness": 1, "width": 2}}]
     edge = common | {"mode": "lines", "line": {"width": 0, "shape": SHAPES[line.steps]}, "showlegend": False}
     edge |= {"hoverinfo": "skip"}
     filled = {"fill": "tonexty", "fillcolor": faded(line.colour)}

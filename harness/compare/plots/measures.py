@@ -7,6 +7,7 @@ from statistics import fmean
 from typing import NamedTuple
 
 from harness.compare.grouping.quantities import QUANTITIES, quantity, tokens_per_s, value
+from harness.compare.plots import captions
 from harness.compare.plots.style import BYTES, Axis, unit
 from harness.compare.ranking.lines import COMMON, RANKED_BY, SPEEDUPS, TARGET, Line
 
@@ -33,6 +34,7 @@ class Measure:
         baseline: the baseline's value, if the quantity is relative to it.
         scales: whether the value would ideally grow in proportion to the workers.
         read_formula: returns the value that a closed form gives for a cell; None if there is none.
+        meaning: the sentence with which a caption begins.
     """
 
     title: str
@@ -41,13 +43,16 @@ class Measure:
     baseline: float | None = None
     scales: bool = False
     read_formula: Callable[[Line], Reading | None] | None = None
+    meaning: str = ""
 
 
 def measure_speedup(lines: Sequence[Line]) -> Measure | None:
     """Return the speedup to the target or, without a baseline, the time to it. The latter needs a target."""
     if any(line.common_speedups or "time_to_target" in line.speedups for line in lines):
         axis = Axis(f"speedup{_mark_simulated(lines)}", log=True, suffix="x")
-        return Measure("Speedup", axis, partial(_read_speedup, name="time_to_target"), baseline=1.0, scales=True)
+        read = partial(_read_speedup, name="time_to_target")
+        meaning = captions.SPEEDUP.format(goal=_name_goal(lines))
+        return Measure("Speedup", axis, read, baseline=1.0, scales=True, meaning=meaning)
     if lines[0].key == TARGET:
         return measure_result(lines)
     return None
@@ -58,14 +63,17 @@ def measure_throughput(lines: Sequence[Line]) -> Measure | None:
     if any("throughput" in line.speedups for line in lines):
         axis = Axis(f"speedup in throughput{_mark_simulated(lines)}", log=True, suffix="x")
         scales = not lines[0].cell.first_run.is_script  # a script's baseline may have several workers
-        return Measure("Throughput", axis, partial(_read_speedup, name="throughput"), baseline=1.0, scales=scales)
+        read = partial(_read_speedup, name="throughput")
+        return Measure("Throughput", axis, read, baseline=1.0, scales=scales, meaning=captions.THROUGHPUT)
     second = f"{_name_clock(lines)}second"
     if all(quantity(line.cell, tokens_per_s) for line in lines):
         read = partial(_read_geometric_mean, measure=tokens_per_s)
-        return Measure("Throughput", Axis(f"tokens a {second}", log=True), read, scales=True)
+        meaning = "The throughput counts tokens, whatever is learned from them."
+        return Measure("Throughput", Axis(f"tokens a {second}", log=True), read, scales=True, meaning=meaning)
     if any(line.cell.values("perf/samples_per_s") for line in lines):
         read = partial(_read_geometric_mean, measure=partial(value, key="perf/samples_per_s"))
-        return Measure("Throughput", Axis(f"samples a {second}", log=True), read, scales=True)
+        meaning = "The throughput counts samples, whatever is learned from them."
+        return Measure("Throughput", Axis(f"samples a {second}", log=True), read, scales=True, meaning=meaning)
     if lines[0].key == TARGET:
         return None
     return measure_result(lines)
@@ -75,10 +83,12 @@ def measure_efficiency(lines: Sequence[Line]) -> Measure | None:
     """Return the statistical efficiency or, without a baseline, the epochs to the target."""
     read = partial(_read_speedup, name="statistical_efficiency")
     if any(map(read, lines)):
-        return Measure("Statistical efficiency", Axis("statistical efficiency", limits=(0, None)), read, baseline=1.0)
-    return Measure(
-        "Epochs to the target", Axis("epochs", limits=(0, None)), partial(_read_held, key="stat/epochs_to_target")
-    )
+        axis = Axis("statistical efficiency", limits=(0, None))
+        meaning = captions.EFFICIENCY.format(goal=_name_goal(lines))
+        return Measure("Statistical efficiency", axis, read, baseline=1.0, meaning=meaning)
+    read_epochs = partial(_read_held, key="stat/epochs_to_target")
+    meaning = "The fewer epochs a run needs to the target, the more it learns from a sample."
+    return Measure("Epochs to the target", Axis("epochs", limits=(0, None)), read_epochs, meaning=meaning)
 
 
 def measure_result(lines: Sequence[Line]) -> Measure:
@@ -93,13 +103,15 @@ def measure_result(lines: Sequence[Line]) -> Measure:
     if len(clocks) > 1:
         unit_label = f"{name}; simulated: virtual {name}"
     axis = Axis(f"{RANKED_BY[key]} ({unit_label})", log=min(times, default=0) > 0)
-    return Measure(RANKED_BY[key].capitalize(), axis, partial(_read_held, key=key, size=size))
+    meaning = f"The figure shows the {RANKED_BY[key]}, so less is better."
+    return Measure(RANKED_BY[key].capitalize(), axis, partial(_read_held, key=key, size=size), meaning=meaning)
 
 
 def measure_final_value(lines: Sequence[Line], key: str) -> Measure:
     """Return any number of `summary.json`, which for a metric is its value at the end of a run."""
     title = f"{key} at the end"
-    return Measure(title, Axis(title), partial(_read_mean, key=key))
+    meaning = f"The figure shows {key} at the end of a run."
+    return Measure(title, Axis(title), partial(_read_mean, key=key), meaning=meaning)
 
 
 def measure_memory(lines: Sequence[Line]) -> Measure | None:
@@ -113,7 +125,8 @@ def measure_memory(lines: Sequence[Line]) -> Measure | None:
         return None
     name, size = unit(sizes, BYTES)
     axis = Axis(f"memory of a worker ({name})", limits=(0, None))
-    return Measure("Memory", axis, partial(_read_memory, size=size))
+    meaning = "The memory is that of the worker that needs the most."
+    return Measure("Memory", axis, partial(_read_memory, size=size), meaning=meaning)
 
 
 def measure_share(lines: Sequence[Line], activity: str, title: str) -> Measure | None:
@@ -126,8 +139,9 @@ def measure_share(lines: Sequence[Line], activity: str, title: str) -> Measure |
     axis = Axis("% of the workers' time", limits=(0, None))
     if activity == "idle":
         read_bubble = partial(_read_mean, key="pipeline/bubble_frac", size=0.01)
-        return Measure(title, axis, read, read_formula=read_bubble)
-    return Measure(title, axis, read)
+        meaning = "Workers are idle while they wait for other workers."
+        return Measure(title, axis, read, read_formula=read_bubble, meaning=meaning)
+    return Measure(title, axis, read, meaning="Only communication that does not overlap with computing counts.")
 
 
 def measure_staleness(lines: Sequence[Line]) -> Measure | None:
@@ -135,7 +149,15 @@ def measure_staleness(lines: Sequence[Line]) -> Measure | None:
     read = partial(_read_mean, key="async/staleness_mean")
     if not _has_varied_values(_list_means(lines, read)):
         return None
-    return Measure("Staleness", Axis("mean staleness (updates)", limits=(0, None)), read)
+    meaning = "Staleness is the number of updates between reading the weights and applying their gradient."
+    return Measure("Staleness", Axis("mean staleness (updates)", limits=(0, None)), read, meaning=meaning)
+
+
+def _name_goal(lines: Sequence[Line]) -> str:
+    """Return the words for the point at which the runs are compared with their baseline."""
+    if any(line.common_speedups for line in lines) and not any("time_to_target" in line.speedups for line in lines):
+        return f"the same {lines[0].cell.first_run.target.metric}"
+    return "the target"
 
 
 def _has_varied_values(values: Sequence[float]) -> bool:

@@ -5,6 +5,7 @@ import re
 import textwrap
 from collections.abc import Sequence
 from html import unescape
+from itertools import pairwise
 from typing import Any
 
 import plotly.graph_objects as go
@@ -118,10 +119,16 @@ def _wrap_title(title: str, width: float) -> str:
 
 
 def _measure_plot(layout: dict[str, Any]) -> float:
-    """Return the height in pixels that a panel's plot needs. The names of bars must not overlap."""
-    names = layout["yaxis"].get("ticktext", ()) if "barmode" in layout else ()
+    """Return the height in pixels that a panel's plot needs. Neither the names nor the labels of bars may overlap."""
+    if "barmode" not in layout:
+        return PLOT
+    names = layout["yaxis"].get("ticktext", ())
     lines = max((name.count("<br>") + 1 for name in names), default=0)
-    return max(PLOT, len(names) * (lines * 1.3 * FONT_SIZE + 8))
+    pitch = lines * 1.3 * FONT_SIZE + 8
+    rows = sorted({note["y"] for note in layout.get("annotations", ())})
+    for above, below in pairwise(rows):
+        pitch = max(pitch, 1.2 * FONT_SIZE / (below - above))
+    return max(PLOT, len(names) * pitch)
 
 
 def _measure_legend(names: Sequence[str], width: float) -> float:

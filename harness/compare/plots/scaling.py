@@ -6,6 +6,7 @@ from dataclasses import replace
 import numpy as np
 import plotly.graph_objects as go
 
+from harness.compare.plots import captions
 from harness.compare.plots.lines import Line, Stroke, lines
 from harness.compare.plots.looks import Look, series, workers_axis
 from harness.compare.plots.selection import Selection
@@ -24,12 +25,12 @@ LAWS: tuple[tuple[Callable[..., Law | None], str, Stroke], ...] = (
 
 def throughput_speedup(table: Table) -> go.Figure | None:
     """Plot the throughput speedup over the sequential baseline against the number of workers."""
-    return _plot_speedups(table, "throughput", "Speedup in throughput")
+    return _plot_speedups(table, "throughput", "Speedup in throughput", captions.THROUGHPUT)
 
 
 def time_speedup(table: Table) -> go.Figure | None:
     """Plot the speedup in time to the target against the number of workers."""
-    return _plot_speedups(table, "time_to_target", "Speedup to the target")
+    return _plot_speedups(table, "time_to_target", "Speedup to the target", captions.SPEEDUP.format(goal="the target"))
 
 
 def parallel_efficiency(table: Table) -> go.Figure | None:
@@ -43,10 +44,13 @@ def parallel_efficiency(table: Table) -> go.Figure | None:
     ends = [min(x.ticks), max(x.ticks)]
     y = Axis("parallel efficiency", limits=(0, None))
     ideal = Line(ends, [1, 1], "ideal", GREY, "dot", width=1)
-    return chosen.noted(lines([ideal, *drawn], x, y, "Efficiency of each worker"))
+    sentences = ["The parallel efficiency is the speedup in throughput divided by the ideal one."]
+    sentences += _describe_series(drawn, chosen.kept)
+    sentences.append("On the dotted line at 1, parallelism costs nothing. Below it, workers lose time to each other.")
+    return chosen.noted(captions.add_caption(lines([ideal, *drawn], x, y, "Efficiency of each worker"), sentences))
 
 
-def _plot_speedups(table: Table, name: str, title: str) -> go.Figure | None:
+def _plot_speedups(table: Table, name: str, title: str, meaning: str) -> go.Figure | None:
     chosen = Selection(table).with_speedup(name)
     groups = _group_series(chosen)
     if not groups:
@@ -64,7 +68,17 @@ def _plot_speedups(table: Table, name: str, title: str) -> go.Figure | None:
     for group in groups:
         drawn.append(_draw_series(group, name))
     axis_title = "speedup" if chosen.kept[0].is_beside_real else "speedup (simulated)"
-    return chosen.noted(lines([*drawn, *keys, *fits], x, Axis(axis_title, log=True, suffix="x"), title))
+    figure = lines([*drawn, *keys, *fits], x, Axis(axis_title, log=True, suffix="x"), title)
+    sentences = [meaning, *_describe_series(drawn, chosen.kept), captions.AT_ONE, captions.IDEAL]
+    if fits:
+        sentences.append("A law is fitted to the points of its colour, and continued to twice as many workers.")
+    return chosen.noted(captions.add_caption(figure, sentences))
+
+
+def _describe_series(drawn: Sequence[Line], shown: Sequence[Look]) -> list[str]:
+    cells = [look.cell for look in shown]
+    sentences = [captions.describe_means("point", cells), captions.describe_spread(drawn, cells)]
+    return [*sentences, captions.describe_clocks(drawn), captions.describe_tuning(cells)]
 
 
 def _count_baseline_workers(look: Look) -> int:

@@ -50,7 +50,7 @@ class Selection:
 
 def note_left_out(figure: go.Figure, names: Mapping[str, Sequence[str]]) -> go.Figure:
     """Return a figure with a record of the cells that it leaves out, by reason."""
-    figure.layout.meta = {"left_out": names}
+    figure.layout.meta = (figure.layout.meta or {}) | {"left_out": names}
     return figure
 
 

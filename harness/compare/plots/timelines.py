@@ -10,6 +10,7 @@ import plotly.graph_objects as go
 from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.machines import ANOTHER
 from harness.compare.plots.bars import lanes
+from harness.compare.plots.captions import add_caption
 from harness.compare.plots.looks import WAITING, Look, clock, counted
 from harness.compare.plots.selection import Selection
 from harness.compare.plots.style import Axis, unit
@@ -55,7 +56,12 @@ def first_steps(table: Table) -> go.Figure | None:
     title = f"The first steps of {first.pair} with {counted(first.cell.num_workers)}"
     if first.is_another_machine:
         title += f"; {first.cell.hardware} models {ANOTHER}"
-    return chosen.noted(lanes(drawn, x, title, COLOURS))
+    sentences = ["Each lane shows what a worker does in one run. Computing covers any communication that it overlaps."]
+    if any(look.cell.num_workers > WORKERS for look in shown):
+        sentences.append(f"Only the first {WORKERS} workers are drawn.")
+    if len(shown) > 1:
+        sentences.append("Look for simulated steps that last longer than the real ones, or differ in order.")
+    return chosen.noted(add_caption(lanes(drawn, x, title, COLOURS), sentences))
 
 
 def _find_fastest_timelines(looks: Sequence[Look]) -> list[tuple[Look, list[Slice]]]:

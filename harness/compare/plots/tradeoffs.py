@@ -2,12 +2,14 @@
 
 import math
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from statistics import fmean
 
 import plotly.graph_objects as go
 
 from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.quantities import SENT, average_bytes_to_target
+from harness.compare.plots import captions
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.looks import Look, clock, series
 from harness.compare.plots.selection import MISSED, Selection
@@ -32,8 +34,12 @@ def efficiency_plane(table: Table) -> go.Figure | None:
     mark = "" if shown[0].is_beside_real else " (simulated)"
     x = Axis(f"speedup in throughput{mark}", log=True, limits=across, suffix="x")
     y = Axis("statistical efficiency", log=True, limits=up)
-    drawn = [*_draw_equal_speedups(across, up), *_draw_paths(shown, list(zip(throughputs, efficiencies, strict=True)))]
-    return chosen.noted(lines(drawn, x, y, "Where a speedup comes from"))
+    paths = _draw_paths(shown, list(zip(throughputs, efficiencies, strict=True)))
+    figure = lines([*_draw_equal_speedups(across, up), *paths], x, y, "Where a speedup comes from")
+    sentences = _describe_paths(paths, shown)
+    sentences.append("Along a dotted line, the speedup to the target is the grey number at its end.")
+    sentences.append(captions.describe_tuning([look.cell for look in shown]))
+    return chosen.noted(captions.add_caption(figure, sentences))
 
 
 def time_and_bytes(table: Table) -> go.Figure | None:
@@ -49,14 +55,19 @@ def time_and_bytes(table: Table) -> go.Figure | None:
     for look in shown:
         places.append((look.line.reach.time_s / time_size, sent_bytes(look.cell) / byte_size))
         places_by_clock[look.cell.clock].append(places[-1])
-    drawn = _draw_paths(shown, places)
+    paths = _draw_paths(shown, places)
+    frontiers = []
     for clock_places in places_by_clock.values():
-        drawn += _draw_frontier(clock_places)
+        frontiers += _draw_frontier(clock_places)
     x = Axis(f"time to the target ({clock(shown, time_unit)})", log=True)
     y_title = f"{byte_unit} sent until then"
     if any(average_bytes_to_target(look.cell) is None for look in shown):
         y_title += " (estimated)"
-    return chosen.noted(lines(drawn, x, Axis(y_title, log=True), "Time against bytes"))
+    figure = lines([*paths, *frontiers], x, Axis(y_title, log=True), "Time against bytes")
+    sentences = _describe_paths(paths, shown)
+    if frontiers:
+        sentences.append("Dotted steps join the points that no other point of the same clock beats on both axes.")
+    return chosen.noted(captions.add_caption(figure, sentences))
 
 
 def sent_bytes(cell: Cell) -> float:
@@ -75,19 +86,31 @@ def sent_bytes(cell: Cell) -> float:
 
 
 def _draw_paths(shown: Sequence[Look], places: Sequence[tuple[float, float]]) -> list[Line]:
-    """Return a line through the cells of each series. One clock's cells are labelled with their numbers of workers."""
+    """Return a line through the cells of each series. If workers vary, one clock's cells are labelled with them."""
     place_by_look = dict(zip(map(id, shown), places, strict=True))
+    do_workers_vary = len({look.cell.num_workers for look in shown}) > 1
     labelled: set[str] = set()
     paths = []
     for group in series(shown):
         first = group[0]
         x, y = zip(*(place_by_look[id(look)] for look in group), strict=True)
         counts = []
-        if first.tint not in labelled:
+        if do_workers_vary and first.tint not in labelled:
             counts = [str(look.cell.num_workers) for look in group]
             labelled.add(first.tint)
-        paths.append(Line(x, y, first.series, first.tint, width=1, labels=counts, **first.style))
+        path = Line(x, y, first.series, first.tint, width=1, labels=counts, are_labels_optional=True, **first.style)
+        hover = [f"{look.name}: {across:.3g}, {up:.3g}" for look, across, up in zip(group, x, y, strict=True)]
+        paths.append(replace(path, hover=hover))
     return paths
+
+
+def _describe_paths(paths: Sequence[Line], shown: Sequence[Look]) -> list[str]:
+    sentences = [captions.describe_means("point", [look.cell for look in shown])]
+    if any(len(path.x) > 1 for path in paths):
+        sentences.append("A line in colour joins the points that differ in their workers alone.")
+    if any(path.labels for path in paths):
+        sentences.append(captions.WORKERS)
+    return [*sentences, captions.describe_clocks(paths)]
 
 
 def _draw_equal_speedups(across: tuple[float, float], up: tuple[float, float]) -> Iterator[Line]:

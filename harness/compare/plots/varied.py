@@ -6,14 +6,16 @@ a further setting if the lines would be too many.
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from itertools import chain
 from typing import Any
 
 import numpy as np
 import plotly.graph_objects as go
 
-from harness.compare.plots import facets
+from harness.compare.grouping.cells import Cell
+from harness.compare.plots import captions, facets
 from harness.compare.plots.bars import Bar, paired
-from harness.compare.plots.lines import Line, Plan, plan_lines
+from harness.compare.plots.lines import Line, Plan, is_spread, plan_lines
 from harness.compare.plots.looks import PALETTE, choose_colour, choose_shape, looks
 from harness.compare.plots.measures import Measure, Reading, measure_result
 from harness.compare.plots.panels import join_facets
@@ -33,6 +35,8 @@ SPAN = 4  # an axis is logarithmic if its largest value is at least this many ti
 TICKS = 8  # an axis has a tick at each value, up to this many
 SHOWN = 8  # the most lines of one clock in a panel
 BARS = 16  # the most names in a panel of bars
+AMDAHL = "Amdahl's law"
+FORMULA = "closed form"
 BELOW = 1.5  # a cell without a value is marked this factor beyond the worst value
 
 Choose = Callable[[Sequence[results.Line]], Measure | None]  # a function of `measures`
@@ -70,14 +74,51 @@ def draw_sweep(table: Table, sweep: Sweep, choose: Choose) -> go.Figure | None:
             if series.pair not in pairs:
                 left_out.setdefault(f"only {most} fit", []).append(", ".join(filter(None, (series.name, heading))))
     styles = _choose_styles(table, [series for panel in shown.values() for series in panel])
+    readings = _read_shown_cells(shown, measure)
+    cells = [line.cell for line, _ in readings]
     if sweep.is_varied:
         title = f"{measure.title} over {sweep.word}"
-        plans = _draw_lines(sweep, shown, measure, styles, title)
+        plans, sentences = _draw_lines(sweep, shown, measure, styles, title)
     else:
         title = measure.title
-        plans = [_draw_bars(panel, measure, styles, heading or title) for heading, panel in shown.items()]
+        plans, sentences = _draw_bars(shown, measure, styles, title)
+    if measure.baseline:
+        sentences += [captions.AT_ONE, captions.describe_tuning(cells)]
     figure = go.Figure(plans[0]) if len(plans) == 1 else join_facets(plans, title)
+    captions.add_caption(figure, [measure.meaning, *sentences, *_explain_marks(readings, measure)])
     return note_left_out(figure, left_out)
+
+
+def _read_shown_cells(panels: dict[str, list[Series]], measure: Measure) -> list[tuple[results.Line, Reading]]:
+    """Return the cells of all panels that have a value, each with that value."""
+    readings = []
+    for series in chain.from_iterable(panels.values()):
+        for line in series.lines.values():
+            reading = measure.read(line)
+            if reading:
+                readings.append((line, reading))
+    return readings
+
+
+def _explain_marks(readings: Sequence[tuple[results.Line, Reading]], measure: Measure) -> list[str]:
+    """Return what the marks of some values mean, each meaning once."""
+    meanings = set()
+    marks = ""
+    for line, reading in readings:
+        marks += reading.marks
+        if "*" in reading.marks and measure.baseline and line.common_speedups:
+            metric = line.cell.first_run.target.metric
+            meanings.add(f"the value is taken at the best {metric} that run and baseline both reach")
+        elif "*" in reading.marks:
+            meanings.add("the mean leaves out the runs that missed or lost the target")
+    sentences = []
+    if meanings:
+        sentences.append(f"With *, {', or '.join(sorted(meanings))}.")
+    if "!" in marks:
+        sentences.append("With !, other programs disturbed a run or its baseline.")
+    if "?" in marks:
+        sentences.append("With ?, the timings cannot be believed: measure them again.")
+    return sentences
 
 
 def _split_sweep(sweep: Sweep, most: int) -> dict[str, Sweep]:
@@ -137,41 +178,73 @@ def _choose_styles(table: Table, shown: Sequence[Series]) -> Styles:
     return styles
 
 
-def _draw_bars(shown: Sequence[Series], measure: Measure, styles: Styles, title: str) -> Plan:
-    bars = []
-    for series in shown:
-        colour = styles[series.pair]["colour"]
-        reading = measure.read(series.best)
-        if reading:
-            label = f"{_format_number(reading.mean)}{measure.axis.suffix}{reading.marks}"
-            bars.append(Bar(series.pair, series.kind, reading.mean, reading.low, reading.high, colour, label))
-        else:
-            bars.append(Bar(series.pair, series.kind, 0, 0, 0, colour, _describe_failure(series.best)))
-    return paired(bars, replace(measure.axis, log=False), title, measure.baseline).to_plotly_json()
+def _draw_bars(
+    panels: dict[str, list[Series]], measure: Measure, styles: Styles, title: str
+) -> tuple[list[Plan], list[str]]:
+    """Return a figure of bars for each panel, and the sentences that describe them."""
+    has_real = any(series.kind == "real" for series in chain.from_iterable(panels.values()))
+    axis = replace(measure.axis, log=False)
+    plans = []
+    for heading, shown in panels.items():
+        bars = [_make_bar(series, measure, styles[series.pair]["colour"]) for series in shown]
+        plans.append(paired(bars, axis, heading or title, measure.baseline, has_real).to_plotly_json())
+    readings = _read_shown_cells(panels, measure)
+    cells = [line.cell for line, _ in readings]
+    sentences = [captions.describe_means("bar", cells)]
+    if any(is_spread(reading.low, reading.high) for _, reading in readings):
+        sentences.append(captions.describe_range("Error bars", cells))
+    if has_real and any(cell.kind != "real" for cell in cells):
+        sentences.append("Hatched bars are simulated.")
+    return plans, sentences
+
+
+def _make_bar(series: Series, measure: Measure, colour: str) -> Bar:
+    reading = measure.read(series.best)
+    if reading is None:
+        return Bar(series.pair, series.kind, 0, 0, 0, colour, _describe_failure(series.best))
+    label = " ".join([f"{_format_number(reading.mean)}{measure.axis.suffix}", *reading.marks])
+    return Bar(series.pair, series.kind, reading.mean, reading.low, reading.high, colour, label)
 
 
 def _draw_lines(
     sweep: Sweep, panels: dict[str, list[Series]], measure: Measure, styles: Styles, title: str
-) -> list[Plan]:
-    """Return a figure for each panel. All have the same axes."""
-    readings = list(filter(None, map(measure.read, sweep.lines)))
-    edge = _find_edge(measure, readings)
+) -> tuple[list[Plan], list[str]]:
+    """Return a figure for each panel, and the sentences that describe them. All figures have the same axes."""
+    readings = _read_shown_cells(panels, measure)
+    edge = _find_edge(measure, [reading for _, reading in readings])
     drawn = {heading: _list_lines(sweep, shown, measure, styles, edge) for heading, shown in panels.items()}
+    all_lines = list(chain.from_iterable(drawn.values()))
     y = measure.axis
     if len(panels) > 1:
-        y = facets.share_axis(y, [line for panel in drawn.values() for line in panel])
+        y = facets.share_axis(y, all_lines)
     missed = "* target missed" if sweep.lines[0].key == TARGET else "* no target"
     keys = []
     for meaning in (missed, "! disturbed", "? doubtful"):
-        if any(meaning[0] in reading.marks for reading in readings):
+        if any(meaning[0] in reading.marks for _, reading in readings):
             keys.append(Line((), (), meaning, "#FFFFFF"))
     plans = []
     for heading, panel in drawn.items():
         plans.append(plan_lines([*panel, *keys], _make_axis(sweep), y, heading or title))
-        for trace in plans[-1]["data"]:
-            if trace["mode"] == "lines+markers+text":  # a mark such as * is tiny at the usual size
-                trace["textfont"]["size"] = FONT_SIZE + 2
-    return plans
+    return plans, _describe_lines(sweep, all_lines, [line.cell for line, _ in readings])
+
+
+def _describe_lines(sweep: Sweep, drawn: Sequence[Line], cells: Sequence[Cell]) -> list[str]:
+    """Return a sentence for each kind of thing among the lines of a figure, apart from the baseline."""
+    sentences = [captions.describe_means("point", cells)]
+    if any(line.bars and len(line.x) > 1 for line in drawn):
+        sentences.append(f"A line joins the points that differ in {sweep.word} alone.")
+    if any(line.group == line.name and line.stroke in ("solid", "dash") and not line.marks for line in drawn):
+        sentences.append(f"A horizontal line in colour is a result that has no value of {sweep.word}.")
+    sentences += [captions.describe_spread(drawn, cells), captions.describe_clocks(drawn)]
+    if any(line.marks == "cross" for line in drawn):
+        sentences.append("A cross stands for runs that failed, and its height is no value.")
+    if any(line.is_guide for line in drawn):
+        sentences.append(captions.IDEAL)
+    if any(line.name == AMDAHL for line in drawn):
+        sentences.append(f"{AMDAHL} is fitted to the points of its colour.")
+    if any(line.name == FORMULA for line in drawn):
+        sentences.append("The closed form is the bubble of the pipeline's schedule.")
+    return sentences
 
 
 def _make_axis(sweep: Sweep) -> Axis:
@@ -220,6 +293,7 @@ def _draw_series(
         readings = dict.fromkeys(ends, readings[None])
     means, low, high, marks = zip(*readings.values(), strict=True)
     line = Line(list(readings), means, series.name, group=series.name, labels=marks if any(marks) else (), **style)
+    line = replace(line, label_size=FONT_SIZE + 2)  # a mark such as * is tiny at the usual size
     if low != high:
         line = replace(line, low=low, high=high)
     if not series.is_constant:
@@ -237,9 +311,7 @@ def _draw_laws(known: dict[Any, Reading], measure: Measure, ends: Sequence[float
     if law and law.contention < 1 and law.is_close([*held], [*held.values()], FITS):
         counts = np.geomspace(min(held), ends[1], 30)
         hover = [f"{law.contention:.1%} of the work is serial"] * len(counts)
-        yield Line(
-            counts, [law.speedup(count) for count in counts], "Amdahl's law", colour, "dot", width=1, hover=hover
-        )
+        yield Line(counts, [law.speedup(count) for count in counts], AMDAHL, colour, "dot", width=1, hover=hover)
 
 
 def _draw_formula(series: Series, measure: Measure, colour: str) -> Iterator[Line]:
@@ -249,7 +321,7 @@ def _draw_formula(series: Series, measure: Measure, colour: str) -> Iterator[Lin
         readings = {place: read(line) for place, line in series.lines.items()}
         means = {place: reading.mean for place, reading in readings.items() if reading}
         if means:
-            yield Line(list(means), list(means.values()), "closed form", colour, "dot", width=1, group="closed form")
+            yield Line(list(means), list(means.values()), FORMULA, colour, "dot", width=1, group=FORMULA)
 
 
 def _find_edge(measure: Measure, readings: Sequence[Reading]) -> float:

@@ -10,20 +10,20 @@ from pathlib import Path
 
 import plotly.graph_objects as go
 
-from harness.compare.plots.catalogue import Plot, drawn, overview
+from harness.compare.plots.catalogue import Plot, choose_overview, drawn, overview
 from harness.compare.plots.selection import left_out, omission
 from harness.compare.plots.style import WIDTH
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.run import Run
+from harness.compare.text.sentences import join_words
 from harness.environment.whole_files import replace_text, replace_whole
 from harness.errors import UserError
 
 SCALE = 3  # PNG pixels per pixel of the figure: about 300 dpi in a column of a paper
 
 NEEDED = "figures in files need Chrome or Chromium, such as from `apt install chromium`"
-OVERVIEW = "The panels with which a report begins, above one legend. Their captions follow."
 
-Captioned = tuple[str, go.Figure]  # a sentence that explains how to read a figure, and the figure
+Captioned = tuple[str, go.Figure]  # the caption of a figure, and the figure
 
 
 def write_figures(runs: Sequence[Run], folder: Path, metrics: Sequence[str] = ()) -> None:
@@ -60,8 +60,7 @@ def write_drawn(problems: Iterable[tuple[str, Mapping[str, Captioned]]], folder:
         # A problem may have several tables, such as one without a target.
         prefix = stem if seen[stem] == 1 else f"{stem}-{seen[stem]}"
         if figures:
-            panels = {name: figure for name, (_, figure) in figures.items()}
-            named[f"{prefix}-overview"] = OVERVIEW, overview(panels)
+            named[f"{prefix}-overview"] = _draw_overview(figures, prefix)
         for name, captioned in figures.items():
             named[f"{prefix}-{name}"] = captioned
     folder.mkdir(parents=True, exist_ok=True)
@@ -74,6 +73,16 @@ def write_drawn(problems: Iterable[tuple[str, Mapping[str, Captioned]]], folder:
     for name, (reading, figure) in named.items():
         captions.append(_format_caption(name, reading, figure))
     replace_text(folder / "captions.txt", "\n".join(captions))
+
+
+def _draw_overview(figures: Mapping[str, Captioned], prefix: str) -> Captioned:
+    """Return a problem's overview, with a caption that names the files of its panels."""
+    panels = {name: figure for name, (_, figure) in figures.items()}
+    names = choose_overview(panels)
+    if len(names) == 1:
+        return figures[names[0]]
+    files = join_words([f"{prefix}-{name}" for name in names])
+    return f"The panels are the figures {files}, whose captions follow.", overview(panels)
 
 
 def _format_caption(name: str, reading: str, figure: go.Figure) -> str:

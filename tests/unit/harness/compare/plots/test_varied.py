@@ -85,3 +85,12 @@ def test_the_mean_of_seeds_that_ended_at_the_target_reaches_it(tmp_path):
         write_trained(tmp_path / f"{needs}", "a", rows, seed=needs, config=config)
     *_, mean, target = twinclock.compare(tmp_path).figures["loss_over_time"].data
     assert (mean.x[-1], mean.y[-1]) == (3, target.y[0])
+
+
+def test_all_panels_get_a_logarithmic_time_axis_if_one_needs_it(tmp_path):
+    for latency_s, slow_s in ((0.001, 1), (0.1, 100)):
+        config = {"hardware": {"latency_s": latency_s}}
+        for name, epoch_s in (("a", 1), ("b", slow_s)):
+            write_trained(tmp_path / f"{name} {latency_s}", name, curve(2, epoch_s, rows=10), config=config)
+    figure = twinclock.compare(tmp_path).figures["loss_over_time"]
+    assert [axis.type for axis in figure.select_xaxes()] == ["log", "log"]
