@@ -203,6 +203,12 @@ def drop_crossing(summary: _Row) -> dict[str, Any]:
     return kept | {"target/reached": False, "target/lost": True}
 
 
+def has_ended_too_soon(summary: _Row) -> bool:
+    """Return whether the time to the target is noisy and not yet decided, or is that of an earlier release's rule."""
+    is_undecided = summary.get(DECIDED) is False and summary.get(NOISE)
+    return bool(summary.get(EARLIER_RULE) or is_undecided)
+
+
 def is_rough(summary: _Row) -> bool:
     """Return whether the time to the target lies between evaluations that are far apart."""
     return summary.get("target/uncertainty_frac", 0.0) - summary.get(NOISE, 0.0) > ROUGH

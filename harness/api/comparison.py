@@ -98,7 +98,7 @@ class Comparison:
 
     @cached_property
     def winners(self) -> pd.DataFrame:
-        """A row for each condition under which methods compete, with the `winner` and its `lead`."""
+        """A row for each condition under which methods compete, with the `outcome`, the `winner` and its `lead`."""
         return tabulate_winners(self._tables)
 
     @property

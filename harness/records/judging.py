@@ -6,7 +6,7 @@ from typing import Any
 
 from harness.crossing import DECIDING_GROWTH
 from harness.errors import UserError
-from harness.records.metrics import COMMON_KEYS, TIMING_KEYS, Row, Summary
+from harness.records.metrics import COMMON_KEYS, INTERVAL_KEYS, TIMING_KEYS, Row, Summary
 from harness.records.record import Record
 from harness.target import DECIDED, EARLIER_RULE, KEYS, NOISE, Target, drop_crossing, in_order
 
@@ -14,7 +14,7 @@ from harness.target import DECIDED, EARLIER_RULE, KEYS, NOISE, Target, drop_cros
 AT_TARGET = {"speedup/time_to_target", "stat/efficiency_ratio", "speedup/parallel_efficiency", "speedup/baseline_s"}
 AT_TARGET |= {"speedup/throughput", "speedup/throughput_over", "speedup/self", "speedup/self_over"}
 AT_TARGET |= {"speedup/cause", "speedup/command", "speedup/better_problem", "speedup/advice"}
-AT_TARGET |= {*COMMON_KEYS, *TIMING_KEYS}
+AT_TARGET |= {*COMMON_KEYS, *INTERVAL_KEYS, *TIMING_KEYS}
 
 _TIME = "target/time_s"
 _EPOCHS = "stat/epochs_to_target"

@@ -18,6 +18,7 @@ from numbers import Real
 from typing import TYPE_CHECKING, Any
 
 from harness.errors import require
+from harness.records.noise import Noise, estimate_curve_margin, estimate_margin
 from harness.target import KEYS, Target
 
 if TYPE_CHECKING:
@@ -34,6 +35,8 @@ TIMING_KEYS: tuple[str, ...] = (TIMING_FACTOR, "speedup/timings", "speedup/timed
 TIMING_KEYS += ("speedup/throughput_min", "speedup/throughput_max")
 COMMON_KEYS: tuple[str, ...] = ("speedup/time_to_common_value", "stat/efficiency_at_common_value")
 COMMON_KEYS += ("target/common_value", "target/common_uncertainty_frac")
+INTERVAL_KEYS: tuple[str, ...] = ("speedup/time_to_target_low", "speedup/time_to_target_high")
+INTERVAL_KEYS += ("stat/efficiency_ratio_low", "stat/efficiency_ratio_high")
 
 
 def history(
@@ -178,7 +181,8 @@ def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None =
     If both reached the target, throughput is samples to the target per second to the target, so that the identity in
     this module's docstring holds exactly; otherwise it is measured over the whole runs, and the keys of the target are
     absent. `speedup/throughput_over` says which: "target" or "run". If the run was timed again beside this baseline,
-    the speedups are the medians of these timings, and `speedup/baseline_s` is the time that these imply.
+    the speedups are the medians of these timings, and `speedup/baseline_s` is the time that these imply. The intervals
+    are those of `noise.py`.
 
     Args:
         baseline: summary of the sequential run, as recorded (with `run/id`, `run/name` and `run/kind`).
@@ -189,8 +193,8 @@ def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None =
     """
     found = baseline_entries(baseline)
     over, ratio = _throughput(summary, baseline)
-    timed_beside = summary.get("speedup/own_baseline_id", summary.get("speedup/baseline_id"))
-    factor = summary.get(TIMING_FACTOR, 1.0) if timed_beside == baseline["run/id"] else 1.0
+    is_timed_beside = summary.get("speedup/own_baseline_id", summary.get("speedup/baseline_id")) == baseline["run/id"]
+    factor = summary.get(TIMING_FACTOR, 1.0) if is_timed_beside else 1.0
     if ratio is not None:
         ratio *= factor
         found |= {
@@ -204,11 +208,29 @@ def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None =
         found["stat/efficiency_ratio"] = baseline["stat/epochs_to_target"] / summary["stat/epochs_to_target"]
         product = found["speedup/throughput"] * found["stat/efficiency_ratio"]
         assert math.isclose(found["speedup/time_to_target"], product, rel_tol=1e-9), (found, product)
+        found |= _estimate_intervals(found, summary, baseline, is_timed_beside)
     if self_baseline is not None:
         over, ratio = _throughput(summary, self_baseline)
         if ratio is not None:
             found |= {"speedup/self": ratio, "speedup/self_over": over}
     return found
+
+
+def _estimate_intervals(speedups: Summary, summary: Summary, baseline: Summary, is_timed_beside: bool) -> Summary:
+    """Return the ends of the intervals of a speedup to the target and of its statistical efficiency."""
+    noise = Noise.of_target(summary)
+    if not is_timed_beside:
+        noise = replace(noise, timing=None)
+    baseline_noise = replace(Noise.of_target(baseline), timing=0.0)  # the run's timings are ratios to the baseline's
+    margins = {
+        "speedup/time_to_target": estimate_margin(noise, baseline_noise),
+        "stat/efficiency_ratio": estimate_curve_margin(noise, baseline_noise),
+    }
+    ends = {}
+    for key, margin in margins.items():
+        ends[f"{key}_low"] = speedups[key] / (1 + margin)
+        ends[f"{key}_high"] = speedups[key] * (1 + margin)
+    return ends
 
 
 def compare_at_common_value(

@@ -54,6 +54,17 @@ def format_ratio(value: float, digits: int = 3) -> str:
     return written(value, digits)
 
 
+def format_estimate(value: float) -> str:
+    """Return a ratio that is known to about a tenth with two significant digits, including a final zero.
+
+    >>> format_estimate(1.04), format_estimate(0.0996), format_estimate(9.96), format_estimate(1234)
+    ('1.0', '0.10', '10', '1,200')
+    """
+    if 1e-4 <= round_to_digits(value, 2) < 10:
+        return f"{value:#.2g}"
+    return written(value, 2)
+
+
 def seconds(value: float, summary: dict[str, Any]) -> str:
     """Return a time of the run's own clock in a suitable unit, marked as virtual if it is.
 

@@ -3,7 +3,10 @@
 from typing import Any
 
 from harness.target import ROUGH, Target
-from harness.terminal.numbers import written
+from harness.terminal.numbers import format_estimate, written
+
+NOTABLE_MARGIN = 0.12  # the first line leaves out a narrower interval, unless it includes 1
+EXACT_MARGIN = 0.01  # only a number with a smaller margin gets three digits
 
 
 def describe_speedup(summary: dict[str, Any]) -> str:
@@ -24,8 +27,32 @@ def describe_speedup(summary: dict[str, Any]) -> str:
         return f"{best}{_at_common_value(summary)}, {against}; {_no_speedup(summary)}"
     if "speedup/time_to_target" not in summary:
         return f"{best}{throughput}, {against}; {_no_speedup(summary)}"
-    efficiency = f"{written(summary['stat/efficiency_ratio'])}x statistical efficiency"
-    return f"{best}{written(summary['speedup/time_to_target'])}x to target = {throughput} x {efficiency}, {against}"
+    speedup = f"{_format_ratio(summary, 'speedup/time_to_target')}x to target{_describe_interval(summary)}"
+    efficiency = f"{_format_ratio(summary, 'stat/efficiency_ratio')}x statistical efficiency"
+    return f"{best}{speedup} = {throughput} x {efficiency}, {against}"
+
+
+def _format_ratio(summary: dict[str, Any], key: str) -> str:
+    """Return a ratio with as many digits as its interval supports. Runs of earlier versions have no interval."""
+    is_exact = summary.get(f"{key}_high", 0.0) <= (1 + EXACT_MARGIN) * summary[key]
+    return written(summary[key]) if is_exact else format_estimate(summary[key])
+
+
+def _describe_interval(summary: dict[str, Any]) -> str:
+    """Return the interval of the speedup in brackets, if it is wide or leaves open whether the run gains; else "".
+
+    >>> ends = {"speedup/time_to_target_low": 1.07, "speedup/time_to_target_high": 2.1}
+    >>> _describe_interval(ends | {"speedup/time_to_target": 1.5})
+    ' (one seed: 1.1x to 2.1x)'
+    """
+    if "speedup/time_to_target_high" not in summary:
+        return ""
+    low = summary["speedup/time_to_target_low"]
+    high = summary["speedup/time_to_target_high"]
+    margin = high / summary["speedup/time_to_target"] - 1
+    if margin <= EXACT_MARGIN or (margin < NOTABLE_MARGIN and not low <= 1 <= high):
+        return ""
+    return f" (one seed: {format_estimate(low)}x to {format_estimate(high)}x)"
 
 
 def describe_spread(summary: dict[str, Any]) -> str:

@@ -1,6 +1,6 @@
 """Writes the speedups of a sweep's comparison into its jobs' records, where each job had used its own baseline.
 
-This replaces `speedup/*` and `stat/efficiency_ratio`, but not `speedup/self`. A job's own baseline is kept as
+This replaces `speedup/*` and `stat/efficiency_ratio*`, but not `speedup/self`. A job's own baseline is kept as
 `speedup/own_baseline_id`, and remains a candidate in later comparisons. What a job has printed, and the objective that
 it gave to an optimizer, are against its own baseline.
 """

@@ -6,8 +6,9 @@
     learning_rate, tuned, global_batch                         the best rate, all tuned settings, a step's samples
     time_to_target_s, epochs_to_target, steps_to_target        geometric means; `_low` and `_high` end a 95% interval
     speedup, throughput_speedup, statistical_efficiency        against `baseline`, which has its own settings and times
-    loses_to_baseline            whether the baseline is faster, or holds the target with more seeds
-    ties_with_best               whether the first row does not beat it, by the rule of compare/verdict/judge.py
+    outcome                      won, tied, undecided or lost, against the baseline too (compare/verdict/judge.py)
+    loses_to_baseline            whether the baseline beats it, or holds the target with more seeds
+    ties_with_best               whether the first row does not beat it
     rough, disturbed             the marks of a comparison
     seeds, seeds_reached, runs   the fresh seeds, how many of them reached the target, and their folders
     command, error               the command that repeats the first run, and why the row has no time
@@ -24,9 +25,10 @@ from typing import Any
 from harness.commands.tune.executing import as_overrides
 from harness.commands.tune.study import Winner
 from harness.compare.grouping.statistics import Interval, geometric_mean, ratio, unpaired_ratio
-from harness.compare.verdict.judge import Times, judge
+from harness.compare.verdict.judge import LOST, TIED, UNDECIDED, WON, Times, Verdict, combine_outcomes, judge
 from harness.records.judging import judge_crossing
 from harness.records.metrics import Summary, compare
+from harness.records.noise import Noise
 from harness.records.record import Record
 from harness.runner.advice.remedies import merge_overrides
 from harness.runner.baselines.trials import stop_at_target, why_missed
@@ -63,6 +65,11 @@ class Measured:
         return 0 < len(self.summaries) == len(self.winner.runs)
 
     @property
+    def held_frac(self) -> float:
+        """The fraction of the seeds that reached and held the target."""
+        return len(self.summaries) / max(1, len(self.winner.runs))
+
+    @property
     def num_workers(self) -> int:
         """The number of workers."""
         return 1 if self.winner.row.case.is_sequential else self.winner.row.setup.num_workers
@@ -82,10 +89,11 @@ class Measured:
 
     @property
     def times(self) -> Times:
-        """The times to the target, as the judge takes them."""
+        """The times to the target, as the judge takes them. At least one seed must have reached it."""
         by_seed = {seed: [summary["target/time_s"]] for seed, summary in self.summaries.items()}
         widths = [summary["target/uncertainty_frac"] for summary in self.summaries.values() if is_rough(summary)]
-        return Times(by_seed, uncertainty=max(widths, default=0.0))
+        noise = Noise.of_target(next(iter(self.summaries.values())))
+        return Times(by_seed, uncertainty=max(widths, default=0.0), needs_seeds=True, noise=noise)
 
     def samples(self, key: str) -> list[list[float]]:
         """Return `key` of each run that reached the target, nested as `harness.compare.grouping.statistics` expects."""
@@ -102,8 +110,20 @@ class Measured:
 
     def order(self) -> tuple[float, float]:
         """Return a sort key: the fastest row first, and rows in which a seed missed the target last."""
-        share = len(self.summaries) / max(1, len(self.winner.runs))
-        return -share, self.mean().value if self.summaries else math.inf
+        return -self.held_frac, self.mean().value if self.summaries else math.inf
+
+    def judge_against(self, other: "Measured") -> Verdict | None:
+        """Return the verdict against another row; None unless both hold the target with equally many seeds."""
+        if not self.summaries or self.held_frac != other.held_frac:
+            return None
+        return judge(self.times, other.times)
+
+    def rate_against(self, other: "Measured") -> str:
+        """Return the outcome against another row. The one that holds the target with more seeds wins."""
+        verdict = self.judge_against(other)
+        if verdict:
+            return verdict.outcome
+        return WON if self.held_frac > other.held_frac else LOST
 
 
 class Contest:
@@ -122,16 +142,35 @@ class Contest:
         self.setup = self.rows[0].winner.row.setup
 
     def loses_to_baseline(self, row: Measured) -> bool:
-        """Return whether the sequential baseline is faster than a row, or holds the target with more seeds."""
-        if self.baseline is None:
-            return False
-        return self.baseline.order() < row.order() or self.baseline.over(row).value < 1
+        """Return whether the sequential baseline beats a row, or holds the target with more seeds."""
+        return self.baseline is not None and self.baseline.rate_against(row) == WON
+
+    @property
+    def fastest(self) -> Measured:
+        """The first row or the baseline, whichever is faster on average. It need not beat the others."""
+        return min(self.rows[0], self.sequential, key=Measured.order)
+
+    @property
+    def rivals(self) -> list[Measured]:
+        """The competitors of the fastest one."""
+        return [row for row in (*self.rows, self.sequential) if row is not self.fastest]
+
+    @property
+    def seeds_needed(self) -> int:
+        """About how many seeds in all would decide the contest; 0 if it is decided, or if seeds would not help."""
+        verdicts = filter(None, map(self.fastest.judge_against, self.rivals))
+        return max((verdict.seeds_needed for verdict in verdicts), default=0)
+
+    def rate(self, row: Measured) -> str:
+        """Return whether a row has won, tied or lost among all competitors, or is undecided."""
+        if row is self.fastest and row.summaries:
+            return combine_outcomes(map(row.rate_against, self.rivals))
+        outcome = row.rate_against(self.fastest)
+        return outcome if outcome in (TIED, LOST) else UNDECIDED
 
     def is_tie(self, one: Measured, other: Measured) -> bool:
-        """Return whether two rows hold the target with all seeds, and neither beats the other."""
-        if not (one.is_whole and other.is_whole):
-            return False
-        return not judge(one.times, other.times).wins and not judge(other.times, one.times).wins
+        """Return whether two rows hold the target with all seeds, and neither is shown to beat the other."""
+        return one.is_whole and one.rate_against(other) in (TIED, UNDECIDED)
 
     def entry(self, row: Measured) -> Entry:
         """Return a row as the dictionary that --json writes. Missing values are None."""
@@ -156,6 +195,7 @@ class Contest:
         found["throughput_speedup"] = speedup.value / efficiency if speedup and efficiency else None
         found["ties_with_best"] = bool(row.summaries) and (row is self.rows[0] or self.is_tie(row, self.rows[0]))
         found["loses_to_baseline"] = self.loses_to_baseline(row)
+        found["outcome"] = self.rate(row)
         found["baseline"] = baseline and {"tuned": dict(baseline.winner.settings), **_times(baseline)}
         found["command"] = command(winner) if winner.runs else None
         return found | {"error": "" if row.summaries else why_not(row)}

@@ -12,6 +12,7 @@ from typing import Any
 from harness.commands.dashboard import end_with_workspace, update_runs
 from harness.commands.tune import lines, pool
 from harness.commands.tune.answer import Contest, Entry
+from harness.commands.tune.arguments import MOST_SEEDS
 from harness.commands.tune.cases import Case, Row, rows_of
 from harness.commands.tune.changed_files import check_files
 from harness.commands.tune.folder import begin
@@ -74,6 +75,7 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
         entries = [contest.entry(row) for contest, _ in answers for row in contest.rows]
         for contest, found in answers:
             _show(console, contest, found)
+        _ask_for_seeds(console, [contest for contest, _ in answers], given.seeds, folder if keeps else None)
         _write(answers, entries, folder if keeps else None, given, console)
     return entries, not refused and all(each["time_to_target_s"] is not None for each in entries)
 
@@ -145,6 +147,17 @@ def _show(console: Terminal, contest: Contest, found: Sequence[Scaling]) -> None
     parts.append([f"{rank:>2}  {each}" for rank, each in enumerate(commands, 1)])
     for part in filter(None, parts):
         console.say("\n".join(["", *part]))
+
+
+def _ask_for_seeds(console: Terminal, contests: Sequence[Contest], num_seeds: int, folder: Path | None) -> None:
+    """Print the command that adds about as many seeds as the undecided contests need, if there are any."""
+    needed = min(max(contest.seeds_needed for contest in contests), MOST_SEEDS)
+    if needed <= num_seeds:
+        return
+    command = f"repeat the command with --seeds {needed}"
+    if folder is not None:
+        command = f"{typed('tune')} {shlex.quote(f'resume={shown(folder)}')} --seeds {needed}"
+    console.say(f"\nto decide: about {needed} seeds in all are needed: {command}")
 
 
 def _write(

@@ -6,11 +6,14 @@ from collections.abc import Iterator, Sequence
 from harness.commands.tune.answer import Contest, Entry, Measured, why_not
 from harness.commands.tune.efficiency import explain_efficiencies
 from harness.commands.tune.scaling import Scaling
+from harness.compare.text.sentences import describe_interval, describe_ratio
+from harness.compare.verdict.judge import TIED, UNDECIDED
 from harness.runner.program.timed_as import describe_sources
 from harness.terminal.numbers import format_ratio, seconds, written
 from harness.tuning.trials import RATE
 
 Cells = dict[str, str]
+MARKS = {TIED: "=", UNDECIDED: "?"}  # these replace the rank of a row that the first one does not beat
 LEFT = ("algorithm", "hardware", "tuned")
 
 
@@ -38,18 +41,21 @@ def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[s
         yield "scaled by", contest.setup.scaling.note
     if best.summaries or baseline:
         yield "fastest", _describe_fastest(contest)
-    ties = [str(row.winner.row) for row in contest.rows[1:] if contest.is_tie(row, best)]
+    for outcome, label, words in (
+        (TIED, "ties", "within 10% of row 1"),
+        (UNDECIDED, "undecided", "these seeds do not distinguish that from row 1"),
+    ):
+        names = [str(row.winner.row) for row in contest.rows[1:] if row.rate_against(best) == outcome]
+        if names:
+            yield label, f"{'; '.join(names)}: {words}"
     if len(best.winner.runs) == 1:
-        close = f"{'; '.join(ties)}: too close to row 1 for single runs" if ties else "unknown"
-        yield "ties", f"{close}: one seed does not show how much runs vary; use --seeds 5"
-    elif ties:
-        yield "ties", f"{'; '.join(ties)}: these seeds do not distinguish them from row 1"
+        yield "seeds", "one seed does not show how much runs vary; use --seeds 5"
     if baseline is None:
         yield "baseline", f"none, so there is no speedup: {why_not(contest.sequential)}"
     else:
         time = _time(contest, baseline.mean().value)
         time += f" ({_interval(baseline)})" if baseline.mean().is_known else ""
-        yield "baseline", f"sequential, {_tuned(baseline, True)}, {time}{_verdict(contest)}"
+        yield "baseline", f"sequential, {_tuned(baseline, True)}, {time}{_describe_missed_seeds(baseline)}"
     yield from (("efficiency", each) for each in explain_efficiencies(contest))
     for row in contest.rows:
         if not row.summaries:
@@ -87,11 +93,11 @@ def name_of(scaling: Scaling, among: Sequence[Scaling]) -> str:
 
 
 def table(contest: Contest) -> list[Cells]:
-    """Return a row of cells for each winner. `=` marks the winners that tie with the fastest."""
+    """Return a row of cells for each winner. Those that the first does not beat have one of `MARKS`."""
     rows = []
     for rank, row in enumerate(contest.rows, 1):
         entry = contest.entry(row)
-        cells = {"#": "=" if rank > 1 and entry["ties_with_best"] else str(rank)}
+        cells = {"#": MARKS.get(row.rate_against(contest.rows[0]), str(rank)) if rank > 1 else "1"}
         cells |= {"algorithm": " ".join([entry["algorithm"], *entry["varied"]]), "hardware": entry["hardware"]}
         cells |= {"workers": str(row.num_workers), "global batch": f"{row.global_batch:,}"}
         cells["learning rate"] = f"{entry['learning_rate']:g}" if row.winner.runs else ""
@@ -137,29 +143,36 @@ def aligned(rows: Sequence[Cells]) -> Iterator[str]:
 
 
 def _describe_fastest(contest: Contest) -> str:
-    """Return which run has won, which may be the baseline, and by how much."""
+    """Return which run is fastest, which may be the baseline, and how it stands against the other of the two."""
     best = contest.rows[0]
     baseline = contest.baseline
     held = f"held the target with {len(best.summaries)} of {len(best.winner.runs)} seeds"
-    if baseline and contest.loses_to_baseline(best):
+    if baseline and contest.fastest is baseline:
         won = f"the sequential baseline, {_time(contest, baseline.mean().value)}"
         if best.is_whole:
-            return f"{won}: {written(best.over(baseline).value)}x as fast as {best.winner.row}"
+            return f"{won}: {_describe_lead(baseline, best, str(best.winner.row))}"
         return f"{won}: {best.winner.row} {held}" if best.summaries else won
-    lead = f": {written(baseline.over(best).value)}x the tuned baseline" if baseline else ""
+    lead = f": {_describe_lead(best, baseline, 'the tuned baseline')}" if baseline else ""
     doubt = "" if best.is_whole else f", but it {held}"
     return f"{best.winner.row}, {_time(contest, best.mean().value)}{lead}{doubt}"
 
 
-def _verdict(contest: Contest) -> str:
-    best = contest.rows[0]
-    baseline = contest.baseline
-    assert baseline is not None
-    if not baseline.is_whole:
-        return f"; only {len(baseline.summaries)} of {len(baseline.winner.runs)} seeds held the target"
-    if not best.summaries:
+def _describe_lead(first: Measured, second: Measured, name: str) -> str:
+    """Return how much faster the first row is than the second, which has a name, and whether that is a win."""
+    verdict = first.judge_against(second)
+    lead = verdict.lead if verdict else second.over(first)
+    phrase = f"{describe_ratio(lead)} as fast as {name}"
+    if verdict and lead.is_known:
+        phrase += f" ({describe_interval(lead, verdict.has_one_seed)})"
+    if verdict and verdict.outcome in MARKS:
+        phrase += ", which is a tie" if verdict.outcome == TIED else ", which is undecided"
+    return phrase
+
+
+def _describe_missed_seeds(baseline: Measured) -> str:
+    if baseline.is_whole:
         return ""
-    return "; these seeds do not distinguish it from row 1" if contest.is_tie(best, baseline) else ""
+    return f"; only {len(baseline.summaries)} of {len(baseline.winner.runs)} seeds held the target"
 
 
 def _tuned(row: Measured, with_rate: bool) -> str:

@@ -111,6 +111,17 @@ def unpaired_ratio(of: Sequence[Sequence[float]], to: Sequence[Sequence[float]])
     return Interval(value, value / factor, value * factor, min(numerator.size, denominator.size))
 
 
+def widen_interval(interval: Interval, margin: float) -> Interval:
+    """Return an interval that also has an independent relative margin. An unknown interval gets only that margin.
+
+    >>> widen_interval(Interval(2.0, 0.0, math.inf, size=1), margin=1.0)
+    Interval(value=2.0, low=1.0, high=4.0, size=1)
+    """
+    half_width = math.log(interval.high / interval.value) if interval.is_known else 0.0
+    factor = _exp(math.hypot(half_width, math.log1p(margin)))
+    return Interval(interval.value, interval.value / factor, interval.value * factor, interval.size)
+
+
 def spread(values: Sequence[float]) -> float | None:
     """Return the relative spread of runs: the standard deviation of their logarithms; None for one run."""
     if len(values) < 2:
@@ -131,6 +142,15 @@ def missing_runs(interval: Interval, low: float, high: float) -> int:
     if interval.high < low or interval.low > high or (low <= interval.low and interval.high <= high):
         return 0
     distance = min(abs(math.log(interval.value / low)), abs(math.log(interval.value / high)))
+    return count_further_runs(interval, distance)
+
+
+def count_further_runs(interval: Interval, distance: float) -> int:
+    """Return how many more runs would narrow an interval of several runs to a distance from its mean; at most `MANY`.
+
+    Args:
+        distance: the logarithm of the factor between the mean and an end.
+    """
     deviation = math.log(interval.high / interval.value) / _compute_half_width(interval.size)
     for more_runs in range(1, MANY):
         if deviation * _compute_half_width(interval.size + more_runs) < distance:

@@ -1,6 +1,7 @@
 """Draws the map of winners: a tile for each condition, in the colour of the method that wins there."""
 
 import textwrap
+from collections.abc import Mapping
 from typing import Any
 
 import plotly.graph_objects as go
@@ -9,11 +10,14 @@ from harness.compare.plots.looks import colours
 from harness.compare.plots.style import CHARACTER, FAINT, FONT_SIZE, INK, TEMPLATE, WIDTH, pale, text, titled
 from harness.compare.ranking.rows import Table
 from harness.compare.text.winners import describe_outcome, map_winners
+from harness.compare.verdict.contests import Contest
+from harness.compare.verdict.judge import WON
 
 MOST_ROWS = 40  # a longer map is only printed
 TILE = 0.96  # the side of a tile, as a fraction of the distance between two tiles
 TILE_CHARACTERS = 22  # the most characters in a line of a tile
 NAME_CHARACTERS = 30  # the same for the name of a row
+GREY = "#b4b4b4"  # the tile of a condition under which the sequential baseline wins
 WHITE = 0.55  # the fraction of white in a tile, on which black text must be legible
 
 
@@ -37,8 +41,7 @@ def winners(table: Table) -> go.Figure | None:
         tiles["base"].append(x - TILE / 2)
         tiles["y"].append(y)
         tiles["hovertext"].append(text(contest.design.name_condition(contest.condition)))
-        is_won = contest.winner and contest.leader
-        tile_colours.append(pale(colour_by_cell[id(contest.finishers[0].cell)], WHITE) if is_won else FAINT)
+        tile_colours.append(_choose_colour(contest, colour_by_cell))
         notes.append({"x": x, "y": y, "text": text("\n".join(lines)), "showarrow": False})
         widest = max(widest, *map(len, lines))
         tallest = max(tallest, len(lines))
@@ -61,6 +64,13 @@ def winners(table: Table) -> go.Figure | None:
     if width > WIDTH - 70:  # a page may give a figure less than a paper's column
         layout["width"] = max(width, WIDTH)
     return go.Figure([trace], layout)
+
+
+def _choose_colour(contest: Contest, colour_by_cell: Mapping[int, str]) -> str:
+    result = contest.result
+    if result.outcome != WON:
+        return FAINT
+    return pale(colour_by_cell[id(result.first.cell)], WHITE) if result.first else GREY
 
 
 def _wrap(words: str, width: int) -> list[str]:

@@ -32,7 +32,7 @@ from harness.compare.reading.settings import depends_on_length, training
 from harness.compare.reading.versions import number_versions
 from harness.errors import UserError
 from harness.records.canonical import find_class_name
-from harness.records.metrics import COMMON_KEYS, TIMING_FACTOR, compare, compare_at_common_value
+from harness.records.metrics import COMMON_KEYS, INTERVAL_KEYS, TIMING_FACTOR, compare, compare_at_common_value
 from harness.target import BLEW_UP, is_rough
 from harness.terminal.doubts import CHEAPER_STEP, has_cheaper_step
 
@@ -163,7 +163,7 @@ def _list_repetitions(runs: Sequence[Run], known: Mapping[str, Run]) -> list[lis
 
 def depends_on_baseline(key: str) -> bool:
     """Return whether a key of `summary.json` is out of date when a run gets another baseline."""
-    if key in ("stat/efficiency_ratio", *COMMON_KEYS):
+    if key in ("stat/efficiency_ratio", *COMMON_KEYS, *INTERVAL_KEYS):
         return True
     return key.startswith("speedup/") and key not in _OF_ANY_BASELINE
 

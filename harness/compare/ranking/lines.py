@@ -8,9 +8,9 @@ from statistics import fmean
 
 from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.quantities import QUANTITIES, quantity, shares, value
-from harness.compare.grouping.statistics import Interval, Reach
+from harness.compare.grouping.statistics import Interval, Reach, widen_interval
 from harness.compare.reading.run import Run
-from harness.target import DECIDED, EARLIER_RULE, NOISE, ROUGH, is_rough
+from harness.target import ROUGH, has_ended_too_soon, is_rough
 from harness.terminal.doubts import describe_doubt
 
 TARGET = "target/time_s"
@@ -81,11 +81,14 @@ class Line:
 
     @property
     def has_ended_too_soon(self) -> bool:
-        """Whether a run or its baseline has a time by an earlier rule, or a noisy crossing that is not decided."""
-        if self.key != TARGET:
-            return False
+        """Whether a run has a time by an earlier rule, or a noisy crossing that is not decided."""
+        return self.key == TARGET and any(has_ended_too_soon(run.summary) for run in self.cell.runs)
+
+    @property
+    def has_baseline_ended_too_soon(self) -> bool:
+        """Whether the same holds for a baseline of the cell's speedup to the target. The cell's time is unaffected."""
         for run in self.cell.runs:
-            if _has_ended_too_soon(run) or (run.baseline and _has_ended_too_soon(run.baseline)):
+            if "speedup/time_to_target" in run.summary and run.baseline and has_ended_too_soon(run.baseline.summary):
                 return True
         return False
 
@@ -162,7 +165,7 @@ class Line:
 
         They are geometric means over the runs that reached the target together with their baseline, so that the first
         is the product of the others. Without such a run, only the throughput of whole runs is known. A cell that blew
-        up has none.
+        up has none. For a single seed, the intervals include those that its runs have recorded (`records/noise.py`).
         """
         if self.cell.has_blown_up:
             return {}
@@ -230,11 +233,6 @@ def _get_number(summary: Mapping, key: str) -> float | None:
     return summary.get(key)
 
 
-def _has_ended_too_soon(run: Run) -> bool:
-    is_undecided = run.summary.get(DECIDED) is False and run.summary.get(NOISE)
-    return bool(run.summary.get(EARLIER_RULE) or is_undecided)
-
-
 def _list_lengths_s(runs: Sequence[Run]) -> list[float]:
     return [run.summary.get("time/run_s", 0.0) for run in runs]
 
@@ -244,6 +242,13 @@ def _average_speedups(cell: Cell, keys: Mapping[str, str]) -> dict[str, Interval
     speedups = {}
     for name, key in keys.items():
         speedup = quantity(cell, partial(value, key=key))
-        if speedup is not None:
-            speedups[name] = speedup
+        if speedup is None:
+            continue
+        margins = []
+        for run in cell.runs:
+            if f"{key}_high" in run.summary:
+                margins.append(run.summary[f"{key}_high"] / run.summary[key] - 1)
+        if cell.has_one_seed and any(margins):
+            speedup = widen_interval(speedup, fmean(margins))
+        speedups[name] = speedup
     return speedups

@@ -12,6 +12,7 @@ from harness.compare.reading.targets import retargeted
 from harness.errors import UserError
 from harness.records.index import RunIndex
 from harness.records.metrics import TIMING_FACTOR, compare
+from harness.target import NOISE
 
 ID = "speedup/baseline_id"
 OWN_ID = "speedup/own_baseline_id"  # the key of a run's original baseline, if another one has replaced it
@@ -113,6 +114,7 @@ def _reconstruct_summary(run: Run) -> dict[str, Any]:
         rate = factor * recorded["target/samples_per_s"] / recorded["speedup/throughput"]
         summary["target/samples_per_s"] = rate
         summary["perf/samples_per_s"] = rate
+        summary[NOISE] = recorded.get(NOISE, 0.0)  # the baseline's curve is gone, and was about as noisy as the run's
     return summary
 
 

@@ -13,6 +13,8 @@ from harness.compare.reading.run import Run
 from harness.compare.reports.paper import write_latex, write_markdown
 from harness.compare.reports.records import Record, write_rows
 from harness.compare.verdict.contests import KINDS, Contest, hold_contests
+from harness.compare.verdict.judge import WON
+from harness.compare.verdict.more_seeds import write_seeds_command
 from harness.environment.whole_files import replace_whole
 
 if TYPE_CHECKING:
@@ -30,9 +32,15 @@ def tabulate_winners(ranked: Sequence[Table]) -> pd.DataFrame:
     The columns are the problem, the clock and the factors of the condition, and these:
 
         decided_by                    the ranked time, or the throughput if no run has held the target
-        winner                        the method that beats all others; empty for a tie or an undecided race
+        outcome                       won, tied or undecided, with the sequential baseline as a competitor
+        won_by                        the method that has won, or "sequential baseline"
+        seeds_needed, seeds_command   about how many seeds in all would decide, and the command that adds them
+
+    The other columns leave the baseline out:
+
+        winner                        the method that beats all others; empty for a tie or an undecided contest
         leader, runner_up             the fastest method, and the fastest one that is no variant of the winner
-        lead, lead_low, lead_high     the runner-up's time / the leader's, and the ends of its 95% interval
+        lead, lead_low, lead_high     the runner-up's time / the leader's, and the ends of its interval
         tied, stopped_early           the methods that the leader does not beat, separated by "; "
     """
     rows = []
@@ -80,4 +88,11 @@ def _describe(contest: Contest) -> Record:
             record |= {"lead_low": lead.low, "lead_high": lead.high}
     record["tied"] = "; ".join(name(line.cell) for line in contest.tied)
     record["stopped_early"] = "; ".join(name(race.line.cell) for race in contest.races)
+    result = contest.result
+    record["outcome"] = result.outcome or None
+    record["won_by"] = None
+    if result.outcome == WON:
+        record["won_by"] = "sequential baseline" if result.is_led_by_baseline else contest.winner
+    record["seeds_needed"] = result.seeds_needed or None
+    record["seeds_command"] = write_seeds_command([contest]) or None
     return record

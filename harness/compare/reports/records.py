@@ -1,6 +1,7 @@
 """The table as flat records, one for each row: CSV and JSON for pandas, and for `--assert-within`.
 
-Keys that do not apply are absent. The suffixes `_low` and `_high` mark the ends of a 95% interval. A row has:
+Keys that do not apply are absent. The suffixes `_low` and `_high` mark the ends of a 95% interval or, for the
+speedups of one seed, of the interval from its noise. A row has:
 
     problem, algorithm, num_workers, target   which row it is
     option.algorithm, .hardware, .problem     their names without settings, as on W&B; of twins, those of the real one
@@ -15,13 +16,14 @@ Keys that do not apply are absent. The suffixes `_low` and `_high` mark the ends
 
 Each twin has these keys, after `real_` or `simulated_`, and for each `--metric` its mean and its `_std` over seeds:
 
-    rank_in_condition, ties_with_best (whether it leads under its condition, or ties with the leader)
+    rank_in_condition, ties_with_best (whether it leads under its condition, or the leader does not beat it)
+    outcome (won, tied, undecided or lost under its condition, where the sequential baseline competes too)
     hardware, rank, runs, runs_reached, runs_lost, runs_disturbed
     time_s, missed_for_s, time_per_epoch_s, samples_per_s, tokens_per_s, batches_per_s, *_share, bytes, memory
     time_to_target_speedup, throughput_speedup, statistical_efficiency
     common_value, time_to_common_value_speedup, statistical_efficiency_at_common_value (if the target gives no speedup)
     baseline, baseline_settings_tried, baseline_is_tuned
-    undecided (for the leader too), deciding_command, deciding_settings
+    undecided (a run stopped too early; for the leader too), deciding_command, deciding_settings
     time_uncertainty_frac (the largest of its runs), time_is_rough, speedup_is_rough
     time_is_by_earlier_rule, speedup_doubt (why it cannot be believed), bytes_to_target (`bytes` are the whole run's)
 """
@@ -162,7 +164,9 @@ def _list_standings(table: Table) -> dict[int, Record]:
             if contest.key == table.key:  # otherwise no run has held the target
                 best = {id(line.cell) for line in (*contest.finishers[:1], *contest.tied)}
             for rank, line in enumerate(contest.standing, start=1):
-                standing = {f"{kind}_rank_in_condition": rank, f"{kind}_ties_with_best": id(line.cell) in best}
+                standing: Record = {f"{kind}_rank_in_condition": rank, f"{kind}_ties_with_best": id(line.cell) in best}
+                if contest.key == table.key and contest.result.outcome:
+                    standing[f"{kind}_outcome"] = contest.result.rate(line)
                 standings.setdefault(id(line.cell), standing)
     return standings
 

@@ -6,24 +6,26 @@ from harness.compare.ranking.baselines import Baseline
 from harness.compare.ranking.lines import SCRIPT_STEP, STEP, TARGET, Line
 from harness.compare.ranking.references import ID
 from harness.compare.ranking.rows import Table
-from harness.compare.reading.labels import format_label
 from harness.compare.reading.run import REPETITION
 from harness.compare.reading.versions import CHANGED_FILES, PROBLEM_DATA
 from harness.compare.text.caveats import caveats
 from harness.compare.text.conclusion import conclude, conclude_family
 from harness.compare.text.limits import describe_limits
-from harness.compare.text.partners import described
+from harness.compare.text.partners import described, name_algorithm, name_hardware
 from harness.compare.text.sentences import (
     counted,
+    describe_interval,
     describe_rate,
+    describe_ratio,
     describe_time,
-    factor,
     join_words,
     lead_phrase,
 )
 from harness.compare.text.simulator import judge_simulator
 from harness.compare.verdict.contests import KINDS, hold_main_contest
 from harness.compare.verdict.decisions import Winner, find_faster_baseline, winner
+from harness.compare.verdict.duels import has_baseline_stopped, judge_speedup
+from harness.compare.verdict.judge import TIED, UNDECIDED
 from harness.compare.verdict.undecided import Undecided
 from harness.target import LOSS
 
@@ -177,15 +179,23 @@ def _describe_open_races(races: Sequence[Undecided]) -> str:
 
 def _describe_speedup(line: Line) -> str:
     speedup = line.speedups.get("time_to_target")
+    if line.key == TARGET and has_baseline_stopped(line):
+        return "undecided against its baseline, which stopped earlier"
     if not speedup:
         return ""
-    phrase = f"{factor(speedup.value)} as fast as its baseline"
+    phrase = f"{describe_ratio(speedup)} as fast as its baseline"
     if line.has_rough_speedup:
         phrase = f"about {phrase}"
     if line.cell.values("speedup/timings"):
         phrase += " in repeated timings"
+    verdict = judge_speedup(line)
+    remarks = [describe_interval(speedup, verdict.has_one_seed if verdict else line.cell.has_one_seed)]
     if line.doubt:
-        phrase += " (doubtful)"
+        remarks.append("doubtful")
+    if any(remarks):
+        phrase += f" ({', '.join(filter(None, remarks))})"
+    if verdict and verdict.outcome in (TIED, UNDECIDED):
+        phrase += ", which is a tie" if verdict.outcome == TIED else ", which is undecided"
     return phrase
 
 
@@ -193,7 +203,7 @@ def _describe_baseline(table: Table, baseline: Baseline) -> str:
     """Return which sequential setting the rows of a clock are compared with, and how it was chosen."""
     cell = baseline.cell
     line = Line(cell, table.key)
-    sentence = format_label(f"{cell.algorithm} on {cell.hardware}")
+    sentence = f"{name_algorithm(cell)} on {name_hardware(cell)}"
     if table.key == TARGET:
         if line.time:
             sentence += f", in {describe_time(line)}"

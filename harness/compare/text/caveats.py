@@ -1,12 +1,14 @@
 """The notes below a ranking: what its marks mean, and what to do about them."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from harness.compare.grouping.machines import ANOTHER
+from harness.compare.grouping.statistics import MANY
 from harness.compare.ranking.errors import BADLY_MEASURED, TOLERANCE, WHOLLY_MEASURED
 from harness.compare.ranking.lines import TARGET, Line
 from harness.compare.ranking.rows import Table
-from harness.compare.reading.labels import find_shared_settings, format_label
+from harness.compare.reading.labels import find_shared_settings
+from harness.compare.reading.options import spell_label
 from harness.compare.reading.targets import TEST_SUBSET
 from harness.compare.text.partners import described
 from harness.compare.text.sentences import (
@@ -14,11 +16,13 @@ from harness.compare.text.sentences import (
     counted,
     deciding_sentence,
     describe_doubts,
-    describe_earlier_rule,
     rough_sentence,
 )
 from harness.compare.text.simulator import describe_other_machines, list_true_twins
-from harness.compare.verdict.contests import KINDS, list_races
+from harness.compare.text.tuning import list_jobs, widen_tune_command
+from harness.compare.verdict.contests import KINDS, Contest, list_races, list_reported_contests
+from harness.compare.verdict.more_seeds import count_needed_seeds, write_seeds_command
+from harness.target import EARLIER_RULE
 
 COMMANDS = 3  # the most commands per clock among the caveats; the notes below the tables list the others
 
@@ -28,6 +32,9 @@ def caveats(table: Table) -> Iterator[tuple[str, str]]:
     for kind in KINDS:
         for race in list_races(table, kind)[:COMMANDS]:
             yield "to decide", deciding_sentence(race)
+        contests = list_reported_contests(table, kind)
+        for sentence in filter(None, [_ask_for_longer_baseline(contests), _ask_for_seeds(contests)]):
+            yield "to decide", sentence
     for label, key in (("scaled by", "measured/note"), ("warning", BADLY_MEASURED)):
         for note in dict.fromkeys(run.summary.get(key) for run in table.runs):
             if note:
@@ -36,14 +43,17 @@ def caveats(table: Table) -> Iterator[tuple[str, str]]:
     if list_true_twins(table):  # otherwise the line "simulator" says it
         other_machines = describe_other_machines(table)
     sentences = {
-        "in all rows": ", ".join(find_shared_settings([format_label(row.name) for row in table.rows])),
+        "in all rows": ", ".join(
+            find_shared_settings([spell_label(row.name, row.first_cell.first_run) for row in table.rows])
+        ),
         "timed as": table.first_run.summary.get("timed_as/note", ""),
         "not held": _describe_lost_targets(table),
         "test samples": _describe_test_subset(table),
         "one worker": _describe_measured_twins(table),
         "common value": _describe_common_values(table),
         "rough": rough_sentence(table),
-        "earlier rule": describe_earlier_rule(table),
+        "ended early": _describe_early_ends(table),
+        "earlier rule": _describe_earlier_rule(table),
         "timed again": _describe_aligned_times(table),
         "other seeds": _describe_other_seeds(table),
         "doubt": describe_doubts(table),
@@ -63,7 +73,7 @@ def list_warnings(table: Table) -> Iterator[tuple[str, str]]:
     for line in table.lines:
         recorded = line.cell.values("run/warning")
         if recorded:
-            text = str(recorded[0])
+            text = widen_tune_command(str(recorded[0]), list_jobs(line.cell.first_run, table.runs))
             warnings_by_pattern.setdefault(blank_details(text), []).append((line, text))
     for warnings in warnings_by_pattern.values():
         line, text = warnings[0]
@@ -71,6 +81,52 @@ def list_warnings(table: Table) -> Iterator[tuple[str, str]]:
         if len(warnings) > 1:
             rows += f" and {counted(len(warnings) - 1, 'other row')}"
         yield "warning", f"{rows}: {text}"
+
+
+def _ask_for_seeds(contests: Sequence[Contest]) -> str:
+    """Return how many seeds the undecided ones of some contests need, with the command; "" if there are none."""
+    num_seeds = count_needed_seeds(contests)
+    if not num_seeds:
+        return ""
+    verdicts = [duel.verdict for contest in contests for duel in contest.result.open_duels if duel.verdict]
+    if all(verdict.has_one_seed for verdict in verdicts if verdict.seeds_needed):
+        sentence = f"one seed does not decide this, so run {num_seeds}"
+    elif num_seeds > MANY:
+        sentence = f"at least {num_seeds} seeds in all are needed"
+    else:
+        sentence = f"about {num_seeds} seeds in all are needed"
+    command = write_seeds_command(contests)
+    return f"{sentence}: {command}" if command else sentence
+
+
+def _ask_for_longer_baseline(contests: Sequence[Contest]) -> str:
+    for contest in contests:
+        if any(duel.rival is None and duel.verdict is None for duel in contest.result.duels):
+            fix = "repeat the runs with a larger budget, such as budget.epochs=null budget.until_target=true"
+            return f"the baseline stopped before the leader reached the target, so it has not lost: {fix}"
+    return ""
+
+
+def _describe_early_ends(table: Table) -> str:
+    """Return what the mark ^ means; "" if the table has none."""
+    num_rows = sum(line.has_ended_too_soon for line in table.lines)
+    has_baseline = any(line.has_baseline_ended_too_soon for line in table.lines)
+    if num_rows and has_baseline:
+        runs = f"runs of {counted(num_rows, 'row')} and of the baseline"
+    elif num_rows or has_baseline:
+        runs = f"a run of {counted(num_rows, 'row') if num_rows else 'the baseline'}"
+    else:
+        return ""
+    numbers = "times and speedups" if num_rows else "speedups"
+    return f"{runs} ended just after the target, so a larger budget may change the {numbers} with ^"
+
+
+def _describe_earlier_rule(table: Table) -> str:
+    runs = [*table.runs, *(run.baseline for run in table.runs if run.baseline)]
+    count = len({run.id for run in runs if run.summary.get(EARLIER_RULE)})
+    if not count or table.key != TARGET:
+        return ""
+    return f"the time of {counted(count, 'run')} (^) is the one that an earlier release recorded, by its own rule"
 
 
 def _describe_lost_targets(table: Table) -> str:

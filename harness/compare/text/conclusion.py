@@ -1,7 +1,7 @@
 """The conclusion of a study on one clock, in at most three short sentences.
 
-With several methods under several conditions, it says which method wins where. Otherwise it names the optimum of the
-swept number. `limits.py` explains the result.
+With several methods under several conditions, it says which of them, or sequential training, wins where. Otherwise it
+names the optimum of the swept number. `limits.py` explains the result.
 """
 
 from collections.abc import Sequence
@@ -14,13 +14,23 @@ from harness.compare.ranking.lines import EPOCH, STEP, TARGET, Line
 from harness.compare.ranking.rows import Table
 from harness.compare.ranking.sweeps import Sweep, find_sweeps
 from harness.compare.reading.settings import COLUMNS
-from harness.compare.text.sentences import counted, describe_rate, describe_time, doubt_predictions, factor, join_words
-from harness.compare.verdict.contests import THROUGHPUT, Contest, hold_main_contest, is_slowdown, list_map_contests
+from harness.compare.text.sentences import (
+    SEQUENTIAL,
+    counted,
+    describe_interval,
+    describe_rate,
+    describe_ratio,
+    describe_time,
+    doubt_predictions,
+    join_words,
+)
+from harness.compare.verdict.contests import Contest, hold_main_contest, list_map_contests
+from harness.compare.verdict.duels import THROUGHPUT, find_baseline_time, has_baseline_stopped, judge_speedup
+from harness.compare.verdict.judge import LOST, TIED, UNDECIDED, WON
 from harness.terminal.summary import written
 
 SENTENCES = 3
 NAMED = 2  # the most cells that a sentence lists by name
-ONLY_THROUGHPUT = "No setting held the target, so only throughput is compared"
 
 
 def conclude(table: Table, kind: str) -> str:
@@ -59,39 +69,44 @@ def _join_sentences(sentences: Sequence[str]) -> str:
 
 def _conclude_map(table: Table, contests: Sequence[Contest]) -> list[str]:
     """Return the winners, and then the gravest caveat or else the best speedup."""
-    if not any(contest.leader for contest in contests):
+    if not any(contest.result.outcome for contest in contests):
         return []
     sentences = _describe_winners(contests)
     kind = contests[0].lines[0].cell.kind
     main = hold_main_contest(table, kind)
     best = main.standing[0] if main else table.on(kind)[0]
     if contests[0].key == THROUGHPUT:
-        sentences.append(ONLY_THROUGHPUT)
+        sentences.append(_describe_missed_target(table, kind))
     elif any(map(_rests_on_unsafe_predictions, contests)):
         sentences.append("Some of these leads may lie within the error of the predictions")
-    elif all(is_slowdown(line) for line in table.on(best.cell.kind) if line.reach.reached):
-        sentences.append("No setting beats sequential training")
     elif "time_to_target" in best.speedups:
         design = table.design
         condition = _describe_condition(design, design.get_values(best.cell, design.condition_factors))
         result = _describe_result(table, best, TARGET)
-        sentences.append(f"The fastest run is {design.name_method(best.cell)} {condition}, with {result}")
+        fastest = "The fastest run" if best.speedups["time_to_target"].value >= 1 else "The fastest parallel run"
+        sentences.append(f"{fastest} is {design.name_method(best.cell)} {condition}, with {result}")
     return sentences
 
 
+def _describe_missed_target(table: Table, kind: str) -> str:
+    if any(map(find_baseline_time, table.on(kind))):
+        return f"Only {SEQUENTIAL} held the target, so only throughput is compared"
+    return "No setting held the target, so only throughput is compared"
+
+
 def _describe_winners(contests: Sequence[Contest]) -> list[str]:
-    """Return a sentence on the method that wins most often, and one on all other conditions."""
-    wins: dict[str, list[Contest]] = {}
-    whole_algorithms = {contest.winner for contest in contests if contest.tied}
-    for contest in contests:
-        if contest.winner:
-            option = contest.finishers[0].cell.option
-            wins.setdefault(option if option in whole_algorithms else contest.winner, []).append(contest)
+    """Return a sentence on the competitor that wins most often, and one on all other conditions."""
+    wins = _group_wins(contests)
     winners = sorted(wins, key=lambda name: -len(wins[name]))
     machines = {line.cell.machine for contest in contests for line in contest.lines}
     opening = f"On {machines.pop()}" if len(machines) == 1 else f"In {contests[0].lines[0].cell.kind} runs"
-    if not winners and all(contest.tied and not contest.races for contest in contests):
-        return [f"{opening}, the fastest methods tie {_describe_region(contests, contests)}"]
+    outcomes = {contest.result.outcome for contest in contests}
+    everywhere = _describe_region(contests, contests)
+    if outcomes == {TIED}:
+        rival = f" with {SEQUENTIAL}" if all(map(_is_baseline_unbeaten, contests)) else ""
+        return [f"{opening}, the fastest methods tie{rival} {everywhere}"]
+    if outcomes == {UNDECIDED} and not any(contest.result.has_stopped_rival for contest in contests):
+        return [f"{opening}, the winner is undecided {everywhere}"]
     if not winners:
         first = f"{opening}, no condition has a winner"
     else:
@@ -100,24 +115,53 @@ def _describe_winners(contests: Sequence[Contest]) -> list[str]:
     if len(others) == 1:
         clauses = [_describe_wins(others[0], wins[others[0]], contests)]
     else:
+        others.sort(key=lambda name: name != SEQUENTIAL)  # it must not vanish among the other methods
         clauses = [f"{name} wins {len(wins[name])}" for name in others[:NAMED]]
         if len(others) > NAMED:
             clauses.append(f"other methods win {sum(len(wins[name]) for name in others[NAMED:])}")
+    if others[:1] == [SEQUENTIAL]:
+        clauses[0] = clauses[0].replace(SEQUENTIAL, SEQUENTIAL.capitalize(), 1)
     rest = _count_open_contests(contests)
     if clauses and rest:
-        return [first, f"{', '.join(clauses)}, and {join_words(rest)}"]
+        link = ", and" if len(rest) == 1 else ";"
+        return [first, f"{', '.join(clauses)}{link} {join_words(rest)}"]
     if clauses:
         return [first, join_words(clauses)]
     return [first, join_words(rest).capitalize()]
 
 
+def _group_wins(contests: Sequence[Contest]) -> dict[str, list[Contest]]:
+    """Return the contests by their winners. If an algorithm wins once with several variants, its variants are one."""
+    won = [contest for contest in contests if contest.result.outcome == WON]
+    whole_algorithms = {contest.winner for contest in won if contest.tied and contest.result.first}
+    wins: dict[str, list[Contest]] = {}
+    for contest in won:
+        first = contest.result.first
+        name = contest.winner
+        if first is None:
+            name = SEQUENTIAL
+        elif first.cell.option in whole_algorithms:
+            name = first.cell.option
+        wins.setdefault(name, []).append(contest)
+    return wins
+
+
+def _is_baseline_unbeaten(contest: Contest) -> bool:
+    return contest.result.is_led_by_baseline or any(duel.rival is None for duel in contest.result.open_duels)
+
+
 def _describe_wins(winner: str, won: Sequence[Contest], contests: Sequence[Contest]) -> str:
-    """Return where a method wins and by how much, such as "gossip wins from 4 workers on, by 1.20x to 1.50x"."""
+    """Return where a competitor wins and by how much, such as "gossip wins from 4 workers on, by 1.20x to 1.50x"."""
     sentence = f"{winner} wins {_describe_region(won, contests)}"
-    leads = sorted(contest.verdict.lead.value for contest in won if contest.verdict)
-    if not leads or any(contest.winner != winner for contest in won):  # a variant's lead may be over another variant
-        return sentence
-    margins = dict.fromkeys([factor(leads[0]), factor(leads[-1])])
+    leads = []
+    for contest in won:
+        duel = contest.result.closest_duel
+        # A variant's lead may be over another variant.
+        if duel is None or duel.verdict is None or winner not in (SEQUENTIAL, contest.winner):
+            return sentence
+        leads.append(duel.verdict.lead)
+    leads.sort(key=lambda lead: lead.value)
+    margins = dict.fromkeys([describe_ratio(leads[0]), describe_ratio(leads[-1])])
     return f"{sentence}, by {' to '.join(margins)}"
 
 
@@ -152,14 +196,25 @@ def _describe_condition(design: Design, values: dict[str, Any]) -> str:
 
 def _count_open_contests(contests: Sequence[Contest]) -> list[str]:
     """Return a clause for each reason for which conditions have no winner."""
-    undecided = sum(bool(contest.races) for contest in contests)
-    empty = sum(contest.leader is None and not contest.races for contest in contests)
-    ties = sum(not contest.winner for contest in contests) - undecided - empty
+    ties = 0
+    noisy = 0
+    stopped = 0
+    empty = 0
+    for contest in contests:
+        result = contest.result
+        if result.has_stopped_rival or (contest.races and not result.outcome):
+            stopped += 1
+        else:
+            ties += result.outcome == TIED
+            noisy += result.outcome == UNDECIDED
+            empty += not result.outcome
     clauses = []
     if ties:
         clauses.append("1 condition is a tie" if ties == 1 else f"{ties} conditions are ties")
-    if undecided:
-        clauses.append(f"runs stopped too early to decide {counted(undecided, 'condition')}")
+    if noisy:
+        clauses.append("1 condition is undecided" if noisy == 1 else f"{noisy} conditions are undecided")
+    if stopped:
+        clauses.append(f"runs stopped too early to decide {counted(stopped, 'condition')}")
     if empty:
         clauses.append(f"no method holds the target under {counted(empty, 'condition')}")
     return clauses
@@ -177,23 +232,50 @@ def _conclude_optimum(table: Table, contest: Contest, sweep: Sweep) -> list[str]
     machines = {line.cell.machine for line in table.on(best.cell.kind)}
     opening = f"On {machines.pop()}" if len(machines) == 1 else f"In {best.cell.kind} runs"
     result = _describe_result(table, best, contest.key)
-    if contest.tied and len(contest.tied) == len(contest.finishers) - 1:
+    tied = [line for line in contest.tied if contest.judge_against(line).outcome == TIED]
+    undecided = [line for line in contest.tied if contest.judge_against(line).outcome != TIED]
+    num_rivals = len(contest.finishers) - 1
+    if tied and len(tied) == num_rivals:
         optimum = f"{opening}, {_list_cells(contest.finishers, sweep)} tie, and the best has {result}"
     else:
-        optimum = f"{opening}, {sweep.find_series(best).subject} does best{_describe_place(best, sweep)}, with {result}"
-        if contest.tied:
-            verb = "ties" if len(contest.tied) == 1 else "tie"
-            optimum += f", but {_list_cells(contest.tied, sweep, named=best)} {verb} with that"
+        verb = "leads" if undecided else "does best"
+        optimum = f"{opening}, {sweep.find_series(best).subject} {verb}{_describe_place(best, sweep)}, with {result}"
+        clauses = []
+        if tied:
+            clauses.append(f"{_list_cells(tied, sweep, named=best)} {'ties' if len(tied) == 1 else 'tie'} with that")
+        if undecided:
+            clauses.append(f"its lead over {_list_cells(undecided, sweep, named=best)} is undecided")
+        if clauses:
+            optimum += f", but {', and '.join(clauses)}"
     caveats = []
     if contest.races:
         caveats.append(f"{_list_cells([race.line for race in contest.races], sweep)} stopped too early to be ranked")
     if contest.key == THROUGHPUT:
-        caveats.append(ONLY_THROUGHPUT)
-    elif all(is_slowdown(line) for line in table.on(best.cell.kind) if line.reach.reached):
-        caveats.append("No setting beats sequential training")
+        caveats.append(_describe_missed_target(table, best.cell.kind))
+    against_baseline = _describe_baseline(table, best, contest.key)
+    if against_baseline and len(caveats) < SENTENCES - 1:
+        caveats.append(against_baseline)
     if len(caveats) == SENTENCES - 1:
         return [optimum, *caveats]
     return [optimum, _describe_lead(contest), *caveats]
+
+
+def _describe_baseline(table: Table, best: Line, key: str) -> str:
+    """Return how the best cell stands against sequential training; "" if it wins, or has no baseline."""
+    rival = SEQUENTIAL if key == TARGET else f"{SEQUENTIAL} in throughput"
+    if key == TARGET and has_baseline_stopped(best):
+        return f"{SEQUENTIAL.capitalize()} stopped too early to be ranked"
+    verdict = judge_speedup(best, key)
+    if verdict is None or verdict.wins:
+        return ""
+    if verdict.outcome == TIED:
+        return f"The best setting ties with {rival}"
+    if verdict.outcome != LOST:
+        return f"Whether the best setting beats {rival} is undecided"
+    others = [judge_speedup(line, key) for line in table.on(best.cell.kind) if not line.failed_share]
+    if any(other and other.wins for other in others):  # these have a slower baseline
+        return f"The best setting loses to {rival}"
+    return f"No setting beats {rival}"
 
 
 def _describe_lead(contest: Contest) -> str:
@@ -202,7 +284,7 @@ def _describe_lead(contest: Contest) -> str:
         if line.cell.option != contest.finishers[0].cell.option:
             verdict = contest.judge_against(line)
             name = contest.design.name_method(line.cell)
-            return f"That is {factor(verdict.lead.value)} as fast as {name}" if verdict.wins else ""
+            return f"That is {describe_ratio(verdict.lead)} as fast as {name}" if verdict.wins else ""
     return ""
 
 
@@ -228,11 +310,9 @@ def _describe_result(table: Table, line: Line, key: str) -> str:
     rate = quantity(line.cell, partial(value, key=THROUGHPUT))
     if key == TARGET and speedup:
         about = "about " if line.has_rough_speedup else ""
-        result = f"a speedup of {about}{factor(speedup.value)}"
+        result = f"a speedup of {about}{describe_ratio(speedup)}"
         if speedup.is_known:
-            remarks = [f"95% interval {factor(speedup.low)} to {factor(speedup.high)}"]
-            if line.cell.has_one_seed:
-                remarks.append("for one seed")
+            remarks = [describe_interval(speedup, line.cell.has_one_seed or speedup.size == 1)]
     elif key == TARGET:
         result = f"{describe_time(line)} to the target"
     elif table.unit:

@@ -9,14 +9,8 @@ from harness.compare.reading.settings import WORKERS
 from harness.compare.text.conclusion import find_main_sweep
 from harness.compare.text.losses import NOTABLE, explain_loss, explain_scaling
 from harness.compare.text.sentences import factor, join_words
-from harness.compare.verdict.contests import (
-    Contest,
-    collect_times,
-    hold_main_contest,
-    is_slowdown,
-    judge_lines,
-    list_races,
-)
+from harness.compare.verdict.contests import Contest, hold_main_contest, list_races
+from harness.compare.verdict.duels import collect_times, is_slowdown, judge_lines
 
 MOST = 2  # the most sentences on the best series
 EXPLAINED = 5  # the most series of which each gets a sentence

@@ -4,17 +4,21 @@ import re
 from collections.abc import Iterator, Sequence
 
 from harness.compare.grouping.quantities import quantity, tokens_per_s
+from harness.compare.grouping.statistics import Interval
 from harness.compare.ranking.lines import Line
 from harness.compare.ranking.rows import Row, Table
-from harness.compare.reading.labels import format_label
-from harness.compare.text.partners import described, workers
+from harness.compare.text.partners import described, name_algorithm, name_hardware, workers
 from harness.compare.verdict.decisions import Choice, Winner
+from harness.compare.verdict.duels import judge_lines
+from harness.compare.verdict.judge import TIED
 from harness.compare.verdict.undecided import Undecided
 from harness.records.accuracy import signed
 from harness.target import NOISE
-from harness.terminal.numbers import format_ratio
+from harness.terminal.numbers import format_estimate, format_ratio
 from harness.terminal.summary import seconds, written
 
+SEQUENTIAL = "sequential training"  # the name of the baseline as a competitor
+PRECISE = 1.05  # a ratio gets three digits if the ends of its interval are within this factor of it
 _TIMED_STEP = "timed_as/predicted_step_s"
 _WORST = "predicted/step_error_frac_max"
 
@@ -22,6 +26,26 @@ _WORST = "predicted/step_error_frac_max"
 def factor(value: float) -> str:
     """Return a ratio, such as "1.25x"."""
     return f"{format_ratio(value)}x"
+
+
+def describe_ratio(interval: Interval, value: float | None = None) -> str:
+    """Return the mean of an interval, or another value such as an end, with as many digits as the interval supports.
+
+    >>> describe_ratio(Interval(1.234, 1.21, 1.26, size=5)), describe_ratio(Interval(1.234, 1.0, 1.5, size=5))
+    ('1.23x', '1.2x')
+    """
+    number = interval.value if value is None else value
+    if interval.is_known and interval.high > PRECISE * interval.value:
+        return f"{format_estimate(number)}x"
+    return factor(number)
+
+
+def describe_interval(interval: Interval, has_one_seed: bool) -> str:
+    """Return the ends of a ratio's interval, and what kind of interval it is; "" if it is unknown."""
+    if not interval.is_known:
+        return ""
+    ends = f"{describe_ratio(interval, interval.low)} to {describe_ratio(interval, interval.high)}"
+    return f"interval {ends}, for one seed" if has_one_seed else f"95% interval {ends}"
 
 
 def counted(number: int, noun: str) -> str:
@@ -82,19 +106,19 @@ def lead_phrase(won: Winner) -> str:
     second = won.second.cell
     lead = won.lead
     is_same_machine = (first.hardware, first.num_workers) == (second.hardware, second.num_workers)
-    behind = format_label(second.algorithm) if is_same_machine else described(second)
+    behind = name_algorithm(second) if is_same_machine else described(second)
     if second.is_disturbed:
         behind = f"the disturbed {behind}"
     if lead is None:
         return f"the next is {behind}"
-    basis = f"from {counted(lead.size, 'run')} each"
-    if lead.is_known:
-        basis = f"95% interval {factor(lead.low)} to {factor(lead.high)}"
-        if first.has_one_seed or second.has_one_seed:
-            basis += ", for one seed"
-    if won.is_tie:
-        return f"a tie with {behind}, since a lead of {factor(lead.value)} is within the noise ({basis})"
-    return f"{factor(lead.value)} as fast as {behind} ({basis}){doubt_predictions(won.first, won.second, lead.value)}"
+    verdict = won.verdict or judge_lines(won.first, won.second)
+    basis = describe_interval(lead, verdict.has_one_seed) or f"from {counted(lead.size, 'run')} each"
+    ratio = describe_ratio(lead)
+    if verdict.wins:
+        return f"{ratio} as fast as {behind} ({basis}){doubt_predictions(won.first, won.second, lead.value)}"
+    if verdict.outcome == TIED:
+        return f"a tie with {behind}, with a lead of only {ratio} ({basis})"
+    return f"undecided against {behind}, since a lead of {ratio} is within the noise ({basis})"
 
 
 def doubt_predictions(leader: Line, runner_up: Line, lead: float) -> str:
@@ -155,31 +179,26 @@ def describe_doubts(table: Table) -> str:
     return f"{counted(len(doubted), 'speedup')} (?) cannot be believed; for {described(first.cell)}, {first.doubt}"
 
 
-def describe_earlier_rule(table: Table) -> str:
-    """Return what the mark of a time means that today's rule cannot judge; "" if the table has none."""
-    if not any(line.has_ended_too_soon for line in table.lines):
-        return ""
-    why = "a run with ^, or its baseline, ended too soon after its target for the fit to decide"
-    return f"{why}, so a larger budget may move its time; an older run has the time that its release recorded"
-
-
 def choice_sentence(choice: Choice) -> str:
     """Return whether the simulator orders algorithms as the real machine does, and the regret of its choice."""
-    real = choice.rows[0].first_cell
-    simulated = choice.rows[0].last_cell
-    over = f"{len(choice.rows)} algorithms with {workers(real)}, {simulated.hardware} against {real.hardware}"
+    real = name_hardware(choice.rows[0].first_cell)
+    simulated = name_hardware(choice.rows[0].last_cell)
+    over = f"{len(choice.rows)} algorithms with {workers(choice.rows[0].first_cell)}, {simulated} against {real}"
     order = ""
     if choice.correlation is not None:
         order = f"Kendall's tau of their orders is {choice.correlation:.2g}; "
+    best = name_algorithm(choice.best.first_cell)
     if choice.regret is None:
-        cost = f"which misses its target on {real.hardware}"
+        cost = f"which misses its target on {real}"
     elif choice.chosen is choice.best:
-        cost = f"which is the fastest on {real.hardware} too (regret 0%)"
+        cost = f"which is the fastest on {real} too (regret 0%)"
+    elif choice.is_undecided:
+        cost = f"which is undecided against {best} on {real} (regret {signed(choice.regret)})"
     elif choice.is_tie:
-        cost = f"which ties with {choice.best.name} on {real.hardware} (regret {signed(choice.regret)})"
+        cost = f"which ties with {best} on {real} (regret {signed(choice.regret)})"
     else:
-        cost = f"which takes longer on {real.hardware} than {choice.best.name} (regret {signed(choice.regret)})"
-    return format_label(f"{over}: {order}the simulator would choose {choice.chosen.name}, {cost}")
+        cost = f"which takes longer on {real} than {best} (regret {signed(choice.regret)})"
+    return f"{over}: {order}the simulator would choose {name_algorithm(choice.chosen.first_cell)}, {cost}"
 
 
 def coverage_sentence(rows: Sequence[Row]) -> Iterator[str]:

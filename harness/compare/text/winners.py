@@ -1,15 +1,19 @@
-"""The map of winners: which method wins under each condition, and by how much. The terminal and a figure show it."""
+"""The map of winners: who wins under each condition, and by how much. The terminal and a figure show it."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 from harness.compare.grouping.design import order_value
+from harness.compare.ranking.lines import Line
 from harness.compare.ranking.rows import Table
-from harness.compare.text.sentences import factor
-from harness.compare.verdict.contests import KINDS, THROUGHPUT, Contest, list_map_contests
+from harness.compare.text.sentences import describe_ratio
+from harness.compare.verdict.contests import KINDS, Contest, list_map_contests
+from harness.compare.verdict.duels import THROUGHPUT
+from harness.compare.verdict.judge import TIED, WON
 
 COLUMNS = 6  # a factor with more values runs down the map, since it would not fit across
-NAMED = 3  # the most methods of a tie that the map names
+NAMED = 3  # the most competitors that the map names where none has won
+BASELINE = "sequential"
 
 
 @dataclass(frozen=True)
@@ -41,17 +45,32 @@ def map_winners(table: Table) -> WinnerMap | None:
 
 def describe_outcome(contest: Contest) -> tuple[str, str]:
     """Return the result of a contest as a heading and a detail, such as ("gossip", "1.31x")."""
-    if contest.winner:
-        lead = factor(contest.verdict.lead.value) if contest.verdict else "alone"
-        return contest.winner, f"{lead} in throughput" if contest.key == THROUGHPUT else lead
-    if contest.races:
-        return "undecided", ""
-    if contest.leader is None:
+    result = contest.result
+    if not result.outcome:
         return "no result", ""
-    names = [contest.design.name_method(line.cell) for line in (contest.leader, *contest.tied)]
+    if result.outcome == WON:
+        return BASELINE if result.is_led_by_baseline else contest.winner, _describe_lead(contest)
+    heading = "tie:" if result.outcome == TIED else "undecided:"
+    names = [_name_competitor(contest, result.first)]
+    names += [_name_competitor(contest, duel.rival) for duel in result.open_duels]
     if len(names) > NAMED:
-        return "tie:", f"{len(names)} methods"
-    return "tie:", ", ".join(names)
+        return heading, f"{len(names)} methods"
+    return heading, ", ".join(names)
+
+
+def _describe_lead(contest: Contest) -> str:
+    """Return the winner's lead, and over whom it is if one of the two is the sequential baseline."""
+    duel = contest.result.closest_duel
+    words = "alone"
+    if duel and duel.verdict:
+        words = describe_ratio(duel.verdict.lead)
+        if duel.rival is None or contest.result.is_led_by_baseline:
+            words += f" over {_name_competitor(contest, duel.rival)}"
+    return f"{words} in throughput" if contest.key == THROUGHPUT else words
+
+
+def _name_competitor(contest: Contest, line: Line | None) -> str:
+    return contest.design.name_method(line.cell) if line else BASELINE
 
 
 def _arrange_contests(contests: Sequence[Contest]) -> WinnerMap:

@@ -1,23 +1,31 @@
 """Holds a contest of the methods under each condition. Methods never compete across conditions or across clocks.
 
-Only cells in which every run held the target can win. If there is no such cell on a clock, throughput decides.
+Only cells in which every run held the target can win. If there is no such cell on a clock, throughput decides. The
+sequential baseline competes too. It is no cell, so it counts only in a contest's `result`.
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import cached_property, lru_cache, partial
+from functools import cached_property, lru_cache
 from typing import Any
 
 from harness.compare.grouping.design import Design
-from harness.compare.grouping.quantities import by_seed, value
 from harness.compare.grouping.statistics import geometric_mean
-from harness.compare.ranking.lines import SPEEDUPS, TARGET, Line
+from harness.compare.ranking.lines import TARGET, Line
 from harness.compare.ranking.rows import Table
-from harness.compare.verdict.judge import Times, Verdict, judge
+from harness.compare.verdict.duels import (
+    THROUGHPUT,
+    collect_times,
+    find_baseline_time,
+    has_baseline_stopped,
+    judge_lines,
+    judge_speedup,
+)
+from harness.compare.verdict.judge import Verdict
+from harness.compare.verdict.results import Duel, Result
 from harness.compare.verdict.undecided import Undecided, undecided
 
 KINDS = ("real", "simulated")
-THROUGHPUT = "perf/samples_per_s"
 
 
 @dataclass(frozen=True)
@@ -66,7 +74,7 @@ class Contest:
 
     @cached_property
     def tied(self) -> list[Line]:
-        """The other cells with a result that the leader does not beat."""
+        """The other cells with a result that the leader does not beat, whether they tie or are undecided."""
         return [line for line in self.finishers[1:] if not self.judge_against(line).wins]
 
     @cached_property
@@ -76,7 +84,7 @@ class Contest:
 
     @cached_property
     def winner(self) -> str:
-        """The method that beats all others, or the algorithm whose variants together do; "" if there is none."""
+        """The method that beats all other cells, or the algorithm whose variants together do; "" if there is none."""
         if self.leader is None or self.races:
             return ""
         if not self.tied:
@@ -98,6 +106,23 @@ class Contest:
         """The verdict on the leader against the runner-up; None without one."""
         return self.judge_against(self.runner_up) if self.runner_up else None
 
+    @cached_property
+    def result(self) -> Result:
+        """Who is fastest among the cells and the sequential baseline, and whether the runs decide that."""
+        if self.leader is None:
+            return Result(None, is_contested=self.key == TARGET and all(map(_has_lost_to_baseline, self.lines)))
+        against_baseline = judge_speedup(self.leader, self.key)
+        if against_baseline and against_baseline.lead.value < 1:
+            return Result(None, self._list_duels_of_baseline(self.leader))
+        duels = []
+        for line in self.finishers[1:]:
+            is_variant = bool(self.winner and self.tied) and line.cell.option == self.winner
+            duels.append(Duel(line, self.judge_against(line), is_variant))
+        duels += [Duel(race.line, None) for race in self.races]
+        if against_baseline or (self.key == TARGET and has_baseline_stopped(self.leader)):
+            duels.append(Duel(None, against_baseline))
+        return Result(self.leader, duels, is_contested=bool(duels) or len(self.lines) > 1)
+
     def judge_against(self, line: Line) -> Verdict:
         """Decide whether the leader beats one of the `finishers`."""
         return judge_lines(self.finishers[0], line, self.key)
@@ -105,6 +130,23 @@ class Contest:
     def has_stopped(self, line: Line) -> bool:
         """Return whether a cell stopped too early to have lost."""
         return any(line.cell is race.line.cell for race in self.races)
+
+    def _list_duels_of_baseline(self, leader: Line) -> list[Duel]:
+        duels = []
+        for line in self.finishers:
+            verdict = judge_speedup(line, self.key)
+            if verdict:
+                duels.append(Duel(line, verdict.reverse()))
+        for race in self.races:
+            if race.stopped_s < find_baseline_time(leader):
+                duels.append(Duel(race.line, None))
+        return duels
+
+
+def _has_lost_to_baseline(line: Line) -> bool:
+    """Return whether a cell without a result has a baseline that held the target, and had as much time for that."""
+    baseline_s = find_baseline_time(line)
+    return baseline_s > 0 and (line.cell.has_blown_up or bool(line.lost) or line.reach.time_s >= baseline_s)
 
 
 @lru_cache(4)  # the conclusion, the ranking and the figures of a table all ask for them
@@ -151,45 +193,12 @@ def hold_main_contest(table: Table, kind: str) -> Contest | None:
     return Contest(home.condition, chosen, key, design)
 
 
+def list_reported_contests(table: Table, kind: str) -> list[Contest]:
+    """Return the contests that the conclusion of a clock is about: those of its map, or else its main contest."""
+    return list_map_contests(table, kind) or list(filter(None, [hold_main_contest(table, kind)]))
+
+
 def list_races(table: Table, kind: str) -> list[Undecided]:
     """Return the cells of a clock that stopped too early to have lost their contest."""
-    contests = list_map_contests(table, kind)
-    if not contests:
-        contests = list(filter(None, [hold_main_contest(table, kind)]))
-    races = {id(race.line.cell): race for contest in contests for race in contest.races}
+    races = {id(race.line.cell): race for contest in list_reported_contests(table, kind) for race in contest.races}
     return list(races.values())
-
-
-def judge_lines(first: Line, second: Line, key: str = "") -> Verdict:
-    """Decide whether a cell beats another in a key of `summary.json`, by default in the ranked time."""
-    key = key or first.key
-    return judge(_read_times(first, key), _read_times(second, key))
-
-
-def is_slowdown(line: Line) -> bool:
-    """Return whether sequential training beats a cell to the target."""
-    speedups = by_seed(line.cell, partial(value, key=SPEEDUPS["time_to_target"]))
-    if not speedups:
-        return False
-    times = {seed: [1 / speedup for speedup in dict.fromkeys(values)] for seed, values in speedups.items()}
-    sequential = {seed: [1.0] * len(values) for seed, values in times.items()}
-    return judge(Times(sequential), Times(times, needs_seeds=True)).wins
-
-
-def collect_times(line: Line, key: str) -> Times:
-    """Return a cell's times for a unit of work. It has none if it blew up, or if a run did not hold the target."""
-    if line.cell.has_blown_up or not (key == THROUGHPUT or line.reach.reached):
-        return Times({})
-    return _read_times(line, key)
-
-
-def _read_times(line: Line, key: str) -> Times:
-    times = {}
-    for seed, numbers in by_seed(line.cell, partial(value, key=key)).items():
-        distinct = dict.fromkeys(numbers)  # repetitions of a simulation are equal, and say nothing about the spread
-        if key == THROUGHPUT:
-            times[seed] = [1 / rate for rate in distinct]
-        else:
-            times[seed] = [time_s / line.work for time_s in distinct]
-    uncertainty = line.uncertainty if key == TARGET and line.is_rough else 0.0
-    return Times(times, uncertainty, is_exact=line.cell.kind != "real" and key != TARGET, needs_seeds=key == TARGET)

@@ -2,12 +2,14 @@
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from harness.compare.grouping.statistics import Interval, kendall
 from harness.compare.ranking.lines import TARGET, Line
 from harness.compare.ranking.rows import Row, Table
-from harness.compare.verdict.contests import hold_main_contest, judge_lines
+from harness.compare.verdict.contests import hold_main_contest
+from harness.compare.verdict.duels import judge_lines, judge_speedup
+from harness.compare.verdict.judge import TIED, UNDECIDED, Verdict
 from harness.compare.verdict.undecided import undecided
 
 
@@ -17,16 +19,18 @@ class Winner:
 
     Args:
         lead: the runner-up's time divided by the winner's, for the same work; None if one of them took no time.
+        verdict: the judge's verdict, which has that lead.
     """
 
     first: Line
     second: Line
     lead: Interval | None
+    verdict: Verdict | None = field(default=None, kw_only=True)
 
     @property
     def is_tie(self) -> bool:
-        """Whether the runs do not show that the first cell beats the second."""
-        return self.lead is not None and not judge_lines(self.first, self.second).wins
+        """Whether the runs do not show that the first cell beats the second, because they tie or are undecided."""
+        return self.lead is not None and not (self.verdict or judge_lines(self.first, self.second)).wins
 
 
 @dataclass(frozen=True)
@@ -50,14 +54,34 @@ class Choice:
 
     @property
     def is_tie(self) -> bool:
-        """Whether the simulator chooses another method than the fastest real one, which does not beat it."""
+        """Whether the simulator chooses another method than the fastest real one, which ties with it."""
+        return self._judge_chosen() == TIED
+
+    @property
+    def is_undecided(self) -> bool:
+        """Whether it chooses another one, and the real runs do not show which of the two is faster."""
+        return self._judge_chosen() == UNDECIDED
+
+    @property
+    def has_real_winner(self) -> bool:
+        """Whether the fastest real method beats all others."""
+        for row in self.rows:
+            line = row.first_line
+            has_time = line.reach.reached and line.reach.time_s
+            if row is not self.best and has_time and not judge_lines(self.best.first_line, line).wins:
+                return False
+        return True
+
+    def _judge_chosen(self) -> str:
         if self.chosen is self.best or self.regret is None:
-            return False
-        return not judge_lines(self.best.first_line, self.chosen.first_line).wins
+            return ""
+        return judge_lines(self.best.first_line, self.chosen.first_line).outcome
 
 
 def winner(table: Table, clock: str) -> Winner | None:
     """Return the fastest cell of a clock, "real" or "simulated", with its nearest rival in `hold_main_contest`.
+
+    That is the fastest one against which it is undecided, or else the fastest one.
 
     Returns:
         The result is None if fewer than two rivals reached their targets, or if the race is `undecided`.
@@ -68,7 +92,10 @@ def winner(table: Table, clock: str) -> Winner | None:
     reached = [line for line in contest.standing if line.reach.reached]
     if len(reached) < 2:
         return None
-    return Winner(reached[0], reached[1], _measure_lead(reached[0], reached[1]))
+    rivals = [line for line in contest.tied if contest.judge_against(line).outcome == UNDECIDED]
+    second = rivals[0] if rivals else reached[1]
+    verdict = _judge_times(reached[0], second)
+    return Winner(reached[0], second, verdict.lead if verdict else None, verdict=verdict)
 
 
 def find_faster_baseline(table: Table, clock: str) -> Winner | None:
@@ -82,10 +109,12 @@ def find_faster_baseline(table: Table, clock: str) -> Winner | None:
     is_compared = any(run.baseline and run.baseline.id in ids for run in first.cell.runs)
     if not is_compared or any(run.id in ids for run in first.cell.runs):
         return None
-    lead = _measure_lead(baseline, first)
+    speedup = judge_speedup(first)
+    verdict = speedup.reverse() if speedup else _judge_times(baseline, first)
+    lead = verdict.lead if verdict else None
     times_faster = lead.value if lead else first.time.value / (baseline.reach.time_s or math.inf)
     is_faster = times_faster > 1 and not math.isclose(times_faster, 1)
-    return Winner(baseline, first, lead) if is_faster or first.lost else None
+    return Winner(baseline, first, lead, verdict=verdict) if is_faster or first.lost else None
 
 
 def choices(table: Table) -> list[Choice]:
@@ -118,7 +147,7 @@ def _compare_orders(rows: Sequence[Row]) -> Choice | None:
     return Choice(rows, correlation, rows[chosen], rows[best], regret)
 
 
-def _measure_lead(first: Line, second: Line) -> Interval | None:
+def _judge_times(first: Line, second: Line) -> Verdict | None:
     if not any(first.cell.values(first.key)) or not any(second.cell.values(second.key)):
         return None
-    return judge_lines(first, second).lead
+    return judge_lines(first, second)

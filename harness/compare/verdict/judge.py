@@ -1,23 +1,40 @@
-"""The one rule by which a method beats another, in sweeps, in `twinclock compare` and in `twinclock tune`.
+"""The one rule by which two methods are compared, in sweeps, in `twinclock compare` and in `twinclock tune`.
 
-| the two methods have | the lead must be |
+The *lead* of the first method is the second one's time divided by its own.
+
+| outcome | the lead |
 |---|---|
-| several seeds, or repetitions of a throughput | above `SMALLEST`, with its whole 95% interval above 1 |
-| repetitions of one seed, and compete to a target | above `NOISE`, with its whole 95% interval above 1 |
-| a single run each | above `NOISE` |
-| a single simulated run each, and compete in throughput | above `SMALLEST` |
+| won | is above its floor, and its whole interval is above 1 |
+| lost | is such that the second method wins |
+| tied | wins for neither, and its whole interval is within 10% of 1 |
+| undecided | is anything else |
 
-The lead must also exceed the uncertainty of rough times. Anything less is a tie.
+| the two methods have | the interval | the floor |
+|---|---|---|
+| several seeds, or repetitions of a throughput | 95%, by Student's t | `SMALLEST` |
+| one seed, and compete to a target | from the noise of their curves and timings (`records/noise.py`) | `NOISE` |
+| a single real run each, and compete in throughput | from their repeated timings, if any | `NOISE` |
+| a single simulated run each, and compete in throughput | none is needed | `SMALLEST` |
+
+A lead must also exceed the uncertainty of rough times. These cannot tie, and nor can real runs that were timed once.
 """
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+import math
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Any
 
-from harness.compare.grouping.statistics import Interval, ratio, unpaired_ratio
+from harness.compare.grouping.statistics import Interval, count_further_runs, ratio, unpaired_ratio, widen_interval
+from harness.records.noise import Noise, estimate_margin
 
-NOISE = 1.1  # single runs that differ by less than this factor tie
-SMALLEST = 1.01  # a smaller lead is a tie however certain it is
+WON = "won"
+LOST = "lost"
+TIED = "tied"
+UNDECIDED = "undecided"
+
+NOISE = 1.1  # single runs do not show a smaller lead, and methods that certainly differ by less may tie
+SMALLEST = 1.01  # a smaller lead wins nothing, however certain it is
+FIRST_SEEDS = 5  # one seed does not show how many are needed, but so many do
 
 
 @dataclass(frozen=True)
@@ -29,12 +46,14 @@ class Times:
         uncertainty: the fraction by which the times may be off because they are rough.
         is_exact: whether one run is enough, since the times depend neither on the seed nor on the host.
         needs_seeds: whether the times depend on the seed, which no repetition of a single seed can show.
+        noise: what the first run shows of its own uncertainty. It counts only where seeds cannot.
     """
 
     by_seed: Mapping[Any, Sequence[float]]
     uncertainty: float = 0.0
     is_exact: bool = False
     needs_seeds: bool = False
+    noise: Noise = field(default=Noise(timing=None))
 
 
 @dataclass(frozen=True)
@@ -43,30 +62,77 @@ class Verdict:
 
     Args:
         lead: the second method's time / the first one's.
-        wins: whether the runs show that the first method is faster.
+        outcome: `WON`, `LOST`, `TIED` or `UNDECIDED`, for the first method.
+        has_one_seed: whether the lead holds only for one seed.
+        seeds_needed: about how many seeds in all would decide; 0 if it is decided, or if no number of seeds would.
     """
 
     lead: Interval
-    wins: bool
+    outcome: str
+    has_one_seed: bool = False
+    seeds_needed: int = 0
+
+    @property
+    def wins(self) -> bool:
+        """Whether the runs show that the first method is faster."""
+        return self.outcome == WON
+
+    def reverse(self) -> "Verdict":
+        """Return the same verdict from the side of the second method."""
+        high = 1 / self.lead.low if self.lead.low else math.inf
+        lead = Interval(1 / self.lead.value, 1 / self.lead.high, high, self.lead.size)
+        return replace(self, lead=lead, outcome={WON: LOST, LOST: WON}.get(self.outcome, self.outcome))
 
 
 def judge(first: Times, second: Times) -> Verdict:
-    """Decide whether the first method beats the second. If neither beats the other, they tie.
+    """Decide whether the first method beats the second, loses to it or ties with it, or whether the runs do not tell.
 
-    >>> judge(Times({0: [1.0]}), Times({0: [1.05]})).wins, judge(Times({0: [1.0]}), Times({0: [1.2]})).wins
-    (False, True)
-    >>> judge(Times({0: [1.0], 1: [2.0]}), Times({0: [1.05], 1: [2.1]})).wins
-    True
+    >>> first = Times({0: [1.0], 1: [2.0]})
+    >>> [judge(first, Times({0: [a], 1: [b]})).outcome for a, b in [(1.05, 2.1), (1.001, 2.0), (1.5, 3.6)]]
+    ['won', 'tied', 'undecided']
     """
     lead = _measure_lead(first.by_seed, second.by_seed)
-    if lead.value <= max(SMALLEST, 1 + first.uncertainty, 1 + second.uncertainty):
-        return Verdict(lead, wins=False)
-    has_one_seed = any(times.needs_seeds and len(times.by_seed) == 1 for times in (first, second))
-    if has_one_seed and lead.value <= NOISE:
-        return Verdict(lead, wins=False)
-    if lead.is_known:
-        return Verdict(lead, wins=lead.low > 1)
-    return Verdict(lead, wins=(first.is_exact and second.is_exact) or lead.value > NOISE)
+    has_one_seed = min(len(first.by_seed), len(second.by_seed)) == 1
+    are_exact = first.is_exact and second.is_exact
+    is_timing_known = lead.is_known or are_exact or None not in (first.noise.timing, second.noise.timing)
+    lacks_seeds = has_one_seed and (first.needs_seeds or second.needs_seeds)
+    uncertainty = max(first.uncertainty, second.uncertainty)
+    floor = SMALLEST
+    if lacks_seeds or not (lead.is_known or are_exact):
+        floor = NOISE
+        margin = estimate_margin(first.noise, second.noise)
+        if margin:
+            lead = widen_interval(lead, margin)
+    floor = max(floor, 1 + uncertainty)
+    low, high = (lead.low, lead.high) if lead.is_known else (lead.value, lead.value)
+
+    if lead.value > floor and low > 1:
+        return Verdict(lead, WON, has_one_seed)
+    if lead.value < 1 / floor and high < 1:
+        return Verdict(lead, LOST, has_one_seed)
+    if is_timing_known and not uncertainty and low >= 1 / NOISE and high <= NOISE:
+        return Verdict(lead, TIED, has_one_seed)
+    return Verdict(lead, UNDECIDED, has_one_seed, _count_seeds(lead, has_one_seed, uncertainty))
+
+
+def combine_outcomes(outcomes: Iterable[str]) -> str:
+    """Return the outcome of a contest, given those of its fastest method against each of the others."""
+    not_won = set(outcomes) - {WON}
+    if not not_won:
+        return WON
+    return TIED if not_won == {TIED} else UNDECIDED
+
+
+def _count_seeds(lead: Interval, has_one_seed: bool, uncertainty: float) -> int:
+    """Return how many seeds in all would give a win or a tie, if the further ones have the same mean and spread."""
+    gap = abs(math.log(lead.value))
+    if uncertainty and gap <= math.log1p(uncertainty):
+        return 0  # only denser evaluations can decide
+    if has_one_seed or not lead.is_known:
+        return FIRST_SEEDS
+    to_win = gap if gap > math.log(SMALLEST) else 0.0
+    to_tie = math.log(NOISE) - gap
+    return lead.size + count_further_runs(lead, max(to_win, to_tie))
 
 
 def _measure_lead(first: Mapping[Any, Sequence[float]], second: Mapping[Any, Sequence[float]]) -> Interval:

@@ -13,8 +13,12 @@ from harness.terminal.commands import typed
 DROPPED = ("seed", "sweep", "replay", "resume", "tracking.id")  # settings that belong to the earlier run or its sweep
 
 
-def command(cell: Cell, settings: Sequence[str]) -> str:
-    """Return the command that repeats all seeds of a cell, quoted for a shell; "" if its command is unknown."""
+def command(cell: Cell, settings: Sequence[str], seeds: Sequence[int] = ()) -> str:
+    """Return the command that repeats a cell, quoted for a shell; "" if its command is unknown.
+
+    Args:
+        seeds: the seeds to run; by default those of the cell.
+    """
     recorded = _find_command(cell)
     if recorded is None:
         return ""
@@ -22,7 +26,7 @@ def command(cell: Cell, settings: Sequence[str]) -> str:
     replaced = set(DROPPED)
     for setting in settings:
         replaced.add(_parse_key(setting))
-    seeds = sorted({run.seed for run in cell.runs})
+    seeds = seeds or sorted({run.seed for run in cell.runs})
     arguments = []
     if len(seeds) > 1:
         arguments.append("-m")
@@ -44,17 +48,28 @@ def list_sweep_commands(runs: Sequence[Run]) -> list[str]:
     from harness.settings.defaults import SWEEP_FILE  # noqa: PLC0415 - imports Hydra
     from harness.settings.saved_command import SavedCommand  # noqa: PLC0415
 
-    folders: list[Path] = []
-    for run in runs:
-        folders += run.directory.absolute().parents
     commands = []
-    for folder in dict.fromkeys(folders):
+    for folder in find_sweep_folders(runs):
         with suppress(UserError, OSError):  # a report is still useful without its command
-            if (folder / SWEEP_FILE).is_file():
-                saved = SavedCommand.read(folder, SWEEP_FILE)
-                if saved:
-                    commands.append(f"twinclock run {shlex.join(saved.arguments)}")
+            saved = SavedCommand.read(folder, SWEEP_FILE)
+            if saved:
+                commands.append(f"twinclock run {shlex.join(saved.arguments)}")
     return commands
+
+
+def find_sweep_folders(runs: Sequence[Run]) -> list[Path]:
+    """Return the folders of the sweeps to which some runs belong."""
+    from harness.settings.defaults import SWEEP_FILE  # noqa: PLC0415 - imports Hydra
+
+    parents: list[Path] = []
+    for run in runs:
+        parents += run.directory.absolute().parents
+    folders = []
+    for folder in dict.fromkeys(parents):
+        with suppress(OSError):  # a parent folder may belong to another user
+            if (folder / SWEEP_FILE).is_file():
+                folders.append(folder)
+    return folders
 
 
 def _parse_key(argument: str) -> str:

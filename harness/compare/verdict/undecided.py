@@ -74,7 +74,7 @@ def undecided(lines: Sequence[Line]) -> list[Undecided]:
     runs: list[Run] = []
     for line in lines:
         runs += line.cell.runs
-    short = {run.directory for run in runs if _is_short(run, leader_s)}
+    short = {run.directory for run in runs if has_stopped_before(run, leader_s)}
     if not short:
         return []
     decided = {_identify_training(run) for run in runs if run.directory not in short}
@@ -91,7 +91,8 @@ def undecided(lines: Sequence[Line]) -> list[Undecided]:
     return races
 
 
-def _is_short(run: Run, leader_s: float) -> bool:
+def has_stopped_before(run: Run, leader_s: float) -> bool:
+    """Return whether a run that might still have reached the target ended before the leader's time."""
     has_missed = TARGET not in run.summary and GIVEN_UP not in run.summary and not run.has_blown_up
     return has_missed and run.summary.get("time/run_s", leader_s) < leader_s
 

@@ -22,7 +22,7 @@ from harness.core.contract.monitor import Monitor
 from harness.core.contract.place import Observation
 from harness.records.metrics import TIMING_FACTOR, Summary, baseline_entries, compare, retarget
 from harness.runner.baselines.references import Reference
-from harness.runner.baselines.setups import FOUND, make_baseline
+from harness.runner.baselines.setups import FOUND, lengthen_baseline, make_baseline
 from harness.runner.evaluation.snapshots import group_by_point, stamp_point
 from harness.runner.program.making import make_program
 from harness.runner.setup import Setup
@@ -137,7 +137,10 @@ def repeat_timings(
     if "speedup/throughput" not in first:
         return {}
     own = _Span.of(setup, summary, first["speedup/throughput_over"])
-    other = _Span.of(tuned or make_baseline(setup), recorded, first["speedup/throughput_over"])
+    sequential = tuned or make_baseline(setup)
+    if setup.budget_recipe and recorded.get("stat/epochs_to_target", 0.0) > sequential.epochs:
+        sequential = lengthen_baseline(sequential)
+    other = _Span.of(sequential, recorded, first["speedup/throughput_over"])
     if not (own.is_short or other.is_short):
         return {}
     before()

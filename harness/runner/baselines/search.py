@@ -33,6 +33,7 @@ from harness.runner.baselines.references import ROLES, Reference, References
 from harness.runner.baselines.setups import (
     FOUND,
     keep_one_worker,
+    lengthen_baseline,
     make_baseline,
     make_matching_baseline,
     make_sequential,
@@ -43,7 +44,7 @@ from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
 from harness.runner.setup import Setup
 from harness.settings.build import class_path, setting_names
-from harness.target import Target, in_order
+from harness.target import Target, has_ended_too_soon, in_order
 from harness.terminal.numbers import written
 from harness.terminal.progress import Progress
 from harness.terminal.summary import is_disturbed
@@ -142,7 +143,16 @@ class _Search:
         if role == "alone" and (first_steps := size.keep_first_steps(wanted)):
             found = self._find_or_measure(role, first_steps)
             return found if found.limit else found.extrapolated_to(wanted.epochs * wanted.problem.num_samples)
-        return self._find_or_measure(role, wanted)
+        reference = self._find_or_measure(role, wanted)
+        if role == "baseline" and self._may_lengthen(wanted) and has_ended_too_soon(reference.summary):
+            longer = self._find_or_measure(role, lengthen_baseline(wanted))
+            return reference if longer.extent != "full" else longer
+        return reference
+
+    def _may_lengthen(self, baseline: Setup) -> bool:
+        """Return whether a baseline has a default budget, and can be trained again with a larger one."""
+        is_default = self.setup.budget_recipe is not None and self.setup.settings.baseline in FOUND
+        return is_default and not why_length_matters(baseline) and not self.setup.settings.checkpoint.is_on
 
     def _find_or_measure(self, role: str, wanted: Setup) -> Reference:
         """Find or run a baseline. If a job beside this one is running it, wait for its record."""

@@ -22,6 +22,7 @@ from harness.runner.setup import Setup
 
 FOUND = ("auto", "fresh", "full")  # with these values of `baseline`, the harness finds or runs the baseline
 RESERVE = 4  # if a run ends at its target, its baselines get at least this many times its epochs
+LONGER = 1.5  # a crossing is decided after a further quarter of its samples, and the next evaluation
 
 
 def make_baseline(setup: Setup) -> Setup:
@@ -35,6 +36,12 @@ def make_baseline(setup: Setup) -> Setup:
     batch_size = baseline.algorithm.count_batch_samples(setup.problem)
     epochs = min(baseline.epochs, count_recipe_epochs(setup.budget_recipe, batch_size, setup.problem.minibatch_size))
     budget = replace(baseline.settings.budget, epochs=epochs)
+    return replace(baseline, settings=replace(baseline.settings, budget=budget))
+
+
+def lengthen_baseline(baseline: Setup) -> Setup:
+    """Return a baseline with a budget that decides any crossing of the target within its present budget."""
+    budget = replace(baseline.settings.budget, epochs=LONGER * baseline.epochs)
     return replace(baseline, settings=replace(baseline.settings, budget=budget))
 
 

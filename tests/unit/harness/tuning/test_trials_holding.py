@@ -103,8 +103,23 @@ def test_the_answer_of_a_tuning_has_a_winning_baseline_a_wide_interval_and_the_c
     baseline = make_winner(tmp_path / "baseline", sequential, [curve(4, epoch_s=0.25)] * 2, (BATCH, 64))
     contest = Contest([baseline, make_winner(tmp_path / "row", row, [curve(1), curve(4)])])
     said = dict(lines.sentences(contest, []))
-    assert said["fastest"].startswith("the sequential baseline, 1 virtual s: 2x as fast as all_reduce")
+    assert said["fastest"].startswith("the sequential baseline, 1 virtual s: 2.0x as fast as all_reduce")
+    assert said["fastest"].endswith("which is undecided")
     assert said["efficiency"].startswith("2.00 for all_reduce") and "larger batch, 64" in said["efficiency"]
     (cells,) = lines.table(contest)
     assert " to " in cells["95% interval"] and " to " in cells["its interval"]
-    assert contest.entry(contest.rows[0])["loses_to_baseline"]
+    assert not contest.entry(contest.rows[0])["loses_to_baseline"] and contest.seeds_needed > 2
+
+
+@pytest.mark.parametrize(
+    ("epochs_s", "outcome"),
+    [((2.0, 2.1, 1.9), "lost"), ((1.0, 1.02, 0.99), "tied"), ((0.8, 1.5, 1.1), "undecided"), ((0.5, 0.5, 0.52), "won")],
+)
+def test_a_tuning_and_a_comparison_of_its_runs_have_the_same_outcome(tmp_path, row, epochs_s, outcome):
+    (sequential,) = baselines_of([row])
+    baseline = make_winner(tmp_path / "baseline", sequential, [curve(2)] * 3)
+    contest = Contest([baseline, make_winner(tmp_path / "row", row, [curve(2, epoch_s) for epoch_s in epochs_s])])
+    entry = contest.entry(contest.rows[0])
+    assert (entry["outcome"], entry["loses_to_baseline"]) == (outcome, outcome == "lost")
+    contest.amend_records()
+    assert twinclock.compare(tmp_path / "row").to_dataframe()["simulated_outcome"].tolist() == [outcome]

@@ -175,7 +175,7 @@ def test_a_time_by_an_earlier_rule_has_a_mark_and_a_sentence(tmp_path):
     assert "^" not in print_table(tmp_path)
     write_trained(tmp_path / "old", "gossip", curve(3), target__earlier_rule=True)
     text = print_table(tmp_path)
-    assert "(^) 3" in text and "(^) 2" not in text and "the time that its release recorded" in text
+    assert "(^) 3" in text and "(^) 2" not in text and "an earlier release recorded" in text
 
 
 def test_a_noisy_crossing_that_is_not_decided_has_that_mark_too(tmp_path):
@@ -183,3 +183,13 @@ def test_a_noisy_crossing_that_is_not_decided_has_that_mark_too(tmp_path):
     write_trained(tmp_path / "noisy", "gossip", curve(3), target__decided=False, target__noise_frac=0.05)
     text = print_table(tmp_path)
     assert "(^) 3" in text and "(^) 2" not in text
+    assert "ended early: a run of 1 row ended just after the target" in text and "earlier" not in text
+
+
+def test_a_baseline_that_ended_early_marks_the_speedups_and_no_time(tmp_path):
+    baseline = write_baseline(tmp_path, "sgd", curve(4), target__decided=False, target__noise_frac=0.05)
+    write_trained(tmp_path / "run", "ddp", curve(2), baseline)
+    text = print_table(tmp_path)
+    assert re.search(r"sim_numa2 +2 virtual s +\(\^\) 2.00 =", text)
+    assert "a run of the baseline ended just after the target, so a larger budget may change the speedups" in text
+    assert "earlier" not in text

@@ -49,7 +49,7 @@ def test_a_lead_that_the_interval_does_not_support_is_not_claimed(study):
     for seed, epoch_s in enumerate((0.3, 0.6, 0.35)):
         study.add("local", epoch_s, seed=seed, typed={"period": 2})
         study.add("local", 0.5, seed=seed, typed={"period": 4})
-    assert "period=2 and period=4 tie" in study.conclude()
+    assert "local leads at period=2" in study.conclude() and "over period=4 is undecided" in study.conclude()
 
 
 def test_single_runs_that_are_close_count_as_equal_and_an_optimum_at_the_end_says_so(study):
@@ -131,7 +131,7 @@ def test_a_run_that_blew_up_is_a_cross_without_a_speedup_and_cannot_win(study):
 def test_without_a_run_at_the_target_the_conclusion_is_only_about_throughput(study):
     for period, epoch_s in ((1, 1.0), (4, 0.5)):
         study.add("local", epoch_s, needs=40, typed={"period": period})
-    assert "No setting held the target, so only throughput is compared" in study.conclude()
+    assert "Only sequential training held the target, so only throughput is compared" in study.conclude()
     assert "2,000 samples a virtual second" in study.conclude()
 
 

@@ -111,7 +111,7 @@ def test_a_run_that_stopped_before_the_leader_of_its_condition_has_not_lost(tmp_
     for workers, epoch_s in ((2, 1.0), (8, 0.01)):
         study.add("a", epoch_s, workers=workers)
         study.add("b", 0.1, needs=40, workers=workers)
-    assert "a wins at 8 workers. Runs stopped too early to decide 1 condition" in study.conclude()
+    assert "a wins at 8 workers, by 100x. Runs stopped too early to decide 1 condition" in study.conclude()
     assert len(study.compare().undecided) == 1
 
 
@@ -119,7 +119,7 @@ def test_a_sweep_over_the_problem_names_the_winners_of_all_its_tables(tmp_path):
     for width, needs in ((8, (2, 4)), (16, (4, 2))):
         for name, epochs in zip("ab", needs, strict=True):
             write_trained(tmp_path / f"{name}{width}", name, curve(epochs), config={"problem": {"width": width}})
-    assert "all tables: On sim_numa2, a wins at width=8, by 2.00x. b wins at width=16" in repr(
+    assert "all tables: On sim_numa2, a wins at width=8, by 2.0x. b wins at width=16" in repr(
         twinclock.compare(tmp_path)
     )
 

@@ -6,6 +6,7 @@ from planted_sweeps import Study
 from scipy import stats
 
 from harness.compare.verdict.judge import Times, judge
+from harness.records.noise import Noise
 
 
 def by_seed(times, first_seed=0):
@@ -47,6 +48,57 @@ def test_single_runs_need_a_lead_beyond_the_noise(lead, options, wins):
 
 def test_a_lead_below_a_percent_is_a_tie_however_certain():
     assert not judge(Times(by_seed([1, 2, 3])), Times(by_seed([1.005, 2.01, 3.015]))).wins
+
+
+@pytest.mark.parametrize(
+    ("leads", "outcome"),
+    [
+        ([1.5, 1.8], "undecided"),
+        ([1.5, 1.8, 1.6, 1.7], "won"),
+        ([0.6, 0.5, 0.55], "lost"),
+        ([0.98, 1.01, 1.02], "tied"),
+        ([0.9, 1.0, 1.1], "undecided"),
+    ],
+)
+def test_a_tie_needs_an_interval_within_a_tenth_of_equality(leads, outcome):
+    first = Times(by_seed([1.0] * len(leads)))
+    second = Times(by_seed(leads))
+    verdict = judge(first, second)
+    assert verdict.outcome == outcome and bool(verdict.seeds_needed) == (outcome == "undecided")
+    mirrored = judge(second, first)
+    assert mirrored.outcome == verdict.reverse().outcome
+    assert mirrored.lead.low == pytest.approx(verdict.reverse().lead.low)
+
+
+@pytest.mark.parametrize(
+    ("lead", "second", "outcome"),
+    [
+        (1.4, Noise(1.4, curve=0.3), "undecided"),
+        (1.5, Noise(1.5, curve=0.3), "won"),
+        (1.4, Noise(1.0, curve=0.3), "won"),  # both have trained on the same curve
+        (1.05, Noise(1.0, curve=0.3), "tied"),
+        (1.05, Noise(1.0, curve=0.3, timing=None), "undecided"),
+        (1.2, Noise(1.0, curve=0.3, timing=0.25), "undecided"),
+    ],
+)
+def test_single_runs_are_judged_by_the_noise_of_their_curves_and_timings(lead, second, outcome):
+    first = Times({0: [1.0]}, needs_seeds=True, noise=Noise(1.0, curve=0.3))
+    assert judge(first, Times({0: [lead]}, needs_seeds=True, noise=second)).outcome == outcome
+
+
+@pytest.mark.parametrize(("mean", "deviation"), [(0.2, 0.25), (0.0, 0.12), (0.06, 0.1)])
+def test_the_needed_seeds_are_the_fewest_that_decide_with_the_same_mean_and_spread(mean, deviation):
+    def judge_seeds(count):
+        logarithms = mean + deviation * stats.zscore(np.arange(count), ddof=1)
+        return judge(Times(by_seed([1.0] * count)), Times(by_seed(np.exp(logarithms))))
+
+    needed = judge_seeds(3).seeds_needed
+    assert judge_seeds(needed - 1).outcome == "undecided" != judge_seeds(needed).outcome
+
+
+def test_more_seeds_cannot_decide_a_lead_within_rough_times():
+    verdict = judge(Times(by_seed([1, 1, 1]), uncertainty=0.4), Times(by_seed([1.0, 1.01, 1.02])))
+    assert (verdict.outcome, verdict.seeds_needed) == ("undecided", 0)
 
 
 @pytest.mark.parametrize("typed", [{"period": 2}, {"mixing": "ring"}])

@@ -1,0 +1,94 @@
+"""Reads the times of cells for the judge, and has it compare a cell with another one or with sequential training."""
+
+from dataclasses import replace
+from functools import partial
+
+from harness.compare.grouping.cells import Cell
+from harness.compare.grouping.quantities import by_seed, value
+from harness.compare.grouping.statistics import geometric_mean
+from harness.compare.ranking.baselines import LIMIT
+from harness.compare.ranking.lines import SPEEDUPS, TARGET, Line
+from harness.compare.ranking.references import ID
+from harness.compare.verdict.judge import LOST, Times, Verdict, judge
+from harness.compare.verdict.undecided import has_stopped_before
+from harness.records.noise import Noise
+from harness.target import is_rough
+
+THROUGHPUT = "perf/samples_per_s"
+
+
+def judge_lines(first: Line, second: Line, key: str = "") -> Verdict:
+    """Compare a cell with another in a key of `summary.json`, by default in the ranked time."""
+    key = key or first.key
+    return judge(_read_times(first, key), _read_times(second, key))
+
+
+def judge_speedup(line: Line, key: str = TARGET) -> Verdict | None:
+    """Compare a cell with its baseline, to the target or else in throughput, so that the lead is its speedup.
+
+    Returns:
+        None if the cell has no such speedup, or is the baseline itself, or if a run of its baseline missed the target.
+    """
+    speedup_key = SPEEDUPS["time_to_target" if key == TARGET else "throughput"]
+    runs = [run for run in line.cell.runs if run.summary.get(speedup_key)]
+    if line.cell.has_blown_up or all(run.summary.get(ID) == run.id for run in runs):
+        return None
+    if key == TARGET and any(run.baseline and TARGET not in run.baseline.summary for run in line.cell.runs):
+        return None
+    times = {}
+    for seed, speedups in by_seed(Cell(runs), partial(value, key=speedup_key)).items():
+        times[seed] = [1 / speedup for speedup in dict.fromkeys(speedups)]
+    parallel = replace(_read_times(replace(line, cell=Cell(runs)), key), by_seed=times)
+    baselines = [(run.baseline or run).summary for run in runs]
+    noise = Noise()
+    uncertainty = 0.0
+    if key == TARGET:
+        noise = replace(Noise.of_target(baselines[0]), timing=0.0)  # the cell's timings are ratios to the baseline's
+        uncertainty = max((summary["target/uncertainty_frac"] for summary in baselines if is_rough(summary)), default=0)
+    ones = {seed: [1.0] * len(repetitions) for seed, repetitions in times.items()}
+    return judge(parallel, replace(parallel, by_seed=ones, uncertainty=uncertainty, noise=noise))
+
+
+def is_slowdown(line: Line) -> bool:
+    """Return whether sequential training beats a cell to the target."""
+    verdict = judge_speedup(line)
+    return verdict is not None and verdict.outcome == LOST
+
+
+def find_baseline_time(line: Line) -> float:
+    """Return the time to the target of a cell's baseline; 0 unless the baseline of each run has held the target."""
+    times_s = [run.baseline.summary.get(TARGET, 0.0) if run.baseline else 0.0 for run in line.cell.runs]
+    return geometric_mean([times_s]).value
+
+
+def has_baseline_stopped(line: Line) -> bool:
+    """Return whether the budget of a cell's baseline ended before the cell reached the target.
+
+    A baseline that was only meant to give a throughput does not compete.
+    """
+    for run in line.cell.runs:
+        if run.baseline and LIMIT not in run.summary and has_stopped_before(run.baseline, run.summary[TARGET]):
+            return True
+    return False
+
+
+def collect_times(line: Line, key: str) -> Times:
+    """Return a cell's times for a unit of work. It has none if it blew up, or if a run did not hold the target."""
+    if line.cell.has_blown_up or not (key == THROUGHPUT or line.reach.reached):
+        return Times({})
+    return _read_times(line, key)
+
+
+def _read_times(line: Line, key: str) -> Times:
+    times = {}
+    for seed, numbers in by_seed(line.cell, partial(value, key=key)).items():
+        distinct = dict.fromkeys(numbers)  # repetitions of a simulation are equal, and say nothing about the spread
+        if key == THROUGHPUT:
+            times[seed] = [1 / rate for rate in distinct]
+        else:
+            times[seed] = [time_s / line.work for time_s in distinct]
+    summary = line.cell.first_run.summary
+    if key != TARGET:
+        return Times(times, is_exact=line.cell.kind != "real", noise=Noise.of_throughput(summary))
+    uncertainty = line.uncertainty if line.is_rough else 0.0
+    return Times(times, uncertainty, needs_seeds=True, noise=Noise.of_target(summary))

@@ -1,0 +1,80 @@
+"""Estimates how far the ratio of two single runs' times may be from its mean over seeds.
+
+    margin = sqrt(curve_1^2 + curve_2^2 + SEEDS^2 + timing_1^2 + timing_2^2)
+
+The interval reaches from ratio / (1 + margin) to ratio * (1 + margin). Two runs that train on the same curve, such as
+one algorithm on two networks, have equal luck, so only their timings count.
+
+One run cannot show how much seeds differ, so this is an estimate. `experiments/benchmarks/intervals.py` measures how
+often it holds the mean of eight seeds.
+"""
+
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Self
+
+from harness.target import NOISE, is_rough
+
+SEEDS = 0.1  # the margin for differences between seeds that a smooth curve does not show
+SAME_EPOCHS = 1e-4  # equal algorithms reach the target after epochs that differ by less, from rounding
+SAME_NOISE = 1e-3
+
+
+@dataclass(frozen=True)
+class Noise:
+    """What one run shows of the uncertainty of its time. Margins are fractions of that time.
+
+    Args:
+        epochs: the epochs to the target; None if the time does not depend on the curve, as for a throughput.
+        curve: the margin from the curve: twice its noise, and the spacing of its evaluations if they are far apart.
+        timing: the margin of real timings; 0 for virtual time, and None if a real run was timed only once.
+    """
+
+    epochs: float | None = None
+    curve: float = 0.0
+    timing: float | None = 0.0
+
+    @classmethod
+    def of_throughput(cls, summary: Mapping[str, Any]) -> Self:
+        """Return the noise of a run's throughput."""
+        return cls(timing=_estimate_timing_margin(summary))
+
+    @classmethod
+    def of_target(cls, summary: Mapping[str, Any]) -> Self:
+        """Return the noise of a run's time to its target."""
+        noise_frac = summary.get(NOISE, 0.0)
+        spacing_frac = summary["target/uncertainty_frac"] - noise_frac if is_rough(summary) else 0.0
+        curve = math.hypot(2 * noise_frac, spacing_frac)
+        return cls(summary.get("stat/epochs_to_target", math.nan), curve, _estimate_timing_margin(summary))
+
+
+def estimate_margin(first: Noise, second: Noise) -> float:
+    """Return the margin of the ratio of two runs' times. It leaves out timings whose noise is unknown.
+
+    >>> round(estimate_margin(Noise(1.2, curve=0.2), Noise(1.5, curve=0.2)), 3)
+    0.3
+    >>> estimate_margin(Noise(1.2, curve=0.2), Noise(1.2, curve=0.2, timing=0.05))
+    0.05
+    """
+    return math.hypot(estimate_curve_margin(first, second), first.timing or 0.0, second.timing or 0.0)
+
+
+def estimate_curve_margin(first: Noise, second: Noise) -> float:
+    """Return the margin of the ratio of two runs' epochs to the target."""
+    if first.epochs is None or second.epochs is None:
+        return 0.0
+    has_same_epochs = math.isclose(first.epochs, second.epochs, rel_tol=SAME_EPOCHS)
+    if has_same_epochs and math.isclose(first.curve, second.curve, abs_tol=SAME_NOISE):
+        return 0.0
+    return math.hypot(first.curve, second.curve, SEEDS)
+
+
+def _estimate_timing_margin(summary: Mapping[str, Any]) -> float | None:
+    """Return about two standard errors of the median of a run's repeated timings, from their range."""
+    if summary.get("time/clock") == "virtual":
+        return 0.0
+    if "speedup/throughput_min" not in summary:
+        return None
+    spread = math.log(summary["speedup/throughput_max"] / summary["speedup/throughput_min"])
+    return 2.5 * spread / summary["speedup/timings"]  # within a fifth of the exact factor for 2 to 5 normal timings

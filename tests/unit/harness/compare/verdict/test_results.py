@@ -1,0 +1,118 @@
+"""A contest is won, tied or undecided, and the sequential baseline competes in it."""
+
+import re
+
+import pytest
+from planted_sweeps import Study
+from trained_runs import curve, write_baseline, write_trained
+
+import twinclock
+from harness.compare.plots.winners import GREY
+from harness.target import Target
+
+SEEDS = range(3)
+
+
+@pytest.fixture(scope="module")
+def grid(tmp_path_factory):
+    """The baseline takes 1 s an epoch. Each number of workers has another outcome."""
+    study = Study(tmp_path_factory.mktemp("grid"))
+    epochs_s = {
+        2: ([3.0] * 3, [5.0] * 3),
+        4: ([0.8] * 3, [2.0] * 3),
+        8: ([0.5, 0.505, 0.495], [0.5] * 3),
+        16: ([0.3, 0.5, 0.4], [0.45] * 3),
+        32: ([0.7, 1.3, 0.9], [4.0] * 3),
+    }
+    for workers, (ddp_s, gossip_s) in epochs_s.items():
+        for seed in SEEDS:
+            study.add("ddp", ddp_s[seed], workers=workers, seed=seed)
+            study.add("gossip", gossip_s[seed], workers=workers, seed=seed)
+    return study.compare()
+
+
+def test_the_conclusion_and_the_map_name_no_winner_that_is_slower_than_one_worker(grid):
+    (answers,) = grid.answers.values()
+    assert answers[0][1].startswith(
+        "On sim_numa2, sequential training wins at 2 workers, by 3.00x. "
+        "ddp wins at 4 workers, by 1.25x; 1 condition is a tie and 2 conditions are undecided."
+    )
+    assert [note.text.replace("<br>", " ") for note in grid.figures["winners"].layout.annotations] == [
+        "sequential 3.00x over ddp",
+        "ddp 1.25x over sequential",
+        "tie: ddp, gossip",
+        "undecided: ddp, gossip",
+        "undecided: ddp, sequential",
+    ]
+    assert [colour == GREY for colour in grid.figures["winners"].data[0].marker.color] == [True] + 4 * [False]
+
+
+def test_the_column_outcome_has_the_baseline_and_the_promised_columns_do_not(grid):
+    winners = grid.winners.astype(object).fillna("")
+    assert winners["outcome"].tolist() == ["won", "won", "tied", "undecided", "undecided"]
+    assert winners["won_by"].tolist() == ["sequential baseline", "ddp", "", "", ""]
+    assert winners["winner"].tolist() == ["ddp", "ddp", "", "", "ddp"]
+    assert winners["tied"].tolist() == ["", "", "gossip", "gossip", ""]
+    rows = grid.to_dataframe().sort_values("num_workers").query("algorithm == 'gossip'")
+    assert rows["simulated_outcome"].tolist() == ["lost", "lost", "tied", "undecided", "lost"]
+    assert rows["simulated_ties_with_best"].tolist() == [False, False, True, True, False]
+    assert "simulated_undecided" not in rows
+
+
+def test_a_method_that_is_far_slower_with_both_seeds_is_not_tied(tmp_path):
+    study = Study(tmp_path)
+    for seed, epoch_s in enumerate((0.45, 0.54)):
+        study.add("a", 0.3, seed=seed)
+        study.add("b", epoch_s, seed=seed)
+    text = repr(study.compare())
+    assert "undecided against b" in text and not re.search(r"\btie", text)
+    assert "to decide: about 3 seeds in all are needed" in text
+
+
+@pytest.mark.parametrize(("noise", "outcome"), [(0.0, "won"), (0.15, "undecided")])
+def test_one_seed_does_not_decide_what_the_noise_decides(tmp_path, noise, outcome):
+    for name, needs in (("a", 2), ("b", 2.8)):
+        write_trained(tmp_path / name, name, curve(needs), target__noise_frac=noise, target__uncertainty_frac=noise)
+    assert twinclock.compare(tmp_path).winners["outcome"].tolist() == [outcome]
+
+
+@pytest.mark.parametrize(
+    ("epochs_s", "sentence"),
+    [
+        ((2.0, 2.0, 2.0), "No setting beats sequential training."),
+        ((0.99, 1.0, 1.01), "The best setting ties with sequential training."),
+        ((0.7, 1.3, 0.9), "Whether the best setting beats sequential training is undecided."),
+    ],
+)
+def test_the_optimum_of_a_sweep_meets_the_baseline_too(tmp_path, epochs_s, sentence):
+    study = Study(tmp_path)
+    for seed in SEEDS:
+        study.add("local", 3 * epochs_s[seed], seed=seed, typed={"period": 1})
+        study.add("local", epochs_s[seed], seed=seed, typed={"period": 4})
+    assert study.conclude().endswith(sentence)
+
+
+@pytest.mark.parametrize(("epoch_s", "outcome"), [(0.5, "won"), (10.0, "undecided")])
+def test_a_baseline_that_missed_the_target_has_lost_only_if_it_had_as_much_time(tmp_path, epoch_s, outcome):
+    baseline = write_baseline(tmp_path, "sgd", curve(20))
+    write_trained(tmp_path / "a", "a", curve(2, epoch_s), baseline)
+    write_trained(tmp_path / "b", "b", curve(4, epoch_s), baseline)
+    comparison = twinclock.compare(tmp_path)
+    assert comparison.winners["outcome"].tolist() == [outcome]
+    assert ("the baseline stopped before the leader" in repr(comparison)) == (outcome == "undecided")
+
+
+def test_the_baseline_wins_a_condition_under_which_only_it_holds_the_target(tmp_path):
+    study = Study(tmp_path)
+    for name, epoch_s in (("a", 0.3), ("b", 0.6)):
+        study.add(name, epoch_s, workers=2)
+        study.add(name, epoch_s, workers=4, needs=40)
+    assert study.compare().winners["won_by"].tolist() == ["a", "sequential baseline"]
+
+
+def test_without_a_target_the_baseline_competes_in_throughput(tmp_path):
+    none = Target(None)
+    baseline = write_baseline(tmp_path, "sgd", curve(2), target=none)
+    for name, epoch_s in (("a", 2.0), ("b", 4.0)):
+        write_trained(tmp_path / name, name, curve(2, epoch_s), baseline, none)
+    assert twinclock.compare(tmp_path).winners["won_by"].tolist() == ["sequential baseline"]
