@@ -179,6 +179,9 @@ def _format_results(line: Line, entries: Sequence[Entry]) -> list[list[str]]:
     total = _count_seeds(line)
     count = entries[0].num_seeds or total
     results = [[f"{count} of {total}" if count < total else str(total)]]
+    blown = {run.repetition for run in line.cell.runs if run.has_blown_up}
+    if blown and entries[0].num_seeds == total:  # such a seed may still have a time per epoch
+        results[0].append(f"({len(blown)} blew up)")
     for entry in entries:
         other_count = "" if entry.num_seeds in (0, count) else f"(n = {entry.num_seeds})"
         results.append(list(filter(None, [entry.text, entry.spread, other_count])))

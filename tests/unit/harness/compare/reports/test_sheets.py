@@ -7,6 +7,7 @@ from itertools import product
 
 import pytest
 from planted_sweeps import Study
+from run_folders import write_run
 from trained_runs import curve, write_baseline, write_trained
 
 import twinclock
@@ -59,6 +60,14 @@ def test_a_diverged_seed_is_named_and_a_mean_without_it_has_its_own_n(tmp_path):
     comparison = twinclock.compare(tmp_path, metrics=["eval/loss"])
     assert read_rows(comparison) == [["ddp", "3 of 4", "2 [2, 2]", "1 ± 0 (n = 2)"]]
     assert "1 of 4 runs diverged" in comparison.to_latex()
+
+
+def test_a_row_without_a_target_tells_of_a_diverged_seed_that_still_has_a_time(tmp_path):
+    for seed in range(3):
+        write_run(tmp_path / str(seed), seed=seed, perf__time_per_epoch_s=1.0, eval__loss=0.5)
+    write_run(tmp_path / "3", seed=3, perf__time_per_epoch_s=1.0, run__status="diverged")
+    (row,) = read_rows(twinclock.compare(tmp_path, metrics=["eval/loss"]))
+    assert row == ["hogwild", "4 (1 blew up)", "1 [1, 1]", "0.5 ± 0 (n = 3)"]
 
 
 def test_a_speedup_of_fewer_seeds_than_the_time_has_its_own_n(tmp_path):
