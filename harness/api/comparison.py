@@ -137,11 +137,11 @@ class Comparison:
         return make_frame(records(self._runs, self._metrics))
 
     def to_latex(self) -> str:
-        """Return the means and standard deviations over seeds as LaTeX tables, which need no package."""
+        """Return the means and intervals of the ranking as LaTeX tables, which need no package."""
         return write_latex(self._tables)
 
     def to_markdown(self) -> str:
-        """Return the means and standard deviations over seeds as Markdown tables."""
+        """Return the means and intervals of the ranking as Markdown tables."""
         return write_markdown(self._tables)
 
     def to_html(self) -> str:

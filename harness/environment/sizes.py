@@ -60,6 +60,7 @@ REPEATED_VALUES = Limit(20_000, "repeated values")
 FILES = Limit(2_000, "files")
 LEVELS = Limit(32, "levels of nesting")
 
+MOST_SEEDS = 100  # of a tuning, and of a command that a comparison suggests
 LARGE_MODEL_BYTES = 2**28  # the default of `weights.large_bytes`; see docs/reference/models.md
 
 _OF_SETTINGS = {  # the limits, by a setting's group and the last part of its key

@@ -7,11 +7,10 @@ from typing import Any
 
 from harness.commands.tune.folder import continued
 from harness.environment.importing import import_without_collecting
-from harness.environment.sizes import PROCESSES, check_on_cores
+from harness.environment.sizes import MOST_SEEDS, PROCESSES, check_on_cores
 from harness.errors import require
 from harness.terminal.commands import typed
 
-MOST_SEEDS = 100
 _EPILOG = """Settings are those of `twinclock run`, and each combination of their comma-separated values is tuned.
 resume=FOLDER or resume=last continues a tuning that was interrupted. hydra/launcher=NAME runs the
 simulated trials through a launcher of Hydra. See docs/guides/tune.md."""

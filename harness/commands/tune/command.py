@@ -12,7 +12,6 @@ from typing import Any
 from harness.commands.dashboard import end_with_workspace, update_runs
 from harness.commands.tune import lines, pool
 from harness.commands.tune.answer import Contest, Entry
-from harness.commands.tune.arguments import MOST_SEEDS
 from harness.commands.tune.cases import Case, Row, rows_of
 from harness.commands.tune.changed_files import check_files
 from harness.commands.tune.folder import begin
@@ -151,7 +150,7 @@ def _show(console: Terminal, contest: Contest, found: Sequence[Scaling]) -> None
 
 def _ask_for_seeds(console: Terminal, contests: Sequence[Contest], num_seeds: int, folder: Path | None) -> None:
     """Print the command that adds about as many seeds as the undecided contests need, if there are any."""
-    needed = min(max(contest.seeds_needed for contest in contests), MOST_SEEDS)
+    needed = max(contest.seeds_needed for contest in contests)
     if needed <= num_seeds:
         return
     command = f"repeat the command with --seeds {needed}"

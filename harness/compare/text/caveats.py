@@ -3,7 +3,6 @@
 from collections.abc import Iterator, Sequence
 
 from harness.compare.grouping.machines import ANOTHER
-from harness.compare.grouping.statistics import MANY
 from harness.compare.ranking.errors import BADLY_MEASURED, TOLERANCE, WHOLLY_MEASURED
 from harness.compare.ranking.lines import TARGET, Line
 from harness.compare.ranking.rows import Table
@@ -22,6 +21,7 @@ from harness.compare.text.simulator import describe_other_machines, list_true_tw
 from harness.compare.text.tuning import list_jobs, widen_tune_command
 from harness.compare.verdict.contests import KINDS, Contest, list_races, list_reported_contests
 from harness.compare.verdict.more_seeds import count_needed_seeds, write_seeds_command
+from harness.environment.sizes import MOST_SEEDS
 from harness.target import EARLIER_RULE
 
 COMMANDS = 3  # the most commands per clock among the caveats; the notes below the tables list the others
@@ -91,7 +91,7 @@ def _ask_for_seeds(contests: Sequence[Contest]) -> str:
     verdicts = [duel.verdict for contest in contests for duel in contest.result.open_duels if duel.verdict]
     if all(verdict.has_one_seed for verdict in verdicts if verdict.seeds_needed):
         sentence = f"one seed does not decide this, so run {num_seeds}"
-    elif num_seeds > MANY:
+    elif num_seeds == MOST_SEEDS:
         sentence = f"at least {num_seeds} seeds in all are needed"
     else:
         sentence = f"about {num_seeds} seeds in all are needed"

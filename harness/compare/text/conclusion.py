@@ -96,14 +96,15 @@ def _describe_missed_target(table: Table, kind: str) -> str:
 
 def _describe_winners(contests: Sequence[Contest]) -> list[str]:
     """Return a sentence on the competitor that wins most often, and one on all other conditions."""
-    wins = _group_wins(contests)
+    sequential = _name_baseline(contests)
+    wins = _group_wins(contests, sequential)
     winners = sorted(wins, key=lambda name: -len(wins[name]))
     machines = {line.cell.machine for contest in contests for line in contest.lines}
     opening = f"On {machines.pop()}" if len(machines) == 1 else f"In {contests[0].lines[0].cell.kind} runs"
     outcomes = {contest.result.outcome for contest in contests}
     everywhere = _describe_region(contests, contests)
     if outcomes == {TIED}:
-        rival = f" with {SEQUENTIAL}" if all(map(_is_baseline_unbeaten, contests)) else ""
+        rival = f" with {sequential}" if all(map(_is_baseline_unbeaten, contests)) else ""
         return [f"{opening}, the fastest methods tie{rival} {everywhere}"]
     if outcomes == {UNDECIDED} and not any(contest.result.has_stopped_rival for contest in contests):
         return [f"{opening}, the winner is undecided {everywhere}"]
@@ -115,12 +116,12 @@ def _describe_winners(contests: Sequence[Contest]) -> list[str]:
     if len(others) == 1:
         clauses = [_describe_wins(others[0], wins[others[0]], contests)]
     else:
-        others.sort(key=lambda name: name != SEQUENTIAL)  # it must not vanish among the other methods
+        others.sort(key=lambda name: name != sequential)  # it must not vanish among the other methods
         clauses = [f"{name} wins {len(wins[name])}" for name in others[:NAMED]]
         if len(others) > NAMED:
             clauses.append(f"other methods win {sum(len(wins[name]) for name in others[NAMED:])}")
-    if others[:1] == [SEQUENTIAL]:
-        clauses[0] = clauses[0].replace(SEQUENTIAL, SEQUENTIAL.capitalize(), 1)
+    if others[:1] == [sequential]:  # unlike the name of an algorithm, it begins a sentence with a capital
+        clauses[0] = clauses[0][0].upper() + clauses[0][1:]
     rest = _count_open_contests(contests)
     if clauses and rest:
         link = ", and" if len(rest) == 1 else ";"
@@ -130,7 +131,20 @@ def _describe_winners(contests: Sequence[Contest]) -> list[str]:
     return [first, join_words(rest).capitalize()]
 
 
-def _group_wins(contests: Sequence[Contest]) -> dict[str, list[Contest]]:
+def _name_baseline(contests: Sequence[Contest]) -> str:
+    """Return the name of the sequential baseline, with its machine if conditions on other machines share it."""
+    machines = set()
+    baseline_machines = set()
+    for contest in contests:
+        for line in contest.lines:
+            machines.add(line.cell.machine)
+            baseline_machines.update(run.baseline.machine for run in line.cell.runs if run.baseline)
+    if len(machines) > 1 and len(baseline_machines) == 1:
+        return f"the sequential run of {baseline_machines.pop()}"
+    return SEQUENTIAL
+
+
+def _group_wins(contests: Sequence[Contest], sequential: str) -> dict[str, list[Contest]]:
     """Return the contests by their winners. If an algorithm wins once with several variants, its variants are one."""
     won = [contest for contest in contests if contest.result.outcome == WON]
     whole_algorithms = {contest.winner for contest in won if contest.tied and contest.result.first}
@@ -139,7 +153,7 @@ def _group_wins(contests: Sequence[Contest]) -> dict[str, list[Contest]]:
         first = contest.result.first
         name = contest.winner
         if first is None:
-            name = SEQUENTIAL
+            name = sequential
         elif first.cell.option in whole_algorithms:
             name = first.cell.option
         wins.setdefault(name, []).append(contest)
@@ -156,8 +170,8 @@ def _describe_wins(winner: str, won: Sequence[Contest], contests: Sequence[Conte
     leads = []
     for contest in won:
         duel = contest.result.closest_duel
-        # A variant's lead may be over another variant.
-        if duel is None or duel.verdict is None or winner not in (SEQUENTIAL, contest.winner):
+        is_variant = contest.result.first and contest.winner != winner  # its lead may be over another variant
+        if duel is None or duel.verdict is None or is_variant:
             return sentence
         leads.append(duel.verdict.lead)
     leads.sort(key=lambda lead: lead.value)

@@ -25,6 +25,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from harness.compare.grouping.statistics import Interval, count_further_runs, ratio, unpaired_ratio, widen_interval
+from harness.environment.sizes import MOST_SEEDS
 from harness.records.noise import Noise, estimate_margin
 
 WON = "won"
@@ -132,7 +133,7 @@ def _count_seeds(lead: Interval, has_one_seed: bool, uncertainty: float) -> int:
         return FIRST_SEEDS
     to_win = gap if gap > math.log(SMALLEST) else 0.0
     to_tie = math.log(NOISE) - gap
-    return lead.size + count_further_runs(lead, max(to_win, to_tie))
+    return min(lead.size + count_further_runs(lead, max(to_win, to_tie)), MOST_SEEDS)
 
 
 def _measure_lead(first: Mapping[Any, Sequence[float]], second: Mapping[Any, Sequence[float]]) -> Interval:

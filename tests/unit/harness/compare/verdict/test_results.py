@@ -116,3 +116,13 @@ def test_without_a_target_the_baseline_competes_in_throughput(tmp_path):
     for name, epoch_s in (("a", 2.0), ("b", 4.0)):
         write_trained(tmp_path / name, name, curve(2, epoch_s), baseline, none)
     assert twinclock.compare(tmp_path).winners["won_by"].tolist() == ["sequential baseline"]
+
+
+def test_a_baseline_that_wins_on_another_machine_is_named_with_its_own(tmp_path):
+    for hardware, epoch_s in (("fast", 0.1), ("slow", 1.0)):
+        baseline = write_baseline(tmp_path, "sgd", curve(2, epoch_s), hardware=hardware)
+        for name, speedup in (("a", 2), ("b", 1.5)):
+            write_trained(
+                tmp_path / f"{name}-{hardware}", name, curve(2, epoch_s / speedup), baseline, hardware=hardware
+            )
+    assert "The sequential run of sim_fast wins on sim_slow, by 5.00x" in repr(twinclock.compare(tmp_path))
