@@ -124,11 +124,22 @@ def lines(
 
 
 def plan_lines(
-    drawn: Sequence[Line], x: Axis, y: Axis, title: str, names: str = "legend", keys: Sequence[Line] = ()
+    drawn: Sequence[Line],
+    x: Axis,
+    y: Axis,
+    title: str,
+    names: str = "legend",
+    keys: Sequence[Line] = (),
+    remarks: Sequence[str] = (),
 ) -> Plan:
-    """Return the figure of `lines` as dictionaries, which take far less time to make than Plotly's objects."""
+    """Return the figure of `lines` as dictionaries, which take far less time to make than Plotly's objects.
+
+    Args:
+        remarks: texts at the end of the legend, such as what a mark means.
+    """
     if x.log:
-        drawn = [_above_zero(line) for line in drawn if max(line.x, default=1) > 0]
+        drawn = [_above_zero(line) for line in drawn if max(line.x, default=0) > 0]
+    drawn = [*drawn, *(Line((), (), remark, "#FFFFFF") for remark in remarks)]
     layout: dict[str, Any] = {"template": TEMPLATE, "height": HEIGHT, **titled(title)}
     x_values: list[float] = []
     y_values: list[float] = []

@@ -218,13 +218,13 @@ def _draw_lines(
     if len(panels) > 1:
         y = facets.share_axis(y, all_lines)
     missed = "* target missed" if sweep.lines[0].key == TARGET else "* no target"
-    keys = []
+    remarks = []
     for meaning in (missed, "! disturbed", "? doubtful"):
         if any(meaning[0] in reading.marks for _, reading in readings):
-            keys.append(Line((), (), meaning, "#FFFFFF"))
+            remarks.append(meaning)
     plans = []
     for heading, panel in drawn.items():
-        plans.append(plan_lines([*panel, *keys], _make_axis(sweep), y, heading or title))
+        plans.append(plan_lines(panel, _make_axis(sweep), y, heading or title, remarks=remarks))
     return plans, _describe_lines(sweep, all_lines, [line.cell for line, _ in readings])
 
 

@@ -63,6 +63,14 @@ def test_a_star_gets_only_the_meaning_that_it_has(tmp_path, needs, meaning, othe
     assert meaning in caption and other not in caption
 
 
+def test_the_legend_explains_a_star_also_on_a_logarithmic_axis(tmp_path):
+    study = Study(tmp_path)
+    study.add("ddp", 0.5, workers=2)
+    study.add("ddp", 0.5, 30, workers=4)
+    _, figure = draw(tmp_path)["speedup_over_workers"]
+    assert (figure.layout.xaxis.type, figure.data[-1].name) == ("log", "* target missed")
+
+
 @pytest.mark.parametrize(
     ("epochs_s", "expected"),
     [((0.25, 0.5), {"in colour", "factor"}), ((2, 4), {"grey", "factor"}), ((0.5, 0.5), {"a tie"})],
