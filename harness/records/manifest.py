@@ -22,6 +22,7 @@ from harness.records.canonical import digest
 from twinclock_imports import VERSION
 
 PACKAGES = ("twinclock", "torch", "numpy", "numba", "simpy", "wandb", "transformers", "peft")
+LABEL = "run_label"  # the key of `RunInfo.label` in a manifest, and in the config on W&B
 
 
 @dataclass(frozen=True)
@@ -68,6 +69,12 @@ class RunInfo:
     working_git: Mapping[str, str] = field(default_factory=lambda: find_working_git())
     folder: Path | None = None
     defaults: Mapping[str, Any] = field(default_factory=dict)
+
+    @property
+    def label(self) -> str:
+        """The name without the seed and with the clock last, such as `hogwild-numa2-w4-sim`. All seeds share it."""
+        clock, _, rest = self.name.removesuffix(f"-s{self.seed}").partition("-")
+        return f"{rest}-{clock}"
 
     def stamp(self, tags: Sequence[str]) -> dict[str, Any]:
         """Return the entries of a summary that identify the run, with `tags` as `run/tags`."""
@@ -139,6 +146,7 @@ def manifest(info: RunInfo, notices: Sequence[str]) -> dict[str, Any]:
     return {
         "id": info.id,
         "name": info.name,
+        LABEL: info.label,
         "kind": info.kind,
         "clock": info.clock_kind,
         "num_workers": info.num_workers,

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 from harness.core.evaluation.logged import read_logged
 from harness.records.canonical import digest, plain
-from harness.records.manifest import RunInfo
+from harness.records.manifest import LABEL, RunInfo
 from harness.records.metrics import Row, Summary
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ def run_fields(settings: "WandB", info: RunInfo, tags: Sequence[str] = ()) -> di
         "group": group and shorten_name(group),
         "job_type": info.kind,
         "tags": list(dict.fromkeys(shorten_name(tag, MAX_TAG) for tag in (*info.tags, *settings.tags, *tags))),
-        "config": plain(info.config) | {"pair_id": info.pair_id, "option": options},
+        "config": plain(info.config) | {"pair_id": info.pair_id, "option": options, LABEL: info.label},
     }
 
 

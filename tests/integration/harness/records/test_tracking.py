@@ -124,7 +124,12 @@ def test_wandbs_own_tool_reads_the_rows_and_summary_from_the_offline_files(tmp_p
     found = json.loads(inspect(tmp_path, "--summary"))
     assert without_internals(found["summary"]) == record.summary() | {"pair_id": "pair"}
     assert (found["state"], found["exit_code"]) == ("finished", 0)
-    assert found["config"] == {"a": {"b": [1, 2]}, "pair_id": "pair", "option": OPTIONS}
+    assert found["config"] == {
+        "a": {"b": [1, 2]},
+        "pair_id": "pair",
+        "option": OPTIONS,
+        "run_label": "sgd-numa2-w2-sim",
+    }
     assert (found["run_id"], found["name"], found["tags"]) == ("ab12", INFO.name, [*INFO.tags, "late"])
     run = next(json.loads(line) for line in inspect(tmp_path).splitlines() if '"type":"run"' in line)["run"]
     assert (run["job_type"], run["run_group"], run["project"]) == ("simulated", "sweep", "project")
