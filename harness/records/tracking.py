@@ -5,6 +5,7 @@ import os
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields
+from datetime import datetime
 from typing import Any, ClassVar
 
 from typing_extensions import override
@@ -13,6 +14,7 @@ from harness.errors import require
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary
 from harness.records.tracker import Tracker
+from harness.records.wandb_baseline import BaselineTracker
 from harness.records.wandb_content import MAX_TAG, is_on_gpus
 from harness.records.wandb_offline import OfflineTracker
 from harness.rules import optional
@@ -136,8 +138,9 @@ class WandB(Tracking):
             return _Silent()
         rule = "names one run, so it must not be set for a sweep with -m"
         require(not (self.id and info.group), "tracking.id (WANDB_RUN_ID)", rule, self.id)
+        started = datetime.now()
         if self.mode == "offline" and not is_on_gpus(info):  # only W&B's service can chart the use of GPUs
-            return OfflineTracker(self, info)
+            return BaselineTracker(OfflineTracker(self, info), self, info, started)
         try:
             from harness.records.wandb_tracker import RunTracker  # noqa: PLC0415 - wandb takes 0.5 s to import
         except ImportError as error:
@@ -145,7 +148,8 @@ class WandB(Tracking):
             return _Silent()
         tracker = RunTracker(self)
         tracker.start(info)
-        return tracker
+        upload = tracker.upload_baseline if self.mode == "online" else None
+        return BaselineTracker(tracker, self, info, started, upload)
 
 
 class _Silent(Tracker):

@@ -17,12 +17,15 @@ from harness.records import wandb_log
 from harness.records.canonical import digest, plain
 from harness.records.manifest import find_working_git
 from harness.records.wandb_content import shorten_name
-from harness.records.wandb_offline import PREFIX, TIME_FORMAT, folders
+from harness.records.wandb_offline import folders, name_folder
 
 if TYPE_CHECKING:
     from plotly.graph_objects import Figure
 
     from harness.records.tracking import WandB
+
+# `wandb leet` opens on the folder with the latest time in its name, and cannot draw a comparison's figures.
+FOLDER_TIME = datetime(2000, 1, 1)
 
 
 @dataclass(frozen=True)
@@ -59,7 +62,7 @@ def write_comparison(settings: "WandB", comparison: ComparisonRun) -> tuple[str,
         with TemporaryDirectory(prefix=".", dir=home) as aside:
             draft = Path(aside, "run")
             run_id = _write_run(settings, comparison, draft)
-            name = f"{PREFIX}{datetime.now():{TIME_FORMAT}}-{run_id}"
+            name = name_folder(FOLDER_TIME, run_id)
             earlier = folders(settings, run_id)
             return run_id, earlier[0].absolute() if earlier else draft.rename(home / name)
     except OSError as error:

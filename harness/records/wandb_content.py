@@ -7,6 +7,7 @@ from harness.core.evaluation.logged import read_logged
 from harness.records.canonical import digest, plain
 from harness.records.manifest import LABEL, RunInfo
 from harness.records.metrics import Row, Summary
+from harness.records.speedup_curves import PREFIX as AGAINST_BASELINE
 
 if TYPE_CHECKING:
     from harness.records.tracking import WandB
@@ -19,6 +20,9 @@ BY_TIME = "by_time/"  # the prefix of their copies, since W&B plots a key over o
 COUNTERS: tuple[str, ...] = ("progress/epoch", "progress/sample", "progress/update", "progress/sent_bytes")
 COUNTERS += ("time/run_s", "time/wall_s", "time/left_s")
 POSITION = "progress/sample"  # the key that tells the rows of a run apart
+# The position of the last row with points against the baseline. W&B shows no key that begins with an underscore.
+COMPARED_UP_TO = "_compared_up_to"
+BASELINE_JOB = "baseline"  # the job type of a baseline's run
 OPTIONS = ("algorithm", "hardware", "problem")  # the first tags of a run name its options of these groups
 
 
@@ -58,12 +62,58 @@ def shorten_name(name: str, limit: int = MAX_NAME) -> str:
 
 def metric_definitions(info: RunInfo) -> list[dict[str, Any]]:
     """Return the arguments of each call of `run.define_metric`. Counters are axes, and get no charts of their own."""
-    axis = "progress/update" if "script" in info.config else "progress/epoch"
+    axis = _choose_axis(info)
     return [
         *({"name": name, "hidden": True} for name in COUNTERS),
         *({"name": names, "step_metric": axis} for names in OVER_EPOCHS),
         {"name": f"{BY_TIME}*", "step_metric": "time/run_s", "summary": "none"},
+        {"name": f"{AGAINST_BASELINE}*", "step_metric": axis, "summary": "none"},
     ]
+
+
+class Axes:
+    """Gives an axis to each key that `metric_definitions` does not cover, such as a user's `grad_norm`.
+
+    The pattern `*` cannot do that: if several patterns match a key, W&B takes any one of them.
+    """
+
+    def __init__(self, info: RunInfo) -> None:
+        self._axis = _choose_axis(info)
+        self._prefixes = ("_", BY_TIME, AGAINST_BASELINE, *(pattern.removesuffix("*") for pattern in OVER_EPOCHS))
+        self._defined = set(COUNTERS)
+
+    def define_new(self, row: Mapping[str, Any]) -> list[dict[str, Any]]:
+        """Return the arguments of the calls of `run.define_metric` that must precede a row of `logged_row`."""
+        definitions = []
+        for key, value in row.items():
+            if key in self._defined or key.startswith(self._prefixes) or "*" in key:  # W&B refuses a name with `*`
+                continue
+            self._defined.add(key)
+            is_nested = isinstance(value, Mapping) and "_type" not in value  # W&B joins nested keys with dots
+            definitions.append({"name": f"{key}.*" if is_nested else key, "step_metric": self._axis})
+        return definitions
+
+
+def _choose_axis(info: RunInfo) -> str:
+    return "progress/update" if "script" in info.config else "progress/epoch"
+
+
+def list_late_points(rows: Sequence[Row], compared_up_to: float) -> list[Row]:
+    """Return the points against the baseline after a position, as rows that can be appended to a run's history.
+
+    These rows have their own epoch as the axis. They lack `POSITION`, which keeps telling how far the history is.
+    """
+    late = []
+    for row in rows:
+        if row.get(COMPARED_UP_TO, compared_up_to) > compared_up_to:
+            points = {key: value for key, value in row.items() if key.startswith((AGAINST_BASELINE, COMPARED_UP_TO))}
+            late.append(points | {"progress/epoch": row["progress/epoch"]})
+    return late
+
+
+def find_compared_up_to(rows: Sequence[Row]) -> int:
+    """Return the position of the last row that has points against the baseline; -1 if none has any."""
+    return max((row.get(COMPARED_UP_TO, -1) for row in rows), default=-1)
 
 
 def logged_row(info: RunInfo, row: Row) -> dict[str, Any]:

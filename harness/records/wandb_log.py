@@ -16,6 +16,7 @@ BLOCK_BYTES = 2**15
 CHUNK_HEADER = struct.Struct("<IHB")  # the checksum, the length and the type of a chunk
 WHOLE, FIRST, MIDDLE, LAST = 1, 2, 3, 4  # the types of chunks; a record is split where a block ends
 HISTORY, SUMMARY, FILES, STATS, METRIC, RUN, EXIT, ENVIRONMENT = 2, 3, 6, 7, 12, 17, 18, 26  # the fields of `Record`
+RUN_FIELDS = {"id": 1, "entity": 2, "project": 3, "group": 6, "job_type": 7, "name": 8, "notes": 9}
 
 
 def encode_run(fields: Mapping[str, Any], started_s: int, resumes: bool, git: Mapping[str, str] | None = None) -> bytes:
@@ -27,8 +28,7 @@ def encode_run(fields: Mapping[str, Any], started_s: int, resumes: bool, git: Ma
         resumes: whether the rows are appended to those that the server has under this id.
         git: the `commit` and the `remote` of the user's repository.
     """
-    numbers = {"id": 1, "entity": 2, "project": 3, "group": 6, "job_type": 7, "name": 8, "notes": 9}
-    parts = [_field(number, fields[name]) for name, number in numbers.items() if fields[name]]
+    parts = [_field(number, fields[name]) for name, number in RUN_FIELDS.items() if fields[name]]
     parts.append(_field(4, _items(fields["config"])))
     parts += [_field(10, tag) for tag in fields["tags"]]
     parts.append(_field(17, _field(1, started_s)))
@@ -122,14 +122,30 @@ def field_numbers(record: bytes) -> set[int]:
     >>> field_numbers(encode_exit(0, 1)) == {EXIT}
     True
     """
-    numbers = set()
+    return set(_read_fields(record))
+
+
+def read_run(content: bytes) -> dict[str, str]:
+    """Return the entity, the project and the job type of the run in a file's content; {} if it has no run yet."""
+    for record in read_records(content):
+        if run := _read_fields(record).get(RUN):
+            values = _read_fields(run)
+            names = ("entity", "project", "job_type")
+            return {name: values.get(RUN_FIELDS[name], b"").decode(errors="replace") for name in names}
+    return {}
+
+
+def _read_fields(message: bytes) -> dict[int, bytes]:
+    """Return the content of a message's fields, by their numbers. That of an integer is empty."""
+    contents = {}
     offset = 0
-    while offset < len(record):  # `Record` has only integers and fields with a length
-        tag, offset = _read_varint(record, offset)
-        value, offset = _read_varint(record, offset)
-        numbers.add(tag >> 3)
-        offset += value if tag & 7 == 2 else 0
-    return numbers
+    while offset < len(message):  # `Record` and `RunRecord` have only integers and fields with a length
+        tag, offset = _read_varint(message, offset)
+        value, offset = _read_varint(message, offset)
+        length = value if tag & 7 == 2 else 0
+        contents[tag >> 3] = message[offset : offset + length]
+        offset += length
+    return contents
 
 
 def _checksum(kind: int, chunk: bytes) -> int:

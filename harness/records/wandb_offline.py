@@ -24,7 +24,12 @@ from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary
 from harness.records.tracker import Tracker
 from harness.records.wandb_content import (
+    BASELINE_JOB,
+    COMPARED_UP_TO,
     POSITION,
+    Axes,
+    find_compared_up_to,
+    list_late_points,
     logged_row,
     logged_summary,
     metric_definitions,
@@ -39,13 +44,47 @@ logger = logging.getLogger(__name__)
 
 PREFIX = "offline-run-"
 TIME_FORMAT = "%Y%m%d_%H%M%S"
+HEAD_BYTES = 2**18  # this much of a file holds its first record, which has the config
 OF_SERVICE = {wandb_log.STATS, wandb_log.ENVIRONMENT}  # the records of the system's charts, which only W&B can make
 
 
 def folders(settings: "WandB", run_id: str) -> list[Path]:
-    """Return the folders that hold a run: the offline one, and one for each time that it was begun online."""
+    """Return the folders that hold a run: the offline one, and one for each time that it was begun online.
+
+    A baseline has a folder for each project whose runs use it, and those of other projects are left out.
+    """
     name = glob.escape(run_id)
-    return sorted(file.parent for file in Path(settings.directory, "wandb").glob(f"*run-*-{name}*/run-{name}.wandb"))
+    holding = []
+    for file in Path(settings.directory, "wandb").glob(f"*run-*-{name}*/run-{name}.wandb"):
+        is_baseline = _read_run(file.parent, run_id).get("job_type") == BASELINE_JOB
+        if not is_baseline or is_in_project(settings, file.parent, run_id):
+            holding.append(file.parent)
+    return sorted(holding)
+
+
+def is_in_project(settings: "WandB", folder: Path, run_id: str) -> bool:
+    """Return whether the run in a folder belongs to the project of these settings, as far as its file tells."""
+    run = _read_run(folder, run_id)
+    has_other_entity = bool(settings.entity and run.get("entity")) and run["entity"] != settings.entity
+    return run.get("project", settings.project) == settings.project and not has_other_entity
+
+
+def _read_run(folder: Path, run_id: str) -> dict[str, str]:
+    try:
+        with (folder / f"run-{run_id}.wandb").open("rb") as file:
+            return wandb_log.read_run(file.read(HEAD_BYTES))
+    except OSError:
+        return {}
+
+
+def name_folder(started: datetime, run_id: str) -> str:
+    """Return the name of an offline run's folder. `wandb leet` opens on the folder with the latest time."""
+    return f"{PREFIX}{started:{TIME_FORMAT}}-{run_id}"
+
+
+def read_start(folder: Path) -> datetime:
+    """Return the local time in the name of a run's folder."""
+    return datetime.strptime(folder.name.partition("run-")[2].partition("-")[0], TIME_FORMAT)
 
 
 def unsent(settings: "WandB", run_id: str) -> list[Path]:
@@ -83,8 +122,8 @@ class OfflineRun:
         self._id = settings.run_id(info.id)
         self._folder = next(iter(self.parts()), None) or self._new_folder(started.astimezone())
         self._file = self._folder / f"run-{self._id}.wandb"
-        time = self._folder.name.removeprefix(PREFIX).partition("-")[0]
-        self._started_s = int(datetime.strptime(time, TIME_FORMAT).timestamp())
+        self._started_s = int(read_start(self._folder).timestamp())
+        self._axes = Axes(info)
         self._num_rows = 0
 
     @property
@@ -116,6 +155,7 @@ class OfflineRun:
             absorbed: further folders in which W&B's service has written the run.
         """
         parts = list(dict.fromkeys(each.absolute() for each in (*self.parts(), *absorbed)))
+        self._axes = Axes(self._info)
         records = [*self._beginning(parts, tags), *self._encoded(rows, first_step=0)]
         kept = self._kept(parts, OF_SERVICE if rows else OF_SERVICE | {wandb_log.HISTORY, wandb_log.FILES})
         if self._info.working_git and not any(wandb_log.ENVIRONMENT in wandb_log.field_numbers(each) for each in kept):
@@ -123,6 +163,8 @@ class OfflineRun:
         records += kept
         runtime_s = int(rows[-1].get("time/wall_s", 0)) if rows else 0
         times = {"_runtime": runtime_s, "_wandb": {"runtime": runtime_s}} | ({"_step": len(rows) - 1} if rows else {})
+        if (position := find_compared_up_to(rows)) >= 0:
+            times[COMPARED_UP_TO] = position
         records.append(wandb_log.encode_summary(logged_summary(self._info, summary) | times))
         if exit_code is not None:
             records.append(wandb_log.encode_exit(exit_code, runtime_s))
@@ -148,7 +190,7 @@ class OfflineRun:
         mark_latest(self._folder)
 
     def _new_folder(self, started: datetime) -> Path:
-        folder = Path(self._settings.directory, "wandb", f"{PREFIX}{started:{TIME_FORMAT}}-{self._id}").absolute()
+        folder = Path(self._settings.directory, "wandb", name_folder(started, self._id)).absolute()
         is_taken = self._settings.id and os.path.exists(folder)
         return self._new_folder(started + timedelta(seconds=1)) if is_taken else folder
 
@@ -169,7 +211,9 @@ class OfflineRun:
             times = {"_runtime": wall_s, "_timestamp": self._started_s + wall_s}
             if files := copy_logged_files(self._info.folder, row.get(POSITION), self._folder / "files"):
                 records.append(wandb_log.encode_files(files))
-            records.append(wandb_log.encode_row(logged_row(self._info, row) | times, step))
+            logged = logged_row(self._info, row)
+            records += [wandb_log.encode_metric(**definition) for definition in self._axes.define_new(logged)]
+            records.append(wandb_log.encode_row(logged | times, step))
         return records
 
     def _kept(self, parts: Sequence[Path], kinds: set[int]) -> list[bytes]:
@@ -231,6 +275,9 @@ class OfflineTracker(Tracker):
 
     @override
     def replace_rows(self, rows: Sequence[Row]) -> None:
+        if self._has_begun and not self._has_ended:
+            with self._guarded():  # a `wandb leet` that has the file open does not see it replaced
+                self._run.append_rows(list_late_points(rows, find_compared_up_to(self._rows)))
         self._rows = [*rows]
 
     @override

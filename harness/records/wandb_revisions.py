@@ -1,13 +1,14 @@
 """Brings Weights & Biases up to date with runs whose files were written or changed after they had ended.
 
-An online run is resumed, and gets its new summary. An offline run is written again.
+An online run is resumed, and gets its new summary. An offline run is written again. A run's baseline is written too,
+unless W&B has it.
 """
 
 import os
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Self
@@ -19,7 +20,17 @@ from harness.records.metrics import Row
 from harness.records.record import Record
 from harness.records.tracker import exit_code_of
 from harness.records.tracking import WandB
+from harness.records.wandb_baseline import (
+    add_points,
+    begin_curves,
+    find_own_baseline,
+    read_evaluations,
+    read_info,
+    write_baseline,
+)
+from harness.records.wandb_content import Axes
 from harness.records.wandb_offline import OfflineRun, folders, unsent
+from harness.target import Target
 
 
 @dataclass(frozen=True)
@@ -29,8 +40,9 @@ class Revision:
     Args:
         settings: the W&B settings with which the run is tracked.
         removed: not needed, since W&B loses every key that `summary` lacks.
-        rows: the run's history. Without any rows, W&B keeps those that it has.
+        rows: the run's history, with its points against the baseline. Without any rows, W&B keeps those that it has.
         started: when the run began.
+        baseline: the files of the run's own full baseline, or None.
     """
 
     settings: WandB
@@ -39,6 +51,7 @@ class Revision:
     removed: Sequence[str] = ()
     rows: Sequence[Row] = ()
     started: datetime = field(default_factory=datetime.now)
+    baseline: Record | None = None
 
     @classmethod
     def of_record(cls, settings: WandB, record: Record) -> Self:
@@ -47,12 +60,13 @@ class Revision:
         Raises:
             UserError: if they cannot be read.
         """
-        manifest = {"group": None, "working_git": {}, "created": datetime.now().isoformat()} | record.manifest()
-        stored = {each.name: manifest[each.name] for each in fields(RunInfo) if each.name in manifest}
-        info = RunInfo(clock_kind=manifest["clock"], folder=record.directory, **stored)
-        return cls(
-            settings, info, record.summary(), rows=record.rows(), started=datetime.fromisoformat(manifest["created"])
-        )
+        summary = record.summary()
+        rows = record.rows()
+        baseline = find_own_baseline(record)
+        if baseline is not None:
+            rows = add_points(begin_curves(read_evaluations(baseline), Target.of(summary)), rows)
+        started = datetime.fromisoformat(record.manifest().get("created", datetime.now().isoformat()))
+        return cls(settings, read_info(record), summary, rows=rows, started=started, baseline=baseline)
 
     @property
     def id(self) -> str:
@@ -67,12 +81,13 @@ def revise(revisions: Sequence[Revision]) -> Iterator[str]:
         UserError: if the runs cannot be written offline either.
     """
     online = [each for each in revisions if each.settings.mode == "online" and not unsent(each.settings, each.id)]
+    baselines = _write_baselines(revisions)
     done: set[str] = set()
     if online:
         with suppress(
             UserError, ImportError
         ):  # stop at the first failure, so that the others do not wait for the server
-            _write_online(online, done)
+            _write_online(online, done, baselines)
     offline = [each for each in revisions if each.id not in done]
     for each in offline:
         try:
@@ -81,21 +96,40 @@ def revise(revisions: Sequence[Revision]) -> Iterator[str]:
             )
         except OSError as error:
             raise UserError(unwritable(Path(each.settings.directory, "wandb"), error)) from error
-    if refused := [each for each in offline if each.settings.mode == "online"]:
+    refused = [revision for revision in offline if revision.settings.mode == "online"]
+    if not all(any(folder.glob("*.wandb.synced")) for folder in baselines):
+        refused += online
+    if refused:
         folder = shlex.quote(os.path.relpath(Path(refused[0].settings.directory, "wandb"), typed_in()))
         yield f"the server has not taken all runs, so some are kept offline; to upload: wandb sync {folder}"
 
 
-def _write_online(revisions: Sequence[Revision], done: set[str]) -> None:
-    """Write revisions through one W&B service, and add their ids to `done`."""
+def _write_baselines(revisions: Sequence[Revision]) -> list[Path]:
+    """Write the baselines that W&B lacks, and return the folders of those that online runs have yet to upload."""
+    waiting = []
+    for revision in revisions:
+        if revision.baseline is None:
+            continue
+        try:
+            parts = write_baseline(revision.settings, revision.baseline, revision.started)
+        except OSError as error:
+            raise UserError(unwritable(Path(revision.settings.directory, "wandb"), error)) from error
+        if revision.settings.mode == "online":
+            waiting += parts
+    return list(dict.fromkeys(waiting))
+
+
+def _write_online(revisions: Sequence[Revision], done: set[str], baselines: Sequence[Path]) -> None:
+    """Write revisions through one W&B service, and add their ids to `done`. Then upload the folders of baselines."""
     from harness.records import wandb_runs, wandb_tracker  # noqa: PLC0415 - wandb takes a second to import
 
     with wandb_runs.uploading(revisions[0].settings, "the new summaries"):
         for each in revisions:
             run = wandb_tracker.begin_run(each.settings, each.info, resumes=bool(folders(each.settings, each.id)))
             try:
-                wandb_tracker.send_missing_rows(run, each.info, each.rows)
+                wandb_tracker.send_missing_rows(run, each.info, each.rows, Axes(each.info))
                 wandb_tracker.replace_summary(run, each.info, each.summary)
             finally:
                 run.finish(exit_code=exit_code_of(each.summary))
             done.add(each.id)
+        wandb_runs.sync_folders(baselines)

@@ -22,7 +22,7 @@ from harness.environment.patching import patch
 from harness.errors import UserError
 from harness.records.metrics import Row
 from harness.records.wandb_comparison import ComparisonRun, write_comparison
-from harness.records.wandb_offline import describe_offline, mark_latest, unsent
+from harness.records.wandb_offline import describe_offline, unsent
 
 if TYPE_CHECKING:
     from plotly.graph_objects import Figure
@@ -36,6 +36,8 @@ INIT_TIMEOUT_S = 90.0  # W&B's own default, which WANDB_INIT_TIMEOUT replaces
 SILENT_WAIT_S = 5.0  # the user is told if the start of a run takes longer
 FINISH_TIMEOUT_S = 15.0  # rows are sent during the run, so that little is left at its end
 UPLOAD_TIMEOUT_S = 60.0  # the timeout for uploading one offline run
+# These variables describe this process and its own run, which may be a trial of `wandb agent`.
+NOT_FOR_SYNC = ("WANDB_SERVICE", "WANDB_SILENT", "WANDB_RUN_ID", "WANDB_SWEEP_ID", "WANDB_SWEEP_PARAM_PATH")
 
 
 @contextmanager
@@ -99,7 +101,6 @@ def publish_comparison(settings: WandB, comparison: ComparisonRun) -> str:
     """
     with contained("offline"):
         run_id, folder = write_comparison(settings, comparison)
-    mark_latest(folder)
     if settings.mode != "online":
         return describe_offline(settings, [folder])
     with uploading(settings, "the comparison"):
@@ -129,13 +130,17 @@ def uploading(settings: WandB, what: str) -> Iterator[None]:
         raise UserError(f"W&B did not take {what} ({reason(error)}): set WANDB_MODE=offline") from error
 
 
-def sync_folders(folders: Sequence[Path]) -> None:
-    """Upload offline runs with `wandb sync`. Call this within `uploading`, which explains its errors."""
+def sync_folders(folders: Sequence[Path], timeout_s: float | None = None) -> None:
+    """Upload offline runs with `wandb sync`. Call this within `uploading`, which explains its errors.
+
+    Args:
+        timeout_s: the longest wait; None for `UPLOAD_TIMEOUT_S` for each run.
+    """
     if not folders:
         return
     command = [sys.executable, "-P", "-m", "wandb", "sync", *map(os.path.abspath, folders)]
-    environment = {name: value for name, value in os.environ.items() if name not in ("WANDB_SERVICE", "WANDB_SILENT")}
-    timeout_s = UPLOAD_TIMEOUT_S * len(folders)  # the command itself never gives up
+    environment = {name: value for name, value in os.environ.items() if name not in NOT_FOR_SYNC}
+    timeout_s = timeout_s or UPLOAD_TIMEOUT_S * len(folders)  # the command itself never gives up
     try:
         done = subprocess.run(
             command, env=environment, input="", capture_output=True, text=True, timeout=timeout_s, check=False

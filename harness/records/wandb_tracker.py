@@ -22,8 +22,11 @@ from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary
 from harness.records.tracker import Tracker
 from harness.records.wandb_content import (
+    COMPARED_UP_TO,
     POSITION,
+    Axes,
     is_on_gpus,
+    list_late_points,
     logged_row,
     logged_summary,
     metric_definitions,
@@ -39,6 +42,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 START_WAIT_S = 3.0  # most starts finish within this wait, and so do not compete with training for cores
+BASELINE_WAIT_S = 30.0  # a baseline's upload is given up after this time, and never goes on during training
 
 
 def begin_run(settings: "WandB", info: RunInfo, resumes: bool) -> Any:
@@ -56,18 +60,28 @@ def begin_run(settings: "WandB", info: RunInfo, resumes: bool) -> Any:
     return run
 
 
-def send_rows(run: Any, info: RunInfo, rows: Sequence[Row]) -> None:
+def send_rows(run: Any, info: RunInfo, rows: Sequence[Row], axes: Axes) -> None:
     """Log rows, thinned to what W&B can draw, with the pictures that the user's metrics have logged."""
     for row in wandb_runs.thin(rows, wandb_runs.MAX_ROWS):
         for name in copy_logged_files(info.folder, row.get(POSITION), Path(run.dir)):
             run.save(Path(run.dir, name), base_path=run.dir, policy="now", glob=False)
-        run.log(logged_row(info, row))
+        logged = logged_row(info, row)
+        for definition in axes.define_new(logged):
+            run.define_metric(**definition)
+        run.log(logged)
 
 
-def send_missing_rows(run: Any, info: RunInfo, rows: Sequence[Row]) -> None:
-    """Log the rows that come after the last one that the server has."""
+def send_missing_rows(run: Any, info: RunInfo, rows: Sequence[Row], axes: Axes) -> None:
+    """Log the rows that come after the last one that the server has, and the points that its rows lack."""
     uploaded = run.summary.get(POSITION, -1)
-    send_rows(run, info, [row for row in rows if row[POSITION] > uploaded])
+    send_missing_points(run, [row for row in rows if row[POSITION] <= uploaded])
+    send_rows(run, info, [row for row in rows if row[POSITION] > uploaded], axes)
+
+
+def send_missing_points(run: Any, rows: Sequence[Row]) -> None:
+    """Append the points against the baseline that the server lacks, since rows were sent before it was known."""
+    for points in wandb_runs.thin(list_late_points(rows, run.summary.get(COMPARED_UP_TO, -1)), wandb_runs.MAX_ROWS):
+        run.log(points)
 
 
 def replace_summary(run: Any, info: RunInfo, summary: Mapping[str, Any]) -> None:
@@ -107,11 +121,22 @@ class RunTracker(Tracker):
             UserError: if W&B would have to ask the user for a key.
         """
         self._info = info
+        self._axes = Axes(info)
         with self._guarded("start"), contained(self._settings.mode):
             wandb_runs.start_service(self._settings)
             self._starter = threading.Thread(target=self._start, args=(info,), name="W&B start", daemon=True)
             self._starter.start()
             self._starter.join(START_WAIT_S if self._settings.mode == "online" else None)
+
+    def upload_baseline(self, parts: Sequence[Path]) -> None:
+        """Upload the folders of the run's baseline, unless the server has yet to accept the run itself."""
+        if self._run is None or self._has_failed:
+            return
+        try:
+            with contained(self._settings.mode):
+                wandb_runs.sync_folders(parts, BASELINE_WAIT_S)
+        except (RuntimeError, OSError) as error:
+            logger.warning("W&B did not take the baseline, which is kept offline: %s", reason(error))
 
     @override
     def log(self, rows: Sequence[Row]) -> None:
@@ -119,7 +144,7 @@ class RunTracker(Tracker):
             self._logged_rows += rows
             if self._run is not None and self._info is not None:
                 with self._guarded("log"):
-                    send_rows(self._run, self._info, rows)
+                    send_rows(self._run, self._info, rows, self._axes)
 
     @override
     def catch_up(self, rows: Sequence[Row]) -> None:
@@ -127,7 +152,7 @@ class RunTracker(Tracker):
             self._recorded_rows = rows
             if self._run is not None and self._info is not None:
                 with self._guarded("log"):
-                    send_missing_rows(self._run, self._info, rows)
+                    send_missing_rows(self._run, self._info, rows, self._axes)
 
     @override
     def replace_rows(self, rows: Sequence[Row]) -> None:
@@ -155,6 +180,7 @@ class RunTracker(Tracker):
                     run.tags = tuple(
                         dict.fromkeys((*(run.tags or ()), *run_fields(self._settings, info, tags)["tags"]))
                     )
+                    send_missing_points(run, self._final_rows)
                     replace_summary(run, info, summary)
         try:
             self._settle_offline(info, run, summary, exit_code, tags)
@@ -184,8 +210,8 @@ class RunTracker(Tracker):
             self._run = run
             self._hint = wandb_runs.how_to_look(self._settings, run)
             replace_summary(run, info, running_summary(info))
-            send_missing_rows(run, info, self._recorded_rows)
-            send_rows(run, info, self._logged_rows)
+            send_missing_rows(run, info, self._recorded_rows, self._axes)
+            send_rows(run, info, self._logged_rows, self._axes)
 
     @contextmanager
     def _guarded(self, what: str) -> Iterator[None]:

@@ -24,7 +24,9 @@ from harness.records.outcome import Outcome
 from harness.records.record import Record, Status
 from harness.records.tracker import reporting_errors
 from harness.records.tracking import Tracker
+from harness.records.wandb_baseline import BaselineTracker, find_record
 from harness.runner.baselines.origin import Origin
+from harness.runner.baselines.references import References
 from harness.runner.evaluation.curves import Curves
 from harness.runner.input_files import READ_ONCE
 from harness.runner.resume.earlier_run import describe_resumable
@@ -78,19 +80,32 @@ class Recording:
                 self.curves.on_row = WrittenFiles(self._record).mark
             record_users(setup, self._record)
 
+    def track_baseline(self, references: References | None) -> None:
+        """Give W&B the run's sequential baseline, once the baselines are known. Users' trackers do not get it."""
+        if references is None or not isinstance(self._tracker, BaselineTracker):
+            return
+        baseline = references.baseline
+        target = self._setup.settings.target
+        if baseline is None or baseline.extent != "full":
+            self._tracker.set_baseline((), None, target)
+        else:
+            record = find_record(baseline.summary["run/id"], [Path(self._setup.settings.runs_dir)])
+            self._tracker.set_baseline(baseline.rows, record, target)
+
     def keep_results(self, outcome: Outcome, status: Status) -> None:
         """Write the results of a run that has trained, so that they outlast a kill while it is being compared."""
         if self._record is not None:
             with suppress(UserError):  # `finish` tries again, and reports the error
                 self._keep(outcome, self._record, status)
 
-    def finish(self, outcome: Outcome) -> None:
-        """Write the outcome to the files, and then send it to the tracker."""
+    def finish(self, outcome: Outcome, references: References | None = None) -> None:
+        """Write the outcome to the files, and then send it to the tracker, with the baselines that it ends with."""
         if self._record is not None:
             self._write_files(outcome, self._record)
         if self._tracker is not None:
             try:
                 self.curves.track(outcome.rows)
+                self.track_baseline(references)
                 outcome.report(self._tracker, self._record)
             except KeyboardInterrupt as interrupt:
                 raise KeyboardInterrupt(describe_interrupt(outcome, self.curves.folder)) from interrupt

@@ -50,8 +50,10 @@ def run_config(config: DictConfig, screen: Console | None = None, resumes: bool 
         setup, info, notes = folder.accept(setup, notes)
 
         with open_recording(setup, info, notes, folder.resumes, screen) as recording:
+            references = None
             try:
                 baselines = find_baselines(setup, progress, recording.curves.folder)  # 3. baselines
+                recording.track_baseline(baselines.references)
                 executed = execute_run(setup, info.name, progress, recording.curves)  # 4. execute
                 outcome = evaluate_run(executed, info)  # 5. evaluate
             except (Exception, KeyboardInterrupt) as failure:
@@ -59,7 +61,8 @@ def run_config(config: DictConfig, screen: Console | None = None, resumes: bool 
             else:
                 outcome = baselines.compare(outcome, recording.keep_results)
                 add_advice_(outcome, setup, info, baselines.references)
-            recording.finish(outcome)  # 6. record
+                references = baselines.references
+            recording.finish(outcome, references)  # 6. record
         return recording.show_summary(outcome, console)
 
 

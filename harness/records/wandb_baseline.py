@@ -1,0 +1,217 @@
+"""Gives Weights & Biases a run's baseline: as a run of its own, and as the two curves of `speedup_curves.py`.
+
+A baseline's run is always written offline, and `wandb sync` uploads it if W&B is online. The service is not used for
+it, since under `wandb agent` the service gives every run the trial's id and sweep.
+"""
+
+import logging
+import math
+import os
+import shlex
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import fields, replace
+from datetime import datetime, timedelta
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING
+
+from typing_extensions import override
+
+from harness.environment.claims import claim
+from harness.environment.working_directory import typed_in
+from harness.errors import UserError
+from harness.records.index import BASELINES, RunIndex
+from harness.records.manifest import RunInfo
+from harness.records.metrics import Row, Summary
+from harness.records.record import Record
+from harness.records.speedup_curves import SpeedupCurves
+from harness.records.tracker import Tracker
+from harness.records.wandb_content import BASELINE_JOB, COMPARED_UP_TO, POSITION
+from harness.records.wandb_offline import OfflineRun, folders, is_in_project, name_folder, read_start, unsent
+from harness.target import Target, in_order
+
+if TYPE_CHECKING:
+    from harness.records.tracking import WandB
+
+logger = logging.getLogger(__name__)
+
+UPLOAD = "; to upload: wandb sync "  # the part of a hint that its folders follow
+SECOND = timedelta(seconds=1)
+
+
+def read_info(record: Record) -> RunInfo:
+    """Return the identity of a recorded run.
+
+    Raises:
+        UserError: if its manifest cannot be read.
+    """
+    manifest = {"group": None, "working_git": {}} | record.manifest()
+    stored = {field.name: manifest[field.name] for field in fields(RunInfo) if field.name in manifest}
+    return RunInfo(clock_kind=manifest["clock"], folder=record.directory, **stored)
+
+
+def read_evaluations(record: Record) -> list[Row]:
+    """Return the rows and the probes of a recorded run, in the order of their samples."""
+    return in_order(record.rows(), record.probes())
+
+
+def find_record(baseline_id: str, roots: Iterable[Path]) -> Record | None:
+    """Return a baseline's record from the first of some folders that is its `runs_dir`; None if it is gone."""
+    for root in roots:
+        with suppress(OSError, UserError):
+            record = Record(root / BASELINES / baseline_id)
+            if not record.directory.is_dir():
+                record = RunIndex(root).get(baseline_id) or record
+            if record.manifest().get("id") == baseline_id:
+                return record
+    return None
+
+
+def find_own_baseline(record: Record) -> Record | None:
+    """Return the full baseline that a run had when it ended; None if it had none, or is its own baseline."""
+    summary = record.summary()
+    baseline_id = summary.get("speedup/own_baseline_id", summary.get("speedup/baseline_id"))
+    if baseline_id in (None, summary.get("run/id")) or "speedup/baseline_extent" in summary:
+        return None
+    runs_dir = Path(record.manifest()["config"].get("runs_dir", "runs"))
+    baseline = find_record(baseline_id, [*record.directory.resolve().parents, runs_dir])
+    if baseline is None:
+        return None
+    with suppress(UserError, KeyError):
+        # After a rebasing, only its files tell that a baseline was shortened: it has no target and no curve.
+        is_short = "target/value" not in baseline.summary() and len(read_evaluations(baseline)) <= 2
+        if not (is_short and baseline.summary()[POSITION] < summary[POSITION]):
+            return baseline
+    return None
+
+
+def add_points(curves: SpeedupCurves, rows: Sequence[Row]) -> list[Row]:
+    """Return the next rows of a run with their points of the two curves."""
+    extended = []
+    for row in rows:
+        points = curves.add(_keep_finite(row))
+        if points:
+            points[COMPARED_UP_TO] = row[POSITION]
+        extended.append(row | points)
+    return extended
+
+
+def begin_curves(evaluations: Sequence[Row], target: Target) -> SpeedupCurves:
+    """Return the curves against a baseline with these evaluations. Without any, the curves have no points."""
+    return SpeedupCurves(map(_keep_finite, evaluations), Target(None) if target.level is None else target)
+
+
+def _keep_finite(row: Row) -> Row:
+    """Return a row without the values of a run that has diverged, which its files hold as the text "nan"."""
+    return {key: value for key, value in row.items() if isinstance(value, int | float) and math.isfinite(value)}
+
+
+def write_baseline(settings: "WandB", baseline: Record, before: datetime) -> list[Path]:
+    """Write a baseline as an offline run, unless the project has it. Return its folders that wait for their upload.
+
+    Args:
+        settings: those of a run that has this baseline.
+        before: when that run began. The baseline's folder gets an earlier time, since `wandb leet` opens the newest.
+
+    Raises:
+        OSError: if the folder cannot be written.
+        UserError: if the baseline's files cannot be read.
+    """
+    settings = replace(settings, id=None, name=None, notes=None, group=None, tags=[])
+    info = replace(read_info(baseline), kind=BASELINE_JOB, group=None)
+    with claim(f"W&B run {info.id}"):
+        if not any(is_in_project(settings, folder, info.id) for folder in folders(settings, info.id)):
+            _write_folder(settings, info, baseline, before.astimezone() - SECOND)
+    return [folder for folder in unsent(settings, info.id) if is_in_project(settings, folder, info.id)]
+
+
+def _write_folder(settings: "WandB", info: RunInfo, baseline: Record, started: datetime) -> None:
+    """Write the folder under another name first, so that nobody finds a part of it."""
+    home = Path(settings.directory, "wandb").absolute()
+    home.mkdir(parents=True, exist_ok=True)
+    while (home / name_folder(started, info.id)).exists():  # another project has the same baseline
+        started -= SECOND
+    with TemporaryDirectory(prefix=".", dir=home) as aside:
+        draft = OfflineRun(replace(settings, directory=aside), info, started)
+        draft.write(read_evaluations(baseline), baseline.summary(), exit_code=0)
+        (folder,) = draft.parts()
+        folder.rename(home / folder.name)
+
+
+class BaselineTracker(Tracker):
+    """Adds a run's baseline to what one of W&B's trackers reports. A failure gives a warning, and never fails the run.
+
+    Args:
+        upload: uploads a baseline's folders if the server can be reached; None if W&B is offline.
+    """
+
+    def __init__(
+        self,
+        tracker: Tracker,
+        settings: "WandB",
+        info: RunInfo,
+        started: datetime,
+        upload: Callable[[Sequence[Path]], None] | None = None,
+    ) -> None:
+        self._tracker = tracker
+        self._settings = settings
+        self._info = info
+        self._started = started
+        self._upload = upload
+        self._evaluations: Sequence[Row] = ()
+        self._target = Target(None)
+        self._curves = begin_curves((), self._target)
+        self._baseline_folders: list[Path] = []
+
+    @property
+    @override
+    def hint(self) -> str:
+        hint = self._tracker.hint
+        waiting = [os.path.relpath(folder, typed_in()) for folder in self._list_waiting()]
+        if not hint or not waiting:
+            return hint
+        return f"{hint}{' ' if UPLOAD in hint else UPLOAD}{shlex.join(waiting)}"
+
+    def set_baseline(self, evaluations: Sequence[Row], record: Record | None, target: Target) -> None:
+        """Compare the run with a baseline. Call this before the first row, or after the last one is logged.
+
+        Args:
+            evaluations: the baseline's rows and probes; empty if the run has no full baseline.
+            record: the baseline's files; None if they are gone, so that it gets no run of its own.
+        """
+        self._evaluations = evaluations
+        self._target = target
+        self._curves = begin_curves(evaluations, target)
+        self._baseline_folders = []
+        if record is None:
+            return
+        earlier = folders(self._settings, self._settings.run_id(self._info.id))
+        began = read_start(earlier[0]) if earlier else self._started
+        try:
+            self._baseline_folders = write_baseline(self._settings, record, began)
+        except (OSError, UserError, KeyError) as error:
+            logger.warning("W&B does not get the baseline's curve: %s", error)
+        if self._upload is not None and self._baseline_folders:
+            with claim(f"upload {self._baseline_folders[0].name}"):  # a job beside this one may be uploading it
+                self._upload(self._list_waiting())
+
+    @override
+    def log(self, rows: Sequence[Row]) -> None:
+        self._tracker.log(add_points(self._curves, rows))
+
+    @override
+    def catch_up(self, rows: Sequence[Row]) -> None:
+        self._curves = begin_curves(self._evaluations, self._target)
+        self._tracker.catch_up(add_points(self._curves, rows))
+
+    @override
+    def replace_rows(self, rows: Sequence[Row]) -> None:
+        self._tracker.replace_rows(add_points(begin_curves(self._evaluations, self._target), rows))
+
+    @override
+    def finish(self, summary: Summary, exit_code: int, tags: Sequence[str] = ()) -> None:
+        self._tracker.finish(summary, exit_code, tags)
+
+    def _list_waiting(self) -> list[Path]:
+        return [folder for folder in self._baseline_folders if not any(folder.glob("*.wandb.synced"))]

@@ -1,0 +1,215 @@
+"""W&B gets a run's baseline as a run of its own, and the speedup and the efficiency against it as curves."""
+
+import json
+import os
+import shlex
+import shutil
+from dataclasses import replace
+from datetime import datetime
+
+import pytest
+from commands import command
+from trained_runs import curve, write_baseline, write_trained
+from wandb_files import read_offline
+from wandb_server import environment, serving, streamed, summary_on
+
+from harness.records import wandb_runs
+from harness.records.record import Record
+from harness.records.speedup_curves import EFFICIENCY, PREFIX, SPEEDUP
+from harness.records.tracker import report_record
+from harness.records.tracking import WandB
+from harness.records.wandb_baseline import read_evaluations, read_info
+from harness.records.wandb_offline import folders, read_start, unsent
+from harness.records.wandb_revisions import Revision, revise
+from harness.target import Target
+
+# The run needs twice the baseline's epochs, and its epochs take an eighth of the time.
+RATIOS = {SPEEDUP: 4.0, EFFICIENCY: 0.5}
+ROWS = curve(4, epoch_s=0.125, rows=10)
+EPOCHS = [row["progress/epoch"] for row in ROWS[1:]]
+
+
+@pytest.fixture
+def server(monkeypatch, tmp_path):
+    for name in [name for name in os.environ if name.startswith("WANDB_")]:
+        monkeypatch.delenv(name)
+    with serving() as server:
+        for name, value in environment(server, tmp_path).items():
+            monkeypatch.setenv(name, value)
+        yield server
+
+
+@pytest.fixture
+def baseline(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    return Record(write_baseline(tmp_path, "sgd", curve(2, rows=20)))
+
+
+@pytest.fixture
+def run(tmp_path, baseline):
+    return Record(write_trained(tmp_path / "run", "ddp", ROWS, baseline.directory))
+
+
+@pytest.fixture
+def settings(tmp_path):
+    return WandB("project", None, "offline", str(tmp_path))
+
+
+def get_id(record):
+    return record.manifest()["id"]
+
+
+def track(settings, run, baseline, is_live=True, resumes_after=0):
+    """Report a run as its recording does, and return the hint."""
+    with settings.open(replace(read_info(run), group=None)) as tracker:
+        if is_live:
+            tracker.set_baseline(read_evaluations(baseline), baseline, Target(0.5))
+        if resumes_after:
+            tracker.catch_up(run.rows()[:resumes_after])
+        tracker.log(run.rows()[resumes_after:])
+        tracker.set_baseline(read_evaluations(baseline), baseline, Target(0.5))
+        report_record(tracker, run)
+    return tracker.hint
+
+
+def check_curves(rows):
+    for key, ratio in RATIOS.items():
+        assert [row["progress/epoch"] for row in rows if key in row] == EPOCHS
+        assert [row[key] for row in rows if key in row] == pytest.approx([ratio] * len(EPOCHS))
+    assert [row["progress/sample"] for row in rows if "train/loss" in row] == [row["progress/sample"] for row in ROWS]
+
+
+def test_the_curves_can_be_watched_while_a_run_goes_on(tmp_path, settings, run, baseline):
+    with settings.open(read_info(run)) as tracker:
+        tracker.set_baseline(read_evaluations(baseline), baseline, Target(0.5))
+        for row in ROWS:
+            tracker.log([row])
+        check_curves(read_offline(tmp_path, get_id(run)).rows)
+
+
+@pytest.mark.parametrize(("is_live", "resumes_after"), [(True, 0), (False, 0), (True, 4)])
+def test_an_offline_run_has_the_curves_and_uploads_its_baseline(
+    tmp_path, settings, run, baseline, is_live, resumes_after
+):
+    hint = track(replace(settings, id="mine", name="my run"), run, baseline, is_live, resumes_after)
+    logged = read_offline(tmp_path, "mine")
+    check_curves(logged.rows)
+    assert not [key for key in logged.summary if key.startswith(PREFIX)]
+    sequential = read_offline(tmp_path, get_id(baseline))
+    assert (sequential.run.job_type, sequential.run.display_name) == ("baseline", baseline.manifest()["name"])
+    assert [row["train/loss"] for row in sequential.rows] == [row["train/loss"] for row in baseline.rows()]
+    assert (sequential.config["option"]["algorithm"], sequential.summary["run/kind"]) == ("sgd", "simulated")
+    uploaded = [tmp_path / word for word in shlex.split(hint.partition("wandb sync ")[2])]
+    assert uploaded == [logged.folder, sequential.folder]
+    assert (tmp_path / "wandb/latest-run").resolve() == logged.folder
+    assert read_start(sequential.folder) < read_start(logged.folder)
+
+
+def test_each_project_gets_a_shared_baseline_once(tmp_path, settings, run, baseline):
+    other = replace(settings, project="other", id="third")
+    for chosen in (settings, replace(settings, id="second"), other):
+        track(chosen, run, baseline)
+    (first,) = folders(settings, get_id(baseline))
+    (second,) = unsent(other, get_id(baseline))
+    assert {first, second} == set(tmp_path.glob(f"wandb/*-{get_id(baseline)}")) and first != second
+
+
+def test_a_named_baseline_that_is_on_wandb_stays_as_it_is(tmp_path, settings, run, baseline):
+    assert not [*revise([Revision.of_record(settings, baseline)])]
+    track(settings, run, baseline)
+    assert read_offline(tmp_path, get_id(baseline)).run.job_type == "simulated"
+
+
+def test_a_revision_keeps_the_curves_against_the_runs_own_baseline(tmp_path, settings, run, baseline):
+    best = Record(write_baseline(tmp_path, "sgd", curve(1)))
+    rebased = {"speedup/baseline_id": get_id(best), "speedup/own_baseline_id": get_id(baseline)}
+    run.finish(run.summary() | rebased, "finished")
+    assert not [*revise([Revision.of_record(settings, run)])]
+    check_curves(read_offline(tmp_path, get_id(run)).rows)
+    assert unsent(settings, get_id(baseline)) and not folders(settings, get_id(best))
+
+
+@pytest.mark.parametrize("reason", ["partial", "shortened and rebased", "itself", "deleted"])
+def test_a_run_without_a_full_baseline_has_no_curves(tmp_path, settings, run, baseline, reason):
+    if reason == "partial":
+        run.finish(run.summary() | {"speedup/baseline_extent": "partial"}, "finished")
+    elif reason == "itself":
+        run.finish(run.summary() | {"speedup/baseline_id": get_id(run)}, "finished")
+    elif reason == "deleted":
+        shutil.rmtree(baseline.directory)
+    else:
+        baseline.rewrite(baseline.rows()[:2])
+        baseline.finish(baseline.rows()[-1], "finished")
+    assert not [*revise([Revision.of_record(settings, run)])]
+    assert not [row for row in read_offline(tmp_path).rows if SPEEDUP in row]
+
+
+def test_a_loss_that_is_no_number_has_no_point(tmp_path, settings, run, baseline):
+    run.rewrite([*ROWS, ROWS[-1] | {"progress/sample": 10**6, "train/loss": float("nan")}])
+    track(settings, run, baseline)
+    check_curves(read_offline(tmp_path, get_id(run)).rows[:-1])
+
+
+def test_a_baseline_that_cannot_be_read_gives_a_warning_and_the_curves_stay(tmp_path, settings, run, baseline, caplog):
+    (baseline.directory / "summary.json").unlink()
+    track(settings, run, baseline)
+    check_curves(read_offline(tmp_path).rows)
+    assert "baseline" in caplog.messages[0]
+
+
+def test_leet_opens_on_a_run_that_is_older_than_a_comparison(tmp_path, settings, run):
+    wandb_runs.upload_comparison(settings, "twins", {}, {}, {})
+    assert not [*revise([replace(Revision.of_record(settings, run), started=datetime(2020, 1, 1))])]
+    assert max(tmp_path.glob("wandb/offline-run-*"), key=read_start).name.endswith(get_id(run))
+
+
+@pytest.mark.slow(except_for=["False"], all_cases=True)
+@pytest.mark.parametrize("is_live", [True, False])
+def test_the_server_gets_each_point_and_the_baseline_once(server, settings, run, baseline, is_live):
+    online = replace(settings, mode="online")
+    run.rewrite(ROWS[:6])
+    track(online, run, baseline, is_live)
+    run.rewrite(ROWS)
+    hint = track(online, run, baseline, is_live, resumes_after=6)
+    assert not [*revise([Revision.of_record(online, run)])]
+    check_curves(streamed(server.calls, get_id(run), "wandb-history.jsonl"))
+    assert summary_on(server, get_id(run)) == run.summary() | {"pair_id": run.manifest()["pair_id"]}
+    assert len(streamed(server.calls, get_id(baseline), "wandb-history.jsonl")) == len(baseline.rows())
+    assert "wandb sync" not in hint
+
+
+@pytest.mark.slow
+def test_a_baseline_is_no_trial_of_an_agents_sweep(server, settings, run, baseline, monkeypatch):
+    for name, value in {"SWEEP_ID": "sweep1", "RUN_ID": "trial1", "NAME": "mine", "PROJECT": "project"}.items():
+        monkeypatch.setenv(f"WANDB_{name}", value)
+    track(replace(settings, mode="online", id="trial1", name="mine"), run, baseline)
+    begun = {asked["jobType"]: asked for name, asked in reversed(server.calls) if name == "UpsertBucket"}
+    assert (begun["simulated"]["name"], begun["simulated"]["sweep"]) == ("trial1", "sweep1")
+    assert (begun["baseline"]["name"], begun["baseline"]["sweep"]) == (get_id(baseline), None)
+    assert begun["baseline"]["displayName"] == baseline.manifest()["name"]
+
+
+@pytest.mark.slow
+def test_a_baseline_that_is_not_uploaded_in_time_is_in_the_hint(server, settings, run, baseline, monkeypatch):
+    monkeypatch.setattr("harness.records.wandb_tracker.START_WAIT_S", None)
+    monkeypatch.setattr("harness.records.wandb_tracker.BASELINE_WAIT_S", 1e-9)
+    hint = track(replace(settings, mode="online"), run, baseline)
+    (folder,) = unsent(settings, get_id(baseline))
+    assert hint.startswith("http") and hint.endswith(f"; to upload: wandb sync wandb/{folder.name}")
+    check_curves(streamed(server.calls, get_id(run), "wandb-history.jsonl"))
+
+
+@pytest.mark.slow(except_for=["false"], all_cases=True)
+@pytest.mark.parametrize("until_target", ["false", "true"])
+def test_a_command_sends_the_curves_and_keeps_them_out_of_its_files(tmp_path, until_target):
+    chosen = ["algorithm=all_reduce", "problem=digits_mlp", "hardware=sim_ethernet", "hardware.num_workers=2"]
+    chosen += ["target.loss=2.1", "budget.epochs=1", "budget.observations=4", f"budget.until_target={until_target}"]
+    done = command(*chosen, "hydra.run.dir=runs/one", cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+    run = Record(tmp_path / "runs/one")
+    rows = read_offline(tmp_path / "runs", get_id(run)).rows
+    assert [row[SPEEDUP] for row in rows if SPEEDUP in row]
+    assert read_offline(tmp_path / "runs", run.summary()["speedup/baseline_id"]).run.job_type == "baseline"
+    assert PREFIX not in json.dumps([run.rows(), run.summary()])
+    revised = Revision.of_record(WandB("twinclock", None, "offline", "runs"), run).rows
+    assert [row.get(SPEEDUP) for row in revised] == [row.get(SPEEDUP) for row in rows]
