@@ -134,7 +134,7 @@ def _describe_winners(contests: Sequence[Contest]) -> list[str]:
 def _name_baseline(contests: Sequence[Contest]) -> str:
     """Return the name of the sequential baseline, with its machine if conditions on other machines share it."""
     machines = set()
-    baseline_machines = set()
+    baseline_machines: set[str] = set()
     for contest in contests:
         for line in contest.lines:
             machines.add(line.cell.machine)

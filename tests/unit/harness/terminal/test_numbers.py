@@ -12,7 +12,7 @@ from harness.compare.text import columns
 from harness.compare.text.sentences import factor
 from harness.records.accuracy import signed
 from harness.runner.evaluation.missed_target import format_epochs
-from harness.terminal.numbers import BYTE_UNITS, format_quantity, seconds, written
+from harness.terminal.numbers import BYTE_UNITS, format_estimate, format_quantity, seconds, written
 from harness.terminal.progress import duration
 
 FORMATS = {
@@ -20,7 +20,8 @@ FORMATS = {
     "seconds": partial(seconds, summary={}),
     "bytes": partial(format_quantity, units=BYTE_UNITS),
     "factor": factor,
-    "table_factor": columns._format_factor,
+    "estimate": format_estimate,
+    "table_factor": columns.format_factor,
     "tuning_factor": lines._factor,
     "error": signed,
     "duration": duration,
@@ -48,7 +49,7 @@ def test_both_neighbours_of_an_edge_look_like_the_edge(name):
     ("name", "texts"),
     [
         ("factor", {0.09994: "0.0999x", 0.09996: "0.10x", 9.994: "9.99x", 9.996: "10x", 999.7: "1,000x"}),
-        ("table_factor", {0.0994: "0.099", 0.0996: "0.10", 9.996: "  10", 999.7: "1,000"}),
+        ("table_factor", {0.0994: "0.099", 0.0996: "0.10", 9.996: "10", 999.7: "1,000"}),
         ("tuning_factor", {0.0996: "0.10", 9.97: "9.97", 9.996: "10"}),
         ("seconds", {0: "0 ns", 999.7e-9: "1 µs", 0.9994: "999 ms", 0.9997: "1 s", 999.7: "1,000 s"}),
         ("bytes", {0: "0 B", 999: "999 B", 999_499: "999 kB", 999_501: "1 MB", 1e12: "1,000 GB"}),

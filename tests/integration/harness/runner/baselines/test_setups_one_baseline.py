@@ -10,7 +10,9 @@ from rich.console import Console
 
 from algorithms.parts.optimizers.built_in import Adam, PlainSGD
 from algorithms.sgd import SGD
+from harness.records.index import RunIndex
 from harness.runner.baselines.origin import run_key
+from harness.runner.baselines.search import find_references
 from harness.runner.baselines.setups import CONSTANT, keep_one_worker, make_baseline, make_matching_baseline
 from harness.runner.baselines.size import keep_first_steps
 from harness.runner.build import build_setup
@@ -161,3 +163,13 @@ def test_the_run_on_one_worker_is_whole_if_its_scheduler_takes_fractions_of_it()
     settings = ["algorithm=all_reduce", "problem=digits_mlp", "hardware=sim_ethernet", *scheduler]
     assert keep_first_steps(keep_one_worker(setup(*settings, "+algorithm.schedule.options.step_size=10%"))) is None
     assert keep_first_steps(keep_one_worker(setup(*settings, "+algorithm.schedule.options.step_size=10"))) is not None
+
+
+@pytest.mark.slow
+def test_a_baseline_whose_default_budget_leaves_its_crossing_undecided_trains_for_longer(tmp_path):
+    noisy = ["algorithm=all_reduce", "problem=digits_mlp", "hardware=sim_ethernet", "hardware.num_workers=2"]
+    noisy += ["problem.dtype=float64", "problem.minibatch_learning_rate=0.9", "target.loss=0.3", "tracking=none"]
+    run = setup(*noisy, "problem.training_hints.scaling.epochs=2", "budget.observations=2")
+    baseline = find_references(run, RunIndex(tmp_path), Progress(Console(quiet=True))).baseline.summary
+    assert 2 / 1.25 < baseline["stat/epochs_to_target"] < 2
+    assert baseline["target/decided"] and baseline["progress/epoch"] == 3
