@@ -24,6 +24,7 @@ import torch
 from torch import nn
 
 from harness.environment.torch_private import FakeTensor, _disable_current_modes, preload
+from harness.environment.wandb_routing import EARLY, send_calls_to
 from harness.inspection.eager import eager
 from harness.inspection.gradients import backward_without_memory
 from harness.inspection.traits import DRY_RUN_SAMPLES
@@ -136,7 +137,7 @@ def dry_run_on(problem: "Problem", device: torch.device) -> Iterator[None]:
 @contextmanager
 def _model(problem: "Problem", way: DryRunMode, seed: int) -> Iterator[nn.Module]:
     device = torch.device(way.device)
-    with _disable_current_modes(), unwatched(), ExitStack() as stack:
+    with _disable_current_modes(), unwatched(), send_calls_to(EARLY), ExitStack() as stack:
         for context in (dry_run_on(problem, device), forked_generators(seed), torch.enable_grad()):
             stack.enter_context(context)
         if problem.is_fake:

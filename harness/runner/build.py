@@ -6,6 +6,7 @@ from dataclasses import replace
 from omegaconf import DictConfig
 
 from harness.environment.interrupts import remember_interrupts
+from harness.environment.wandb_routing import EARLY, send_calls_to
 from harness.errors import require
 from harness.runner.building.components import build_unscaled_setup, rebuild_components
 from harness.runner.scaling import Scaling, read_collectives, read_stored_scaling
@@ -14,6 +15,7 @@ from harness.settings.from_environment import settings_from_environment, with_ty
 
 
 @remember_interrupts()
+@send_calls_to(EARLY)
 def build_setup(config: DictConfig, kept: Collection[str] = ()) -> Setup:
     """Build every component of the composed configuration. Their modules may lie in the folder given by --config-dir.
 
@@ -22,6 +24,7 @@ def build_setup(config: DictConfig, kept: Collection[str] = ()) -> Setup:
     Raises:
         UserError: naming the field that cannot be built.
     """
+    EARLY.clear()
     try:
         setup = build_unscaled_setup(config, kept)
         return _scale_setup(setup, _find_scaling(setup))
@@ -30,6 +33,7 @@ def build_setup(config: DictConfig, kept: Collection[str] = ()) -> Setup:
         raise
 
 
+@send_calls_to(EARLY)
 def rebuild_setup(config: DictConfig, earlier: Setup) -> Setup:
     """Build the components after `config` has got the stored values of a resumed run. No value gives way."""
     return _scale_setup(rebuild_components(config, earlier), earlier.scaling)

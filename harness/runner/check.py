@@ -1,6 +1,7 @@
 """Step 2 of a run: refuses what cannot work before a worker starts. `checks/__init__.py` gives the form of a check."""
 
 from harness.environment.interrupts import remember_interrupts
+from harness.environment.wandb_routing import EARLY, send_calls_to
 from harness.errors import UserError
 from harness.runner.checks import (
     Check,
@@ -32,6 +33,7 @@ from harness.runner.setup import Setup
 
 
 @remember_interrupts()
+@send_calls_to(EARLY)
 def check_setup(setup: Setup) -> tuple[Setup, list[str]]:
     """Refuse a run that cannot work, and leave out workers that the algorithm cannot use.
 

@@ -36,6 +36,8 @@ from harness.environment.child_signals import ignore_sigterm
 from harness.environment.parent import die_with_parent
 from harness.environment.processes import describe_exit, find_open_files
 from harness.environment.system import allowed_cpus, pin
+from harness.environment.wandb_receivers import RefusingReceiver
+from harness.environment.wandb_routing import send_calls_to
 from harness.errors import RanOutOfMemory, TwinclockError, WorkerFailed
 from harness.problems.base import Problem
 from harness.problems.streams.part import Chunk, Part
@@ -102,9 +104,10 @@ class _Process:
         if self.pid == 0:
             try:
                 _become_loader(parent, cpus)
-                if program.division is not None:
-                    _serve_chunks(name, program, (program.share(place)[0], number), self._file, requests, answers)
-                _serve_requests(name, problem, program, self._file, requests, answers)
+                with send_calls_to(RefusingReceiver()):
+                    if program.division is not None:
+                        _serve_chunks(name, program, (program.share(place)[0], number), self._file, requests, answers)
+                    _serve_requests(name, problem, program, self._file, requests, answers)
             finally:
                 os._exit(1)
         requests.close()

@@ -49,6 +49,7 @@ from harness.environment.cuda_switches import switched
 from harness.environment.parent import die_with_parent
 from harness.environment.processes import read_peak_bytes
 from harness.environment.system import allowed_cpus, is_linux, pin
+from harness.environment.wandb_routing import EARLY, send_calls_to
 from harness.kernels.minibatch import allowing_passes
 from harness.state.random_streams import RandomStream
 from harness.target import EXCHANGE
@@ -158,7 +159,8 @@ def _run_worker(launch: Launch, line: Line) -> None:
     simd.confirm(launch.crew.simd)
     if not is_linux():  # on Linux the fork server has done this
         import_optimizers()
-    program = launch.program.open()
+    with send_calls_to(EARLY):  # this imports the user's modules
+        program = launch.program.open()
     if program.algorithm.splits_model and program.problem.is_large:
         keep_freed_memory(64 << 20)  # the most that glibc keeps by itself
     place = ProcessPlace(launch, line)

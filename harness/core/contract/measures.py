@@ -13,6 +13,7 @@ from harness.errors import UserError
 Measures = Mapping[str, Any]  # maps a key of docs/reference/metrics.md to a `Tally`, a list or a `Conclusion`
 MOST_BINS = tally.MOST_BINS
 CHECKSUMS = "checksums of rank "  # with a rank, the key of its parameters' checksums, which all ranks should share
+USERS_SUMMARY = "wandb.summary of rank "  # with a rank, the key of the values that it has put there
 UNEQUAL = "run/unequal_parameters"
 LOST_STATE = "run/lost_state"
 SHARED_STATE = "run/shared_state"
@@ -66,6 +67,7 @@ def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
 
     Integer measures also get a histogram of 0, 1, 2, ... if all values are in [0, `MOST_BINS`). Conclusions are
     returned unchanged, except that `CHECKSUMS` become the names of the parameters that differ between ranks.
+    Of the ranks that have set a key of `wandb.summary`, the first one counts.
 
     Args:
         measures: one mapping per rank.
@@ -90,6 +92,9 @@ def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
             found |= {f"{key}_mean": float(mean), f"{key}_p95": p95.item(), f"{key}_max": values[-1].item()}
             if has_histogram(values):
                 found[f"{key}_hist"] = np.bincount(values, counts).astype(np.int64).tolist()
+    for key in [*found]:
+        if key.startswith(USERS_SUMMARY):
+            found = found.pop(key) | found
     replicas = [found.pop(key) for key in [*found] if key.startswith(CHECKSUMS)]
     unequal = [name for each in replicas for name in each if each[name] != replicas[0].get(name)]
     if unequal:

@@ -115,12 +115,12 @@ class MeasuredNote:
     Args:
         samples: the values belong to the first row with at least this many samples.
         sums: by key, the sum of the values and their number.
-        unlogged: a key whose value in `wandb.log` is no number, or "".
+        notice: a sentence for the user about a call of wandb that has no effect, or "".
     """
 
     samples: int
     sums: Mapping[str, tuple[float, int]]
-    unlogged: str = ""
+    notice: str = ""
 
 
 Note = SentNote | MeasuredNote

@@ -7,7 +7,7 @@ grouped in attributes such as `memory`, each with a module in this folder.
 What differs between a pinned thread, a process and a simulated rank is behind `Place`.
 """
 
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from typing import Any
@@ -176,7 +176,7 @@ class Worker:
 
         Each row has under `key` the mean of the values of all ranks since the row before. A value belongs to the step
         that this worker observes next. The summary has the last mean, and the mean, 95th percentile and maximum of all
-        values; integers get a histogram too. `wandb.log` in an algorithm calls this method for each number.
+        values; integers get a histogram too. `wandb.log` during training calls this method for each number.
 
         Args:
             key: a name such as "train/gradient_norm". If the harness or an evaluation uses it, as "train/loss", the
@@ -272,17 +272,6 @@ class Worker:
         except (ValueError, TypeError, RuntimeError):
             return None
         return array.ravel().tolist() if array.dtype.kind in "biuf" else None
-
-    def _log(self, data: Mapping[str, Any], prefix: str = "") -> None:
-        """Measure the numbers that the algorithm has passed to `wandb.log`. Nested keys are joined as W&B does."""
-        for key, value in data.items():
-            if isinstance(value, Mapping):
-                self._log(value, f"{prefix}{key}.")
-            elif (numbers := self._read_numbers(value)) is None:
-                self._observer.curves.note_unlogged(f"{prefix}{key}")
-            else:
-                for number in numbers:
-                    self.measure(f"{prefix}{key}", float(number))  # a step counter needs no histogram
 
     def _serve_rows(self, problem: Problem) -> None:
         """Send rows to the workers, as a data server, until all of them have finished. The harness calls this."""

@@ -43,7 +43,7 @@ class MeasuredCurves:
         self._unsent: dict[int, Sums] = {}  # by a sample count that lies in their row
         self._sent: dict[int, Sums] = {}  # the same, for checkpoints
         self._stamp = 0  # the sample count under which a rank that counts nothing has put its last value
-        self._unlogged: set[str] = set()
+        self._notices: set[str] = set()
 
     def add_value(self, key: str, value: float) -> None:
         """Add a value of `worker.measure`."""
@@ -73,11 +73,11 @@ class MeasuredCurves:
             if self._find_point(after) > self._find_point(before):
                 self._send_notes()
 
-    def note_unlogged(self, key: str) -> None:
-        """Tell the user, once, that a value of `wandb.log` is no number and so is not recorded."""
-        if key not in self._unlogged:
-            self._unlogged.add(key)
-            self._place.note_measured(MeasuredNote(self.samples, {}, unlogged=key))
+    def send_notice(self, sentence: str) -> None:
+        """Tell the user a sentence, once."""
+        if sentence not in self._notices:
+            self._notices.add(sentence)
+            self._place.note_measured(MeasuredNote(self.samples, {}, notice=sentence))
 
     def finish(self) -> None:
         """Send the remaining values. Those after the last step count for that step."""

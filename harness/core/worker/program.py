@@ -16,10 +16,11 @@ from harness.core.contract.interleaving import Interleaving
 from harness.core.contract.loading import Loader
 from harness.core.contract.memory_use import MemoryUse, Saving
 from harness.core.contract.preflight import Preflight
-from harness.core.evaluation.logged import send_logs_to
 from harness.core.worker.feedback import Patience
 from harness.core.worker.in_flight import InFlight
+from harness.core.worker.rank_receiver import RankReceiver
 from harness.core.worker.warm_up import load_data, pass_of_one_layer, whole_pass
+from harness.environment.wandb_routing import EARLY, send_calls_to
 from harness.problems.base import Problem
 from harness.problems.batch import read_by
 from harness.problems.streams.part import Division
@@ -240,7 +241,7 @@ class Program:
         problem = self.problem
         is_split = self.algorithm.splits_model
         batch = torch.zeros(max(samples, problem.traits.min_batch_size), dtype=torch.int32, device=device)
-        with forked_generators():
+        with forked_generators(), send_calls_to(EARLY):
             if is_split and problem.is_large:
                 load_data(problem, batch)
             elif is_split and device.type != "cpu":
@@ -282,7 +283,7 @@ class Program:
         models = BuiltModels(worker.clock.paused, frozen_too=not self.algorithm.splits_model, attributes_too=saves)
         worker.state._runtime["the models' buffers"] = models
         reading = read_by(worker.sampler._reader)
-        logging = send_logs_to(worker._log, type(self.algorithm))
+        logging = send_calls_to(RankReceiver(worker), is_rank=True)
         with (
             models.watching(),
             worker._observer.point.collecting(),

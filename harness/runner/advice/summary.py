@@ -2,6 +2,7 @@
 
 from harness.records import accuracy
 from harness.records.manifest import RunInfo
+from harness.records.metrics import Summary
 from harness.records.outcome import Outcome
 from harness.runner.advice.fixed_rate import warn_about_fixed_rate
 from harness.runner.advice.loading import advise_on_loading
@@ -9,6 +10,7 @@ from harness.runner.advice.shard_sizes import warn_about_efficiency
 from harness.runner.advice.slowdown import explain_slowdown
 from harness.runner.advice.tune_command import summarize_tuning
 from harness.runner.advice.twin_command import summarize_twin
+from harness.runner.advice.unrecorded import warn_about_early_calls
 from harness.runner.baselines.references import References
 from harness.runner.setup import Setup
 from harness.terminal.doubts import CHEAPER_STEP, has_cheaper_step
@@ -23,6 +25,8 @@ def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: Refer
         summary["sim/accuracy"] = accuracy.NO_PREDICTION if "measured/is_whole_run" in summary else known
     summary.update(summarize_twin(setup))
     summary.update(advise_on_loading(setup, summary))
+    if outcome.failure is None:
+        _add_warning_(summary, warn_about_early_calls(summary, setup.invocation.directory))
     if references is not None and outcome.failure is None:
         if references.baseline is None or not references.baseline.limit:
             summary.update(summarize_tuning(setup))
@@ -30,5 +34,9 @@ def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: Refer
         if is_measured and references.baseline and has_cheaper_step(info.config, references.baseline.summary):
             summary[CHEAPER_STEP] = True
         summary.update(explain_slowdown(setup, summary, references))
-        if warning := warn_about_efficiency(setup, summary) or warn_about_fixed_rate(setup, summary):
-            summary["run/warning"] = "; ".join(filter(None, [summary.get("run/warning"), warning]))
+        _add_warning_(summary, warn_about_efficiency(setup, summary) or warn_about_fixed_rate(setup, summary))
+
+
+def _add_warning_(summary: Summary, warning: str) -> None:
+    if warning:
+        summary["run/warning"] = "; ".join(filter(None, [summary.get("run/warning"), warning]))

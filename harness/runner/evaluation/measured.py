@@ -42,9 +42,8 @@ class MeasuredColumns:
 
     def add_note(self, note: MeasuredNote) -> None:
         """Keep a rank's note."""
-        if note.unlogged:
-            fix = "log pictures and tables in a metric of the problem"
-            self._show_once(f"wandb.log in an algorithm records only numbers, and {note.unlogged} is none: {fix}")
+        if note.notice:
+            self._show_once(note.notice)
         with self._lock:
             if note.samples not in self._notes:
                 insort(self._samples, note.samples)

@@ -1,17 +1,13 @@
 """What an algorithm measures becomes a curve, and its diagnostics stay off the clock."""
 
 import json
-import sys
 from itertools import pairwise
-from types import ModuleType, SimpleNamespace
 
 import numpy as np
 import pytest
 from commands import command
 from measuring import YAML
 from pages import ROOT
-
-from harness.core.evaluation.logged import send_logs_to
 
 SMALL = ["problem=digits_mlp", "problem.hidden_sizes=[8]", "baseline=none", "tracking=files"]
 SMALL += ["budget.steps=12", "budget.observations=4"]
@@ -97,15 +93,3 @@ def test_a_restart_counts_repeated_steps_once(tmp_path):
     rows, summary, _ = run(tmp_path / "killed", *SIMULATED, "checkpoint.every_epochs=0.05", fault)
     assert summary["goodput/faults"]
     check_steps(rows, summary)
-
-
-def test_a_log_function_that_the_algorithms_module_has_imported_is_routed_too(monkeypatch):
-    wandb = SimpleNamespace(run=None, log=lambda data: pytest.fail("W&B's own function was called"))
-    module = ModuleType("imports_log")
-    module.log = wandb.log
-    monkeypatch.setitem(sys.modules, "wandb", wandb)
-    monkeypatch.setitem(sys.modules, module.__name__, module)
-    logged = []
-    with send_logs_to(logged.append, type("Mine", (), {"__module__": module.__name__})):
-        module.log({"norm": 1})
-    assert logged == [{"norm": 1}]

@@ -1,0 +1,130 @@
+"""Lets `wandb.run`, `wandb.log` and their like lead to a stand-in while Twinclock calls a user's code.
+
+Ranks and evaluations share a process, so the receiver is a context variable. wandb is changed only once someone else
+has imported it. A real run that the user has begun keeps all calls.
+"""
+
+import os
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import cache, partial
+from types import ModuleType
+from typing import Any
+
+from harness.environment.after_import import after_import
+from harness.environment.wandb_receivers import EarlyReceiver, Receiver, RefusingReceiver
+from harness.environment.wandb_stand_in import WITHOUT_EFFECT, StandInRun
+
+EARLY = EarlyReceiver()
+_FUNCTIONS = ("log", "use_artifact", "use_model", *WITHOUT_EFFECT)  # `wandb.finish` goes through `wandb.run` by itself
+_receiver: ContextVar[Receiver | None] = ContextVar("the receiver of wandb's calls", default=None)
+_of_ranks: list[Receiver] = []  # the receivers of the ranks that are running in this process
+_lock = threading.RLock()
+
+
+@contextmanager
+def send_calls_to(receiver: Receiver, is_rank: bool = False) -> Iterator[None]:
+    """Pass to a receiver the calls to wandb that this thread makes in the block.
+
+    Args:
+        is_rank: whether the block trains. Threads without a receiver are then told that their calls are lost.
+    """
+    token = _receiver.set(receiver)
+    if is_rank:
+        _of_ranks.append(receiver)
+    try:
+        route_wandb()
+        yield
+    finally:
+        if is_rank:
+            _of_ranks.remove(receiver)
+        _receiver.reset(token)
+
+
+def get_receiver() -> Receiver | None:
+    """Return the receiver of the innermost block of `send_calls_to`, or None outside of them."""
+    return _receiver.get()
+
+
+def route_wandb() -> None:
+    """Change wandb now, or as soon as it is imported. This lasts, since users bind names by `from wandb import log`."""
+    if "wandb" in sys.modules:
+        _route(sys.modules["wandb"])
+    else:
+        _watch_import()
+
+
+@cache
+def _watch_import() -> None:
+    after_import("wandb", _route)
+
+
+def _route(wandb: ModuleType) -> None:
+    names = vars(wandb)
+    if "log" not in names or names.get("run") is not None:  # it is a folder of runs, or the user has begun a run
+        return
+    with _lock:
+        if "run" in names:  # wandb also sets this, and all other names again, when a real run has finished
+            _replace_names(names)
+    if receiver := _receiver.get():
+        receiver.prepare()
+
+
+def _replace_names(names: dict[str, Any]) -> None:
+    """Replace wandb's global names, also in the modules that have imported them already."""
+    replacements: dict[str, Any] = {name: partial(_call, name) for name in _FUNCTIONS if name in names}
+    replacements |= {"summary": _RUN.summary, "config": _RUN.config}
+    if getattr(names["init"], "func", None) is not _init:
+        replacements["init"] = partial(_init, names["init"])
+    by_identity = {id(names[name]): replacement for name, replacement in replacements.items()}
+    for module_name, module in list(sys.modules.items()):
+        if type(module) is ModuleType and module_name.partition(".")[0] != "wandb":
+            for name, value in list(vars(module).items()):
+                if id(value) in by_identity:
+                    vars(module)[name] = by_identity[id(value)]
+    names.update(replacements)
+    if getattr(names.get("__getattr__"), "func", None) is not _find_attribute:
+        names["__getattr__"] = partial(_find_attribute, names.get("__getattr__"))
+    del names["run"]  # Python now asks `__getattr__` for it, until `wandb.init` sets it
+
+
+def _find_attribute(original: Callable[[str], Any] | None, name: str) -> Any:
+    if name == "run":
+        return _RUN if _receiver.get() is not None or _is_beside_a_rank() else None
+    if original is None:
+        raise AttributeError(f"module 'wandb' has no attribute {name!r}")
+    return original(name)
+
+
+def _call(name: str, /, *arguments: Any, **options: Any) -> Any:
+    return getattr(sys.modules["wandb"].run or _RUN, name)(*arguments, **options)
+
+
+def _init(original: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
+    """Begin a real run only before training, where a user's code may need one to fetch its data."""
+    receiver = _receiver.get()
+    if receiver is not None and receiver.records and sys.modules["wandb"].run is _RUN:
+        return _RUN.init(*arguments, **options)
+    token = _receiver.set(None)
+    try:
+        return original(*arguments, **options)
+    finally:
+        _receiver.reset(token)
+
+
+def _find_receiver() -> Receiver:
+    receiver = _receiver.get()
+    if receiver is None:
+        return RefusingReceiver() if _is_beside_a_rank() else EARLY
+    return receiver if receiver is EARLY or receiver.pid == os.getpid() else RefusingReceiver()
+
+
+def _is_beside_a_rank() -> bool:
+    """Return whether a rank may have started this thread. The main thread has to see W&B as it is, to end its run."""
+    return bool(_of_ranks) and threading.current_thread() is not threading.main_thread()
+
+
+_RUN = StandInRun(_find_receiver)
