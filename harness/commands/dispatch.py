@@ -12,7 +12,7 @@ from twinclock_imports.shared_names import claim
 
 COMMANDS = {  # each command's module and description, by the command's name
     "run": ("run", "train, for real or in virtual time"),
-    "show": ("harness.commands.show", "print the whole summary of a run, and its notes"),
+    "show": ("harness.commands.show", "print the whole summary of a run, or how far a run or a sweep is"),
     "compare": ("harness.commands.compare", "compare runs: which is faster, and why, and was the simulator right"),
     "tune": ("harness.commands.tune", "tune algorithms and their baseline: which is fastest, on how many workers"),
     "plan": ("harness.commands.plan", "find the fastest layout in which a model fits on a cluster of GPUs"),

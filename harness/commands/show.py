@@ -1,38 +1,40 @@
-"""Print the whole summary of a run, and the notes that it began with."""
+"""Print the whole summary of a run and its notes, or how far a run or a sweep is and its results so far."""
 
 import sys
 from argparse import ArgumentParser
 from pathlib import Path
 
+from harness.commands.run_state import describe_state, list_progress
 from harness.errors import UserError
 from harness.records.latest import find_latest_run
 from harness.records.record import Record
 from harness.settings.folders import shown
 from harness.terminal.commands import typed
 from harness.terminal.console import Terminal, status_of
-from harness.terminal.summary import show
+from harness.terminal.summary import show, show_lines
 
 
 def show_run(folder: Path) -> None:
-    """Print the notes and all lines of the summary of the run in a folder.
+    """Print the notes of the run in a folder, and all lines of its summary or, if it has none, how far it is.
 
     Raises:
-        UserError: if the folder holds no run, or one that has not finished.
+        UserError: if the folder holds no run.
     """
     if not (folder / "manifest.json").is_file():
-        fix = f"name the folder that a run printed after `files`, or give a sweep to `{typed('compare')}`"
+        fix = f"name the folder of a run or a sweep, or give other folders to `{typed('compare')}`"
         raise UserError(f"{folder} has no manifest.json: {fix}")
     record = Record(folder)
     manifest = record.manifest()
+    state = describe_state(record)
     summary = record.summary()
     console = Terminal()
     for note in manifest.get("notices", ()):
         console.say(f"note: {note}")
-    status = summary.get("run/status")
-    if status != "finished":
-        error = f": {summary['run/error']}" if summary.get("run/error") else ""
-        raise UserError(f"the run in {shown(folder)} has no summary, since its status is {status}{error}")
-    if "script" in manifest.get("config", {}):
+    if state != "finished":
+        status = ": ".join(filter(None, [state, summary.get("run/error")]))
+        lines = [("status", status), *list_progress(record), ("files", shown(folder))]
+        show_lines(console, summary.get("run/name", folder.name), lines)
+    elif "script" in manifest.get("config", {}):
         from harness.commands.launch.summary import show as show_script  # noqa: PLC0415 - imports torch
 
         show_script(console, summary, "", shown(folder), "")
@@ -43,12 +45,17 @@ def show_run(folder: Path) -> None:
 def main() -> int:
     """Run the command and return the exit status."""
     parser = ArgumentParser(typed("show"), description=__doc__)
-    parser.add_argument("run", nargs="?", metavar="RUN", help="a run's folder (default: the last one begun in runs/)")
+    parser.add_argument("run", nargs="?", metavar="RUN", help="a run's or sweep's folder (default: the last in runs/)")
     named = parser.parse_args().run
     folder = Path(named).expanduser() if named else find_latest_run(Path.cwd())
     if folder is None:
-        raise UserError(f"runs/ has no single run: name a run's folder, as in {typed('show')} runs/sweeps/NAME/JOB")
-    show_run(folder)
+        raise UserError(f"runs/ has no run or sweep: name the folder of one, as in {typed('show')} other/sweeps/NAME")
+    if (folder / "sweep.json").is_file():
+        from harness.commands.sweeps.overview import show_sweep  # noqa: PLC0415 - imports Hydra and the comparison
+
+        show_sweep(folder)
+    else:
+        show_run(folder)
     return 0
 
 

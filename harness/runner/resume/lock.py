@@ -56,6 +56,28 @@ def lock_folder(directory: Path, what: str = "run") -> Iterator[None]:
         os.close(descriptor)
 
 
+def has_live_holder(directory: Path) -> bool | None:
+    """Return whether the process that has locked a folder is alive; None if the folder names no holder.
+
+    This neither waits nor tries the lock, which would make a process that takes it at the same moment fail.
+    """
+    holder = _describe_holder(directory)
+    if holder is None:
+        return None
+    if holder.host == platform.node():
+        return _is_holding(holder)
+    return time.time() - holder.touched_s <= SILENCE_S + SKEW_S
+
+
+def _is_holding(holder: _Holder) -> bool:
+    """Return whether a holder on this host lives. A process that began after the last heartbeat only has its pid."""
+    try:
+        process = psutil.Process(holder.pid)
+        return process.status() != psutil.STATUS_ZOMBIE and process.create_time() < holder.touched_s + SKEW_S
+    except psutil.Error as error:
+        return isinstance(error, psutil.AccessDenied)
+
+
 def _is_locked(descriptor: int) -> bool | None:
     """Try to take the lock, and return whether another process has it; None on a file system without locks."""
     try:

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
@@ -55,6 +55,7 @@ class RunFolder:
         self._is_asked = is_asked
         self._console = console
         self._locks = locks
+        self._is_locked = False
         self._setup: Setup | None = None
         self._notes: list[str] = []
         self._calibration: dict[str, Any] = {}
@@ -81,10 +82,8 @@ class RunFolder:
         if is_restart and self.restore_calibration():
             setup = rebuild_setup(config, setup)
         directory = setup.invocation.directory
-        may_be_shared = self._is_asked or setup.invocation.is_job or setup.settings.checkpoint.is_on
-        if setup.tracking.writes_files and may_be_shared:
-            directory.mkdir(parents=True, exist_ok=True)
-            self._locks.enter_context(lock_folder(directory))
+        if self._is_asked or setup.invocation.is_job or setup.settings.checkpoint.is_on:  # others may use the folder
+            self._lock(setup)
         action = choose_action(self._read_earlier(setup), self._is_asked, is_restart or config.get("resume") == AUTO)
         self.resumes = action == "resume"
         self.has_ended = self.is_accepted = action == "done"
@@ -120,6 +119,8 @@ class RunFolder:
 
     def accept(self, setup: Setup, notes: list[str]) -> tuple[Setup, RunInfo, list[str]]:
         """Give a checked run its identity, which a resumed run keeps, and print all notes. Return all three."""
+        with suppress(OSError):  # the record reports a folder that cannot be written
+            self._lock(setup)  # by the lock, `twinclock show` tells a running run from one that was killed
         self.is_accepted = True
         invocation = setup.invocation
         earlier = self._read_earlier(setup)
@@ -150,6 +151,12 @@ class RunFolder:
             delete_run_folder()
         elif invocation.choices["tracking"] != "none":
             Record(invocation.directory).refuse(recorded_config(self._resolve_settings(), read), str(error))
+
+    def _lock(self, setup: Setup) -> None:
+        if setup.tracking.writes_files and not self._is_locked:
+            setup.invocation.directory.mkdir(parents=True, exist_ok=True)
+            self._locks.enter_context(lock_folder(setup.invocation.directory))
+            self._is_locked = True
 
     def _restore_settings(self, setup: Setup) -> Setup:
         record = Record(setup.invocation.directory)

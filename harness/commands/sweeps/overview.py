@@ -1,0 +1,97 @@
+"""Prints how far a sweep is, and compares its finished jobs. It only reads, so the sweep may be running."""
+
+from pathlib import Path
+
+from harness.commands.run_state import describe_state, summarize_progress
+from harness.commands.sweeps import journal
+from harness.commands.sweeps.resume import how_to_continue
+from harness.commands.sweeps.saved import SavedJob, SavedSweep
+from harness.compare.reading.runs import read_runs
+from harness.compare.text.sentences import counted
+from harness.compare.text.table import show
+from harness.errors import UserError
+from harness.records.record import Record, has_run
+from harness.runner.resume.lock import has_live_holder
+from harness.settings.folders import shown
+from harness.terminal.commands import typed
+from harness.terminal.console import Terminal
+
+
+def show_sweep(directory: Path) -> None:
+    """Print the state of a sweep, a line for each job that has begun, and the comparison of the finished ones.
+
+    Raises:
+        UserError: if the sweep's file cannot be read.
+    """
+    sweep = SavedSweep.read(directory)
+    if sweep is None:
+        raise UserError(f"the sweep in {shown(directory)} cannot be read: give its folder to `{typed('compare')}`")
+    console = Terminal()
+    is_running = bool(has_live_holder(directory))
+    ended = journal.read(directory)
+    begun = _find_begun_jobs(sweep, ended)
+    ended = {number: job for number, job in ended.items() if number not in begun}
+    console.say(f"{shown(directory)}: {_count_jobs(sweep, ended, is_running)}")
+
+    labels = {number: _label_job(job, sweep) for number, job in begun.items()}
+    width = max([0, *map(len, labels.values()), *(len(job.label) for job in ended.values())])
+    for number in sorted({*ended, *begun}):
+        if number in ended:
+            console.say(ended[number].line(width))
+        else:
+            console.say(f"{number:>3}  {labels[number]:<{width}}  {_describe_job(directory / begun[number].folder)}")
+
+    runs, skipped = read_runs(directory / job.folder for job in ended.values() if job.status == "finished")
+    if runs:
+        show(runs, skipped, console)
+    if not is_running and _lacks_jobs(sweep, ended):
+        console.say(how_to_continue(directory))
+
+
+def _find_begun_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended]) -> dict[int, SavedJob]:
+    """Return the jobs that have begun and not ended. A resumed sweep may be repeating a job that has ended before."""
+    begun = {}
+    for number, job in enumerate(sweep.jobs or ()):
+        folder = sweep.directory / job.folder
+        if job.folder and folder.is_dir() and (number not in ended or _is_repeated(ended[number], folder)):
+            begun[number] = job
+    return begun
+
+
+def _is_repeated(job: journal.Ended, folder: Path) -> bool:
+    return job.status != "finished" and bool(has_live_holder(folder))
+
+
+def _count_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended], is_running: bool) -> str:
+    state = "ended"
+    if is_running:
+        state = "running"
+    elif _lacks_jobs(sweep, ended):
+        state = "interrupted"
+    statuses = [job.status for job in ended.values()]
+    total = counted(len(sweep.jobs), "job") if sweep.jobs else "its jobs"
+    text = f"{state}, {statuses.count('finished')} of {total} finished"
+    for status in ("failed", "refused"):
+        if status in statuses:
+            text += f", {statuses.count(status)} {status}"
+    return text
+
+
+def _lacks_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended]) -> bool:
+    return len(ended) < len(sweep.jobs or ()) or any(job.status == "interrupted" for job in ended.values())
+
+
+def _label_job(job: SavedJob, sweep: SavedSweep) -> str:
+    """Return the overrides of a job that some other job lacks."""
+    varying = []
+    for override in job.overrides:
+        if any(override not in other.overrides for other in sweep.jobs or ()):
+            varying.append(override)
+    return " ".join(varying)
+
+
+def _describe_job(folder: Path) -> str:
+    if not has_run(folder):
+        return "starting" if has_live_holder(folder) else "has not begun to train"
+    record = Record(folder)
+    return f"{describe_state(record)}: {summarize_progress(record)}"
