@@ -9,7 +9,7 @@ are simulated. One with 64 workers takes about five minutes. With one seed, all 
 2, 14 and 64 workers within 45 to 80% of their default budgets.
 
 `first_runs` gives each algorithm's virtual speedup to the target on its default problem, and on the problem that a slow
-run names in its line `better`. With seed 0, they are:
+run names in `twinclock show`. With seed 0, they are:
 
     algorithm   hardware       default   other problem
     hogwild     sim_numa2      0.43      2.09

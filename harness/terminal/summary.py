@@ -53,7 +53,6 @@ def _list_results(summary: dict[str, Any]) -> list[tuple[str, str]]:
         ("doubt", describe_doubt(summary)),
         ("slower", summary.get("speedup/cause", "")),
         ("try", summary.get("speedup/command", "")),
-        ("better", summary.get("speedup/better_problem", "")),
         ("timed as", timed_as(summary)),
         ("scaled by", summary.get("measured/note", "")),
         ("measured", describe_own_step(summary)),
@@ -91,6 +90,7 @@ def _list_details(summary: dict[str, Any]) -> list[tuple[str, str]]:
     setup_s = summary.get("time/setup_s")
     return [
         ("statistics", _statistics(summary) if _has_sure_efficiency(summary) else ""),
+        ("better", summary.get("speedup/better_problem", "")),
         ("spread", describe_spread(summary)),
         ("alone", describe_self_speedup(summary)),
         ("servers", _servers(summary)),

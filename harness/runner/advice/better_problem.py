@@ -16,6 +16,7 @@ UNIFORM_FEATURES = (
     "problem.synthetic_popularity=uniform budget.until_target=true",
     "with no frequent features, updates seldom write to the same cache lines",
 )
+SLOWEST = 0.15  # mnist1d raises a speedup about sixfold, so a run with less of the baseline's throughput still loses
 _OF_ONE_PROBLEM = ("target", "algorithm.learning_rate", "replay", "weights", "timed_as")  # these suit no other problem
 
 
@@ -39,3 +40,20 @@ def describe_better_problem(setup: Setup) -> str:
         return ""  # on GPUs, mnist1d gains less than logistic regression does
     settings, reason = choose_better_problem(setup)
     return f"{settings} suits this algorithm better: {reason}"
+
+
+def suggest_gaining_run(setup: Setup, throughput: float) -> list[str]:
+    """Return the overrides for a run on another problem that was measured to gain; [] if this run is too far from one.
+
+    An algorithm that loses on its better problem too gives way to its relative that gains there.
+
+    Args:
+        throughput: the run's throughput over that of its baseline.
+    """
+    if setup.num_workers == 1 or setup.hardware.has_gpus:
+        return []
+    better = choose_better_problem(setup)
+    if better == MORE_COMPUTE:
+        relative = ["algorithm=all_reduce"] if setup.algorithm.splits_model else []
+        return [*relative, MORE_COMPUTE[0]] if throughput >= SLOWEST else []
+    return [MORE_ROWS[0]] if better == MORE_ROWS else ["algorithm=hogwild", MORE_ROWS[0]]

@@ -3,9 +3,10 @@
 Each cause has a cost: the speedup from removing it alone. The workers' time consists of communication, waiting and
 work. A cause is also charged the waiting that it imposes on other workers. The work is compared with the same algorithm
 on one worker, which in turn is compared with the baseline. `remedies.py` has the command against the largest cause.
+On a default problem, which is too small to gain much, `better_problem.py` has the command instead.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from math import inf
 from statistics import fmean
@@ -13,7 +14,7 @@ from typing import NamedTuple
 
 from algorithms.parts.federation.clients import WithClients
 from harness.records.metrics import TIMING_FACTOR, Summary, retarget
-from harness.runner.advice.better_problem import describe_better_problem
+from harness.runner.advice.better_problem import describe_better_problem, suggest_gaining_run
 from harness.runner.advice.remedies import REPLICAS, Kind, format_command, suggest_remedy
 from harness.runner.baselines.references import References
 from harness.runner.setup import Setup
@@ -77,17 +78,25 @@ def explain_slowdown(setup: Setup, summary: Summary, references: References) -> 
     reached = "target/time_s" in summary or "target/time_s" not in baseline
     is_faster_alone = is_slower(summary, alone) or summary.get("speedup/self", 1) < 1
     settings = suggest_remedy(first.kind, setup, reached, is_faster_alone, first.cost, summary)
-    if "algorithm.sharing=replica_per_worker" in settings:
-        sentences.append(f"replicas avoid that, but more than {REPLICAS} of them can blow up")
-    advice: Summary = {"speedup/cause": "; ".join(sentences)}
+    advice: Summary = {}
     is_crowded = first.kind == "oversubscription" and setup.hardware.num_workers is not None
     better = "" if first.kind in _ON_ANY_PROBLEM or is_crowded else describe_better_problem(setup)
     if better:
         advice["speedup/better_problem"] = better
-    # Another problem is a better next step than giving up on parallel training.
-    if settings and not (better and "hardware.num_workers=1" in settings):
+        if not _mends_typed_settings(setup, settings):
+            throughput = summary["perf/samples_per_s"] / (baseline.get("perf/samples_per_s") or inf)
+            settings = suggest_gaining_run(setup, throughput) or settings
+    if "algorithm.sharing=replica_per_worker" in settings:
+        sentences.append(f"replicas avoid that, but more than {REPLICAS} of them can blow up")
+    if settings:
         advice["speedup/command"] = format_command(setup, settings)
-    return advice
+    return {"speedup/cause": "; ".join(sentences)} | advice
+
+
+def _mends_typed_settings(setup: Setup, settings: Sequence[str]) -> bool:
+    """Return whether a parallel remedy exists for a run whose algorithm has typed settings, which may be the cause."""
+    has_typed = any(word.lstrip("+~").startswith(("algorithm.", "algorithm/")) for word in setup.invocation.overrides)
+    return has_typed and bool(settings) and "hardware.num_workers=1" not in settings
 
 
 def is_slower(run: Summary, other: Summary, factor: float = 1.0) -> bool:

@@ -6,7 +6,7 @@ import pytest
 from commands import command, module
 from composed import setup
 
-from harness.runner.advice.better_problem import describe_better_problem
+from harness.runner.advice.better_problem import describe_better_problem, suggest_gaining_run
 from harness.runner.defaults.notes import join_default_notes
 
 SHOW = "harness.commands.show"
@@ -23,14 +23,14 @@ def test_one_worker_beside_a_server_says_why_it_is_slower_and_show_adds_the_deta
     done = command(*typed, *SHORT, cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     labels = list_labels(done.stdout)
-    assert labels[:3] == ["speedup", "slower", "better"], done.stdout
+    assert labels[:3] == ["speedup", "slower", "try"], done.stdout
     assert re.search(r"speedup .*not tuned", done.stdout)
     assert re.search(r"slower .*only one worker.*communication", done.stdout)
     assert re.search(r"^  details +.*show$", done.stdout, re.M)
 
     details = module(SHOW, cwd=tmp_path)
     assert details.returncode == 0, details.stderr
-    assert {*list_labels(details.stdout)} - {*labels} >= {"servers", "network", "baseline"}
+    assert {*list_labels(details.stdout)} - {*labels} >= {"better", "servers", "network", "baseline"}
     assert {*labels} - {*list_labels(details.stdout)} == {"details"}
 
 
@@ -74,3 +74,18 @@ def test_the_default_problem_and_all_replaced_defaults_share_one_note():
 def test_a_better_problem_is_named_only_in_place_of_the_default(typed, better):
     line = describe_better_problem(setup("hardware=sim_numa2", *typed.split()))
     assert line.partition(" ")[0] == better
+
+
+@pytest.mark.parametrize(
+    ("typed", "throughput", "settings"),
+    [
+        ("algorithm=hogwild", 0.05, "problem=word2vec"),
+        ("algorithm=svrg", 0.4, "algorithm=hogwild problem=word2vec"),
+        ("algorithm=ddp", 0.3, "problem=mnist1d"),
+        ("algorithm=pipeline", 0.3, "algorithm=all_reduce problem=mnist1d"),
+        ("algorithm=ddp", 0.001, ""),
+        ("algorithm=parameter_server hardware.num_workers=1", 0.5, ""),
+    ],
+)
+def test_the_command_on_a_better_problem_is_one_that_gains(typed, throughput, settings):
+    assert suggest_gaining_run(setup("hardware=sim_numa2", *typed.split()), throughput) == settings.split()

@@ -44,6 +44,14 @@ def test_the_printed_command_reaches_the_target_sooner(tmp_path, settings, cause
     assert better["target/time_s"] < slow["target/time_s"]
 
 
+def test_a_slow_run_on_the_default_problem_prints_its_cause_and_one_command(tmp_path):
+    typed = ["algorithm=hogwild", "hardware=sim_numa2", "budget.epochs=0.1", "budget.observations=1"]
+    summary, printed = summary_of([*typed, "tracking=files", f"runs_dir={tmp_path}"], tmp_path)
+    assert re.findall(r"^  (slower|try|better) ", printed, re.M) == ["slower", "try"]
+    assert "cache lines" in summary["speedup/cause"] and "replica" not in printed
+    assert summary["speedup/command"].endswith(" problem=word2vec") and "speedup/better_problem" in summary
+
+
 @pytest.mark.parametrize(
     ("measured", "kind"),
     [
