@@ -4,6 +4,7 @@ There is no background thread: the display is redrawn only on an update, so that
 """
 
 import math
+import re
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -63,7 +64,7 @@ class Progress:
         Args:
             name: the name of the phase.
             total: the amount of work, or None if it is not known.
-            of: the unit of `total`, in words.
+            of: the unit of `total`, in words, with a noun whose plural ends in s.
             rate: the unit of the rate, in words; "" to show none.
 
         Yields:
@@ -145,14 +146,16 @@ class _Phase:
     def text(self) -> str:
         """Return the progress in words, such as `1,200 of 6,000 samples, 4,000 samples/s, 2 s left`."""
         of_total = f" of {self.total:,}" if self.total < math.inf else ""
-        done = f"{self.done} %" if self._of == "%" else f"{self.done:,}{of_total} {self._of}"
+        unit = _inflect(self._of, self.total if of_total else self.done)
+        done = f"{self.done} %" if self._of == "%" else f"{self.done:,}{of_total} {unit}"
         parts = [done]
         rate = self._rate()
         stalled_s = self.elapsed_s() - self._news_s
         if self.loss is not None:
             parts.append(f"train/loss {self.loss:.4g}")
         if rate > 0 and self._rate_unit:
-            parts.append(f"{f'{rate:,.0f}' if rate >= 10 else f'{rate:.2g}'} {self._rate_unit}")
+            number = f"{rate:,.0f}" if rate >= 10 else f"{rate:.2g}"
+            parts.append(f"{number} {_inflect(self._rate_unit, 1) if number == '1' else self._rate_unit}")
         if self.ended:
             parts.append(f"{'done' if self.done >= self.total else 'ended'} in {duration(self.elapsed_s())}")
         elif stalled_s >= STALLS_S and self.done < self.total:
@@ -169,6 +172,15 @@ class _Phase:
         before_s, before = self._first or self._last
         now_s, now = self._last
         return (now - before) / (now_s - before_s) if now_s > before_s else 0.0
+
+
+def _inflect(unit: str, count: float) -> str:
+    """Return a unit whose noun is in the plural as it is written after a count.
+
+    >>> _inflect("pairs", 1), _inflect("pairs", 2), _inflect("models evaluated", 1), _inflect("samples/s", 1)
+    ('pair', 'pairs', 'model evaluated', 'sample/s')
+    """
+    return re.sub(r"(?<=\w)s\b", "", unit, count=1) if count == 1 else unit
 
 
 def duration(seconds: float) -> str:

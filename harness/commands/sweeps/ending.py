@@ -10,6 +10,7 @@ from harness.commands.sweeps.lines import list_warnings
 from harness.commands.sweeps.rebasing import rebase
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped, read_runs, with_readable_rows
+from harness.compare.text.sentences import counted
 from harness.compare.text.table import show
 from harness.environment.hidden import scrubbed
 from harness.settings.folders import shown
@@ -39,7 +40,7 @@ def conclude(directory: Path) -> int:
     except KeyboardInterrupt as interrupt:
         raise KeyboardInterrupt(f"after the last job: the results of all jobs are in {shown(directory)}") from interrupt
     finally:
-        console.say(f"{len(ended) - len(failed)} jobs finished, {len(failed)} failed: {shown(directory)}")
+        console.say(f"{counted(len(ended) - len(failed), 'job')} finished, {len(failed)} failed: {shown(directory)}")
     return len(failed)
 
 

@@ -101,6 +101,13 @@ def test_a_phase_names_the_unit_that_it_counts(clock):
     ]
 
 
+@pytest.mark.parametrize(("total", "words"), [(None, "1 pair,"), (1, "1 of 1 pair,"), (2, "1 of 2 pairs,")])
+def test_one_unit_of_work_is_named_in_the_singular(clock, total, words):
+    out = console(False)
+    run(Progress(out, clock), clock, [(2.0, 1)], total, of="pairs", rate="")
+    assert words in out.file.getvalue()
+
+
 @pytest.mark.parametrize("terminal", [False, True])
 def test_showing_progress_starts_no_thread(clock, terminal):
     before = threading.active_count()

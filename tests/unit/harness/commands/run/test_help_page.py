@@ -42,6 +42,10 @@ def test_the_first_screen_fits_and_lists_all_options():
     assert not missing
 
 
+def test_the_first_screen_simulates_this_machine_with_its_twin():
+    assert re.findall(r"hardware=(sim_\w+) .*virtual time", help_page(["--help"])) == ["sim_here"]
+
+
 def test_each_help_command_on_the_first_screen_shows_a_different_page():
     asked = re.findall(rf"^  {typed('run')} (.*--help)", help_page(["--help"]), re.M)
     assert len({help_page(each.split()) for each in asked}) == len(asked) == 5
