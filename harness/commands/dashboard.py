@@ -9,18 +9,23 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from harness.compare.ranking.references import ID, own_id
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import MANIFEST, Skipped, read_runs, with_readable_rows
+from harness.compare.reading.settings import WORKERS
 from harness.compare.text.sentences import counted
 from harness.environment.hidden import scrubbed
 from harness.environment.whole_files import replace_text
 from harness.errors import UserError, unwritable
+from harness.records import speedup_curves
 from harness.records.canonical import digest
+from harness.records.manifest import LABEL
 from harness.records.record import Record
 from harness.records.tracking import WandB
 from harness.records.wandb_comparison import write_comparison
+from harness.records.wandb_content import shorten_name
 from harness.records.wandb_offline import folders as wandb_folders
-from harness.records.wandb_offline import unsent
+from harness.records.wandb_offline import is_in_project, unsent
 from harness.records.wandb_revisions import Revision, revise
 from harness.settings.folders import shown
 from harness.settings.from_environment import with_tracking
@@ -66,7 +71,7 @@ def dashboard(paths: Sequence[str]) -> Iterator[str]:
         raise UserError(f"no run in {shlex.join(paths)} is on W&B: a dashboard shows runs with tracking=wandb")
     is_online = WandB.of_run({}).mode == "online"
     for tracked in projects:
-        yield from _upload(tracked) if is_online else _keep_offline(tracked, paths)
+        yield from _upload(tracked, paths) if is_online else _keep_offline(tracked, paths)
 
 
 def end_with_workspace(folder: Path) -> Iterator[str]:
@@ -129,28 +134,51 @@ def _unsent_folders(tracked: Sequence[_Tracked]) -> list[Path]:
     return list(dict.fromkeys(folder for each in tracked for folder in unsent(each.settings, each.id)))
 
 
+def _find_baselines(tracked: Sequence[_Tracked]) -> dict[str, _Tracked]:
+    """Return the ids of the baselines that are further runs on W&B, each with a run that is compared with it.
+
+    Earlier versions did not log baselines.
+    """
+    jobs_by_baseline: dict[str, _Tracked] = {}
+    for job in tracked:
+        for baseline_id in filter(None, (own_id(job.run), job.run.summary.get(ID))):
+            if baseline_id not in jobs_by_baseline and _is_logged(job.settings, baseline_id):
+                jobs_by_baseline[baseline_id] = job
+    for job in tracked:
+        jobs_by_baseline.pop(job.id, None)
+    return jobs_by_baseline
+
+
+def _is_logged(settings: WandB, baseline_id: str) -> bool:
+    """Return whether a baseline is a run in the project of these settings. Several projects may share a baseline."""
+    return any(is_in_project(settings, folder, baseline_id) for folder in wandb_folders(settings, baseline_id))
+
+
 def _upload_or_keep(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterator[str]:
     """Upload the workspace if the server has all its runs. Else, or if that fails, write it to a file."""
     if tracked[0].settings.mode == "online" and not _unsent_folders(tracked):
         try:
-            yield from _upload(tracked)
+            yield from _upload(tracked, paths)
             return
         except UserError as error:
             yield scrubbed(f"note: {error}")
     yield from _keep_offline(tracked, paths)
 
 
-def _upload(tracked: Sequence[_Tracked]) -> Iterator[str]:
+def _upload(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterator[str]:
     from harness.records import wandb_runs  # noqa: PLC0415 - wandb takes a second to import
 
     settings = replace(tracked[0].settings, mode="online")
     lost = (each for each in tracked if each.settings.mode == "offline" and not wandb_folders(each.settings, each.id))
     yield from revise([Revision.of_record(each.settings, Record(each.run.directory)) for each in lost])
     folders = _unsent_folders(tracked)
+    for baseline_id, job in _find_baselines(tracked).items():
+        waiting = unsent(job.settings, baseline_id)
+        folders += [folder for folder in waiting if is_in_project(job.settings, folder, baseline_id)]
     report = _write_report(tracked)
     with wandb_runs.uploading(settings, "the dashboard"):
         usual_entity = wandb_runs.default_entity()  # unlike `wandb sync`, this soon fails if the server is down
-        workspace = _workspace(tracked, settings.entity or usual_entity, report)
+        workspace = _workspace(tracked, paths, settings.entity or usual_entity, report)
         # The first run creates the project, which the workspace needs.
         wandb_runs.sync_folders([*folders, *(unsent(settings, report.id) if report else [])])
         url = workspace.save().url
@@ -161,7 +189,7 @@ def _upload(tracked: Sequence[_Tracked]) -> Iterator[str]:
 
 def _keep_offline(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterator[str]:
     settings = tracked[0].settings
-    workspace = _workspace(tracked, settings.entity or "", _write_report(tracked))
+    workspace = _workspace(tracked, paths, settings.entity or "", _write_report(tracked))
     file = Path(settings.directory, "wandb", f"dashboard-{digest(sorted(each.id for each in tracked))}.json")
     try:
         file.parent.mkdir(parents=True, exist_ok=True)
@@ -186,21 +214,87 @@ def _write_report(tracked: Sequence[_Tracked]) -> "ShownReport | None":
     if not runs:
         return None
     comparison, parts = describe_comparison(runs)
+    swept = []
+    for setting in dict.fromkeys(setting for part in parts for setting in part.swept):
+        if setting == WORKERS or any(_has_number(run.config, setting) for run in runs):
+            swept.append(setting)
     with contained("offline"):
-        return ShownReport(write_comparison(tracked[0].settings, comparison)[0], TABLE, parts)
+        report_id, _ = write_comparison(tracked[0].settings, comparison)
+    return ShownReport(report_id, TABLE, [(part.problem, part.headlines, part.figure_keys) for part in parts], swept)
 
 
-def _workspace(tracked: Sequence[_Tracked], entity: str, report: "ShownReport | None") -> "Workspace":
-    from harness.records.wandb_workspace import ShownRun, build_workspace  # noqa: PLC0415 - imports wandb
+def _has_number(config: Mapping[str, Any], setting: str) -> bool:
+    """Return whether a config has a number under a dotted name."""
+    value: Any = config
+    for name in setting.split("."):
+        value = value.get(name) if isinstance(value, Mapping) else None
+    return isinstance(value, int | float)
 
-    runs = [
-        ShownRun(each.id, each.run.algorithm, each.run.pair_id, each.run.kind != "real", dict(each.run.summary))
-        for each in tracked
-    ]
+
+def _list_row_keys(job: _Tracked) -> set[str]:
+    """Return the keys that the rows of a run have on W&B."""
+    keys: set[str] = set()
+    with suppress(UserError):  # its history may be damaged
+        keys.update(*job.run.rows)
+    baseline_id = own_id(job.run)
+    if not baseline_id or baseline_id == job.run.id or LABEL not in job.run.manifest:
+        return keys  # earlier versions recorded no label, and sent no curves against the baseline
+    if _is_logged(job.settings, baseline_id):
+        keys |= {speedup_curves.SPEEDUP, speedup_curves.EFFICIENCY, speedup_curves.VALUE}
+    return keys
+
+
+def _list_whole_groups(tracked: Sequence[_Tracked], paths: Sequence[str]) -> list[str]:
+    """Return the groups on W&B of the sweeps that were named as a whole, and not by some of their jobs."""
+    named = {Path(path).resolve() for path in paths}
+    groups = []
+    for job in tracked:
+        sweep = job.run.manifest.get("group")
+        if sweep and named.intersection(job.run.directory.resolve().parents):
+            groups.append(shorten_name(job.settings.group or sweep))
+    return list(dict.fromkeys(groups))
+
+
+def _has_labelled_seeds(tracked: Sequence[_Tracked]) -> bool:
+    """Return whether runs share a label on W&B, and only those do that the report averages too.
+
+    Runs of earlier versions have no label, and those of separate commands may differ in settings that it leaves out.
+    """
+    runs = [job.run for job in tracked if job.is_compared]
+    if not all(LABEL in job.run.manifest for job in tracked):
+        return False
+    labels = {run.manifest[LABEL] for run in runs}
+    cells = {(run.manifest[LABEL], run.problem, run.algorithm, run.hardware) for run in runs}
+    return len(labels) == len(cells) < len(runs)
+
+
+def _workspace(
+    tracked: Sequence[_Tracked], paths: Sequence[str], entity: str, report: "ShownReport | None"
+) -> "Workspace":
+    from harness.records.wandb_workspace import ShownBaseline, ShownRun, build_workspace  # noqa: PLC0415 - slow
+
+    runs = []
+    for job in tracked:
+        run = job.run
+        runs.append(
+            ShownRun(job.id, run.algorithm, run.pair_id, run.kind != "real", dict(run.summary), _list_row_keys(job))
+        )
+    baselines = []
+    for baseline_id, job in _find_baselines(tracked).items():
+        baselines.append(ShownBaseline(baseline_id, job.run.kind != "real"))
     algorithms = ", ".join(dict.fromkeys(each.run.manifest["tags"][0] for each in tracked))
     groups = {each.run.manifest.get("group") for each in tracked}
     origin = (groups.pop() if len(groups) == 1 else None) or counted(len(runs), "run")
-    return build_workspace(runs, f"{origin}: {algorithms}", tracked[0].settings.project, entity, report)
+    return build_workspace(
+        runs,
+        f"{origin}: {algorithms}",
+        tracked[0].settings.project,
+        entity,
+        report,
+        baselines,
+        _list_whole_groups(tracked, paths),
+        _has_labelled_seeds(tracked),
+    )
 
 
 def main() -> int:

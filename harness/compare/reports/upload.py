@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 
 from harness.compare.plots.catalogue import drawn
 from harness.compare.ranking.rows import Table, tables
+from harness.compare.ranking.sweeps import find_sweeps
 from harness.compare.reading.frames import tabulate_runs
 from harness.compare.reading.run import Run
 from harness.compare.reports.frames import list_ranked_runs, list_rows
@@ -31,11 +32,13 @@ class Part(NamedTuple):
     Args:
         headlines: the labels and sentences with which the report opens, the conclusion first.
         figure_keys: the keys of its figures on W&B, the most important first.
+        swept: the dotted names of the numeric settings over which it has figures.
     """
 
     problem: str
     headlines: Sequence[tuple[str, str]]
     figure_keys: Sequence[str]
+    swept: Sequence[str] = ()
 
 
 def upload(runs: Sequence[Run]) -> str:
@@ -60,7 +63,8 @@ def describe_comparison(runs: Sequence[Run]) -> tuple[ComparisonRun, list[Part]]
             section += f"_{namesakes + 1}"
         drawn_by_key = {f"{section}/{_as_short_key(plot.name)}": figure for plot, figure in drawn(table)}
         figures |= drawn_by_key
-        parts.append(Part(table.problem, list(headlines(table)), list(drawn_by_key)))
+        swept = [sweep.setting for sweep in find_sweeps(table) if len(sweep.values) > 1]
+        parts.append(Part(table.problem, list(headlines(table)), list(drawn_by_key), swept))
     rows = records(runs)
     groups = {run.manifest.get("group") for run in runs}
     comparison = ComparisonRun(

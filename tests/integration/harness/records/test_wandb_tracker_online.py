@@ -10,6 +10,7 @@ import pytest
 from commands import ROOT, Python, command
 from run_folders import write_twins
 from wandb_server import ENTITY, environment, serving, streamed
+from workspace_keys import check_workspace, list_panels, read_offline_runs, read_uploaded_runs, select_runs
 
 from harness.records.record import Record
 
@@ -108,7 +109,7 @@ def test_a_dashboard_is_uploaded_with_the_real_twin_as_its_baseline(tmp_path):
     assert base64.b64decode(run_set["baselineRunId"]).decode() == f"Run:v1:{twin['id']}:project:{ENTITY}"
     assert f"/{ENTITY}/project?nw=" in printed
     (comparison,) = {each["name"] for each in buckets(calls, "comparison")}
-    assert comparison in run_set["filters"]["filters"][0]["value"]
+    assert comparison in run_set["filters"]["filters"][-1]["value"]
     table = streamed(calls, comparison, "wandb-summary.json")[-1]["table"]
     assert "hogwild" in dict(calls)[f"PUT /upload/{table['path']}"]
 
@@ -126,6 +127,36 @@ def test_a_dashboard_uploads_offline_runs_from_another_folder_and_without_their_
     record = Record(tmp_path / "project/runs/one")
     assert len(streamed(calls, record.manifest()["id"], "wandb-history.jsonl")) == len(record.rows())
     assert is_lost or any(tmp_path.glob("project/runs/wandb/*/*.synced"))
+
+
+@pytest.mark.slow(all_cases=True)
+@pytest.mark.parametrize(
+    ("mode", "swept", "field", "key"),
+    [
+        ("offline", "algorithm.learning_rate=0.05,0.1", "xAxis", "config:algorithm.value.learning_rate"),
+        ("online", "seed=0,1", "groupBy", "run_label.value"),
+    ],
+    ids=["offline", "online"],
+)
+def test_the_runs_of_a_sweep_have_every_key_that_its_workspace_names(mode, swept, field, key, tmp_path):
+    chosen = ["algorithm=all_reduce", "hardware=cpu,sim_cpu", "hardware.num_workers=2", swept, f"tracking.mode={mode}"]
+    chosen += ["problem=least_squares", "problem.samples=400", "problem.features=4", "problem.condition=2"]
+    chosen += ["target.loss=0.1", "budget.epochs=5"]
+    _, calls = talk(tmp_path, str(ROOT / "run.py"), "-m", *chosen)
+    if mode == "offline":
+        assert not calls
+        (file,) = tmp_path.glob("runs/wandb/dashboard-*.json")
+        check_workspace(json.loads(file.read_text())["spec"], read_offline_runs(tmp_path / "runs"))
+        _, calls = talk(tmp_path, "-m", "harness.commands.dashboard", "runs/sweeps")
+    (spec,) = [json.loads(asked["spec"]) for name, asked in calls if name == "UpsertView2"]
+    runs = read_uploaded_runs(calls)
+    check_workspace(spec, runs)
+    assert select_runs(spec, runs) == runs
+    assert {run.fields["jobType"] for run in runs} == {"real", "simulated", "baseline", "comparison"}
+    panels = [panel["config"] for panel in list_panels(spec)]
+    assert key in [panel.get(field) for panel in panels]
+    assert ["against_baseline/speedup"] in [panel.get("metrics") for panel in panels]
+    assert {run.fields["jobType"] for run in runs if panels[0]["metrics"][0] in run.summary} == {"real", "simulated"}
 
 
 @pytest.mark.slow

@@ -8,7 +8,7 @@ import pytest
 from commands import module
 from patience import PATIENCE_S
 from run_folders import write_run, write_twins
-from trained_runs import write_sweep
+from trained_runs import curve, write_sweep, write_trained
 from wandb_files import read_offline
 
 from harness.commands.dashboard import dashboard, end_with_workspace
@@ -81,31 +81,35 @@ def test_stored_runs_with_numbers_as_tags_and_names_get_their_dashboard(tmp_path
 def test_a_dashboard_shows_the_curves_of_all_runs_and_compares_those_that_finished(tmp_path):
     for workers in range(1, 13):
         status = "failed" if workers == 12 else "finished"
-        write_run(tmp_path / str(workers), workers=workers, config=tracked(tmp_path), run__status=status)
+        more = {"workers": workers, "config": tracked(tmp_path), "run__status": status}
+        write_trained(tmp_path / str(workers), "hogwild", curve(2, rows=4), **more)
     list(dashboard([str(tmp_path)]))
     run_set, sections = saved(tmp_path)
-    comparison, *shown = run_set["filters"]["filters"][0]["value"]
+    comparison, *shown = run_set["filters"]["filters"][-1]["value"]
     assert len(shown) == 12 and not run_set["grouping"]
     assert read_offline(tmp_path, comparison).config["runs"] == shown[:11]
-    (of_runs,) = [each for each in sections if each["name"] == "Runs"]
-    assert plotted(of_runs) == [("time/run_s", "train/loss"), (None, "time/run_s")]
+    (of_runs,) = [each for each in sections if each["name"] == "Curves"]
+    assert plotted(of_runs) == [("time/run_s", "train/loss"), ("progress/epoch", "train/loss")]
     assert all(panel["config"]["limit"] >= 12 for panel in of_runs["panels"])
 
 
 def test_a_dashboard_of_failed_runs_has_no_comparison(tmp_path):
-    write_run(tmp_path / "one", config=tracked(tmp_path), run__status="failed")
+    write_trained(tmp_path / "one", "hogwild", curve(2, rows=4), config=tracked(tmp_path), run__status="failed")
     list(dashboard([str(tmp_path)]))
-    assert saved(tmp_path)[1][0]["name"] == "Runs" and not [*tmp_path.glob("wandb/offline-run-*")]
+    assert "Curves" in [section["name"] for section in saved(tmp_path)[1]] and not [
+        *tmp_path.glob("wandb/offline-run-*")
+    ]
 
 
-def test_a_workspace_opens_with_the_conclusion_the_figures_and_the_table_of_the_report(tmp_path):
+def test_the_conclusion_the_figures_and_the_table_of_the_report_follow_the_curves(tmp_path):
     sweep = write_sweep(tmp_path, {0.1: [2, 3], 0.2: [1, 2]}, tracked(tmp_path))
     said = [*end_with_workspace(sweep)]
     assert [line.split()[0] for line in said] == ["dashboard", "to"]
     runs, _ = read_runs([sweep])
     (table,) = tables(runs)
     run_set, sections = saved(tmp_path)
-    logged = read_offline(tmp_path, run_set["filters"]["filters"][0]["value"][0])
+    logged = read_offline(tmp_path, run_set["filters"]["filters"][-1]["value"][0])
+    sections = sections[[section["name"] for section in sections].index("Curves") + 1 :]
     (conclusion,), first, (of_table,) = (each["panels"] for each in sections[:3])
     assert next(iter(headlines(table)))[1] in conclusion["config"]["value"].replace("\\", "")
     panels = [panel for each in sections for panel in each["panels"]]
@@ -114,7 +118,7 @@ def test_a_workspace_opens_with_the_conclusion_the_figures_and_the_table_of_the_
     assert len(first) == min(4, len(figures)) > 1 and all(each["isOpen"] for each in sections[:3])
     for key, figure in zip(keys, figures, strict=True):
         assert logged.read_file(logged.rows[0][key])["layout"] == json.loads(figure.to_json())["layout"]
-    assert "Scatter Plot" not in {panel["viewType"] for panel in panels} and '"table"' in json.dumps(of_table)
+    assert '"table"' in json.dumps(of_table)
     stored = logged.read_file(logged.summary["table"])
     rows = [dict(zip(stored["columns"], row, strict=True)) for row in stored["data"]]
     assert [{key: row[key] for key in row if row[key] is not None} for row in rows] == records(runs)
@@ -155,7 +159,7 @@ def test_the_winners_of_a_tuning_are_runs_with_curves_in_its_workspace(tmp_path)
     done = module("harness.commands.tune", *settings, cwd=tmp_path, timeout_s=10 * PATIENCE_S)
     assert done.returncode == 0 and "WANDB_MODE=online" in done.stdout, done
     winners = [Record(each) for each in tmp_path.glob("runs/tunings/*/runs/*")]
-    shown = saved(tmp_path / "runs")[0]["filters"]["filters"][0]["value"][1:]
+    shown = saved(tmp_path / "runs")[0]["filters"]["filters"][-1]["value"][1:]
     assert len(shown) == 2 and set(shown) == {each.manifest()["id"] for each in winners}
     for each in winners:
         (file,) = tmp_path.glob(f"runs/wandb/offline-run-*/run-{each.manifest()['id']}.wandb")
