@@ -20,7 +20,7 @@ BY_TIME = "by_time/"  # the prefix of their copies, since W&B plots a key over o
 COUNTERS: tuple[str, ...] = ("progress/epoch", "progress/sample", "progress/update", "progress/sent_bytes")
 COUNTERS += ("time/run_s", "time/wall_s", "time/left_s")
 POSITION = "progress/sample"  # the key that tells the rows of a run apart
-# The position of the last row with points against the baseline. W&B shows no key that begins with an underscore.
+# The position of the last row with points against the baseline. W&B draws no key that begins with an underscore.
 COMPARED_UP_TO = "_compared_up_to"
 BASELINE_JOB = "baseline"  # the job type of a baseline's run
 OPTIONS = ("algorithm", "hardware", "problem")  # the first tags of a run name its options of these groups

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 PREFIX = "offline-run-"
+LATEST = "latest-run"
 TIME_FORMAT = "%Y%m%d_%H%M%S"
 HEAD_BYTES = 2**18  # this much of a file holds its first record, which has the config
 OF_SERVICE = {wandb_log.STATS, wandb_log.ENVIRONMENT}  # the records of the system's charts, which only W&B can make
@@ -103,7 +104,7 @@ def describe_offline(settings: "WandB", parts: Sequence[Path]) -> str:
 
 def mark_latest(folder: Path) -> None:
     """Point the link `latest-run`, which W&B's commands follow, to a run's folder if the file system has links."""
-    link = folder.with_name("latest-run")
+    link = folder.with_name(LATEST)
     with suppress(OSError):
         link.unlink(missing_ok=True)
         link.symlink_to(folder.name)

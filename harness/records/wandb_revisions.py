@@ -91,9 +91,7 @@ def revise(revisions: Sequence[Revision]) -> Iterator[str]:
     offline = [each for each in revisions if each.id not in done]
     for each in offline:
         try:
-            OfflineRun(each.settings, each.info, each.started).write(
-                each.rows, each.summary, exit_code_of(each.summary)
-            )
+            _write_offline(each)
         except OSError as error:
             raise UserError(unwritable(Path(each.settings.directory, "wandb"), error)) from error
     refused = [revision for revision in offline if revision.settings.mode == "online"]
@@ -102,6 +100,14 @@ def revise(revisions: Sequence[Revision]) -> Iterator[str]:
     if refused:
         folder = shlex.quote(os.path.relpath(Path(refused[0].settings.directory, "wandb"), typed_in()))
         yield f"the server has not taken all runs, so some are kept offline; to upload: wandb sync {folder}"
+
+
+def _write_offline(revision: Revision) -> None:
+    run = OfflineRun(revision.settings, revision.info, revision.started)
+    is_new = not run.parts()
+    run.write(revision.rows, revision.summary, exit_code_of(revision.summary))
+    if is_new:
+        run.mark_latest()
 
 
 def _write_baselines(revisions: Sequence[Revision]) -> list[Path]:

@@ -22,7 +22,7 @@ from harness.environment.patching import patch
 from harness.errors import UserError
 from harness.records.metrics import Row
 from harness.records.wandb_comparison import ComparisonRun, write_comparison
-from harness.records.wandb_offline import describe_offline, unsent
+from harness.records.wandb_offline import LATEST, describe_offline, mark_latest, unsent
 
 if TYPE_CHECKING:
     from plotly.graph_objects import Figure
@@ -101,6 +101,8 @@ def publish_comparison(settings: WandB, comparison: ComparisonRun) -> str:
     """
     with contained("offline"):
         run_id, folder = write_comparison(settings, comparison)
+    if not folder.with_name(LATEST).exists():  # a run with curves stays the one that W&B's commands open
+        mark_latest(folder)
     if settings.mode != "online":
         return describe_offline(settings, [folder])
     with uploading(settings, "the comparison"):

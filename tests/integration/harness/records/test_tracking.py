@@ -8,6 +8,7 @@ import sys
 import threading
 from contextlib import suppress
 from dataclasses import replace
+from fnmatch import fnmatch
 from itertools import product
 from pathlib import Path
 
@@ -28,7 +29,7 @@ from harness.records.manifest import RunInfo, manifest
 from harness.records.record import Record
 from harness.records.tracker import report_record, reporting_errors
 from harness.records.tracking import Files, Nothing, WandB
-from harness.records.wandb_content import run_fields
+from harness.records.wandb_content import COUNTERS, run_fields
 from harness.records.wandb_offline import folders, unsent
 from harness.records.wandb_revisions import Revision, revise
 from harness.records.wandb_runs import thin, upload_comparison
@@ -147,6 +148,25 @@ def test_losses_are_drawn_over_epochs_and_over_run_time(tmp_path):
     rows = history(tmp_path)
     assert [row["by_time/train/loss"] for row in rows] == [row["train/loss"] for row in ROWS]
     assert all({"progress/epoch", "time/run_s"} <= row.keys() for row in rows)
+
+
+@pytest.mark.slow(except_for=["offline"], all_cases=True)
+@pytest.mark.parametrize("mode", ["offline", "online"])
+def test_the_server_learns_one_axis_for_every_curve(tmp_path, server, mode):
+    server.trouble = None
+    curves = {"grad_norm": 1.0, "b": 1.0, "replicas/mean_loss": 1.0, "against_baseline/speedup": 2.0}
+    with wandb(tmp_path, mode).open(INFO) as tracker:
+        tracker.log([ROWS[0], ROWS[1] | curves | {"odd*name": 1.0}])
+    if mode == "offline":
+        synced(tmp_path)
+    config = [asked["config"] for name, asked in server.calls if name == "UpsertBucket" and asked["config"]][-1]
+    # The config has the fields of W&B's `MetricRecord` by number: 1 is a name, 2 a pattern, and 5 the axis's place.
+    metrics = json.loads(config)["_wandb"]["value"]["m"]
+    axes = {metric.get("1") or metric["2"]: metrics[metric["5"] - 1]["1"] for metric in metrics if "5" in metric}
+    expected = dict.fromkeys([*curves, "train/loss"], "progress/epoch") | {"by_time/train/loss": "time/run_s"}
+    for key, axis in expected.items():
+        assert {axes[pattern] for pattern in axes if fnmatch(key, pattern)} == {axis}
+    assert not [pattern for pattern in axes for key in COUNTERS if fnmatch(key, pattern)]
 
 
 @pytest.mark.slow

@@ -85,8 +85,8 @@ def git(folder, *words):
     "where", [SIMULATED, pytest.param([*SMALL, "hardware=cpu", "evaluate_on=workers"], marks=pytest.mark.slow)]
 )
 def test_what_a_metric_logs_is_in_the_row_of_its_evaluation(project, where):
-    run(project, *where, METRIC)
-    logged = read_offline(project / "runs")
+    run(project, *where, METRIC, "hydra.run.dir=runs/one")
+    logged = read_offline(project / "runs", Record(project / "runs/one").manifest()["id"])
     assert len(logged.rows) == 3 == len({row["std"] for row in logged.rows})
     for row in (*logged.rows, logged.summary):
         assert row["std"] == row["train/spread"] == logged.read_file(row["figure"])

@@ -160,7 +160,9 @@ def test_a_baseline_that_cannot_be_read_gives_a_warning_and_the_curves_stay(tmp_
 def test_leet_opens_on_a_run_that_is_older_than_a_comparison(tmp_path, settings, run):
     wandb_runs.upload_comparison(settings, "twins", {}, {}, {})
     assert not [*revise([replace(Revision.of_record(settings, run), started=datetime(2020, 1, 1))])]
-    assert max(tmp_path.glob("wandb/offline-run-*"), key=read_start).name.endswith(get_id(run))
+    wandb_runs.upload_comparison(settings, "other twins", {}, {}, {})
+    newest = max(tmp_path.glob("wandb/offline-run-*"), key=read_start)
+    assert newest.name.endswith(get_id(run)) and (tmp_path / "wandb/latest-run").resolve() == newest
 
 
 @pytest.mark.slow(except_for=["False"], all_cases=True)

@@ -94,12 +94,15 @@ def test_wandb_gets_the_new_summary_and_keeps_the_rows(tmp_path, mode):
         assert done.returncode == 0, done.stderr
         assert ("to upload" in done.stdout) == (mode == "offline") == (not server.calls)
         if mode == "offline":
-            assert len([*tmp_path.glob("runs/wandb/offline-run-*")]) == 3  # two jobs and their comparison
+            for run_id in (job.summary()["run/id"], job.summary()["speedup/own_baseline_id"]):
+                assert len([*tmp_path.glob(f"runs/wandb/offline-run-*-{run_id}")]) == 1
             words = shlex.split(done.stdout.partition(" dashboard ")[2].splitlines()[0])
             done = subprocess.run([sys.executable, "-m", "harness.commands.dashboard", *words], **settings)
             assert done.returncode == 0, done.stderr
     run = job.manifest()
-    assert len(streamed(server.calls, run["id"], "wandb-history.jsonl")) == len(job.rows())
+    rows = streamed(server.calls, run["id"], "wandb-history.jsonl")
+    assert len(rows) == len(job.rows())
+    assert rows[10]["against_baseline/statistical_efficiency"] == pytest.approx(2)  # against the job's own baseline
     assert summary_on(server, run["id"]) == job.summary() | {"pair_id": run["pair_id"]}
     assert job.summary()["stat/efficiency_ratio"] == pytest.approx(0.5) and "speedup/cause" not in job.summary()
     (view,) = [asked for name, asked in server.calls if name == "UpsertView2"]
