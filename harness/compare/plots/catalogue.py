@@ -11,7 +11,18 @@ from typing import NamedTuple
 
 import plotly.graph_objects as go
 
-from harness.compare.plots import accuracy, causes, curves, measures, scaling, timelines, tradeoffs, varied, winners
+from harness.compare.plots import (
+    accuracy,
+    causes,
+    curves,
+    measures,
+    ratio_curves,
+    scaling,
+    timelines,
+    tradeoffs,
+    varied,
+    winners,
+)
 from harness.compare.plots.captions import describe_tuning, get_caption
 from harness.compare.plots.panels import has_panels, in_two_columns
 from harness.compare.plots.style import mark_timed
@@ -68,6 +79,7 @@ QUANTITIES: dict[str, varied.Choose] = {  # the first panels, each over the swep
     "staleness": measures.measure_staleness,
 }
 OVER_OTHERS = ("speedup", "statistical_efficiency")  # these are also drawn over the further settings of a sweep
+OVER_LOSS = "The flatter a curve is, the less its result depends on the target."
 PLOTS = (
     Plot(curves.loss_over_time, "", is_panel=True),
     Plot(
@@ -75,6 +87,8 @@ PLOTS = (
         "Above the line, the real run takes less time than the simulated one.",
         is_panel=True,
     ),
+    Plot(ratio_curves.speedup_over_loss, OVER_LOSS, is_panel=True),
+    Plot(ratio_curves.statistical_efficiency_over_loss, OVER_LOSS, is_panel=True),
     Plot(
         curves.loss_over_epochs,
         "A curve that improves sooner learns more from the same samples, whatever time they take.",

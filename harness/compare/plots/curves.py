@@ -92,7 +92,7 @@ def draw_curves(table: Table, over: str, key: str = "") -> go.Figure | None:
     """Plot a metric, by default the target's, against one of `OVER`; None if no cell has both."""
     chosen = Selection(table)
     axes = _plan_axes(table, chosen.kept, over, key)
-    panels = _split_into_panels(table, chosen)
+    panels = split_into_panels(table, chosen)
     most = min(MOST, MOST_IN_ALL // len(panels))
     shown = {id(look) for panel in panels.values() for look in foremost(panel, most)}
     chosen.keep(lambda look: id(look) in shown, f"only {most} curves fit")
@@ -108,11 +108,9 @@ def draw_curves(table: Table, over: str, key: str = "") -> go.Figure | None:
     methods = list(dict.fromkeys(table.design.name_method(look.cell) for look in chosen.kept))
     drawn: dict[str, tuple[list[Line], list[Line]]] = {}
     for heading, panel in panels.items():
-        kept = sorted(
-            filter(lambda look: curves.get(id(look.cell)), panel), key=lambda look: (look.cell.kind, look.line.rank)
-        )
+        kept = [look for look in panel if curves.get(id(look.cell))]
         if kept:
-            groups, keys = _group_by_method(table, kept, methods) if heading else _group_by_cell(kept)
+            groups, keys = group_looks(table, kept, methods, is_facet=bool(heading))
             panel_lines = []
             for look, group in groups:
                 panel_lines += _draw_curve(look, curves[id(look.cell)], group, axes, has_band=len(kept) <= SHOWN)
@@ -171,7 +169,7 @@ def _plan_axes(table: Table, all_looks: Sequence[Look], over: str, key: str) -> 
     return _Axes(key, OVER[over], x, size, f"{name} over {words}", target if has_level else None)
 
 
-def _split_into_panels(table: Table, chosen: Selection) -> dict[str, list[Look]]:
+def split_into_panels(table: Table, chosen: Selection) -> dict[str, list[Look]]:
     """Return the cells of each panel by its title. A single panel has the title ""."""
     if not any(list_map_contests(table, kind) for kind in KINDS):
         return {"": chosen.kept}
@@ -185,8 +183,13 @@ def _split_into_panels(table: Table, chosen: Selection) -> dict[str, list[Look]]
     return panels
 
 
-def _group_by_cell(shown: Sequence[Look]) -> tuple[list[tuple[Look, str]], list[Line]]:
-    """Return each look with its entry of the legend, and the entries that no curve stands for."""
+def group_looks(
+    table: Table, panel: Sequence[Look], methods: Sequence[str], is_facet: bool
+) -> tuple[list[tuple[Look, str]], list[Line]]:
+    """Return each look of a panel with its entry of the legend, and the entries that no curve stands for."""
+    shown = sorted(panel, key=lambda look: (look.cell.kind, look.line.rank))
+    if is_facet:
+        return _group_by_method(table, shown, methods)
     groups = [(look, legend_group(look, shown, by_workers=True)) for look in shown]
     return groups, legend_keys(shown, by_workers=True)
 
@@ -194,7 +197,7 @@ def _group_by_cell(shown: Sequence[Look]) -> tuple[list[tuple[Look, str]], list[
 def _group_by_method(
     table: Table, shown: Sequence[Look], methods: Sequence[str]
 ) -> tuple[list[tuple[Look, str]], list[Line]]:
-    """Return the same as `_group_by_cell` for a panel of one condition. A method looks alike in all panels."""
+    """Return the same as `group_looks` for a panel of one condition. A method looks alike in all panels."""
     groups = []
     keys: dict[str, Line] = {}
     for look in shown:

@@ -44,7 +44,8 @@ def test_twins_share_a_colour_and_only_the_simulated_one_is_dashed(study):
 
 def test_every_plot_has_data_and_few_points(study):
     found = {plot.name: figure for plot, figure in drawn(study)}
-    assert {plot.name for plot in PLOTS} <= found.keys()
+    need_baselines = {"speedup_over_loss", "statistical_efficiency_over_loss"}  # the study has no folders of these
+    assert {plot.name for plot in PLOTS} - found.keys() == need_baselines
     for name, figure in found.items():
         assert figure.layout.title.text and all(len(trace.x) <= 500 for trace in figure.data), name
 

@@ -13,6 +13,7 @@ from harness.compare.reading.runs import read_runs
 from harness.compare.reports.export import write_figures
 
 PANELS = ["Speedup", "Throughput", "Statistical efficiency", "Loss over run time", "Simulated against real time"]
+PANELS += ["Speedup over the loss reached", "Statistical efficiency over the loss reached"]
 NEEDS = {"a": 2, "b": 3, "c": 4, "d": 5, "e": 8, "missed": 20}  # epochs to the target; the budget has 10
 
 

@@ -1,0 +1,207 @@
+"""The speedup and the statistical efficiency over the loss reached, which show how much a result depends on its target.
+
+The points are those that W&B gets (`harness/records/speedup_curves.py`). So each run is compared with its own baseline,
+by their recorded times, even where the table has a better baseline or repeated timings.
+"""
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+import numpy as np
+import plotly.graph_objects as go
+
+from harness.compare.grouping.cells import Cell
+from harness.compare.plots import captions, facets
+from harness.compare.plots.averaging import POINTS
+from harness.compare.plots.curves import MOST, MOST_IN_ALL, SHOWN, group_looks, split_into_panels
+from harness.compare.plots.lines import Line, plan_lines
+from harness.compare.plots.looks import Look, foremost
+from harness.compare.plots.panels import join_facets
+from harness.compare.plots.selection import Selection
+from harness.compare.plots.style import GREY, INK, Axis
+from harness.compare.ranking.references import ID, own_id
+from harness.compare.ranking.rows import Table
+from harness.compare.reading.run import Run
+from harness.errors import UserError
+from harness.records.metrics import TIMING_FACTOR
+from harness.records.speedup_curves import EFFICIENCY, SPEEDUP, VALUE, derive_curves
+from harness.target import LOSS, Target
+
+EXTENT = "speedup/baseline_extent"  # a summary has this key unless its baseline is a full one
+NAMES = {SPEEDUP: "speedup", EFFICIENCY: "statistical efficiency"}
+DEFINITIONS = {SPEEDUP: captions.SPEEDUP, EFFICIENCY: captions.EFFICIENCY}
+
+
+class _Ratios(NamedTuple):
+    """The curves of a cell's runs, at the values of the target's metric that all of them have reached.
+
+    Args:
+        values: these values, in the order of training.
+        by_key: the speedups and the efficiencies, each of shape (runs, values).
+    """
+
+    values: np.ndarray
+    by_key: Mapping[str, np.ndarray]
+
+
+def speedup_over_loss(table: Table) -> go.Figure | None:
+    """Plot the speedup of each cell to every value of the target's metric that it and its baseline have reached."""
+    return _draw_ratio(table, SPEEDUP)
+
+
+def statistical_efficiency_over_loss(table: Table) -> go.Figure | None:
+    """Plot the statistical efficiency of each cell at every value that it and its baseline have reached."""
+    return _draw_ratio(table, EFFICIENCY)
+
+
+def _draw_ratio(table: Table, key: str) -> go.Figure | None:
+    chosen, panels, ratios = _choose_curves(table)
+    if not chosen.kept:
+        return None
+    target = table.target
+    methods = list(dict.fromkeys(table.design.name_method(look.cell) for look in chosen.kept))
+    drawn: dict[str, tuple[list[Line], list[Line]]] = {}
+    for heading, panel in panels.items():
+        groups, keys = group_looks(table, panel, methods, is_facet=bool(heading))
+        panel_lines = []
+        for look, group in groups:
+            panel_lines.append(_draw_curve(look, ratios[id(look.cell)], key, group, has_band=len(panel) <= SHOWN))
+        drawn[heading] = panel_lines, keys
+    all_lines = [line for panel_lines, _ in drawn.values() for line in panel_lines]
+
+    values = [value for line in all_lines for value in (line.x[0], line.x[-1])]
+    if target.level is not None:
+        values.append(target.level)
+    metric = "training loss" if target.metric == LOSS else target.metric
+    x = Axis(f"{metric} reached", log=not target.rises and min(values) > 0, reverse=not target.rises)
+    x = facets.share_axis(x, [Line(values, values)])
+    at_one = Line(_span_axis(x), [1, 1], "baseline", INK, width=1, group="baseline")
+    y = facets.share_axis(Axis(NAMES[key], log=True, suffix="x" if key == SPEEDUP else ""), [*all_lines, at_one])
+    guides = [at_one]
+    if target.level is not None:
+        guides.append(Line([target.level] * 2, _span_axis(y), "target", GREY, "dot", width=1.5, group="target"))
+
+    title = f"{NAMES[key].capitalize()} over the {'loss' if target.metric == LOSS else metric} reached"
+    plans = []
+    for heading, (panel_lines, keys) in drawn.items():
+        plans.append(plan_lines([*panel_lines, *guides], x, y, heading or title, keys=keys))
+    figure = go.Figure(plans[0]) if "" in panels else join_facets(plans, title)
+    sentences = _describe_curves(all_lines, [look.cell for look in chosen.kept], key, target)
+    return chosen.noted(captions.add_caption(figure, sentences))
+
+
+def _span_axis(axis: Axis) -> list[float]:
+    return [limit for limit in axis.limits if limit is not None]
+
+
+@lru_cache(1)  # both figures of a table ask for them
+def _choose_curves(table: Table) -> tuple[Selection, dict[str, list[Look]], dict[int, _Ratios]]:
+    """Return the cells that are shown, those of each panel by its title, and their curves by the `id` of the cell."""
+    chosen = Selection(table)
+    panels = split_into_panels(table, chosen)
+    chosen.keep(lambda look: all(run.own_baseline for run in look.cell.runs), "there is no baseline")
+    chosen.keep(lambda look: not look.cell.values(EXTENT), "only the throughput of the baseline can be compared")
+    chosen.keep(lambda look: not any(run.has_blown_up for run in look.cell.runs), "a run blew up")
+    most = min(MOST, MOST_IN_ALL // len(panels))
+    shown = {id(look) for panel in _restrict_panels(panels, chosen).values() for look in foremost(panel, most)}
+    chosen.keep(lambda look: id(look) in shown, f"only {most} curves fit")
+    ratios = {}
+    for look in chosen.kept:
+        cell_ratios = _align_runs(look.cell, table.target)
+        if cell_ratios:
+            ratios[id(look.cell)] = cell_ratios
+    chosen.keep(
+        lambda look: id(look.cell) in ratios, "the curve of a baseline is gone, or shares too few values with the runs"
+    )
+    return chosen, _restrict_panels(panels, chosen), ratios
+
+
+def _restrict_panels(panels: Mapping[str, Sequence[Look]], chosen: Selection) -> dict[str, list[Look]]:
+    """Return the panels with only the chosen cells, and without those panels that are then empty."""
+    kept_ids = {id(look) for look in chosen.kept}
+    restricted = {}
+    for heading, panel in panels.items():
+        kept = [look for look in panel if id(look) in kept_ids]
+        if kept:
+            restricted[heading] = kept
+    return restricted
+
+
+def _align_runs(cell: Cell, target: Target) -> _Ratios | None:
+    """Interpolate the curves of a cell's runs at common values; None if they have fewer than two in common."""
+    sign = 1 if target.rises else -1  # `np.interp` needs values that rise
+    curves = [_derive_points(run, target) for run in cell.runs]
+    if not all(curves):
+        return None
+    progress = [np.array([sign * point[VALUE] for point in points]) for points in curves]
+    grid = np.unique(np.concatenate(progress))
+    grid = grid[(grid >= max(run[0] for run in progress)) & (grid <= min(run[-1] for run in progress))]
+    if len(grid) < 2:
+        return None
+    grid = grid[np.linspace(0, len(grid) - 1, min(POINTS, len(grid))).round().astype(int)]
+    by_key = {}
+    for key in NAMES:
+        interpolated = []
+        for run_progress, points in zip(progress, curves, strict=True):
+            interpolated.append(np.interp(grid, run_progress, [point[key] for point in points]))
+        by_key[key] = np.stack(interpolated)
+    return _Ratios(sign * grid, by_key)
+
+
+def _derive_points(run: Run, target: Target) -> list[dict[str, float]]:
+    """Return a run's points, each at a better value than the one before; none if its baseline's history is gone."""
+    baseline = run.own_baseline
+    assert baseline is not None
+    try:
+        evaluations = _restore_rows(baseline.evaluations, baseline.time_scale, target)
+    except UserError:
+        return []
+    sign = 1 if target.rises else -1
+    points: list[dict[str, float]] = []
+    for point in derive_curves(_restore_rows(run.rows, run.time_scale, target), evaluations, target):
+        if not all(point.get(key, 0) > 0 for key in NAMES):
+            continue
+        # Where the loss went back, the later point is a mean that includes the rows of these.
+        while points and sign * points[-1][VALUE] >= sign * point[VALUE]:
+            points.pop()
+        points.append(point)
+    return points
+
+
+def _restore_rows(rows: Sequence[Mapping[str, Any]], time_scale: float, target: Target) -> list[Mapping[str, Any]]:
+    """Return the rows that have a finite value of the metric, with their times before the table scaled them."""
+    restored = []
+    for row in rows:
+        value = row.get(target.metric)
+        if isinstance(value, int | float) and math.isfinite(value):
+            restored.append(row if time_scale == 1 else {**row, "time/run_s": row["time/run_s"] / time_scale})
+    return restored
+
+
+def _draw_curve(look: Look, ratios: _Ratios, key: str, group: str, has_band: bool) -> Line:
+    runs = ratios.by_key[key]
+    mean = np.exp(np.log(runs).mean(axis=0))  # the table's means of ratios are geometric too
+    line = Line(ratios.values, mean, look.name, look.shade, width=1.5, group=group, sparse=True, **look.style)
+    if has_band and len(runs) > 1:
+        return replace(line, low=runs.min(axis=0), high=runs.max(axis=0))
+    return line
+
+
+def _describe_curves(drawn: Sequence[Line], cells: Sequence[Cell], key: str, target: Target) -> list[str]:
+    """Return a sentence for each kind of thing that is drawn, and for each reason why the table differs."""
+    sentences = [DEFINITIONS[key].format(goal="each value"), "Training goes from left to right."]
+    sentences += [captions.describe_means("curve", cells), captions.describe_spread(drawn, cells), captions.SHAPES]
+    sentences += [captions.describe_clocks(drawn), captions.AT_ONE]
+    if target.level is not None:
+        sentences.append("The dotted line is the target.")
+    runs = [run for cell in cells for run in cell.runs]
+    if any(run.summary.get(ID) != own_id(run) for run in runs):
+        sentences.append("Each run is compared with its own baseline here, but with the best one in the table.")
+    else:
+        sentences.append(captions.describe_tuning(cells))
+    if key == SPEEDUP and any(TIMING_FACTOR in run.summary for run in runs):
+        sentences.append("The curves of real runs use their first timing, but the table uses repeated timings.")
+    return sentences
