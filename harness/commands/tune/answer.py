@@ -119,10 +119,16 @@ class Measured:
         return judge(self.times, other.times)
 
     def rate_against(self, other: "Measured") -> str:
-        """Return the outcome against another row. The one that holds the target with more seeds wins."""
+        """Return the outcome against another row. The one that holds the target with more seeds wins.
+
+        But no row beats a baseline that is faster with the seeds with which it holds the target.
+        """
         verdict = self.judge_against(other)
         if verdict:
             return verdict.outcome
+        fewer, more = sorted((self, other), key=lambda row: row.held_frac)
+        if fewer.winner.row.case.is_sequential and fewer.summaries and fewer.mean().value < more.mean().value:
+            return UNDECIDED
         return WON if self.held_frac > other.held_frac else LOST
 
 
@@ -170,7 +176,7 @@ class Contest:
 
     def is_tie(self, one: Measured, other: Measured) -> bool:
         """Return whether two rows hold the target with all seeds, and neither is shown to beat the other."""
-        return one.is_whole and one.rate_against(other) in (TIED, UNDECIDED)
+        return one.is_whole and other.is_whole and one.rate_against(other) in (TIED, UNDECIDED)
 
     def entry(self, row: Measured) -> Entry:
         """Return a row as the dictionary that --json writes. Missing values are None."""

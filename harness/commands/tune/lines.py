@@ -164,8 +164,9 @@ def _describe_lead(first: Measured, second: Measured, name: str) -> str:
     phrase = f"{describe_ratio(lead)} as fast as {name}"
     if verdict and lead.is_known:
         phrase += f" ({describe_interval(lead, verdict.has_one_seed)})"
-    if verdict and verdict.outcome in MARKS:
-        phrase += ", which is a tie" if verdict.outcome == TIED else ", which is undecided"
+    outcome = first.rate_against(second)
+    if outcome in MARKS:
+        phrase += ", which is a tie" if outcome == TIED else ", which is undecided"
     return phrase
 
 

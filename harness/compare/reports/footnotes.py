@@ -141,7 +141,7 @@ def _describe_runs(line: Line) -> Iterator[str]:
         "diverged": diverged,
         "blew up, to a loss far above the initial one": blown,
         "reached the target and fell back, which counts as a miss": lost,
-        "did not reach the target within the budget": missed,
+        "missed the target within the budget": missed,
     }
     for fate, affected in fates.items():
         if affected:

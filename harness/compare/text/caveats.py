@@ -33,7 +33,7 @@ def caveats(table: Table) -> Iterator[tuple[str, str]]:
         for race in list_races(table, kind)[:COMMANDS]:
             yield "to decide", deciding_sentence(race)
         contests = list_reported_contests(table, kind)
-        for sentence in filter(None, [_ask_for_longer_baseline(contests), _ask_for_seeds(contests)]):
+        for sentence in filter(None, [_ask_for_longer_baseline(contests), _ask_for_seeds(table, contests)]):
             yield "to decide", sentence
     for label, key in (("scaled by", "measured/note"), ("warning", BADLY_MEASURED)):
         for note in dict.fromkeys(run.summary.get(key) for run in table.runs):
@@ -83,8 +83,9 @@ def list_warnings(table: Table) -> Iterator[tuple[str, str]]:
         yield "warning", f"{rows}: {text}"
 
 
-def _ask_for_seeds(contests: Sequence[Contest]) -> str:
+def _ask_for_seeds(table: Table, contests: Sequence[Contest]) -> str:
     """Return how many seeds the undecided ones of some contests need, with the command; "" if there are none."""
+    contests = [contest for contest in contests if contest.key == table.key]  # else no run has held the target
     num_seeds = count_needed_seeds(contests)
     if not num_seeds:
         return ""
@@ -95,6 +96,8 @@ def _ask_for_seeds(contests: Sequence[Contest]) -> str:
         sentence = f"at least {num_seeds} seeds in all are needed"
     else:
         sentence = f"about {num_seeds} seeds in all are needed"
+    if table.first_run.is_retargeted:
+        sentence += ", and then name this target again"
     command = write_seeds_command(contests)
     return f"{sentence}: {command}" if command else sentence
 

@@ -4,6 +4,7 @@ With several methods under several conditions, it says which of them, or sequent
 names the optimum of the swept number. `limits.py` explains the result.
 """
 
+import re
 from collections.abc import Sequence
 from functools import partial
 from typing import Any
@@ -89,9 +90,10 @@ def _conclude_map(table: Table, contests: Sequence[Contest]) -> list[str]:
 
 
 def _describe_missed_target(table: Table, kind: str) -> str:
-    if any(map(find_baseline_time, table.on(kind))):
-        return f"Only {SEQUENTIAL} held the target, so only throughput is compared"
-    return "No setting held the target, so only throughput is compared"
+    lines = table.on(kind)
+    subject = f"Only {SEQUENTIAL}" if any(map(find_baseline_time, lines)) else "No setting"
+    seeds = " with all seeds" if any(line.reached for line in lines) else ""
+    return f"{subject} held the target{seeds}, so only throughput is compared"
 
 
 def _describe_winners(contests: Sequence[Contest]) -> list[str]:
@@ -263,7 +265,8 @@ def _conclude_optimum(table: Table, contest: Contest, sweep: Sweep) -> list[str]
             optimum += f", but {', and '.join(clauses)}"
     caveats = []
     if contest.races:
-        caveats.append(f"{_list_cells([race.line for race in contest.races], sweep)} stopped too early to be ranked")
+        stopped = _list_cells([race.line for race in contest.races], sweep)
+        caveats.append(f"{re.sub('^the run', 'The run', stopped)} stopped too early to be ranked")
     if contest.key == THROUGHPUT:
         caveats.append(_describe_missed_target(table, best.cell.kind))
     against_baseline = _describe_baseline(table, best, contest.key)

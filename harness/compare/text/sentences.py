@@ -118,7 +118,9 @@ def lead_phrase(won: Winner) -> str:
         return f"{ratio} as fast as {behind} ({basis}){doubt_predictions(won.first, won.second, lead.value)}"
     if verdict.outcome == TIED:
         return f"a tie with {behind}, with a lead of only {ratio} ({basis})"
-    return f"undecided against {behind}, since a lead of {ratio} is within the noise ({basis})"
+    if lead.value < 1:
+        return f"undecided against {behind}, which is faster with the seeds that both have"
+    return f"undecided against {behind}, since these runs do not confirm a lead of {ratio} ({basis})"
 
 
 def doubt_predictions(leader: Line, runner_up: Line, lead: float) -> str:

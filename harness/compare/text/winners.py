@@ -52,7 +52,7 @@ def describe_outcome(contest: Contest) -> tuple[str, str]:
         return BASELINE if result.is_led_by_baseline else contest.winner, _describe_lead(contest)
     heading = "tie:" if result.outcome == TIED else "undecided:"
     names = [_name_competitor(contest, result.first)]
-    names += [_name_competitor(contest, duel.rival) for duel in result.open_duels]
+    names += [_name_competitor(contest, duel.rival) for duel in result.duels if duel.outcome != WON]
     if len(names) > NAMED:
         return heading, f"{len(names)} methods"
     return heading, ", ".join(names)
@@ -61,6 +61,8 @@ def describe_outcome(contest: Contest) -> tuple[str, str]:
 def _describe_lead(contest: Contest) -> str:
     """Return the winner's lead, and over whom it is if one of the two is the sequential baseline."""
     duel = contest.result.closest_duel
+    if contest.result.is_led_by_baseline and duel is None:
+        return "alone"  # only the baseline has held the target
     words = "alone"
     if duel and duel.verdict:
         words = describe_ratio(duel.verdict.lead)

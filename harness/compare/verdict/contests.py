@@ -36,12 +36,14 @@ class Contest:
         condition: the values of the factors that the cells share.
         lines: the cells in the order of their ranks.
         key: the key of `summary.json` that decides: the table's time, or `THROUGHPUT`.
+        joins_variants: whether the `result` lets the variants of an algorithm win together.
     """
 
     condition: dict[str, Any]
     lines: Sequence[Line]
     key: str
     design: Design
+    joins_variants: bool = True
 
     @cached_property
     def finishers(self) -> list[Line]:
@@ -109,17 +111,21 @@ class Contest:
     @cached_property
     def result(self) -> Result:
         """Who is fastest among the cells and the sequential baseline, and whether the runs decide that."""
+        if all(map(_has_lost_to_baseline, self.lines)):
+            return Result(None)
         if self.leader is None:
-            return Result(None, is_contested=self.key == TARGET and all(map(_has_lost_to_baseline, self.lines)))
+            return Result(None, is_contested=False)
         against_baseline = judge_speedup(self.leader, self.key)
         if against_baseline and against_baseline.lead.value < 1:
             return Result(None, self._list_duels_of_baseline(self.leader))
         duels = []
         for line in self.finishers[1:]:
-            is_variant = bool(self.winner and self.tied) and line.cell.option == self.winner
+            is_variant = self.joins_variants and bool(self.tied) and line.cell.option == self.winner
             duels.append(Duel(line, self.judge_against(line), is_variant))
         duels += [Duel(race.line, None) for race in self.races]
-        if against_baseline or (self.key == TARGET and has_baseline_stopped(self.leader)):
+        if self.key == TARGET and has_baseline_stopped(self.leader):
+            duels.append(Duel(None, None))
+        elif against_baseline:
             duels.append(Duel(None, against_baseline))
         return Result(self.leader, duels, is_contested=bool(duels) or len(self.lines) > 1)
 
@@ -144,8 +150,8 @@ class Contest:
 
 
 def _has_lost_to_baseline(line: Line) -> bool:
-    """Return whether a cell without a result has a baseline that held the target, and had as much time for that."""
-    baseline_s = find_baseline_time(line)
+    """Return whether a cell did not hold the target, although its baseline did so in the time that the cell had."""
+    baseline_s = find_baseline_time(line) if line.key == TARGET and line.failed_share else 0.0
     return baseline_s > 0 and (line.cell.has_blown_up or bool(line.lost) or line.reach.time_s >= baseline_s)
 
 
@@ -166,9 +172,14 @@ def hold_contests(table: Table, kind: str) -> list[Contest]:
 
 
 def list_map_contests(table: Table, kind: str) -> list[Contest]:
-    """Return the contests of several methods if there are at least two of them, which make a map; else nothing."""
-    contests = [contest for contest in hold_contests(table, kind) if len(contest.lines) > 1]
-    return contests if len(contests) > 1 else []
+    """Return the contests of a map, which needs several methods under at least two conditions; else nothing.
+
+    The map also has the conditions under which a single method meets the baseline.
+    """
+    contests = hold_contests(table, kind)
+    if sum(len(contest.lines) > 1 for contest in contests) < 2:
+        return []
+    return [contest for contest in contests if len(contest.lines) > 1 or contest.result.outcome]
 
 
 def hold_main_contest(table: Table, kind: str) -> Contest | None:
@@ -190,7 +201,7 @@ def hold_main_contest(table: Table, kind: str) -> Contest | None:
     rivals = set(map(id, home.lines))
     method = design.identify_method(best.cell)
     chosen = [line for line in lines if id(line) in rivals or design.identify_method(line.cell) == method]
-    return Contest(home.condition, chosen, key, design)
+    return Contest(home.condition, chosen, key, design, joins_variants=False)
 
 
 def list_reported_contests(table: Table, kind: str) -> list[Contest]:

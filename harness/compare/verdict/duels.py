@@ -9,7 +9,8 @@ from harness.compare.grouping.statistics import geometric_mean
 from harness.compare.ranking.baselines import LIMIT
 from harness.compare.ranking.lines import SPEEDUPS, TARGET, Line
 from harness.compare.ranking.references import ID
-from harness.compare.verdict.judge import LOST, Times, Verdict, judge
+from harness.compare.reading.run import Run
+from harness.compare.verdict.judge import LOST, UNDECIDED, Times, Verdict, judge
 from harness.compare.verdict.undecided import has_stopped_before
 from harness.records.noise import Noise
 from harness.target import is_rough
@@ -26,14 +27,14 @@ def judge_lines(first: Line, second: Line, key: str = "") -> Verdict:
 def judge_speedup(line: Line, key: str = TARGET) -> Verdict | None:
     """Compare a cell with its baseline, to the target or else in throughput, so that the lead is its speedup.
 
+    If the baseline missed the target with some seeds, the others are judged. The baseline cannot win with these.
+
     Returns:
-        None if the cell has no such speedup, or is the baseline itself, or if a run of its baseline missed the target.
+        None if the cell has no such speedup, if it is the baseline itself, or if its baseline is not sequential.
     """
     speedup_key = SPEEDUPS["time_to_target" if key == TARGET else "throughput"]
     runs = [run for run in line.cell.runs if run.summary.get(speedup_key)]
-    if line.cell.has_blown_up or all(run.summary.get(ID) == run.id for run in runs):
-        return None
-    if key == TARGET and any(run.baseline and TARGET not in run.baseline.summary for run in line.cell.runs):
+    if line.cell.has_blown_up or all(map(_is_baseline_itself, runs)) or not _has_sequential_baseline(line):
         return None
     times = {}
     for seed, speedups in by_seed(Cell(runs), partial(value, key=speedup_key)).items():
@@ -46,7 +47,11 @@ def judge_speedup(line: Line, key: str = TARGET) -> Verdict | None:
         noise = replace(Noise.of_target(baselines[0]), timing=0.0)  # the cell's timings are ratios to the baseline's
         uncertainty = max((summary["target/uncertainty_frac"] for summary in baselines if is_rough(summary)), default=0)
     ones = {seed: [1.0] * len(repetitions) for seed, repetitions in times.items()}
-    return judge(parallel, replace(parallel, by_seed=ones, uncertainty=uncertainty, noise=noise))
+    verdict = judge(parallel, replace(parallel, by_seed=ones, uncertainty=uncertainty, noise=noise))
+    has_missed = any(run.baseline and TARGET not in run.baseline.summary for run in line.cell.runs)
+    if key == TARGET and has_missed and not verdict.wins:
+        return replace(verdict, outcome=UNDECIDED, seeds_needed=0)
+    return verdict
 
 
 def is_slowdown(line: Line) -> bool:
@@ -56,7 +61,9 @@ def is_slowdown(line: Line) -> bool:
 
 
 def find_baseline_time(line: Line) -> float:
-    """Return the time to the target of a cell's baseline; 0 unless the baseline of each run has held the target."""
+    """Return the time to the target of a cell's sequential baseline; 0 unless that has held it with each seed."""
+    if not _has_sequential_baseline(line):
+        return 0.0
     times_s = [run.baseline.summary.get(TARGET, 0.0) if run.baseline else 0.0 for run in line.cell.runs]
     return geometric_mean([times_s]).value
 
@@ -66,7 +73,7 @@ def has_baseline_stopped(line: Line) -> bool:
 
     A baseline that was only meant to give a throughput does not compete.
     """
-    for run in line.cell.runs:
+    for run in line.cell.runs if _has_sequential_baseline(line) else ():
         if run.baseline and LIMIT not in run.summary and has_stopped_before(run.baseline, run.summary[TARGET]):
             return True
     return False
@@ -77,6 +84,16 @@ def collect_times(line: Line, key: str) -> Times:
     if line.cell.has_blown_up or not (key == THROUGHPUT or line.reach.reached):
         return Times({})
     return _read_times(line, key)
+
+
+def _has_sequential_baseline(line: Line) -> bool:
+    """Return False if the user has named a parallel run as a cell's baseline."""
+    return all(run.baseline is None or run.baseline.num_workers == 1 for run in line.cell.runs)
+
+
+def _is_baseline_itself(run: Run) -> bool:
+    """Return whether a run is its baseline, or has repeated it."""
+    return run.summary.get(ID) == run.id or run.summary.get("speedup/baseline_name") == run.name
 
 
 def _read_times(line: Line, key: str) -> Times:

@@ -68,7 +68,8 @@ def _extend_sweep(folder: Path, compared_seeds: Collection[int], num_new: int) -
         if not of_hydra(argument) and not argument.lstrip("+").startswith(("seed=", "runs_dir=", "resume=")):
             overrides.append(saved.move_paths(argument))
     seeds = _read_planned_seeds(folder / SWEEP_FILE) or sorted(compared_seeds)
-    seeds += _choose_new_seeds(seeds, num_new)
+    num_left_out = len(set(seeds) - set(compared_seeds))  # the command ends with a comparison that has these too
+    seeds += _choose_new_seeds(seeds, max(0, num_new - num_left_out))
     values = ",".join(map(str, seeds))
     if len(seeds) > LISTED and seeds == list(range(len(seeds))):
         values = f"range({len(seeds)})"

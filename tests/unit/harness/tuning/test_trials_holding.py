@@ -35,10 +35,10 @@ def row():
 
 
 def make_winner(folder, row, curves, *settings):
-    runs = {
-        seed: Result(1.0, 1.0, record=str(write_trained(folder / f"{seed}", "sgd", rows, seed=seed)), spent_epochs=1.0)
-        for seed, rows in enumerate(curves)
-    }
+    runs = {}
+    for seed, rows in enumerate(curves):
+        record = write_trained(folder / f"{seed}", "sgd", rows, seed=seed, workers=1 if row.case.is_sequential else 2)
+        runs[seed] = Result(1.0, 1.0, record=str(record), spent_epochs=1.0)
     return Winner(row, None, (*settings, (RATE, 0.1)), runs)
 
 
@@ -123,3 +123,11 @@ def test_a_tuning_and_a_comparison_of_its_runs_have_the_same_outcome(tmp_path, r
     assert (entry["outcome"], entry["loses_to_baseline"]) == (outcome, outcome == "lost")
     contest.amend_records()
     assert twinclock.compare(tmp_path / "row").to_dataframe()["simulated_outcome"].tolist() == [outcome]
+
+
+def test_no_slower_row_beats_a_tuned_baseline_that_missed_the_target_with_one_seed(tmp_path, row):
+    (sequential,) = baselines_of([row])
+    baseline = make_winner(tmp_path / "baseline", sequential, [curve(2)] * 3)
+    baseline.runs[2] = replace(baseline.runs[2], epochs=math.inf)
+    contest = Contest([baseline, make_winner(tmp_path / "row", row, [curve(2, epoch_s=3.0)] * 3)])
+    assert not contest.baseline.is_whole and contest.entry(contest.rows[0])["outcome"] == "undecided"

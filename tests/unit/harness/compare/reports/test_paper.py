@@ -70,7 +70,7 @@ def test_a_seed_that_missed_the_target_is_counted_and_not_averaged(tmp_path):
         write_trained(tmp_path / f"b{seed}", "b", curve(40), seed=seed)
     text = twinclock.compare(tmp_path).to_markdown()
     assert "| a (a) | 2 of 3 | 2.83 " in text and r"| b (b) | 3 | \> 10 |" in text
-    assert "(a) 1 of 3 runs did not reach the target" in text
+    assert "(a) 1 of 3 runs missed the target" in text
 
 
 def write_typed(folder):

@@ -74,7 +74,7 @@ def test_the_first_lines_name_the_fastest_runs_and_ranks_ascend(tmp_path):
     text = printed(tmp_path)
     _, real, simulated, verdict, *_ = text.strip().splitlines()
     assert real.startswith("fastest real: a on numa2 with 2 workers, in 1 s: 2.0x as fast as b")
-    assert "1.36x as fast as c" in simulated
+    assert "1.4x as fast as c" in simulated
     assert "median error of 20%, -50% at worst" in verdict and verdict.endswith("picks the real winner")
     assert re.findall(r"^(\d) .* \d (?:sim_)?numa2", text, re.M) == ["1", "2", "3"]
 

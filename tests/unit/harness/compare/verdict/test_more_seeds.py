@@ -36,7 +36,7 @@ def test_a_sweep_without_seeds_gets_five(tmp_path, monkeypatch):
 def test_the_seeds_of_jobs_that_are_not_compared_stay_in_the_sweep(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     write_sweep(tmp_path / "jobs", [1, 7, 7], typed=["seed=1,7,7"])
-    assert read_arguments("jobs/*-s1")[2] == "seed=1,7,7,0,2,3,4"
+    assert read_arguments("jobs/*-s1")[2] == "seed=1,7,7,0,2,3"
 
 
 def test_single_runs_get_their_own_commands_with_the_new_seeds(tmp_path):

@@ -126,3 +126,49 @@ def test_a_baseline_that_wins_on_another_machine_is_named_with_its_own(tmp_path)
                 tmp_path / f"{name}-{hardware}", name, curve(2, epoch_s / speedup), baseline, hardware=hardware
             )
     assert "The sequential run of sim_fast wins on sim_slow, by 5.00x" in repr(twinclock.compare(tmp_path))
+
+
+def test_no_slower_method_beats_a_baseline_that_missed_the_target_with_one_seed(tmp_path):
+    for seed, needs in enumerate((2, 2, 20)):
+        baseline = write_baseline(tmp_path, "sgd", curve(needs), seed=seed)
+        for name, epoch_s in (("a", 3.0), ("b", 4.0)):
+            write_trained(tmp_path / f"{name}{seed}", name, curve(2, epoch_s), baseline, seed=seed)
+    assert twinclock.compare(tmp_path).winners[["winner", "outcome"]].to_numpy().tolist() == [["a", "undecided"]]
+
+
+def test_a_named_parallel_baseline_is_no_sequential_training(tmp_path):
+    named = write_trained(tmp_path / "named", "ddp", curve(2), workers=2)
+    for name, epoch_s in (("a", 3.0), ("b", 4.0)):
+        write_trained(tmp_path / name, name, curve(2, epoch_s), named, config={"baseline": "an id"}, workers=4)
+    assert twinclock.compare(tmp_path).winners["won_by"].tolist() == ["a"]
+
+
+def test_a_row_that_repeats_the_baseline_does_not_tie_with_it(tmp_path):
+    baseline = write_baseline(tmp_path, "sgd", curve(2))
+    for name, epoch_s in (("sgd", 1.0), ("ddp", 2.0)):
+        write_trained(tmp_path / name, name, curve(2, epoch_s), baseline, workers=1)
+    assert twinclock.compare(tmp_path).winners["won_by"].tolist() == ["sgd"]
+
+
+def test_throughput_does_not_beat_the_only_competitor_that_holds_the_target(tmp_path):
+    study = Study(tmp_path)
+    for name, epoch_s in (("a", 0.3), ("b", 0.6)):
+        study.add(name, epoch_s, needs=40)
+    assert study.compare().winners[["winner", "won_by"]].to_numpy().tolist() == [["a", "sequential baseline"]]
+
+
+def test_a_map_has_the_conditions_under_which_one_method_meets_only_the_baseline(tmp_path):
+    study = Study(tmp_path)
+    for name, workers, epoch_s in (("a", 2, 2), ("b", 2, 3), ("a", 4, 2), ("b", 4, 3), ("a", 8, 0.25)):
+        study.add(name, epoch_s, workers=workers)
+    assert "sequential training wins up to 4 workers, by 2.00x. a wins at 8 workers, by 4.00x" in study.conclude()
+
+
+def test_an_undecided_optimum_gets_its_seeds_although_the_algorithm_has_won(tmp_path):
+    study = Study(tmp_path)
+    for seed, epoch_s in enumerate((0.5, 0.6, 0.45)):
+        study.add("ddp", 0.9, seed=seed)
+        study.add("local", 0.5, seed=seed, typed={"period": 2})
+        study.add("local", epoch_s, seed=seed, typed={"period": 4})
+    comparison = study.compare()
+    assert comparison.winners["won_by"].tolist() == ["local"] and "to decide: about" in repr(comparison)
