@@ -162,6 +162,7 @@ class BaselineTracker(Tracker):
         self._evaluations: Sequence[Row] = ()
         self._target = Target(None)
         self._curves = begin_curves((), self._target)
+        self._baseline: Record | None = None
         self._baseline_folders: list[Path] = []
 
     @property
@@ -183,6 +184,9 @@ class BaselineTracker(Tracker):
         self._evaluations = evaluations
         self._target = target
         self._curves = begin_curves(evaluations, target)
+        if record == self._baseline:
+            return
+        self._baseline = record
         self._baseline_folders = []
         if record is None:
             return
@@ -192,9 +196,7 @@ class BaselineTracker(Tracker):
             self._baseline_folders = write_baseline(self._settings, record, began)
         except (OSError, UserError, KeyError) as error:
             logger.warning("W&B does not get the baseline's curve: %s", error)
-        if self._upload is not None and self._baseline_folders:
-            with claim(f"upload {self._baseline_folders[0].name}"):  # a job beside this one may be uploading it
-                self._upload(self._list_waiting())
+        self._upload_waiting()
 
     @override
     def log(self, rows: Sequence[Row]) -> None:
@@ -212,6 +214,15 @@ class BaselineTracker(Tracker):
     @override
     def finish(self, summary: Summary, exit_code: int, tags: Sequence[str] = ()) -> None:
         self._tracker.finish(summary, exit_code, tags)
+        try:
+            self._upload_waiting()  # the server may have accepted the run only now
+        finally:
+            self._upload = None
+
+    def _upload_waiting(self) -> None:
+        if self._upload is not None and self._baseline_folders:
+            with claim(f"upload {self._baseline_folders[0].name}"):  # a job beside this one may be uploading it
+                self._upload(self._list_waiting())
 
     def _list_waiting(self) -> list[Path]:
         return [folder for folder in self._baseline_folders if not any(folder.glob("*.wandb.synced"))]

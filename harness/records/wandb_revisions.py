@@ -6,6 +6,7 @@ unless W&B has it.
 
 import os
 import shlex
+import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -29,7 +30,7 @@ from harness.records.wandb_baseline import (
     write_baseline,
 )
 from harness.records.wandb_content import Axes
-from harness.records.wandb_offline import OfflineRun, folders, unsent
+from harness.records.wandb_offline import OfflineRun, folders, mark_latest, unsent
 from harness.target import Target
 
 
@@ -131,11 +132,15 @@ def _write_online(revisions: Sequence[Revision], done: set[str], baselines: Sequ
 
     with wandb_runs.uploading(revisions[0].settings, "the new summaries"):
         for each in revisions:
-            run = wandb_tracker.begin_run(each.settings, each.info, resumes=bool(folders(each.settings, each.id)))
+            earlier = folders(each.settings, each.id)
+            run = wandb_tracker.begin_run(each.settings, each.info, resumes=bool(earlier))
             try:
                 wandb_tracker.send_missing_rows(run, each.info, each.rows, Axes(each.info))
                 wandb_tracker.replace_summary(run, each.info, each.summary)
             finally:
                 run.finish(exit_code=exit_code_of(each.summary))
             done.add(each.id)
+            if earlier:  # the new folder has no curves, and `wandb leet` would open on it
+                shutil.rmtree(run.settings.sync_dir, ignore_errors=True)
+                mark_latest(earlier[-1])
         wandb_runs.sync_folders(baselines)

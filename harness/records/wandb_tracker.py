@@ -106,6 +106,7 @@ class RunTracker(Tracker):
         self._logged_rows: list[Row] = []
         self._final_rows: Sequence[Row] = ()
         self._lock = threading.Lock()
+        self._has_begun = False
         self._has_failed = False
         self._hint = ""
 
@@ -130,7 +131,7 @@ class RunTracker(Tracker):
 
     def upload_baseline(self, parts: Sequence[Path]) -> None:
         """Upload the folders of the run's baseline, unless the server has yet to accept the run itself."""
-        if self._run is None or self._has_failed:
+        if not self._has_begun or self._has_failed:
             return
         try:
             with contained(self._settings.mode):
@@ -208,6 +209,7 @@ class RunTracker(Tracker):
             return
         with self._lock, self._guarded("log"):
             self._run = run
+            self._has_begun = True
             self._hint = wandb_runs.how_to_look(self._settings, run)
             replace_summary(run, info, running_summary(info))
             send_missing_rows(run, info, self._recorded_rows, self._axes)

@@ -117,7 +117,8 @@ def test_torchrun_starts_two_ranks_and_only_rank_0_prints(tmp_path, losses):
     done = torchrun(2, *documented("torchrun --nproc-per-node 2"), *TWO, f"runs_dir={tmp_path}", "tracking=wandb")
     assert done.returncode == 0, done.stderr
     assert done.stdout.count("\n  speedup ") == 1
-    assert len(list(tmp_path.glob("*/*/.hydra"))) == 1 and len(list(tmp_path.glob("wandb/offline-run-*"))) == 1
+    assert len(list(tmp_path.glob("*/*/.hydra"))) == 1
+    assert len(list(tmp_path.glob("wandb/offline-run-*"))) == 2  # the run and its baseline
     # rtol as of the weights, through losses of order 1
     torch.testing.assert_close([row["train/loss"] for row in rows(tmp_path)][1:], losses, rtol=1e-12, atol=0)
     assert summary(tmp_path)["run/num_workers"] == 2 and "speedup/throughput" in summary(tmp_path)

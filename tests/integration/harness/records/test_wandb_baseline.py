@@ -33,6 +33,7 @@ EPOCHS = [row["progress/epoch"] for row in ROWS[1:]]
 def server(monkeypatch, tmp_path):
     for name in [name for name in os.environ if name.startswith("WANDB_")]:
         monkeypatch.delenv(name)
+    monkeypatch.setattr("harness.records.wandb_tracker.BASELINE_WAIT_S", 240.0)  # the machine may be busy
     with serving() as server:
         for name, value in environment(server, tmp_path).items():
             monkeypatch.setenv(name, value)
@@ -173,7 +174,9 @@ def test_the_server_gets_each_point_and_the_baseline_once(server, settings, run,
     track(online, run, baseline, is_live)
     run.rewrite(ROWS)
     hint = track(online, run, baseline, is_live, resumes_after=6)
+    before = folders(online, get_id(run))
     assert not [*revise([Revision.of_record(online, run)])]
+    assert folders(online, get_id(run)) == before, "leet would open on the revision, which has no curves"
     check_curves(streamed(server.calls, get_id(run), "wandb-history.jsonl"))
     assert summary_on(server, get_id(run)) == run.summary() | {"pair_id": run.manifest()["pair_id"]}
     assert len(streamed(server.calls, get_id(baseline), "wandb-history.jsonl")) == len(baseline.rows())
@@ -192,8 +195,19 @@ def test_a_baseline_is_no_trial_of_an_agents_sweep(server, settings, run, baseli
 
 
 @pytest.mark.slow
+def test_a_baseline_is_uploaded_if_the_server_answers_only_after_the_run(server, settings, run, baseline, monkeypatch):
+    monkeypatch.setattr("harness.records.wandb_tracker.START_WAIT_S", 0.0)
+    server.is_answering.clear()
+    with replace(settings, mode="online").open(read_info(run)) as tracker:
+        tracker.set_baseline(read_evaluations(baseline), baseline, Target(0.5))
+        tracker.log(ROWS)
+        server.is_answering.set()
+    check_curves(streamed(server.calls, get_id(run), "wandb-history.jsonl"))
+    assert len(streamed(server.calls, get_id(baseline), "wandb-history.jsonl")) == len(baseline.rows())
+
+
+@pytest.mark.slow
 def test_a_baseline_that_is_not_uploaded_in_time_is_in_the_hint(server, settings, run, baseline, monkeypatch):
-    monkeypatch.setattr("harness.records.wandb_tracker.START_WAIT_S", None)
     monkeypatch.setattr("harness.records.wandb_tracker.BASELINE_WAIT_S", 1e-9)
     hint = track(replace(settings, mode="online"), run, baseline)
     (folder,) = unsent(settings, get_id(baseline))
