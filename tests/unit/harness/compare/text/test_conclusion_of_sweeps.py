@@ -27,7 +27,8 @@ def test_the_first_panels_are_over_the_swept_number(study):
     add_periods(study, luck=(0.9, 1 / 0.9))
     unfolded = study.compare().to_html().partition("<details")[0]
     titles = [f"{each} over period" for each in ("Speedup", "Throughput", "Statistical efficiency", "Communication")]
-    assert re.findall("<h3>(.*?)</h3>", unfolded) == [*titles, "Loss over run time"]
+    over_loss = ["Speedup over the loss reached", "Statistical efficiency over the loss reached"]
+    assert re.findall("<h3>(.*?)</h3>", unfolded) == [*titles, "Loss over run time", *over_loss]
     line = study.compare().figures["speedup_over_algorithm_period"].data[0]
     assert (line.x, line.y) == ((1, 8, 64), pytest.approx((1, 4, 4 / 3), rel=1e-3))
     assert line.error_y.array[1] == pytest.approx(4 / 0.9 - 4, rel=1e-3)
