@@ -185,7 +185,7 @@ def _flatten(data: Mapping[Any, Any], prefix: str = "") -> dict[str, Any]:
     >>> _flatten({"terms": {"penalty": 1}, "norm": 2})
     {'terms.penalty': 1, 'norm': 2}
     """
-    flat = {}
+    flat: dict[str, Any] = {}
     for key, value in data.items():
         if isinstance(value, Mapping) and "_type" not in value:
             flat |= _flatten(value, f"{prefix}{key}.")

@@ -37,7 +37,7 @@ USUAL = ("budget.epochs", "target.loss")
 FIRST = """\
 twinclock: parallel and distributed training, for real and in virtual time.
   {run} algorithm=hogwild hardware=numa2                on this machine's cores
-  {run} algorithm=hogwild hardware=sim_here             on a model of them, in virtual time
+  {run} algorithm=hogwild hardware=sim_here             a simulation of them
   {run} -m algorithm=sgd,hogwild hardware=cpu,sim_cpu   every combination
   {compare:<{column}}which is faster, and why
   {tune:<{column}}which is fastest, if tuned

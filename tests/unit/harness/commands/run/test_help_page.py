@@ -43,7 +43,7 @@ def test_the_first_screen_fits_and_lists_all_options():
 
 
 def test_the_first_screen_simulates_this_machine_with_its_twin():
-    assert re.findall(r"hardware=(sim_\w+) .*virtual time", help_page(["--help"])) == ["sim_here"]
+    assert re.findall(r"hardware=(sim_\w+) .*simulation of them", help_page(["--help"])) == ["sim_here"]
 
 
 def test_each_help_command_on_the_first_screen_shows_a_different_page():

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from harness.commands.run_state import describe_state, summarize_progress
+from harness.commands.show.run_state import describe_state, summarize_progress
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.resume import how_to_continue
 from harness.commands.sweeps.saved import SavedJob, SavedSweep

@@ -8,7 +8,7 @@ import time
 import pytest
 from run_folders import write_run
 
-from harness.commands import show
+from harness.commands.show.__main__ import main
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.journal import Ended
 from harness.commands.sweeps.saved import SavedJob, save_sweep
@@ -32,7 +32,7 @@ def write_unfinished_run(folder, rows=(ROW,)):
 def printed(monkeypatch, capsys):
     def run_show(folder):
         monkeypatch.setattr(sys, "argv", ["show", str(folder)])
-        assert show.main() == 0
+        assert main() == 0
         return capsys.readouterr().out
 
     return run_show

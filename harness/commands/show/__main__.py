@@ -4,7 +4,7 @@ import sys
 from argparse import ArgumentParser
 from pathlib import Path
 
-from harness.commands.run_state import describe_state, list_progress
+from harness.commands.show.run_state import describe_state, list_progress
 from harness.errors import UserError
 from harness.records.latest import find_latest_run
 from harness.records.record import Record
@@ -51,7 +51,7 @@ def main() -> int:
     if folder is None:
         raise UserError(f"runs/ has no run or sweep: name the folder of one, as in {typed('show')} other/sweeps/NAME")
     if (folder / "sweep.json").is_file():
-        from harness.commands.sweeps.overview import show_sweep  # noqa: PLC0415 - imports Hydra and the comparison
+        from harness.commands.show.sweep import show_sweep  # noqa: PLC0415 - imports Hydra and the comparison
 
         show_sweep(folder)
     else:
