@@ -25,7 +25,7 @@ def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: Refer
         summary["sim/accuracy"] = accuracy.NO_PREDICTION if "measured/is_whole_run" in summary else known
     summary.update(summarize_twin(setup))
     summary.update(advise_on_loading(setup, summary))
-    if outcome.failure is None:
+    if outcome.failure is None and setup.invocation.has_directory:
         _add_warning_(summary, warn_about_early_calls(summary, setup.invocation.directory))
     if references is not None and outcome.failure is None:
         if references.baseline is None or not references.baseline.limit:
