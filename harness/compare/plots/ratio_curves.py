@@ -15,7 +15,6 @@ import plotly.graph_objects as go
 
 from harness.compare.grouping.cells import Cell
 from harness.compare.plots import captions, facets
-from harness.compare.plots.averaging import POINTS
 from harness.compare.plots.curves import MOST, MOST_IN_ALL, SHOWN, group_looks, split_into_panels
 from harness.compare.plots.lines import Line, plan_lines
 from harness.compare.plots.looks import Look, foremost
@@ -30,6 +29,7 @@ from harness.records.metrics import TIMING_FACTOR
 from harness.records.speedup_curves import EFFICIENCY, SPEEDUP, VALUE, derive_curves
 from harness.target import LOSS, Target
 
+POINTS = 100  # the most points of a curve; more would only make the report of a large sweep slow to draw
 EXTENT = "speedup/baseline_extent"  # a summary has this key unless its baseline is a full one
 NAMES = {SPEEDUP: "speedup", EFFICIENCY: "statistical efficiency"}
 DEFINITIONS = {SPEEDUP: captions.SPEEDUP, EFFICIENCY: captions.EFFICIENCY}
