@@ -46,13 +46,15 @@ RESULTS = {  # the titles of the first panels, by their keys in a summary
     "target/time_s": "s to the target, virtual s of simulated runs",
     "speedup/throughput": "speedup in throughput",
     "perf/samples_per_s": "samples per s, per virtual s of simulated runs",
+    "perf/step_s": "s per step, virtual s of simulated runs",
     "stat/efficiency_ratio": "statistical efficiency",
     "stat/efficiency_at_common_value": "statistical efficiency at the common value",
     "stat/epochs_to_target": "epochs to the target",
 }
-STAND_INS = {  # each of these results is only shown if no run has its ratio to the baseline
+STAND_INS = {  # each of these results is only shown if no run has the result beside it
     "target/time_s": "speedup/time_to_target",
     "perf/samples_per_s": "speedup/throughput",
+    "perf/step_s": "perf/samples_per_s",  # a script may not count its samples
     "stat/epochs_to_target": "stat/efficiency_ratio",
 }
 AT_COMMON_VALUE = {  # if only some runs have missed the target, these results go below the first row

@@ -160,7 +160,8 @@ def test_the_winners_of_a_tuning_are_runs_with_curves_in_its_workspace(tmp_path)
     assert done.returncode == 0 and "WANDB_MODE=online" in done.stdout, done
     winners = [Record(each) for each in tmp_path.glob("runs/tunings/*/runs/*")]
     shown = saved(tmp_path / "runs")[0]["filters"]["filters"][-1]["value"][1:]
-    assert len(shown) == 2 and set(shown) == {each.manifest()["id"] for each in winners}
+    ids = {winner.summary()[key] for winner in winners for key in ("run/id", "speedup/baseline_id")}
+    assert len(shown) == 4 and set(shown) == ids
     for each in winners:
         (file,) = tmp_path.glob(f"runs/wandb/offline-run-*/run-{each.manifest()['id']}.wandb")
         kinds = [wandb_log.field_numbers(record) for record in wandb_log.read_records(file.read_bytes())]

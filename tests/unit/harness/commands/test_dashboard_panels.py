@@ -115,6 +115,13 @@ def test_the_results_at_a_common_value_follow_those_at_the_target(tmp_path):
     assert [bar["metrics"][0] for bar in bars] == [*RATIOS, "speedup/time_to_common_value"]
 
 
+def test_a_run_that_counts_only_steps_has_a_bar_of_their_time(tmp_path):
+    record = Record(write_job(tmp_path, "0", curve(30, rows=10), perf__step_s=0.1))
+    record.finish({key: value for key, value in record.summary().items() if "per_s" not in key}, "finished")
+    bars, *_ = list_sections(lay_out(tmp_path))
+    assert [bar["metrics"] for bar in bars] == [["perf/step_s"]]
+
+
 def test_a_run_of_an_earlier_version_has_no_baseline_on_wandb_and_no_curves_against_it(tmp_path):
     baseline = write_baseline(tmp_path, "sgd", curve(2, rows=10))
     aside = baseline.rename(tmp_path / "aside")  # so W&B gets the run alone
