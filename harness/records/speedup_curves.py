@@ -7,6 +7,7 @@ depends on no later row, and is the same whether it is sent live or derived afte
 The curves are not in `history.jsonl`. They use the recorded times, and not the repeated timings of a short real run.
 """
 
+import math
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -71,11 +72,12 @@ class SpeedupCurves:
         }
 
     def _extend_fit(self, blocks: list[_Block], row: Mapping[str, Any]) -> bool:
-        """Add a row to a monotone fit by pooling adjacent violators. Return whether the row has the metric."""
-        if self._metric not in row or "progress/epoch" not in row:
+        """Add a row to a monotone fit by pooling adjacent violators. Return whether it has a value of the metric."""
+        value = row.get(self._metric)  # the files of a run that has diverged may hold the text "nan"
+        if not (isinstance(value, int | float) and math.isfinite(value)) or "progress/epoch" not in row:
             return False
         time_s = row["time/run_s"] + row.get(EXCHANGE, 0.0)
-        block = _Block(self._sign * row[self._metric], time_s, row["progress/epoch"])
+        block = _Block(self._sign * value, time_s, row["progress/epoch"])
         while blocks and block.progress < blocks[-1].progress:
             block = _pool_blocks(blocks.pop(), block)
         # On a plateau, the value was reached at its beginning.

@@ -5,7 +5,6 @@ it, since under `wandb agent` the service gives every run the trial's id and swe
 """
 
 import logging
-import math
 import os
 import shlex
 from collections.abc import Callable, Iterable, Sequence
@@ -90,7 +89,7 @@ def add_points(curves: SpeedupCurves, rows: Sequence[Row]) -> list[Row]:
     """Return the next rows of a run with their points of the two curves."""
     extended = []
     for row in rows:
-        points = curves.add(_keep_finite(row))
+        points = curves.add(row)
         if points:
             points[COMPARED_UP_TO] = row[POSITION]
         extended.append(row | points)
@@ -99,12 +98,7 @@ def add_points(curves: SpeedupCurves, rows: Sequence[Row]) -> list[Row]:
 
 def begin_curves(evaluations: Sequence[Row], target: Target) -> SpeedupCurves:
     """Return the curves against a baseline with these evaluations. Without any, the curves have no points."""
-    return SpeedupCurves(map(_keep_finite, evaluations), Target(None) if target.level is None else target)
-
-
-def _keep_finite(row: Row) -> Row:
-    """Return a row without the values of a run that has diverged, which its files hold as the text "nan"."""
-    return {key: value for key, value in row.items() if isinstance(value, int | float) and math.isfinite(value)}
+    return SpeedupCurves(evaluations, Target(None) if target.level is None else target)
 
 
 def write_baseline(settings: "WandB", baseline: Record, before: datetime) -> list[Path]:

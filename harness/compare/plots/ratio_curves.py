@@ -4,7 +4,6 @@ The points are those that W&B gets (`harness/records/speedup_curves.py`). So eac
 by their recorded times, even where the table has a better baseline or repeated timings.
 """
 
-import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache
@@ -156,12 +155,12 @@ def _derive_points(run: Run, target: Target) -> list[dict[str, float]]:
     baseline = run.own_baseline
     assert baseline is not None
     try:
-        evaluations = _restore_rows(baseline.evaluations, baseline.time_scale, target)
+        evaluations = _restore_times(baseline.evaluations, baseline.time_scale)
     except UserError:
         return []
     sign = 1 if target.rises else -1
     points: list[dict[str, float]] = []
-    for point in derive_curves(_restore_rows(run.rows, run.time_scale, target), evaluations, target):
+    for point in derive_curves(_restore_times(run.rows, run.time_scale), evaluations, target):
         if not all(point.get(key, 0) > 0 for key in NAMES):
             continue
         # Where the loss went back, the later point is a mean that includes the rows of these.
@@ -171,14 +170,11 @@ def _derive_points(run: Run, target: Target) -> list[dict[str, float]]:
     return points
 
 
-def _restore_rows(rows: Sequence[Mapping[str, Any]], time_scale: float, target: Target) -> list[Mapping[str, Any]]:
-    """Return the rows that have a finite value of the metric, with their times before the table scaled them."""
-    restored = []
-    for row in rows:
-        value = row.get(target.metric)
-        if isinstance(value, int | float) and math.isfinite(value):
-            restored.append(row if time_scale == 1 else {**row, "time/run_s": row["time/run_s"] / time_scale})
-    return restored
+def _restore_times(rows: Sequence[Mapping[str, Any]], time_scale: float) -> Sequence[Mapping[str, Any]]:
+    """Return rows with their times before the table scaled them."""
+    if time_scale == 1:
+        return rows
+    return [{**row, "time/run_s": row["time/run_s"] / time_scale} for row in rows]
 
 
 def _draw_curve(look: Look, ratios: _Ratios, key: str, group: str, has_band: bool) -> Line:

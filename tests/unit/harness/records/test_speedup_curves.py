@@ -36,3 +36,4 @@ def test_a_run_that_gets_worse_or_has_no_baseline_has_no_points():
     rising = [row | {"train/loss": 1 + row["progress/epoch"]} for row in curve(2)]
     assert not any(derive_curves(rising, curve(2), Target(None)))
     assert not any(derive_curves(curve(2), [], Target(None)))
+    assert not any(derive_curves([row | {"train/loss": "nan"} for row in curve(2)], curve(2), Target(None)))
