@@ -14,10 +14,10 @@ from typing import Any, NamedTuple
 
 from harness.target import EXCHANGE, Target
 
-PREFIX = "against_baseline/"
+PREFIX = "at_loss/"  # `wandb leet` sorts its charts by their keys, and cuts long ones
 SPEEDUP = f"{PREFIX}speedup"
-EFFICIENCY = f"{PREFIX}statistical_efficiency"
-VALUE = f"{PREFIX}value_reached"  # the value of the target's metric, at which the two ratios are taken
+EFFICIENCY = f"{PREFIX}efficiency"
+VALUE = f"{PREFIX}value"  # the value of the target's metric, at which the two ratios are taken
 
 
 class _Block(NamedTuple):

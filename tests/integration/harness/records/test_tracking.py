@@ -154,7 +154,7 @@ def test_losses_are_drawn_over_epochs_and_over_run_time(tmp_path):
 @pytest.mark.parametrize("mode", ["offline", "online"])
 def test_the_server_learns_one_axis_for_every_curve(tmp_path, server, mode):
     server.trouble = None
-    curves = {"grad_norm": 1.0, "b": 1.0, "replicas/mean_loss": 1.0, "against_baseline/speedup": 2.0}
+    curves = {"grad_norm": 1.0, "b": 1.0, "replicas/mean_loss": 1.0, "at_loss/speedup": 2.0}
     with wandb(tmp_path, mode).open(INFO) as tracker:
         tracker.log([ROWS[0], ROWS[1] | curves | {"odd*name": 1.0}])
     if mode == "offline":

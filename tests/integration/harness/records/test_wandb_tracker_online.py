@@ -155,7 +155,7 @@ def test_the_runs_of_a_sweep_have_every_key_that_its_workspace_names(mode, swept
     assert {run.fields["jobType"] for run in runs} == {"real", "simulated", "baseline", "comparison"}
     panels = [panel["config"] for panel in list_panels(spec)]
     assert key in [panel.get(field) for panel in panels]
-    assert ["against_baseline/speedup"] in [panel.get("metrics") for panel in panels]
+    assert ["at_loss/speedup"] in [panel.get("metrics") for panel in panels]
     assert {run.fields["jobType"] for run in runs if panels[0]["metrics"][0] in run.summary} == {"real", "simulated"}
 
 

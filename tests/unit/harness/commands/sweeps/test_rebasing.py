@@ -102,7 +102,7 @@ def test_wandb_gets_the_new_summary_and_keeps_the_rows(tmp_path, mode):
     run = job.manifest()
     rows = streamed(server.calls, run["id"], "wandb-history.jsonl")
     assert len(rows) == len(job.rows())
-    assert rows[10]["against_baseline/statistical_efficiency"] == pytest.approx(2)  # against the job's own baseline
+    assert rows[10]["at_loss/efficiency"] == pytest.approx(2)  # against the job's own baseline
     assert summary_on(server, run["id"]) == job.summary() | {"pair_id": run["pair_id"]}
     assert job.summary()["stat/efficiency_ratio"] == pytest.approx(0.5) and "speedup/cause" not in job.summary()
     (view,) = [asked for name, asked in server.calls if name == "UpsertView2"]
