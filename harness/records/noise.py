@@ -23,7 +23,7 @@ SAME_NOISE = 1e-3
 
 @dataclass(frozen=True)
 class Noise:
-    """What one run shows of the uncertainty of its time. Margins are fractions of that time.
+    """The uncertainty of a run's time, as far as that one run shows it. Margins are fractions of that time.
 
     Args:
         epochs: the epochs to the target; None if the time does not depend on the curve, as for a throughput.

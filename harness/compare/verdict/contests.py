@@ -110,7 +110,7 @@ class Contest:
 
     @cached_property
     def result(self) -> Result:
-        """Who is fastest among the cells and the sequential baseline, and whether the runs decide that."""
+        """The fastest competitor among the cells and the sequential baseline, and whether the runs decide that."""
         if all(map(_has_lost_to_baseline, self.lines)):
             return Result(None)
         if self.leader is None:

@@ -35,7 +35,7 @@ class Duel:
 
 @dataclass(frozen=True)
 class Result:
-    """Who is fastest under one condition, and how certain that is.
+    """The fastest competitor under one condition, and how it has done against the others.
 
     Args:
         first: the fastest cell; None if the sequential baseline is faster, or if no cell has a result.
