@@ -54,9 +54,9 @@ SECTIONS = {
         ("WANDB_INIT_TIMEOUT", "`90`", "The seconds for which W&B may try to start a run."),
         ("WANDB_DISABLE_GIT", "`false`", "With `true`, the commit and the remote of your repository are not recorded."),
         (
-            "WANDB_SWEEP_ID",
+            "WANDB_SWEEP_ID WANDB_SWEEP_PARAM_PATH",
             "unset",
-            "`wandb agent` sets it. The agent's parameters then become settings, and the mode defaults to online.",
+            "`wandb agent` sets them. Its parameters then become settings, and the mode defaults to online.",
         ),
     ],
     "GPUs and networks": [
