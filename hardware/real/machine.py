@@ -132,7 +132,8 @@ class RealMachine(Hardware):
         notices = [notice for notice in possible if notice]
         if self.strict and notices:
             raise UserError(f"{notices[0]}: hardware.strict=true refuses this; set it to false or ask for less")
-        return [f"{notice} (hardware.strict=true refuses this)" for notice in notices] + self._note_slow_cores()
+        notices = [f"{notice} (hardware.strict=true refuses this)" for notice in notices]
+        return notices + self._note_slow_cores() + self._note_unused_threads()
 
     def execute(self, program: Program, progress: Callable[[int], None]) -> Execution:
         """Run the program in threads or processes; see `Hardware.execute`."""
@@ -209,6 +210,16 @@ class RealMachine(Hardware):
             return []
         most = whole.num_places(self.pin_policy) // threads
         return [f"{has}: the run takes the fast ones (hardware.num_workers={most} takes all)"]
+
+    def _note_unused_threads(self) -> list[str]:
+        """Return a notice if the default is a single worker, although the only core has threads for more."""
+        if self.num_workers or self.workers_offered > 1 or self.topology.num_cores > 1:
+            return []
+        most = replace(self, pin_policy="siblings").workers_offered
+        if most == 1:
+            return []
+        has = f"this machine has 1 core with {self.topology.num_places('siblings')} hardware threads"
+        return [f"{has}: the run has 1 worker (hardware.pin_policy=siblings starts {most}, which share the core)"]
 
     def _unpinned_policy(self) -> str:
         if not is_linux() and (self.pinning or self.num_nodes not in (None, 1)):

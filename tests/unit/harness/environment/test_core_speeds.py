@@ -69,10 +69,12 @@ def test_slow_cores_begin_at_a_gap_in_the_speeds(root, name, speeds, slow):
     assert find_slow_cpus({0, 1, 2, 3}, root) == slow
 
 
-def test_macos_reports_the_number_of_fast_cores(root, monkeypatch):
-    monkeypatch.setattr(core_speeds, "read_sysctl", {"hw.perflevel0.logicalcpu": "6"}.get)
-    use_tree(monkeypatch, root, range(8))
-    assert machine(None).workers_offered == 6
+@pytest.mark.parametrize(("second_kind", "num_workers"), [("Efficiency", 6), ("", 6), ("Performance", 18)])
+def test_a_mac_has_a_worker_for_each_super_or_performance_core(root, monkeypatch, second_kind, num_workers):
+    answers = {"hw.perflevel0.logicalcpu": "6", "hw.perflevel1.logicalcpu": "12", "hw.perflevel1.name": second_kind}
+    monkeypatch.setattr(core_speeds, "read_sysctl", answers.get)
+    use_tree(monkeypatch, root, range(18))
+    assert machine(None).workers_offered == num_workers
 
 
 @needs_pinning

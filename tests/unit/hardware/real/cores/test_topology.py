@@ -127,8 +127,9 @@ def test_one_core_is_shared_by_virtual_sockets():
     assert cpus_of(split, 2) == [(0,), (0,)]
 
 
-def replaced(monkeypatch, cores):
+def replaced(monkeypatch, cores, quota=None):
     monkeypatch.setattr("hardware.real.machine.read_topology", lambda: Topology(cores))
+    monkeypatch.setattr("hardware.real.machine.cpu_quota", lambda: quota)
 
 
 ONE_NODE = tuple(Core((cpu,), 0, 0) for cpu in range(2))
@@ -208,6 +209,30 @@ def test_pin_policy_siblings_offers_one_worker_per_hardware_thread(monkeypatch, 
     assert machine(None, pin_policy="siblings").workers_offered == 8
     assert machine(8, pin_policy="siblings").check() == []  # sharing cores is what was asked for
     assert "9 workers share 8 hardware threads" in machine(9, pin_policy="siblings").check()[0]
+
+
+@pytest.mark.linux("pinning")
+@pytest.mark.parametrize("num_nodes", [None, 2])
+def test_the_only_worker_of_a_core_with_two_threads_gets_a_note_whose_setting_uses_both(monkeypatch, num_nodes):
+    replaced(monkeypatch, (Core((0, 1), 0, 0),))
+    note = machine(None, num_nodes=num_nodes).check()[-1]
+    assert "2 hardware threads" in note and "hardware.pin_policy=siblings" in note
+    assert machine(None, num_nodes=num_nodes, pin_policy="siblings")._crew.cpus == [(0,), (1,)]
+
+
+@pytest.mark.linux("pinning")
+@pytest.mark.parametrize(
+    ("threads", "quota", "settings"),
+    [
+        pytest.param([(0, 1)], None, {"num_workers": 1}, id="one worker was typed"),
+        pytest.param([(0, 1)], None, {"pin_policy": "siblings"}, id="both are used"),
+        pytest.param([(0, 1)], 1.0, {}, id="the quota allows no more"),
+        pytest.param([(0, 1), (2, 3)], None, {}, id="the run is parallel"),
+    ],
+)
+def test_second_threads_get_no_note_otherwise(monkeypatch, threads, quota, settings):
+    replaced(monkeypatch, tuple(Core(cpus, 0, 0) for cpus in threads), quota)
+    assert machine(**{"num_workers": None, **settings}).check() == []
 
 
 def test_memory_on_a_numa_node_that_does_not_exist_is_refused():
