@@ -29,6 +29,7 @@ from harness.calibration.step_timer import (
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 
+WORKER_STEP = "step_timer/worker_step_s"
 SLICE_S = 0.02  # a machine's speed changes within tenths of a second
 FEWEST_CYCLES = 3  # each step gets at least this many slices
 
@@ -43,6 +44,8 @@ class Turn(NamedTuple):
 @dataclass(frozen=True, kw_only=True)
 class SliceTimer(SGD):
     """Records `LOADING` and `COMPUTING` of each turn, with the turn's index after a slash.
+
+    `WORKER_STEP` is their sum on one worker, and has the rank after a further slash.
 
     Args:
         turns: either all are native kernels, or none is.
@@ -87,6 +90,7 @@ class SliceTimer(SGD):
             mean = average_laps(drop_warm_up(means))
             worker.measure(f"{LOADING}/{index}", mean.loading_s)
             worker.measure(f"{COMPUTING}/{index}", mean.computing_s)
+            worker.measure(f"{WORKER_STEP}/{index}/{worker.rank}", mean.seconds)
 
     def _start_loops(self, worker: Worker, problem: Problem) -> dict[int, Iterator[Lap]]:
         """Return the loop of each turn that this worker takes, by index. Equal steps share a loop and its model."""

@@ -43,6 +43,7 @@ class OwnStep:
         factor: the factor of the prices with which the simulator reproduces that time.
         loading_s: the seconds that reading a batch takes beyond its price, before the factor. It may be negative.
         disturbed_frac: the fraction of the time for which other programs took a core.
+        doubt: how its timings disagreed, if repeating them has not settled that; else "".
     """
 
     work: Work
@@ -50,6 +51,7 @@ class OwnStep:
     factor: float
     loading_s: float = 0.0
     disturbed_frac: float = 0.0
+    doubt: str = ""
 
     def scale_hardware(self, hardware: Any) -> Any:
         """Return simulated hardware on which the step takes the measured time."""

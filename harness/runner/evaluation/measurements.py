@@ -25,6 +25,10 @@ def summarize_measurements(setup: Setup, calibration: Mapping[str, Any]) -> Summ
 def warn_about_measurements(setup: Setup, calibration: Mapping[str, Any]) -> str:
     """Return what is known to be wrong with the measurements that a simulated run rests on; "" if nothing is."""
     warnings = [warn_about_calibration(calibration), setup.scaling.warning]
+    doubts = [step.doubt for step in setup.scaling.steps if step.doubt]
     if max((each.disturbed_frac for each in setup.scaling.steps), default=0.0) >= DISTURBED:
         warnings.append("other programs disturbed the timing of the twin's own step: repeat the command on idle cores")
+    elif doubts:
+        problem = f"the twin doubts the time of a step, even after measuring it again ({doubts[0]})"
+        warnings.append(f"{problem}: repeat the command when the machine is quieter")
     return "; ".join(filter(None, warnings))

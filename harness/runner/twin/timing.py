@@ -2,12 +2,13 @@
 
 A machine's speed changes within seconds. So the steps of a run and of its baselines take turns in short slices
 (`step_slices.py`), in a few rounds with new workers. Steps that cannot share workers follow each other in a round.
+If `rounds.py` doubts the result, all rounds are repeated.
 """
 
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
-from statistics import fmean, geometric_mean, median
+from dataclasses import asdict, replace
+from itertools import count
 
 import torch
 
@@ -18,63 +19,90 @@ from hardware.base import Execution, Hardware
 from hardware.simulated.machine import Simulated
 from harness.budget import MOST_SAMPLES, Budget
 from harness.calibration import twins
-from harness.calibration.step_slices import SliceTimer, Turn
+from harness.calibration.step_slices import WORKER_STEP, SliceTimer, Turn
 from harness.calibration.step_timer import COMPUTING, LOADING, KernelTimer, StepTimer
 from harness.core.worker.program import Ending, Program
 from harness.inspection.losses.communication import communicates
 from harness.problems.dry_runs import dry_run_model
+from harness.records.canonical import digest
 from harness.records.own_steps import OwnStep
+from harness.records.step_history import add_step_times, read_step_times
 from harness.runner.baselines.setups import CONSTANT, keep_one_worker
 from harness.runner.building.measured_step import solve_factor
 from harness.runner.program.making import make_program
 from harness.runner.program.sparse_tables import find_sparse_tables
 from harness.runner.scaling import Scaling
 from harness.runner.setup import Setup, find_usual_chunk
+from harness.runner.twin.rounds import Measurement, Timing, Verdict, average_rounds, judge_measurements
 from harness.target import Target
+from harness.terminal.summary import DISTURBED
 
-ROUNDS = 5
+MOST_MEASUREMENTS = 3  # a doubt that this many measurements do not settle goes into the summary
+ROUNDS = 5  # of one measurement
 ROUND_S = 0.25  # the time for which one step is repeated in a round
-ENOUGH_S = 8.0  # no further round begins after this time, which includes the start of workers
+ENOUGH_S = 8.0  # a measurement begins no further round after this time, which includes the start of workers
 FEWEST_STEPS = 3  # the steps that the simulator takes
 KERNEL_SAMPLES = 30_000  # the samples of each worker for which a native kernel is simulated
 RATE = 1e-6  # the learning rate, at which no model diverges
 
 
-@dataclass(frozen=True)
-class Timing:
-    """The seconds of a step on one clock. A native kernel has no separate time for reading its samples."""
-
-    loading_s: float
-    computing_s: float
-    disturbed_frac: float = 0.0
-
-    @property
-    def step_s(self) -> float:
-        """The seconds of the whole step."""
-        return self.loading_s + self.computing_s
-
-
 def time_steps(setups: Sequence[Setup], update: Callable[[int], None]) -> list[OwnStep]:
     """Time the step of each run, and pass the number of finished rounds to `update`.
+
+    The caller holds the calibration's lock.
 
     Raises:
         TwinclockError: if a step fails on one of the clocks.
     """
     timers = [*map(make_timer, setups)]
     prices = [*map(_price_step, timers)]
-    timings = time_rounds(timers, _group_timers(timers), update)
-    return [_fit_step(*parts) for parts in zip(setups, timers, prices, timings, strict=True)]
+    keys = [*map(_identify_step, setups, prices)]
+    history = read_step_times()
+    verdict = _measure_until_settled(timers, [history.get(key, []) for key in keys], update)
+    steps = []
+    for setup, timer, price, timing in zip(setups, timers, prices, verdict.timings, strict=True):
+        steps.append(replace(_fit_step(setup, timer, price, timing), doubt=verdict.doubt))
+    if verdict.is_steady and all(step.disturbed_frac < DISTURBED for step in steps):
+        add_step_times({key: step.step_s for key, step in zip(keys, steps, strict=True)})
+    return steps
+
+
+def _identify_step(setup: Setup, price: Timing) -> str:
+    """Return the key of a step's earlier times. The price tells models apart whose code differs, but no setting."""
+    assert isinstance(setup.hardware, Simulated)
+    memory = setup.hardware.memory
+    return digest([asdict(setup.work), memory and memory.pin_policy, f"{price.step_s:.2g}"])
+
+
+def _measure_until_settled(
+    timers: Sequence[Setup], earlier_s: Sequence[Sequence[float]], update: Callable[[int], None]
+) -> Verdict:
+    """Measure the steps once, and again as long as there is a doubt, up to `MOST_MEASUREMENTS` times."""
+    groups = _group_timers(timers)
+    finished_rounds = count(1)
+    measurements = []
+    while True:
+        measurements.append(_measure_rounds(timers, groups, lambda rounds: update(next(finished_rounds))))
+        verdict = judge_measurements(measurements, earlier_s)
+        if not verdict.doubt or len(measurements) == MOST_MEASUREMENTS:
+            return verdict
 
 
 def time_rounds(
     timers: Sequence[Setup], groups: Sequence[Sequence[int]], update: Callable[[int], None]
 ) -> list[Timing]:
-    """Return the real seconds of each timer's step.
+    """Return the real seconds of each timer's step in a single measurement.
 
     Args:
         groups: the indices of the timers that share workers, and take turns in slices.
         update: gets the number of finished rounds.
     """
+    return average_rounds(_measure_rounds(timers, groups, update))
+
+
+def _measure_rounds(
+    timers: Sequence[Setup], groups: Sequence[Sequence[int]], update: Callable[[int], None]
+) -> Measurement:
     rounds: list[list[Timing]] = []
     begin_s = time.monotonic()
     while len(rounds) < ROUNDS and (not rounds or time.monotonic() < begin_s + ENOUGH_S):
@@ -83,7 +111,7 @@ def time_rounds(
             timings.update(zip(group, _time_slices([timers[index] for index in group]), strict=True))
         rounds.append([timings[index] for index in range(len(timers))])
         update(len(rounds))
-    return _average_rounds(rounds)
+    return rounds
 
 
 def _group_timers(timers: Sequence[Setup]) -> list[list[int]]:
@@ -110,18 +138,6 @@ def _can_share_workers(timer: Setup) -> bool:
     batch = torch.zeros(max(2, problem.traits.min_batch_size), dtype=torch.int32)
     with dry_run_model(problem, needs_values=True) as model:
         return not communicates(lambda: problem.loss(model, batch))
-
-
-def _average_rounds(rounds: Sequence[Sequence[Timing]]) -> list[Timing]:
-    """Return each step's median, after all rounds are scaled to one speed. Plain medians could mix two rounds."""
-    levels_s = [geometric_mean(timing.step_s for timing in timings) for timings in rounds]
-    scales = [median(levels_s) / level_s for level_s in levels_s]
-    averages = []
-    for timings in zip(*rounds, strict=True):
-        loading_s = median(scale * timing.loading_s for scale, timing in zip(scales, timings, strict=True))
-        computing_s = median(scale * timing.computing_s for scale, timing in zip(scales, timings, strict=True))
-        averages.append(Timing(loading_s, computing_s, fmean(timing.disturbed_frac for timing in timings)))
-    return averages
 
 
 def _fit_step(setup: Setup, timer: Setup, price: Timing, real: Timing) -> OwnStep:
@@ -187,10 +203,19 @@ def _time_slices(timers: Sequence[Setup]) -> list[Timing]:
     program = replace(_make_timer_program(widest, MOST_SAMPLES), algorithm=slices, ending=Ending())
     metrics = _execute_program(program, machine).metrics
     disturbed_frac = metrics.get("perf/disturbed_frac", 0.0)
-    return [
-        Timing(metrics[f"{LOADING}/{index}_mean"], metrics[f"{COMPUTING}/{index}_mean"], disturbed_frac)
-        for index in range(len(timers))
-    ]
+    timings = []
+    for index, turn in enumerate(turns):
+        timing = Timing(metrics[f"{LOADING}/{index}_mean"], metrics[f"{COMPUTING}/{index}_mean"], disturbed_frac)
+        if turn.cores <= _count_equal_cores():
+            workers_s = tuple(metrics[f"{WORKER_STEP}/{index}/{rank}_mean"] for rank in range(turn.cores))
+            timing = replace(timing, workers_s=workers_s)
+        timings.append(timing)
+    return timings
+
+
+def _count_equal_cores() -> int:
+    """Return the number of workers that get a fast core each. More workers differ in speed even on a quiet machine."""
+    return twins.option("hardware/cpu").workers_offered
 
 
 def _make_timer_program(timer: Setup, samples: int) -> Program:

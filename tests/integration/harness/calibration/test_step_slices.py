@@ -72,10 +72,17 @@ def test_a_drift_of_the_machine_cancels_in_slices_but_not_between_measurements(m
     assert measure_ratio([[0], [1]]) > 2 * 1.2
 
 
-def test_the_steps_of_all_rounds_keep_their_ratio():
-    rounds = [(1.0, 1.5), (2.0, 3.0), (1.4, 4.0)]  # the plain medians would be 1.4 and 3
-    first, second = timing._average_rounds([[timing.Timing(0.0, step_s) for step_s in steps] for steps in rounds])
-    assert second.step_s / first.step_s == pytest.approx(1.5)
+def test_the_time_of_each_worker_is_kept_if_their_cores_are_equal(monkeypatch):
+    timer = make_timers(*RUN, *CORES)[1]
+    machine = DriftingMachine(replace(timer.hardware, stragglers={1: 2.0}))
+    timer = replace(timer, hardware=replace(timer.hardware, memory=None))
+    monkeypatch.setattr(twins, "real", machine.take_cores)
+    monkeypatch.setattr(timing, "ROUND_S", 0.02)
+    monkeypatch.setattr(timing, "_count_equal_cores", lambda: 2)
+    (step,) = timing._time_slices([timer])
+    assert step.workers_s == pytest.approx((16 * SAMPLE_S, 32 * SAMPLE_S))
+    monkeypatch.setattr(timing, "_count_equal_cores", lambda: 1)
+    assert timing._time_slices([timer])[0].workers_s == ()
 
 
 def make_dataset():

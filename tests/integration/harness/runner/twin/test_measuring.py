@@ -1,5 +1,6 @@
 """A twin of this machine times the run's own step, and its record keeps what it has measured."""
 
+import math
 import shutil
 from dataclasses import replace
 from types import SimpleNamespace
@@ -123,11 +124,55 @@ def test_a_disturbed_timing_and_a_failed_one_get_a_warning(cores, tmp_path, monk
     assert "measured/step_s" not in summary
 
 
+def plant_rounds(monkeypatch, *rounds_ms):
+    """Let the rounds of a measurement take these times, and return the list of those that are still to come."""
+    planted_ms = [*rounds_ms]
+    monkeypatch.setattr(timing, "_time_slices", lambda timers: [timing.Timing(0.0, planted_ms.pop(0) / 1e3)])
+    monkeypatch.setattr(timing, "ENOUGH_S", math.inf)
+    return planted_ms
+
+
+@pytest.mark.parametrize(
+    ("rounds_ms", "step_ms", "has_doubt"),
+    [
+        pytest.param([6, 6.3, 5.8, 6.6, 5.5], 6, False, id="quiet"),
+        pytest.param([13.4, 13.4, 12.9, 5.7, 6.8, *[6] * 5], 6, False, id="settled"),
+        pytest.param([13.4, 13.4, 12.9, 5.7, 6.8] * 3, 12.9, True, id="unsettled"),
+    ],
+)
+def test_rounds_are_repeated_only_while_they_disagree(rounds_ms, step_ms, has_doubt, cores, monkeypatch):
+    monkeypatch.setattr(timing, "ROUNDS", 5)
+    left_ms = plant_rounds(monkeypatch, *rounds_ms)
+    step = add_own_steps(setup(*TWIN, "baseline=none"), QUIET).own_step
+    assert left_ms == [] and step.step_s == pytest.approx(step_ms / 1e3) and bool(step.doubt) == has_doubt
+
+
+def test_a_machine_that_has_become_slower_is_doubted_by_two_commands(cores, tmp_path):
+    twin = setup(*TWIN, *SHORT, "baseline=none")
+    add_own_steps(twin, QUIET)
+    cores.sample_s *= 2
+    warning = run_in(tmp_path / "slower")["measured/warning"]
+    assert "doubts" in warning and "8.1 ms now, but 4.1 ms in an earlier command" in warning
+    assert add_own_steps(twin, QUIET).own_step.doubt and len(cores.timed) == 1 + 3 + 3
+    assert not add_own_steps(twin, QUIET).own_step.doubt and len(cores.timed) == 1 + 3 + 3 + 1
+
+
+def test_a_disturbed_time_and_that_of_another_step_are_no_earlier_times(cores):
+    twin = setup(*TWIN, *SHORT, "baseline=none")
+    add_own_steps(setup(*TWIN, "baseline=none", "algorithm.batch_size=4"), QUIET)
+    cores.lost_frac = 0.5
+    add_own_steps(twin, QUIET)
+    cores.lost_frac = 0.0
+    cores.sample_s /= 2
+    assert not add_own_steps(twin, QUIET).own_step.doubt and len(cores.timed) == 3
+
+
 @pytest.mark.slow
 def test_a_twin_with_one_worker_is_a_measurement_and_counts_in_no_error(stored, tmp_path, monkeypatch):
     monkeypatch.setattr(timing, "ROUNDS", 1)
     monkeypatch.setattr(timing, "ROUND_S", 0.05)
     monkeypatch.setattr("harness.runner.evaluation.measurements.DISTURBED", 2.0)
+    monkeypatch.setattr("harness.runner.twin.rounds.FAR", math.inf)
     summary = run_in(tmp_path / "twin", "hardware.num_workers=1")
     run_in(tmp_path / "real", "hardware.num_workers=1", "hardware=cpu")
     assert "a measurement" in summary["sim/accuracy"] and summary["measured/step_s"] > 0
@@ -142,6 +187,7 @@ def test_a_native_kernel_gets_the_factor_that_reproduces_its_real_time(stored, m
     monkeypatch.setattr(timing, "ROUNDS", 1)
     monkeypatch.setattr(timing, "ROUND_S", 0.05)
     monkeypatch.setattr(timing, "KERNEL_SAMPLES", 2000)
+    monkeypatch.setattr(timing, "MOST_MEASUREMENTS", 1)
     hogwild = ["algorithm=hogwild", "problem=logistic_regression", "problem.synthetic_samples=4000", "baseline=none"]
     twin = add_own_steps(setup(*TWIN, *hogwild), QUIET)
     timer = timing.make_timer(twin)
