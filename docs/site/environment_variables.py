@@ -157,6 +157,7 @@ SECTIONS = {
         ),
         ("COLUMNS PYTHONIOENCODING", "unchanged", "They are set for child processes whose output Twinclock reads."),
         ("WANDB_SERVICE", "unset", "W&B sets it. Twinclock hides it from the process that uploads runs."),
+        ("JPY_PARENT_PID", "unset", "Jupyter sets it in a notebook. Progress is then printed as lines, without a bar."),
         ("COMP_LINE", "unset", "Your shell passes the command line in it for tab completion."),
     ],
 }

@@ -19,6 +19,7 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TimeRemainingColu
 
 from harness.data_files.published import Source
 from harness.environment.hidden import scrubbed
+from harness.environment.screen import is_screen
 from harness.environment.seals import seal_file
 from harness.errors import UserError
 
@@ -66,14 +67,13 @@ def _write_whole(place: Path) -> Iterator[IO[bytes]]:
 
 def _download(source: Source, file: IO[bytes]) -> None:
     checksum = hashlib.md5(usedforsecurity=False)
-    console = Console(stderr=True)
     bar = Progress(
         BarColumn(),
         DownloadColumn(),
         TimeRemainingColumn(),
-        console=console,
+        console=Console(stderr=True),
         transient=True,
-        disable=not console.is_terminal,
+        disable=not is_screen(sys.stderr),
     )
     with urllib.request.urlopen(source.address, timeout=_SILENCE_S) as reply:
         announced = reply.length

@@ -10,6 +10,7 @@ from rich.text import Text
 from typing_extensions import override
 
 from harness.environment.hidden import scrubbed
+from harness.environment.screen import is_screen
 from harness.errors import UserError
 
 
@@ -19,6 +20,11 @@ class Terminal(Console):
     Users choose many of the names that it prints, so it never reads `[bold]` as markup or `:100:` as an emoji, not even
     in the cells and headers of tables. Styles are given as `Text`.
     """
+
+    @property
+    @override
+    def is_terminal(self) -> bool:
+        return super().is_terminal and is_screen(self.file)
 
     @override
     def render_str(self, text: str, **options: Any) -> Text:

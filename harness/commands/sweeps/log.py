@@ -10,6 +10,7 @@ from rich.console import Console
 
 from hardware.real.workers.output import LOG_VARIABLE
 from harness.environment.hidden import scrubbed
+from harness.environment.screen import is_screen
 from harness.errors import UserError, unwritable
 from harness.terminal.console import Terminal
 
@@ -63,7 +64,7 @@ def _descriptors(to: int) -> Iterator[None]:
 @contextmanager
 def terminal() -> Iterator[Console | None]:
     """Yield a console on standard output's terminal, which survives later redirections; None without a terminal."""
-    if not sys.stdout.isatty():
+    if not is_screen(sys.stdout):
         yield None
         return
     with os.fdopen(os.dup(sys.stdout.fileno()), "w", encoding="utf-8") as file:

@@ -260,4 +260,5 @@ for output in (each for cell in notebook.cells for each in cell.get("outputs", (
         [sys.executable, "-c", code], cwd=tmp_path, env=os.environ | kernel, capture_output=True, text=True
     )
     assert done.returncode == 0, done.stderr
+    assert "\x1b" not in done.stdout
     assert "fastest simulated" in done.stdout and done.stdout.count("application/vnd.plotly.v1+json") == 3
