@@ -57,10 +57,13 @@ WANTED := $(if $(filter command line,$(origin PYTHON)),$(call describe,$(PYTHON)
 ifneq ($(if $(filter $(PYTHONS),$(INSTALLED)),$(INSTALLED),unusable),$(WANTED))
 .PHONY: .venv/bin/python
 endif
+# The Pythons of Colab and Debian come without ensurepip. Their own pip can install into .venv instead.
+ADD_PIP = .venv/bin/python -I -m ensurepip --default-pip > /dev/null 2>&1 || $(PYTHON) -m pip --disable-pip-version-check --python .venv/bin/python install --quiet pip
 .venv/bin/python:
 	@$(PYTHON) -c 'import sys; v = "%d.%d" % sys.version_info[:2]; sys.exit(None if v in "$(PYTHONS)".split() else "error: PYTHON=$(PYTHON) is Python " + v + ", but the pinned packages need one of $(PYTHONS): name one, as in make run PYTHON=python3.13")'
 	@$(PYTHON) -B -c 'import harness'  # refuses Windows
-	$(PYTHON) -m venv --clear .venv || { rm -rf .venv; false; }
+	$(PYTHON) -m venv --clear --without-pip .venv || { rm -rf .venv; false; }
+	@$(ADD_PIP) || { rm -rf .venv; echo "error: PYTHON=$(PYTHON) has no ensurepip, and no pip that can replace it: add ensurepip, as with apt install python3-venv" >&2; false; }
 
 # A build that TORCH names is compared with the installed one every time.
 .PHONY: named-torch

@@ -24,6 +24,12 @@ from importlib.util import module_from_spec
 spec = PathFinder.find_spec(__name__, [{home!a}])
 if spec is None:
     raise ModuleNotFoundError("the clone of Twinclock has moved: run `pip install -e .` in it", name=__name__)
+# A notebook that has just run `%pip install -e` has not read twinclock.pth, since Python does that only at its start.
+sys.path.insert(0, {home!a})
+try:
+    import twinclock_imports
+finally:
+    del sys.path[0]
 sys.modules[__name__] = module_from_spec(spec)
 spec.loader.exec_module(sys.modules[__name__])
 '''

@@ -6,6 +6,7 @@ import shutil
 import site
 import subprocess
 import sys
+import tomllib
 import venv
 import zipfile
 from types import SimpleNamespace
@@ -13,6 +14,7 @@ from types import SimpleNamespace
 import pytest
 from commands import ROOT
 from extras import needs
+from packaging.requirements import Requirement
 
 SMALL = ["problem=digits_mlp", "problem.hidden_sizes=[4]", "budget.epochs=0.2", "tracking=files", "baseline=none"]
 OWN = """from dataclasses import dataclass
@@ -27,6 +29,7 @@ class Mine(SGD):
 NOT_SOURCE = shutil.ignore_patterns(".*", "__pycache__", "tests", "runs", "build")
 PYRIGHT = pytest.mark.skipif(shutil.which("pyright") is None, reason="needs pyright, from `npm install -g pyright`")
 CHECKERS = [pytest.param("mypy", marks=needs("mypy")), pytest.param("pyright", marks=[PYRIGHT, pytest.mark.slow])]
+LAST_FOR_NUMPY_1 = {"pandas": "2.2.1", "pyarrow": "15.0.2", "scikit-learn": "1.4.1.post1", "scipy": "1.12.0"}
 PIP = [sys.executable, "-m", "pip", "--disable-pip-version-check", "--quiet"]
 
 
@@ -200,3 +203,18 @@ def test_an_editable_installation_imports_the_clone_and_has_the_stubs_of_the_whe
         for folder in (packages, twinclock.packages)
     ]
     assert stubs[0] and stubs[0] == stubs[1]
+
+
+@pytest.mark.slow
+def test_a_python_that_started_before_the_editable_installation_imports_it(editable, tmp_path):
+    (packages,) = editable.parents[1].glob("lib/python*/site-packages")
+    code = f"import sys; sys.path.append({str(packages)!r}); import twinclock; print(twinclock.UserError.__module__)"
+    without_pth_files = [editable, "-I", "-S", "-c", code]
+    assert subprocess.check_output(without_pth_files, cwd=tmp_path, text=True).strip() == "harness.errors"
+
+
+@pytest.mark.parametrize(("name", "version"), LAST_FOR_NUMPY_1.items())
+def test_the_requirements_exclude_releases_that_cannot_be_imported_beside_numpy_2(name, version):
+    lines = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
+    allowed = {requirement.name: requirement.specifier for requirement in map(Requirement, lines)}
+    assert version not in allowed[name]

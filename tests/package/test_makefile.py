@@ -17,6 +17,12 @@ if "venv" in sys.argv:
     os.symlink(os.path.realpath(__file__), ".venv/bin/python")
 elif sys.argv[1] == "-c":
     exec(sys.argv[2])
+elif sys.argv[1:3] == ["-m", "pip"] and "--python" in sys.argv:
+    print("pip has installed", sys.argv[-1])
+if set(sys.argv) & set(os.environ.get("MISSING_MODULES", "").split()):
+    sys.exit("No module of that name")
+if "venv" in sys.argv and "--without-pip" not in sys.argv and "ensurepip" in os.environ.get("MISSING_MODULES", ""):
+    sys.exit("venv needs ensurepip")
 """
 
 
@@ -62,3 +68,15 @@ def test_another_python_gets_a_new_environment_which_later_commands_keep(make, t
 def test_an_environment_of_a_python_without_wheels_is_replaced(make, tmp_path):
     subprocess.run([tmp_path / "python3.15", "-m", "venv"], cwd=tmp_path, check=True)
     assert make().returncode == 0 and find_python(tmp_path) == "python3"
+
+
+@pytest.mark.parametrize("missing", ["", "ensurepip"])
+def test_only_a_python_without_ensurepip_installs_pip_with_its_own(make, missing):
+    done = make(f"MISSING_MODULES={missing}")  # make passes the variables of its command line on
+    assert done.returncode == 0 and ("pip has installed pip" in done.stdout) == bool(missing)
+
+
+def test_a_python_with_neither_ensurepip_nor_pip_is_told_what_to_install(make, tmp_path):
+    done = make("MISSING_MODULES=ensurepip pip")
+    assert done.returncode != 0 and "PYTHON=python3" in done.stderr and "python3-venv" in done.stderr
+    assert not (tmp_path / ".venv").exists()
