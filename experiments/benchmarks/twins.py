@@ -3,14 +3,18 @@
     python -m experiments.benchmarks.twins [--runs 5] [--keep FOLDER] [CASE ...]
 
 Seven algorithms train `mnist1d`, and two each train the five models of `twin_models.py`. A twin times its step
-between its real runs. Runs are shorter than by default, with about as many steps between evaluations, and
-have no baselines. An error is the simulated time per epoch over the median of the real ones, minus 1. `by_prices` is
-the error of the same twin with the operators' prices alone, as under a named calibration.
+between its real runs. Runs are shorter than by default, with about as many steps between evaluations. An `error` is
+the simulated time per epoch over the median of the real ones, minus 1. `by_prices` is the error of the same twin with
+the operators' prices alone, as under a named calibration.
+
+Each run is followed by its sequential baseline. `speedup_error` and `speedup_by_prices` are the errors in the
+throughput speedup over that baseline. Synchronous twins take the same steps, so their speedup to a target has the
+same error. Twins with a `warning` count here, although a comparison leaves them out.
 
 On a Xeon (2.0 GHz), single real runs scattered by 10% (`real_spread`). So the error against one run is larger than
 the error against the median.
 
-The twins use your stored calibration, however old it is. It needs idle cores, and about ten minutes.
+The twins use your stored calibration, however old it is. It needs idle cores, and about twenty minutes.
 """
 
 import argparse
@@ -29,6 +33,7 @@ from harness.commands.fidelity.measuring import Runs
 from harness.commands.fidelity.suites import Case
 from harness.compare.grouping.statistics import spread
 from harness.records.accuracy import TWIN
+from harness.runner.baselines.setups import make_baseline
 from harness.runner.scaling import Scaling
 
 FAMILIES = ("all_reduce", "hogwild", "parameter_server", "gossip", "federated", "pipeline", "fsdp")
@@ -40,6 +45,7 @@ MODELS = {  # the algorithms that train each model
     "conv2d": ("all_reduce", "gossip"),
 }
 CASES = [f"mnist1d:{each}" for each in FAMILIES] + [f"{model}:{each}" for model in MODELS for each in MODELS[model]]
+ERRORS = ("error", "speedup_error", "by_prices", "speedup_by_prices")
 MODULE = "experiments.benchmarks.twin_models"
 
 
@@ -59,31 +65,48 @@ def make_case(name: str) -> Case:
     )
 
 
+def time_epochs(runs: Runs) -> tuple[float, float]:
+    """Run a case and then its sequential baseline, and return the seconds of an epoch in both."""
+    setup = replace(runs.setup, settings=replace(runs.setup.settings, baseline="none"))
+    runs.setup = setup
+    epoch_s = runs.add()[EPOCH]
+    runs.setup = make_baseline(setup)
+    baseline_s = runs.add()[EPOCH]
+    runs.setup = setup
+    return epoch_s, baseline_s
+
+
 def measure_case(case: Case, runs: int, folder: Path) -> dict[str, Any]:
     """Run a case for real and as a twin, and return the twin's errors."""
     real = Runs(case, "cpu", folder / "real", 0)
-    for _ in range(runs // 2):
-        real.add()
-    twins = Runs(case, TWIN, folder / "twins", 0)  # this times the step
-    for _ in range(runs - runs // 2):
-        real.add()
-    twin = twins.add()
+    pairs_s = [time_epochs(real) for _ in range(runs // 2)]
+    with_baseline = replace(case, settings=(*case.settings, "baseline=auto"))
+    twins = Runs(with_baseline, TWIN, folder / "twins", 0)  # this times the steps of the run and its baseline
+    pairs_s += [time_epochs(real) for _ in range(runs - runs // 2)]
+    twin_s, twin_baseline_s = time_epochs(twins)
     twins.setup = replace(twins.setup, scaling=Scaling())
-    priced = twins.add()
-    epochs_s = [each[EPOCH] for each in real.summaries]
+    priced_s, priced_baseline_s = time_epochs(twins)
+    epochs_s = [epoch_s for epoch_s, _ in pairs_s]
+    speedups = [baseline_s / epoch_s for epoch_s, baseline_s in pairs_s]
+    real_s = statistics.median(epochs_s)
+    real_speedup = statistics.median(speedups)
     return {
-        "error": round(twin[EPOCH] / statistics.median(epochs_s) - 1, 3),
-        "by_prices": round(priced[EPOCH] / statistics.median(epochs_s) - 1, 3),
+        "error": round(twin_s / real_s - 1, 3),
+        "speedup_error": round(twin_baseline_s / twin_s / real_speedup - 1, 3),
+        "by_prices": round(priced_s / real_s - 1, 3),
+        "speedup_by_prices": round(priced_baseline_s / priced_s / real_speedup - 1, 3),
+        "real_speedup": round(real_speedup, 3),
         "real_spread": round(spread(epochs_s) or 0.0, 3),
-        "warning": twin.get("measured/warning"),
-        "disturbed_frac": max(each.get("perf/disturbed_frac", 0.0) for each in real.summaries),
+        "real_speedup_spread": round(spread(speedups) or 0.0, 3),
+        "warning": twins.summaries[0].get("measured/warning"),
+        "disturbed_frac": max(summary.get("perf/disturbed_frac", 0.0) for summary in real.summaries),
     }
 
 
 def summarize_errors(errors: Sequence[float]) -> dict[str, float]:
-    """Return the typical and the worst error, and how many twins are too fast."""
+    """Return the typical and the worst error, and how many are negative: too short a time, or too small a speedup."""
     typical = statistics.median(map(abs, errors))
-    return {"median": typical, "worst": max(errors, key=abs), "too_fast": sum(each < 0 for each in errors)}
+    return {"median": typical, "worst": max(errors, key=abs), "negative": sum(each < 0 for each in errors)}
 
 
 def main() -> None:
@@ -100,9 +123,12 @@ def main() -> None:
                 make_case(name), given.runs, Path(given.keep or temporary, name.replace(":", "-"))
             )
             print(name, cases[name], flush=True)
-    totals = {key: summarize_errors([each[key] for each in cases.values()]) for key in ("error", "by_prices")}
-    real_spread = statistics.median(each["real_spread"] for each in cases.values())
-    print(json.dumps(totals | {"real_spread": real_spread, "cases": cases}))
+    totals: dict[str, Any] = {}
+    for key in ERRORS:
+        totals[key] = summarize_errors([result[key] for result in cases.values()])
+    for key in ("real_spread", "real_speedup_spread"):
+        totals[key] = statistics.median(result[key] for result in cases.values())
+    print(json.dumps(totals | {"cases": cases}))
 
 
 if __name__ == "__main__":

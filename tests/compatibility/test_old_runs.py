@@ -19,7 +19,8 @@ def test_runs_of_earlier_versions_fill_every_column_of_the_table():
     ((row,),) = (table.rows for table in tables(runs))
     assert not skipped and [len(run.rows) for run in runs] == [6, 6]
     assert row.name == "all_reduce" and [line.cell.hardware for line in row.lines] == ["cpu", "sim_cpu"]
-    assert set(row.errors) == {"time_per_epoch", "time_to_target", "throughput_speedup", "bytes"}
+    speedups = {"time_to_target_speedup", "throughput_speedup"}
+    assert set(row.errors) == {"time_per_epoch", "time_to_target", "bytes", *speedups}
     assert sum(row.causes.values()) == pytest.approx(row.errors["time_per_epoch"].signed, abs=1e-9)
     for line in row.lines:
         assert line.time and len(line.speedups) == 3 and line.quantity("bytes")

@@ -27,10 +27,18 @@ def value(summary: Summary, key: str) -> float | None:
 
 def throughput(summary: Summary, over: str) -> float | None:
     """Return the throughput speedup if it was measured over `over`, "target" or "run"; None for a baseline."""
-    is_baseline = summary.get("speedup/baseline_id") == summary.get("run/id")
-    if is_baseline or summary.get("speedup/throughput_over") != over:
+    if _is_baseline(summary) or summary.get("speedup/throughput_over") != over:
         return None
     return summary["speedup/throughput"]
+
+
+def speedup(summary: Summary) -> float | None:
+    """Return the speedup to the target; None for a baseline."""
+    return None if _is_baseline(summary) else value(summary, "speedup/time_to_target")
+
+
+def _is_baseline(summary: Summary) -> bool:
+    return summary.get("speedup/baseline_id") == summary.get("run/id")
 
 
 def held(summary: Summary) -> float | None:
@@ -102,6 +110,7 @@ QUANTITIES: dict[str, Sequence[Measure]] = {  # the first measure that both twin
     "time_per_epoch": [partial(value, key="perf/time_per_epoch_s")],
     "time_per_step": [partial(value, key="perf/step_s")],
     "time_to_target": [partial(value, key="target/time_s")],
+    "time_to_target_speedup": [speedup],
     "throughput_speedup": [partial(throughput, over="target"), partial(throughput, over="run")],
     "bytes": [sent],
     "staleness": [partial(value, key="async/staleness_mean")],

@@ -12,6 +12,7 @@ from harness.records.accuracy import AGREES
 
 TOLERANCE = 0.05
 COUNTED = ("bytes", "memory")  # quantities that do not depend on timing
+SPEEDUP_NAMES = {"time_to_target_speedup": "speedup", "throughput_speedup": "throughput speedup"}  # as in sentences
 WHOLLY_MEASURED = "measured/is_whole_run"  # a twin with one worker has timed all that it simulates
 BADLY_MEASURED = "measured/warning"
 SAME_LENGTH = 0.01  # asynchronous runs with one budget may differ by a few batches
@@ -121,13 +122,13 @@ def predicted(cell: Cell) -> Cell:
 
 
 def _measure_error(real: Cell, simulated: Cell, name: str) -> Error | None:
-    if name == "throughput_speedup":
+    if name in SPEEDUP_NAMES:
         real = _restore_own_baselines(real)
         simulated = _restore_own_baselines(simulated)
     if name == "bytes" and period(real) == "epoch":
         real = _take_equally_long(simulated, real)
     if name not in COUNTED:
-        real = undisturbed(real, baselines_too=name == "throughput_speedup")
+        real = undisturbed(real, baselines_too=name in SPEEDUP_NAMES)
         simulated = predicted(simulated)
     for measure in QUANTITIES[name]:
         quantity_error = error(real, simulated, measure)

@@ -19,7 +19,7 @@ from harness.compare.grouping.quantities import period, step_samples, value
 from harness.compare.grouping.twins import Twins, twins
 from harness.compare.ranking.baselines import Baseline, shared
 from harness.compare.ranking.coverage import Nearest, nearest
-from harness.compare.ranking.errors import Error, causes, error, errors, predicted, undisturbed
+from harness.compare.ranking.errors import SPEEDUP_NAMES, Error, causes, error, errors, predicted, undisturbed
 from harness.compare.ranking.lines import EPOCH, RUN, SCRIPT_STEP, STEP, TARGET, Line
 from harness.compare.reading.run import Run
 from harness.compare.reading.targets import with_uncertainty
@@ -153,6 +153,14 @@ class Table:
     def lines(self) -> list[Line]:
         """One line for each cell, even if the cell has several twins."""
         return _list_lines(self.rows)
+
+    @cached_property
+    def checked_speedup(self) -> str:
+        """The first key of `SPEEDUP_NAMES` in which a true twin has an error; "" if none has one."""
+        for name in SPEEDUP_NAMES:
+            if any(name in row.errors and not row.is_another_machine for row in self.rows):
+                return name
+        return ""
 
     def on(self, kind: str) -> list[Line]:
         """Return the lines of one clock, "real" or "simulated", the fastest first."""

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 from harness.compare.grouping.cells import Cell
 from harness.compare.ranking.baselines import LIMIT, TUNED
-from harness.compare.ranking.errors import BADLY_MEASURED, WHOLLY_MEASURED
+from harness.compare.ranking.errors import BADLY_MEASURED, SPEEDUP_NAMES, WHOLLY_MEASURED
 from harness.compare.ranking.lines import EPOCH, TARGET, Line
 from harness.compare.ranking.references import ID
 from harness.compare.ranking.rows import Table
@@ -17,7 +17,7 @@ from harness.compare.reading.run import Run
 from harness.compare.reading.targets import TEST_SUBSET
 from harness.compare.text.partners import name_algorithm, name_hardware, workers
 from harness.compare.text.sentences import counted, describe_time, doubt_predictions
-from harness.compare.text.simulator import list_true_twins
+from harness.compare.text.simulator import list_speedup_errors, list_true_twins
 from harness.compare.verdict.contests import Contest
 from harness.compare.verdict.duels import is_slowdown
 from harness.compare.verdict.judge import LOST, NOISE, TIED, UNDECIDED
@@ -105,7 +105,11 @@ def _describe_simulation(table: Table) -> str:
     if not errors:
         return "No real run in this comparison checks the simulated times."
     worst = signed(max(errors, key=abs))
-    return f"Against real runs of {counted(len(errors), 'row')}, the largest error of a simulated time is {worst}."
+    sentence = f"Against real runs of {counted(len(errors), 'row')}, the largest error of a simulated time is {worst}"
+    speedup_errors = [error.signed for error in list_speedup_errors(table)]
+    if speedup_errors:
+        sentence += f", and that of a {SPEEDUP_NAMES[table.checked_speedup]} is {signed(max(speedup_errors, key=abs))}"
+    return f"{sentence}."
 
 
 def _describe_standing(contest: Contest, line: Line, outcome: str) -> Iterator[str]:
@@ -157,7 +161,7 @@ def _describe_runs(line: Line) -> Iterator[str]:
     if line.cell.is_disturbed:
         yield "Other programs shared the cores of a run, so the time is too long."
     if line.cell.values(BADLY_MEASURED):
-        yield "The simulation rests on a measurement that is missing or disturbed."
+        yield "The simulation rests on a measurement that is missing, disturbed or in doubt."
     if line.cell.values(WHOLLY_MEASURED):
         yield "The time is a measurement of the worker's own step, and no prediction."
 

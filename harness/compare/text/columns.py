@@ -28,6 +28,7 @@ from harness.terminal.summary import written
 HEADERS = {"compute": "comp\n%", "comm": "comm\n%", "idle": "idle\n%", "data": "data\n%", "other": "other\n%"}
 LOSS = "loss at\nthe end"  # the header of the column for runs that missed their target
 BATCH = "global\nbatch"
+SPEEDUP_ERRORS = {"time_to_target_speedup": "error of\nspeedup", "throughput_speedup": "error of\nthroughput"}
 
 
 def lay_out_ranking(table: Table) -> Grid:
@@ -158,6 +159,7 @@ def _format_line(
         ANOTHER.replace(" ", "\n"): _format_difference(row, line),
         "sim.\nrank": simulated_rank,
         "speedup =\nthroughput x stat.": _format_speedup(line),
+        **_format_speedup_error(row, line, table.checked_speedup),
         "* at\nvalue": _format_number(line.common_value),
         "    ": "short baseline" if line.cell.values(LIMIT) else "",
         **_format_shares(line),
@@ -238,6 +240,15 @@ def _format_error_or_mark(row: Row, line: Line) -> str:
     if not row.nearest.is_inside:
         return "outside"
     return f"{signed(row.nearest.error.signed)} at {row.nearest.num_workers}"
+
+
+def _format_speedup_error(row: Row, line: Line, name: str) -> dict[str, str]:
+    """Return the column with a twin's error in one of `SPEEDUP_ERRORS`; no column if `name` is empty."""
+    if not name:
+        return {}
+    is_twin = line.cell is row.twins.simulated and not row.is_another_machine
+    text = signed(row.errors[name].signed) if is_twin and name in row.errors else ""
+    return {SPEEDUP_ERRORS[name]: text}
 
 
 def _format_difference(row: Row, line: Line) -> str:

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 from rich.table import Table as Grid
 
 from harness.compare.grouping.quantities import QUANTITIES, period
-from harness.compare.ranking.errors import Error
+from harness.compare.ranking.errors import SPEEDUP_NAMES, Error
 from harness.compare.ranking.rows import Row
 from harness.compare.reading.options import spell_label
 from harness.compare.text.grids import lay_out_grid
@@ -62,7 +62,7 @@ def _format_error_lines(row: Row) -> Iterator[dict[str, str]]:
     for label, format_error in formats.items():
         texts = {}
         for name in QUANTITIES:
-            header = name.replace("_", " ")
+            header = SPEEDUP_NAMES.get(name, name.replace("_", " "))
             texts[header] = format_error(row.errors[name]) if name in row.errors else ""
         if any(texts.values()):
             yield names | {" ": label} | texts

@@ -5,26 +5,32 @@ from collections.abc import Sequence
 from statistics import median
 
 from harness.compare.grouping.machines import ANOTHER, name_true_twin
-from harness.compare.ranking.errors import Error, predicted
+from harness.compare.ranking.errors import BADLY_MEASURED, SPEEDUP_NAMES, WHOLLY_MEASURED, Error, predicted
 from harness.compare.ranking.lines import RANKED_BY
 from harness.compare.ranking.rows import Row, Table
 from harness.compare.text.partners import name_algorithm
 from harness.compare.verdict.decisions import Choice, choices
 from harness.records.accuracy import signed
 
+_ONE_WORKER = "a twin with one worker only repeats the time that it has measured, so compare runs with more workers"
+_BAD_MEASUREMENT = "a twin could not measure this machine reliably, so read its warning and repeat that run"
+
 
 def judge_simulator(table: Table) -> str:
     """Return the sentence on the simulator with which a comparison begins; "" if no run is simulated."""
-    accuracy = _describe_accuracy(table)
-    choice = _describe_choices(table)
-    if accuracy and choice:
-        return f"{accuracy}; {choice}"
-    return accuracy or choice
+    clauses = [_describe_accuracy(table), _describe_speedups(table), _describe_choices(table)]
+    return "; ".join(filter(None, clauses))
 
 
 def list_true_twins(table: Table) -> list[Row]:
     """Return the rows whose simulated cell models the machine of their real cell."""
     return [row for row in table.rows if row.real and row.simulated and not row.is_another_machine]
+
+
+def list_speedup_errors(table: Table) -> list[Error]:
+    """Return the errors of the true twins in the table's `checked_speedup`."""
+    name = table.checked_speedup
+    return [row.errors[name] for row in list_true_twins(table) if name in row.errors]
 
 
 def describe_other_machines(table: Table) -> str:
@@ -54,10 +60,24 @@ def _describe_accuracy(table: Table) -> str:
         return _summarize_errors(errors, "time per epoch")
     if not any(row.simulated for row in table.rows):
         return ""
-    for row in rows:
-        if not predicted(row.last_cell).runs:
-            return "not checked: the twins are measurements, or rest on a bad one"
-    return "not checked: no simulated run has an undisturbed real twin to compare times with"
+    return f"not checked: {_explain_unchecked(rows)}"
+
+
+def _explain_unchecked(rows: Sequence[Row]) -> str:
+    """Return why none of the true twins has an error of its time."""
+    left_out = [row.last_cell for row in rows if not predicted(row.last_cell).runs]
+    reasons = []
+    if any(cell.values(WHOLLY_MEASURED) for cell in left_out):
+        reasons.append(_ONE_WORKER)
+    if any(cell.values(BADLY_MEASURED) for cell in left_out):
+        reasons.append(_BAD_MEASUREMENT)
+    return "; ".join(reasons) or "no simulated run has an undisturbed real twin to compare times with"
+
+
+def _describe_speedups(table: Table) -> str:
+    """Return the verdict on the simulator's error in the speedups; "" if no twins have any."""
+    errors = list_speedup_errors(table)
+    return _summarize_errors(errors, SPEEDUP_NAMES[table.checked_speedup]) if errors else ""
 
 
 def _summarize_errors(errors: Sequence[Error], quantity: str) -> str:

@@ -19,7 +19,7 @@ from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped
 from harness.compare.text.answer import headlines
 from harness.compare.text.caveats import COMMANDS, caveats
-from harness.compare.text.columns import HEADERS, LOSS, lay_out_ranking
+from harness.compare.text.columns import HEADERS, LOSS, SPEEDUP_ERRORS, lay_out_ranking
 from harness.compare.text.error_tables import lay_out_causes, lay_out_errors
 from harness.compare.text.partners import alone, versions
 from harness.compare.text.sentences import choice_sentence, coverage_sentence, deciding_sentence
@@ -35,6 +35,7 @@ SPARE = {  # columns to leave out on a narrow terminal, before names are wrapped
     "shares of time": tuple(HEADERS.values()),
     "intervals": ("95%\ninterval",),
     "losses": (LOSS,),
+    "errors of speedups": tuple(SPEEDUP_ERRORS.values()),
 }
 WINNERS = "the winner under each condition, and its lead over the next"
 
@@ -163,6 +164,8 @@ def _drop_spare_columns(grid: Grid, console: Console) -> list[str]:
         if len(others) < len(grid.columns) and _measure_width(grid) > console.width:
             grid.columns = others
             left_out.append(name)
+    for index, column in enumerate(grid.columns):
+        column._index = index  # by its old index, Rich could take a column for the last one, and cut off a character
     return left_out
 
 
