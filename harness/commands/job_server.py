@@ -6,6 +6,7 @@ so that a command can start the server first, and both import torch at the same 
 
 import atexit
 import multiprocessing
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -17,12 +18,12 @@ from harness.errors import UserError
 IMPORTED = ("harness.commands.run.start", "hardware.simulated.machine")
 
 
-def start_job_server() -> Any:
+def start_job_server(modules: Sequence[str] = IMPORTED) -> Any:
     """Start the server unless it is running, and return the `multiprocessing` context for a `ProcessPool`."""
     atexit.unregister(_kill_job_server)
     atexit.register(_kill_job_server)
     try:
-        return start_fork_server(IMPORTED)
+        return start_fork_server(modules)
     except UserError:  # the server cannot have a socket, so each process has to import torch itself
         return multiprocessing.get_context("spawn")
 

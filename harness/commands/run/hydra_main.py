@@ -6,7 +6,7 @@ import sys
 import threading
 import traceback
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from typing import NoReturn
 
@@ -17,6 +17,7 @@ from hardware.real.world.world import SRUN, World, find_world, joined_world
 from harness.commands.run.agent import from_agent
 from harness.commands.run.callbacks import Report
 from harness.commands.run.completion import asks_for_completion, complete
+from harness.commands.run.early_workers import start_workers_early
 from harness.commands.run.help_page import asks_for_help, help_page
 from harness.commands.run.resume import continued
 from harness.environment.ending import end_quickly
@@ -174,17 +175,22 @@ def _unread(pipe: int) -> bool:
 
 def run_task(config: DictConfig) -> float:
     """Do the run or the job that Hydra has composed, and return its objective. Any process can import this function."""
-    with beginning():
+    with beginning(config):
         from harness.commands.run.start import start  # noqa: PLC0415 - imports torch, which --help must not wait for
 
         return start(config)
 
 
 @contextmanager
-def beginning() -> Iterator[None]:
-    """Import the runner, and delete the run's folder if Ctrl-C comes before the run in the block has begun."""
+def beginning(config: DictConfig | None = None) -> Iterator[None]:
+    """Import the runner, and delete the run's folder if Ctrl-C comes before the run in the block has begun.
+
+    Args:
+        config: the run's settings, if they are known. A twin's workers then do their imports at the same time.
+    """
     try:
-        import_without_collecting("harness.commands.run.start")
+        with nullcontext() if config is None else start_workers_early(config):
+            import_without_collecting("harness.commands.run.start")
         yield
     except KeyboardInterrupt as interrupt:
         if not str(interrupt):
