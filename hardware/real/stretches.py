@@ -23,7 +23,7 @@ import torch
 from hardware.real.chunk_queue import ChunkQueue
 from hardware.real.workers.messages import Arrived
 from harness.core.contract.kernel_job import KernelJob, Merge
-from harness.kernels.access import lock_words, open_mutex
+from harness.kernels.access import abandon_locks, lock_words, open_mutex
 from harness.kernels.lanes import APART, LANE, START_NS, STOP, TICKETS
 from harness.kernels.merge import check_mergeable
 from harness.kernels.stretch import compile_advance
@@ -92,6 +92,7 @@ class Stretches:
 
     def abort(self) -> None:
         """Make all workers return from compiled code, and wait for nobody any more."""
+        abandon_locks(self._merge_lock)
         if not self._barrier.broken:
             self._barrier.abort()
             self._words[STOP] = 1

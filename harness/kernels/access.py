@@ -7,7 +7,8 @@
     per_coordinate  a spin lock per coordinate, held around the writes of an update: the paper's AIG (section 7)
     round_robin     gradients are computed in parallel, and written in the order in which they began: the paper's RR
 
-Locks are 32-bit words in memory that all workers share.
+Locks are 32-bit words in memory that all workers share. Compiled code cannot release a lock and then pass an error on,
+so the Python code that gets the error calls `abandon_locks`.
 """
 
 import ctypes
@@ -26,7 +27,9 @@ TICKET = 16
 SERVING = 32
 MUTEX = 48
 COORDINATES = 64
+ABANDONED = SPIN + 1  # whether a worker has failed; waiting workers poll it, and nobody writes it before
 _PROCESS_SHARED = 1  # PTHREAD_PROCESS_SHARED
+_CHECKS_OWNER = 2  # PTHREAD_MUTEX_ERRORCHECK on Linux, and RECURSIVE on macOS: only the owner can unlock either
 _libc = ctypes.CDLL(None)
 
 
@@ -68,4 +71,12 @@ def open_mutex(words: torch.Tensor) -> None:
     attributes = ctypes.create_string_buffer(64)
     _libc.pthread_mutexattr_init(attributes)
     _libc.pthread_mutexattr_setpshared(attributes, _PROCESS_SHARED)
+    _libc.pthread_mutexattr_settype(attributes, _CHECKS_OWNER)
     _libc.pthread_mutex_init(ctypes.c_void_p(words.data_ptr() + 4 * MUTEX), attributes)
+
+
+def abandon_locks(words: torch.Tensor) -> None:
+    """Let no worker wait for these locks any more, since the calling thread has failed and may hold some of them."""
+    if words.numel():
+        words.numpy()[ABANDONED] = 1
+        _libc.pthread_mutex_unlock(ctypes.c_void_p(words.data_ptr() + 4 * MUTEX))

@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 import numpy as np
 import torch
 
-from harness.kernels.access import ATOMIC, Access
+from harness.kernels.access import ATOMIC, Access, abandon_locks
 from harness.kernels.loop import run, run_uncached
 from harness.kernels.numbers import Hot, Step
 from harness.kernels.row_data import RowData
@@ -134,17 +134,21 @@ class Kernel(ABC):
         """
         access = access or Access()
         scratch = np.empty(self.scratch_bytes, np.uint8) if self.scratch_bytes else None
-        return (run if self.is_cached else run_uncached)(
-            self.native(),
-            native_model(model),
-            samples.numpy(),
-            native_step(learning_rate, access, 0 if scratch is None else scratch.ctypes.data),
-            np.uint64(salt),
-            access.code,
-            access.words.numpy() if access.code > ATOMIC or access.delay_s else None,
-            float(access.delay_s),
-            lane,
-        )
+        try:
+            return (run if self.is_cached else run_uncached)(
+                self.native(),
+                native_model(model),
+                samples.numpy(),
+                native_step(learning_rate, access, 0 if scratch is None else scratch.ctypes.data),
+                np.uint64(salt),
+                access.code,
+                access.words.numpy() if access.code > ATOMIC or access.delay_s else None,
+                float(access.delay_s),
+                lane,
+            )
+        except Exception:
+            abandon_locks(access.words)
+            raise
 
     @property
     def is_cached(self) -> bool:

@@ -22,6 +22,11 @@ STARVED = ENTERED + 3  # those whose queue needs more chunks
 COUNTED = 3 * APART  # the samples that have reached the evaluated model in this stretch
 TICKETS = COUNTED + 1  # the claims from the first queue, which cost no further cache miss; other queues follow `APART`
 
+# The results of `stretch.advance`.
+FAILED = 0  # a C function of numba prints its exception, and returns 0
+HAS_WORK = 1
+IS_OVER = 2
+
 CHUNK = np.dtype([("indices", "i8"), ("length", "i8"), ("samples", "i8"), ("updates", "i8"), ("learning_rate", "f8")])
 
 _FIELDS = [
@@ -84,6 +89,6 @@ def open_lane(address: int) -> np.void:
 
 
 @inlined
-def open_words(address: int) -> np.ndarray:
-    """Return the int64 array at an address. Compiled code checks no bounds, so its length does not matter."""
-    return carray(as_pointer(address), 1, np.int64)
+def open_words(address: int, length: int) -> np.ndarray:
+    """Return the int64 array at an address. NUMBA_BOUNDSCHECK=1 checks indices against its length."""
+    return carray(as_pointer(address), length, np.int64)

@@ -11,6 +11,7 @@ import numpy as np
 from numba import njit, types
 
 from harness.kernels.access import (
+    ABANDONED,
     COORDINATES,
     GLOBAL_MUTEX,
     GLOBAL_SPIN,
@@ -58,7 +59,7 @@ def _add_wait(clock: np.ndarray | None, waited_ns: int) -> None:
 def _wait_for_turn(words: np.ndarray, ticket: int, clock: np.ndarray | None) -> None:
     begin_ns = end_ns = read_clock_ns(clock)
     turn = 0
-    while load_acquire(words, SERVING) != ticket:
+    while load_acquire(words, SERVING) != ticket and not load_acquire(words, ABANDONED):
         wait_a_little(turn)
         turn += 1
         end_ns = read_clock_ns(clock)
@@ -70,6 +71,8 @@ def _wait_for_lock(words: np.ndarray, word: int, clock: np.ndarray | None) -> No
     begin_ns = end_ns = read_clock_ns(clock)
     turn = 0
     while load_acquire(words, word) != 0 or not compare_and_swap(words, word, 0, 1):
+        if load_acquire(words, ABANDONED):
+            break
         wait_a_little(turn)
         turn += 1
         end_ns = read_clock_ns(clock)

@@ -7,7 +7,7 @@ from numba import carray, njit
 from numba.extending import register_jitable
 
 from harness.kernels.functions import prefetch_data, prefetch_sample, read, write
-from harness.kernels.lanes import STOP, open_lane, open_words
+from harness.kernels.lanes import FAILED, IS_OVER, STOP, open_lane, open_words
 from harness.kernels.locks import WAITED_NS, before_write, begin, end, read_clock_ns
 from harness.kernels.native import INLINE, as_pointer, borrowed, call_address, load_acquire
 from harness.kernels.numbers import Step
@@ -44,7 +44,7 @@ def run(
     samples = borrowed(samples)
     salt = np.uint64(salt)
     lane = open_lane(lane_address)
-    flags = open_words(lane.words if lane_address else 0)
+    flags = open_words(lane.words if lane_address else 0, STOP + 1)
     while True:
         last = len(samples) - 1
         visit = 0
@@ -66,7 +66,10 @@ def run(
             break
         lane.position += visit
         lane.visits += visit
-        if not call_address(lane.advance, lane_address, clock.ctypes.data):
+        status = call_address(lane.advance, lane_address, clock.ctypes.data)
+        if status == FAILED:
+            raise RuntimeError("the compiled code between two chunks has failed, and has printed its error")
+        if status == IS_OVER:
             break
         samples = carray(as_pointer(lane.indices), lane.length, samples.dtype)[lane.position :]
         step = Step(lane.learning_rate, step.atomic, step.quantum, step.scratch)

@@ -18,8 +18,23 @@ from numba import carray, cfunc, types
 
 from harness.kernels import locks
 from harness.kernels.access import COORDINATES, GLOBAL_MUTEX, GLOBAL_SPIN
-from harness.kernels.lanes import AWAKE, CHUNK, COUNTED, ENTERED, LEFT, START_NS, STARVED, STOP, open_lane, open_words
-from harness.kernels.locks import read_clock_ns
+from harness.kernels.lanes import (
+    APART,
+    AWAKE,
+    CHUNK,
+    COUNTED,
+    ENTERED,
+    HAS_WORK,
+    IS_OVER,
+    LEFT,
+    START_NS,
+    STARVED,
+    STOP,
+    TICKETS,
+    open_lane,
+    open_words,
+)
+from harness.kernels.locks import WAITED_NS, read_clock_ns
 from harness.kernels.merge import merge_arrays
 from harness.kernels.native import as_pointer, atomic_add, called, load_acquire, store_release, wait_a_little
 
@@ -38,20 +53,20 @@ def compile_advance() -> Any:
 
 
 def advance(lane_address: int, clock_address: int) -> int:
-    """Return 1 once the worker has indices to train on, or 0 once the stretch is over for all workers."""
+    """Return HAS_WORK once the worker has indices to train on, or IS_OVER once the stretch is over for all workers."""
     lane = open_lane(lane_address)
-    words = open_words(lane.words)
-    clock = open_words(clock_address)
+    words = open_words(lane.words, TICKETS + APART * lane.num_workers)
+    clock = open_words(clock_address, WAITED_NS + 1)
     is_late = False
     if lane.begin_ns == 0:
         _start_together(lane, words, clock)
         is_late = load_acquire(words, STOP) != 0
     if _find_work(lane, words, clock):
-        return 1
+        return HAS_WORK
     if not is_late:
         lane.end_ns = read_clock_ns(clock)
     _sleep_until_all_arrive(lane, words, LEFT, clock)  # its Python would take the core from a worker that still trains
-    return 0
+    return IS_OVER
 
 
 @called
@@ -139,7 +154,7 @@ def _claim_chunk(lane: Any, words: np.ndarray, clock: np.ndarray) -> bool:
     lane.updates = chunk.updates
     lane.learning_rate = chunk.learning_rate
     if lane.num_claim_times < lane.most_claim_times:
-        open_words(lane.claim_times)[lane.num_claim_times] = read_clock_ns(clock)
+        open_words(lane.claim_times, lane.most_claim_times)[lane.num_claim_times] = read_clock_ns(clock)
         lane.num_claim_times += 1
     return True
 
@@ -152,7 +167,7 @@ def _merge_if_due(lane: Any, clock: np.ndarray) -> bool:
     lock = carray(as_pointer(lane.merge_lock), COORDINATES, np.int32)
     locking = GLOBAL_MUTEX if lane.spare_workers else GLOBAL_SPIN
     ticket = locks.begin(locking, lock, clock)
-    turn = open_words(lane.turn)
+    turn = open_words(lane.turn, 1)
     has_token = lane.turn != 0 and turn[0] == lane.member
     may_merge = lane.turn == 0 or has_token or lane.must_merge != 0
     if may_merge and lane.parameter_bytes == 8:

@@ -5,6 +5,7 @@ import os
 import shutil
 
 import numba
+import numpy as np
 import pytest
 from numba import njit
 
@@ -48,6 +49,22 @@ def test_a_kernel_is_compiled_again_and_then_found_in_the_cache(pattern, damage,
     (file,) = tmp_path.rglob(pattern)
     damage(file)
     assert [count_hits(), count_hits()] == [0, 1]
+
+
+def read_second(numbers):
+    return numbers[1]
+
+
+def test_code_with_bounds_checks_and_code_without_do_not_replace_each_other_in_the_cache(tmp_path, monkeypatch):
+    first_of_two = np.arange(2)[:1]
+    monkeypatch.setattr(numba.config, "CACHE_DIR", str(tmp_path))
+    for num_hits in (0, 1):
+        monkeypatch.setattr(numba.config, "BOUNDSCHECK", 1)
+        with pytest.raises(IndexError):
+            njit(cache=True)(read_second)(first_of_two)
+        monkeypatch.setattr(numba.config, "BOUNDSCHECK", None)
+        unchecked = njit(cache=True)(read_second)
+        assert unchecked(first_of_two) == 1 and sum(unchecked.stats.cache_hits.values()) == num_hits
 
 
 @DAMAGES

@@ -1,19 +1,31 @@
 """Real threads run native kernels in compiled stretches. The simulator's loop in Python is the judge."""
 
+import ctypes
 import os
+import subprocess
+import sys
+import threading
 import time
 from dataclasses import dataclass, fields, replace
+from typing import NamedTuple
 
+import numpy as np
 import pytest
 import torch
 from composed import setup
+from patience import PATIENCE_S
 
 from algorithms.hogwild import Hogwild
+from hardware.real.stretches import Stretches
 from hardware.real.thread_place import ThreadPlace
 from harness.core.contract.monitor import Monitor
+from harness.kernels.access import Access, lock_words, open_mutex
 from harness.kernels.base import Kernel
 from harness.kernels.counting import CountingKernel
+from harness.kernels.functions import define
 from harness.runner.program.making import make_program
+from tests.support.toys import ToyKernel
+from twinclock_imports import ROOT
 
 SAMPLES = 2000
 TRAINING_SAMPLES = 1800  # a tenth is held out
@@ -165,3 +177,63 @@ def test_an_interruption_ends_a_stretch():
 
     execution = execute(*on_threads(2), "+hardware.stragglers={0: 1e7, 1: 1e7}", monitor=interrupt)
     assert isinstance(execution.failure, KeyboardInterrupt) and not hasattr(execution.failure, "__notes__")
+
+
+class Refusing(ToyKernel):
+    """Raises in the middle of the update of one sample, while the worker holds its locks."""
+
+    def native(self):
+        return RefusedRows(self.indptr.numpy(), self.indices.numpy())
+
+
+class RefusedRows(NamedTuple):
+    indptr: np.ndarray
+    indices: np.ndarray
+
+
+def refuse_one_sample(kernel, weights, sample, slope, step, salt):
+    if sample == 7:
+        raise ValueError("sample 7 is refused")
+
+
+define(RefusedRows, lambda kernel, weights, sample: None, lambda kernel, weights, sample, step: 0.0, refuse_one_sample)
+
+
+@pytest.mark.parametrize("locking", ["global_spin", "global_mutex", "per_coordinate", "round_robin"])
+def test_a_worker_that_fails_with_a_lock_keeps_no_other_waiting(locking):
+    kernel = Refusing(torch.zeros(8))
+    access = Access(locking, lock_words(locking, 1))
+    open_mutex(access.words)
+    with pytest.raises(ValueError, match="sample 7"):
+        kernel(torch.zeros(1), torch.tensor([7], dtype=torch.int32), 0.1, access)
+
+    samples = torch.arange(7, dtype=torch.int32)
+    other = threading.Thread(target=kernel, args=(torch.zeros(1), samples, 0.1, access), daemon=True)
+    other.start()
+    other.join(PATIENCE_S)
+    assert not other.is_alive()
+
+
+def test_an_error_between_two_chunks_ends_all_workers(monkeypatch):
+    open_lane = Stretches._open_lane
+    # This does what numba's C function does after an exception: it returns 0, and meets no other worker.
+    failing = ctypes.CFUNCTYPE(ctypes.c_int64, ctypes.c_int64, ctypes.c_int64)(lambda lane, clock: 0)
+
+    def open_failing_lane(stretches, rank, job):
+        open_lane(stretches, rank, job)
+        if rank == 1:
+            stretches._lanes[rank]["advance"] = ctypes.cast(failing, ctypes.c_void_p).value
+
+    monkeypatch.setattr(Stretches, "_open_lane", open_failing_lane)
+    failure = str(execute(*on_threads(3)).failure)
+    assert "worker 1" in failure and "between two chunks" in failure and "did not stop" not in failure
+
+
+@pytest.mark.slow
+def test_real_hogwild_stays_within_the_bounds_of_its_arrays(tmp_path):
+    environment = os.environ | {"NUMBA_BOUNDSCHECK": "1", "NUMBA_CACHE_DIR": str(tmp_path / "kernels")}
+    settings = [*on_threads(2), "algorithm.sharing=replica_per_node", "baseline=none", "tracking=none"]
+    done = subprocess.run(
+        [sys.executable, f"{ROOT}/run.py", *settings], cwd=tmp_path, env=environment, capture_output=True, text=True
+    )
+    assert done.returncode == 0 and "IndexError" not in done.stderr, done.stderr
