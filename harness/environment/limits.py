@@ -14,6 +14,8 @@ import psutil
 GROUPS = Path("/sys/fs/cgroup")
 PROC = Path("/proc")
 MEMORY = (("memory.max", "memory.current"), ("memory.limit_in_bytes", "memory.usage_in_bytes"))  # cgroup v2, v1
+# These hold cached files and their names. "file" and "cache" would include shared memory, which cannot be freed.
+CACHES = ("inactive_file", "active_file", "slab_reclaimable")
 UNLIMITED = 1 << 62  # cgroup v1 writes a larger number than this for no limit
 
 _reclaimable: list[Callable[[], int]] = []  # see `count_as_free`
@@ -69,10 +71,16 @@ def _free() -> Iterator[int]:
         for limit, usage in MEMORY:
             most = _numbers(folder / limit)
             used = _numbers(folder / usage)
-            stat = folder / "memory.stat"  # file cache is freed on demand; in cgroup v1, "total" includes subgroups
-            cached = _numbers(stat, "total_inactive_file") or _numbers(stat, "inactive_file")
             if most and used:
-                yield most[0] - used[0] + sum(cached) + reclaimable_bytes
+                yield most[0] - used[0] + _read_cached_bytes(folder / "memory.stat") + reclaimable_bytes
+
+
+def _read_cached_bytes(stat: Path) -> int:
+    """Return the bytes of a control group that the kernel frees on demand. In cgroup v1, "total" includes subgroups."""
+    cached_bytes = 0
+    for name in CACHES:
+        cached_bytes += sum(_numbers(stat, f"total_{name}") or _numbers(stat, name))
+    return cached_bytes
 
 
 def _groups(controller: str) -> Iterator[Path]:

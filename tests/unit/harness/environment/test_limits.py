@@ -54,6 +54,28 @@ GROUPS = {  # /proc/self/cgroup, files below /sys/fs/cgroup, CPUs, bytes allowed
         5000,
         2000,
     ),
+    "cached files, but not shared memory, are free": (
+        "0::/",
+        {
+            "memory.max": "5000",
+            "memory.current": "5000",
+            "memory.stat": "anon 300\nfile 4600\nshmem 600\ninactive_file 500\nactive_file 3500\nslab_reclaimable 100",
+        },
+        None,
+        5000,
+        4100,
+    ),
+    "cached files of subgroups in version 1": (
+        "4:memory:/",
+        {
+            "memory/memory.limit_in_bytes": "5000",
+            "memory/memory.usage_in_bytes": "5000",
+            "memory/memory.stat": "inactive_file 1\nactive_file 2\ntotal_inactive_file 500\ntotal_active_file 3500",
+        },
+        None,
+        5000,
+        4000,
+    ),
     "version 1 without limits": (
         "3:cpu:/\n2:memory:/",
         {
