@@ -19,6 +19,7 @@ from browser import browser  # noqa: F401 - a fixture of every test
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from leftovers import SHARED, children, command_of, links, listening_at, shared_by
+from machines import build_machine  # noqa: F401 - a fixture of every test
 from merged_groups import merge_groups_once
 
 from harness.environment.system import allowed_cpus, is_linux

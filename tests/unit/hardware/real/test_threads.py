@@ -10,7 +10,8 @@ import torch
 from naming import lacks
 from patience import PATIENCE_S
 
-from harness.environment.system import allowed_cpus, is_linux
+from hardware.real.cores.placement import prove
+from harness.environment.system import allowed_cpus
 from harness.errors import UserError, WorkerFailed
 from harness.state.building import seeded_and_watched
 from harness.state.random_streams import forked_generators
@@ -46,16 +47,26 @@ def test_two_threads_share_one_model_and_the_budget():
     assert [seen.samples for seen in execution.observations] == [64, 128, 192, 256]
     assert execution.observations[-1].updates == 256
     assert 20 < execution.observations[-1].parameters.item() < 45  # the mean is 31.5
-    pages = {"0": 1} if is_linux() else "unproved: move_pages is not known on other systems than Linux"
-    assert execution.facts["placement"]["model"] == {"policy": "first_touch", "pages_by_node": pages}
     for worker in execution.workers:
         assert 0 <= worker.compute_s < worker.finish_s <= execution.run_s  # one may have done it all
         assert (worker.comm_s, worker.idle_s, worker.sent_bytes, worker.peak_bytes) == (0.0, 0.0, 0, None)
 
 
+def test_the_facts_say_where_the_page_of_the_model_is_or_why_that_is_unknown():
+    placement = machine(2).execute(program(Wild), no_progress).facts["placement"]["model"]
+    assert placement["policy"] == "first_touch"
+    pages_of_probe = prove(torch.ones(1))
+    if isinstance(pages_of_probe, str):  # Docker denies move_pages, and macOS lacks it
+        assert placement["pages_by_node"] == pages_of_probe
+    else:
+        ((node, num_pages),) = placement["pages_by_node"].items()
+        assert node.isdigit() and num_pages == 1
+
+
 @pytest.fixture
-def seen(monkeypatch):
+def seen(monkeypatch, build_machine):
     """The CPUs of every worker of `Wild`, by rank; both get a batch, however late one of them comes."""
+    build_machine()
     seen = {}
 
     def interfere(self, worker):

@@ -34,19 +34,24 @@ def write_cpus(root, name, values):
         write_file(root / f"cpu/cpu{cpu}" / name, value)
 
 
-def use_tree(monkeypatch, root, allowed):
-    topology = read_topology(root, set(allowed))
-    for module in ("hardware.real.machine", "harness.runner.advice.twin_command"):
-        monkeypatch.setattr(f"{module}.read_topology", lambda: topology)
-    monkeypatch.setattr("hardware.real.machine.cpu_quota", lambda: None)
-    return topology
+@pytest.fixture
+def use_tree(root, build_machine, monkeypatch):
+    """Return a function that makes the files under `root` this machine's, with some of their CPUs allowed."""
+
+    def use(allowed):
+        topology = read_topology(root, set(allowed))
+        build_machine(topology)
+        monkeypatch.setattr("harness.runner.advice.twin_command.read_topology", lambda: topology)
+        return topology
+
+    return use
 
 
 @pytest.fixture
-def laptop(root, monkeypatch):
+def laptop(root, use_tree):
     """Make this a machine whose CPUs 0 to 3 are slow and 4 to 7 are fast, in the order that Arm's have."""
     write_cpus(root, CAPACITY, [450] * 4 + [1024] * 4)
-    return use_tree(monkeypatch, root, range(8))
+    return use_tree(range(8))
 
 
 def list_cpus(hardware):
@@ -70,18 +75,18 @@ def test_slow_cores_begin_at_a_gap_in_the_speeds(root, name, speeds, slow):
 
 
 @pytest.mark.parametrize(("second_kind", "num_workers"), [("Efficiency", 6), ("", 6), ("Performance", 18)])
-def test_a_mac_has_a_worker_for_each_super_or_performance_core(root, monkeypatch, second_kind, num_workers):
+def test_a_mac_has_a_worker_for_each_super_or_performance_core(root, use_tree, monkeypatch, second_kind, num_workers):
     answers = {"hw.perflevel0.logicalcpu": "6", "hw.perflevel1.logicalcpu": "12", "hw.perflevel1.name": second_kind}
     monkeypatch.setattr(core_speeds, "read_sysctl", answers.get)
-    use_tree(monkeypatch, root, range(18))
+    use_tree(range(18))
     assert machine(None).workers_offered == num_workers
 
 
 @needs_pinning
-def test_intels_performance_cores_have_two_threads_each(root, monkeypatch):
+def test_intels_performance_cores_have_two_threads_each(root, use_tree):
     write_file(root.parent / "cpu_core/cpus", "0-3")
     write_cpus(root, "topology/thread_siblings_list", ["0-1", "0-1", "2-3", "2-3", 4, 5, 6, 7])
-    use_tree(monkeypatch, root, range(8))
+    use_tree(range(8))
     assert list_cpus(machine(None)) == [0, 2]
     assert list_cpus(machine(None, pin_policy="siblings")) == [0, 1, 2, 3]
     assert list_cpus(machine(3)) == [0, 2, 4]
@@ -114,15 +119,15 @@ def test_fewer_workers_and_ranks_of_torchrun_get_fast_cores_without_a_note(lapto
 
 @needs_pinning
 @pytest.mark.parametrize(("allowed", "used", "baseline"), [([0, 1, 2], [0, 1, 2], [0]), ([0, 1, 4], [0, 4], [4])])
-def test_a_run_stays_parallel_without_two_fast_cores(laptop, root, monkeypatch, allowed, used, baseline):
-    use_tree(monkeypatch, root, allowed)
+def test_a_run_stays_parallel_without_two_fast_cores(laptop, use_tree, allowed, used, baseline):
+    use_tree(allowed)
     assert (list_cpus(machine(None)), list_cpus(machine(None).sequential())) == (used, baseline)
 
 
-def test_a_machine_with_two_nodes_keeps_all_cores(laptop, root, monkeypatch):
+def test_a_machine_with_two_nodes_keeps_all_cores(laptop, root, use_tree):
     write_file(root / "node/node0/cpulist", "0-3")
     write_file(root / "node/node1/cpulist", "4-7")
-    use_tree(monkeypatch, root, range(8))
+    use_tree(range(8))
     assert machine(None).workers_offered == 8
 
 

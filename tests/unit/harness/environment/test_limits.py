@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
+from hardware.real.cores.topology import Core, Topology
 from harness.environment import limits
 from harness.environment.system import OFF_LINUX
 
@@ -120,10 +121,10 @@ def test_free_memory_respects_the_address_space_limit_of_the_shell(kernel, monke
     assert limits.free_bytes() == 2_000_000 * 1024
 
 
-def test_the_default_number_of_workers_follows_the_cpu_quota(monkeypatch):
+def test_the_default_number_of_workers_follows_the_cpu_quota(build_machine):
     from composed import setup
 
-    monkeypatch.setattr("hardware.real.machine.cpu_quota", lambda: 1.5)
+    build_machine(Topology(tuple(Core((cpu,), 0, 0) for cpu in range(4))), quota=1.5)
     assert setup("hardware=cpu").hardware.workers_offered == 1
     notices = setup("hardware=cpu", "hardware.num_workers=2").hardware.check()
     (notice,) = (each for each in notices if OFF_LINUX not in each)

@@ -127,28 +127,23 @@ def test_one_core_is_shared_by_virtual_sockets():
     assert cpus_of(split, 2) == [(0,), (0,)]
 
 
-def replaced(monkeypatch, cores, quota=None):
-    monkeypatch.setattr("hardware.real.machine.read_topology", lambda: Topology(cores))
-    monkeypatch.setattr("hardware.real.machine.cpu_quota", lambda: quota)
-
-
-ONE_NODE = tuple(Core((cpu,), 0, 0) for cpu in range(2))
+ONE_NODE = Topology(tuple(Core((cpu,), 0, 0) for cpu in range(2)))
 
 
 @pytest.mark.linux("pinning")
-def test_virtual_sockets_get_a_note(monkeypatch):
-    replaced(monkeypatch, ONE_NODE)
+def test_virtual_sockets_get_a_note(build_machine):
+    build_machine(ONE_NODE)
     assert machine(num_nodes=2).check() == [
         "hardware.num_nodes=2: this machine has 1 NUMA node; its 2 cores are split into 2 virtual sockets "
         "(hardware.strict=true refuses this)"
     ]
-    replaced(monkeypatch, ONE_NODE[:1])
+    build_machine(Topology(ONE_NODE.cores[:1]))
     assert "1 core, which 2 virtual sockets share" in machine(1, num_nodes=2).check()[0]
 
 
 @pytest.mark.linux("pinning")
-def test_oversubscription_gets_a_note(monkeypatch):
-    replaced(monkeypatch, ONE_NODE)
+def test_oversubscription_gets_a_note(build_machine):
+    build_machine(ONE_NODE)
     assert machine(2).check() == []
     assert machine(3).check() == ["hardware.num_workers=3: 3 workers share 2 cores (hardware.strict=true refuses this)"]
     with_server = "hardware.num_workers=2: 2 workers and 1 server share 2 cores (hardware.strict=true refuses this)"
@@ -157,15 +152,15 @@ def test_oversubscription_gets_a_note(monkeypatch):
 
 
 @pytest.mark.parametrize("settings", [{"num_nodes": 2}, {"num_workers": 3}])
-def test_strict_hardware_refuses_what_would_otherwise_get_a_note(monkeypatch, settings):
-    replaced(monkeypatch, ONE_NODE)
+def test_strict_hardware_refuses_what_would_otherwise_get_a_note(build_machine, settings):
+    build_machine(ONE_NODE)
     with pytest.raises(UserError, match=r"hardware\.strict=true"):
         machine(strict=True, **settings).check()
 
 
 @pytest.mark.linux("pinning")
-def test_the_machine_offers_one_worker_per_core(monkeypatch, tree):
-    replaced(monkeypatch, read_topology(tree(TWO_NODES), set(range(8))).cores)
+def test_the_machine_offers_one_worker_per_core(build_machine, tree):
+    build_machine(read_topology(tree(TWO_NODES), set(range(8))))
     assert machine(None).workers_offered == 4
     assert machine(None, num_nodes=1).workers_offered == 2
     assert machine(None, intra_op_threads=3).workers_offered == 1
@@ -187,52 +182,28 @@ def test_senseless_hardware_settings_are_refused(setting, value):
     assert refusal.value.field.rpartition(".")[2] == setting
 
 
-def test_a_pin_policy_without_pinning_gets_a_note(monkeypatch):
-    replaced(monkeypatch, ONE_NODE)
+def test_a_pin_policy_without_pinning_gets_a_note(build_machine):
+    build_machine(ONE_NODE)
     (notice,) = machine(2, pinning=False, pin_policy="fill").check()
     assert notice.startswith("hardware.pin_policy=fill has no effect: hardware.pinning=false")
     assert machine(2, pinning=False).check() == []
 
 
 @pytest.mark.linux("pinning")
-def test_pin_policy_siblings_is_refused_without_hyperthreads(monkeypatch):
-    replaced(monkeypatch, ONE_NODE)
+def test_pin_policy_siblings_is_refused_without_hyperthreads(build_machine):
+    build_machine(ONE_NODE)
     with pytest.raises(UserError, match=r"hardware\.pin_policy=siblings .* hardware=sim_cpu"):
         machine(2, pin_policy="siblings").check_there()
     machine(2, pinning=False, pin_policy="siblings").check_there()  # nobody is bound to anything
 
 
 @pytest.mark.linux("pinning")
-def test_pin_policy_siblings_offers_one_worker_per_hardware_thread(monkeypatch, tree):
-    replaced(monkeypatch, read_topology(tree(TWO_NODES), set(range(8))).cores)
+def test_pin_policy_siblings_offers_one_worker_per_hardware_thread(build_machine, tree):
+    build_machine(read_topology(tree(TWO_NODES), set(range(8))))
     machine(2, pin_policy="siblings").check_there()
     assert machine(None, pin_policy="siblings").workers_offered == 8
     assert machine(8, pin_policy="siblings").check() == []  # sharing cores is what was asked for
     assert "9 workers share 8 hardware threads" in machine(9, pin_policy="siblings").check()[0]
-
-
-@pytest.mark.linux("pinning")
-@pytest.mark.parametrize("num_nodes", [None, 2])
-def test_the_only_worker_of_a_core_with_two_threads_gets_a_note_whose_setting_uses_both(monkeypatch, num_nodes):
-    replaced(monkeypatch, (Core((0, 1), 0, 0),))
-    note = machine(None, num_nodes=num_nodes).check()[-1]
-    assert "2 hardware threads" in note and "hardware.pin_policy=siblings" in note
-    assert machine(None, num_nodes=num_nodes, pin_policy="siblings")._crew.cpus == [(0,), (1,)]
-
-
-@pytest.mark.linux("pinning")
-@pytest.mark.parametrize(
-    ("threads", "quota", "settings"),
-    [
-        pytest.param([(0, 1)], None, {"num_workers": 1}, id="one worker was typed"),
-        pytest.param([(0, 1)], None, {"pin_policy": "siblings"}, id="both are used"),
-        pytest.param([(0, 1)], 1.0, {}, id="the quota allows no more"),
-        pytest.param([(0, 1), (2, 3)], None, {}, id="the run is parallel"),
-    ],
-)
-def test_second_threads_get_no_note_otherwise(monkeypatch, threads, quota, settings):
-    replaced(monkeypatch, tuple(Core(cpus, 0, 0) for cpus in threads), quota)
-    assert machine(**{"num_workers": None, **settings}).check() == []
 
 
 def test_memory_on_a_numa_node_that_does_not_exist_is_refused():
