@@ -8,6 +8,7 @@ if __name__ == "__main__":  # before the slow imports; workers import this file 
 import hydra
 from omegaconf import DictConfig
 
+from harness.commands.run.callbacks import Report
 from harness.commands.run.hydra_main import command_line, run_task
 
 
@@ -18,4 +19,5 @@ def main(config: DictConfig) -> float:
 
 
 if __name__ == "__main__":
+    Report.owns_process = True  # remove this from a copy whose own code needs a GPU
     command_line(main)

@@ -183,7 +183,8 @@ class Experiment:
 
 def run(cases: Sequence[Case]) -> list[Row]:
     """Run all cases in parallel, and return their rows."""
-    return in_parallel(Case.row, cases)
+    needs_devices = any("hardware.values_on=cuda" in case.overrides for case in cases)
+    return in_parallel(Case.row, cases, needs_devices)
 
 
 def choose_best(rows: Sequence[Row], label: str, key: str) -> list[Row]:

@@ -2,7 +2,7 @@
 _target_: hardware.real.machine.RealMachine
 num_workers: null  # workers; null for one per physical core, or per hardware thread with pin_policy=siblings; slow (efficiency) cores do not count
 num_nodes: null  # sockets to use; null for every NUMA node there is
-strict: false  # refuse virtual sockets and more workers than cores, which otherwise get a note
+strict: false  # refuse virtual sockets, more workers than cores, and denied pinning or placement of memory, which otherwise get a note
 pinning: true  # bind every worker to its own hardware threads (sched_setaffinity)
 pin_policy: spread  # workers round robin over the sockets; fill: all cores of one socket before the next; siblings: all hardware threads of one core before the next
 memory_policy: first_touch  # default NUMA policy of shared tensors and of the kernels' data: first_touch, interleave or bind:<node> (mbind)

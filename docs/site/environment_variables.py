@@ -63,7 +63,8 @@ SECTIONS = {
         (
             "CUDA_VISIBLE_DEVICES",
             "all devices",
-            "The devices that `hardware=gpus` may use. It is empty in workers that run on CPU cores.",
+            "The devices that `hardware=gpus` may use. Twinclock empties it in its processes that need no GPU "
+            "(docs/guides/gpus.md).",
         ),
         ("GLOO_SOCKET_IFNAME", "gloo's choice", "The network interface of gloo under `hardware=torchrun`."),
         (

@@ -15,7 +15,7 @@ import torch
 from typing_extensions import override
 
 from hardware.base import Execution, Hardware, crowd
-from hardware.real.cores import cuda
+from hardware.real.cores import cuda, nccl_memory
 from hardware.real.workers.crew import Crew
 from harness.core.worker.program import Program
 from harness.environment.system import allowed_cpus
@@ -66,7 +66,7 @@ class Gpus(Hardware):
             raise UserError(f"hardware=gpus cannot use torch {torch.__version__}, since {reason}")
 
     def check(self, num_servers: int = 0) -> list[str]:
-        """Refuse settings that this machine's GPUs cannot run; return a notice if workers share GPUs.
+        """Refuse settings that this machine's GPUs cannot run; return notices about shared GPUs and a small /dev/shm.
 
         Raises:
             UserError: if NCCL is missing, or has fewer GPUs than workers.
@@ -83,6 +83,8 @@ class Gpus(Hardware):
             f"must be at most {count}, one for each CUDA device, with hardware.backend=nccl (gloo lets workers share)"
         )
         require(workers - num_servers <= count, "hardware.num_workers", rule, workers - num_servers)
+        if workers > 1 and self._library == "nccl":
+            notices += nccl_memory.note_shortage(nccl_memory.read_free_bytes())
         return notices
 
     @override

@@ -14,6 +14,7 @@ from typing import Any, ClassVar
 from typing_extensions import override
 
 from hardware.base import Execution, Hardware, crowd
+from hardware.real.cores.idle_cores import put_idle_cores_first
 from hardware.real.cores.topology import Topology, read_topology
 from hardware.real.machine import RealMachine
 from hardware.real.namespaces import Links, address, connected
@@ -114,7 +115,7 @@ class LinkedHosts(Hardware):
 
     @cached_property
     def _topology(self) -> Topology:
-        return read_topology()
+        return put_idle_cores_first(read_topology())
 
     @property
     def _crew(self) -> Crew:

@@ -9,6 +9,8 @@ from typing import Any, ClassVar, Self
 from typing_extensions import override
 
 from hardware.base import Execution, Hardware, PinPolicy, check_memory_policy, crowd
+from hardware.real.cores.idle_cores import put_idle_cores_first
+from hardware.real.cores.placement import why_no_placement
 from hardware.real.cores.simd import LevelName, check_level
 from hardware.real.cores.topology import FEWEST_PLACES, Seat, Topology, read_topology
 from hardware.real.stragglers import check_stragglers
@@ -32,7 +34,8 @@ class RealMachine(Hardware):
     Args:
         num_nodes: the number of sockets to use; None for all NUMA nodes. If the machine has fewer nodes, its cores
             are split into virtual sockets, unless `strict`.
-        strict: whether virtual sockets and more workers than cores are refused instead of noted.
+        strict: whether virtual sockets, more workers than cores, and a pinning or a placement of memory that the system
+            denies are refused instead of noted.
         pinning: whether each worker is bound to its own hardware threads.
         pin_policy: spread (workers in turn over the sockets), fill (all cores of one socket before the next one's) or
             siblings (all hardware threads of one core before the next core).
@@ -129,11 +132,21 @@ class RealMachine(Hardware):
         check_stragglers(self.stragglers, self.workers_offered)
         check_memory_policy("hardware.memory_policy", self.memory_policy, self._numa_nodes)
         possible = (self._virtual_sockets(), self._oversubscription(num_servers), self._unpinned_policy())
-        notices = [notice for notice in possible if notice]
-        if self.strict and notices:
-            raise UserError(f"{notices[0]}: hardware.strict=true refuses this; set it to false or ask for less")
-        notices = [f"{notice} (hardware.strict=true refuses this)" for notice in notices]
+        notices = self._refuse_if_strict([notice for notice in possible if notice])
+        if self.memory_policy != "first_touch":
+            notices += self.check_placement(f"hardware.memory_policy={self.memory_policy}")
         return notices + self._note_slow_cores() + self._note_unused_threads()
+
+    def check_placement(self, setting: str) -> list[str]:
+        """Return a notice if the system does not let a setting place memory. With one NUMA node nothing is lost.
+
+        Raises:
+            UserError: instead of the notice, if `strict`.
+        """
+        reason = why_no_placement(self._numa_nodes) if len(self._numa_nodes) > 1 else ""
+        if not reason:
+            return []
+        return self._refuse_if_strict([f"{setting} cannot place memory on NUMA nodes, since {reason}"])
 
     def execute(self, program: Program, progress: Callable[[int], None]) -> Execution:
         """Run the program in threads or processes; see `Hardware.execute`."""
@@ -153,6 +166,11 @@ class RealMachine(Hardware):
             execution.tags.append("oversubscribed")
         return execution
 
+    def _refuse_if_strict(self, notices: list[str]) -> list[str]:
+        if self.strict and notices:
+            raise UserError(f"{notices[0]}: hardware.strict=true refuses this; set it to false or ask for less")
+        return [f"{notice} (hardware.strict=true refuses this)" for notice in notices]
+
     @cached_property
     def _pins(self) -> bool:
         return self.pinning and may_pin()
@@ -163,7 +181,8 @@ class RealMachine(Hardware):
 
     @cached_property
     def _seats(self) -> list[Seat]:
-        return self.topology.seats(self.workers_offered, self.intra_op_threads, self.pin_policy)
+        topology = put_idle_cores_first(self.topology) if self._pins else self.topology
+        return topology.seats(self.workers_offered, self.intra_op_threads, self.pin_policy)
 
     @property
     def _crew(self) -> Crew:

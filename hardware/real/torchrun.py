@@ -15,7 +15,7 @@ from typing import Any, ClassVar, Literal
 from typing_extensions import override
 
 from hardware.base import Execution, Hardware, PinPolicy
-from hardware.real.cores import cuda
+from hardware.real.cores import cuda, nccl_memory
 from hardware.real.gpus import Gpus
 from hardware.real.machine import RealMachine
 from hardware.real.stragglers import check_stragglers
@@ -126,7 +126,7 @@ class Torchrun(Hardware):
         return f"{world.launcher} has started {_ranks(world.size)}: {refusal.replace(number[0], start)}"
 
     def check(self, num_servers: int = 0) -> list[str]:
-        """Refuse devices that do not exist; return a notice if ranks share cores.
+        """Refuse devices that do not exist; return notices about shared cores and a small /dev/shm.
 
         Raises:
             UserError: with the launcher's setting.
@@ -141,7 +141,8 @@ class Torchrun(Hardware):
         unpinned = UNPINNED if self.pinning and not may_pin() else ""
         has_switch = self.backend == "gloo" and (self.tf32 is not None or self.cudnn_benchmark)
         unused = "hardware.tf32 and hardware.cudnn_benchmark have no effect on CPUs: set hardware.backend=nccl"
-        return [notice for notice in (self._oversubscription(), unpinned, unused * has_switch) if notice]
+        notices = [notice for notice in (self._oversubscription(), unpinned, unused * has_switch) if notice]
+        return notices + self._note_shared_memory()
 
     @override
     def move_servers(self, servers: range, have_own_hosts: bool) -> Hardware:
@@ -243,6 +244,16 @@ class Torchrun(Hardware):
             raise UserError(
                 f"hardware.backend=nccl: ranks {ranks} share one CUDA device: start one rank per device, or {ON_CPUS}"
             )
+
+    def _note_shared_memory(self) -> list[str]:
+        """Return a notice about the first host with several GPUs whose /dev/shm may be too small for NCCL."""
+        cards = self._cards_on_gpus if self.backend == "nccl" else []
+        for ranks in together(card.machine for card in cards):
+            card = cards[ranks[0]]
+            notices = nccl_memory.note_shortage(card.shared_bytes, f"on host {card.host}")
+            if notices and len(ranks) > 1:
+                return notices
+        return []
 
     def _oversubscription(self) -> str:
         if self.backend == "nccl":

@@ -7,6 +7,7 @@ from functools import partial
 from itertools import count
 from statistics import fmean
 
+from hardware.real.cores.idle_cores import put_idle_cores_first
 from hardware.real.transport.choice import find_default_transport
 from harness.calibration import files, memory, other_programs, parts, twins
 from harness.calibration.constant import Constant, warning
@@ -43,7 +44,7 @@ class Calibration:
     ) -> None:
         memory.check_system()
         machine = twins.real(None)
-        topology = machine.topology
+        topology = put_idle_cores_first(machine.topology)
         self._deadlines = deadlines or Deadlines(starts_workers=True)
         if not is_linux():
             self._deadlines.say("note: only Linux can bind threads to cores, so this calibration is rougher than there")

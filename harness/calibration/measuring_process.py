@@ -16,6 +16,7 @@ from multiprocessing import Pipe, util
 from multiprocessing.connection import Connection
 from typing import Any
 
+from harness.environment.devices import hide_devices
 from harness.environment.parent import die_with_parent
 from harness.environment.system import is_linux
 from harness.errors import TwinclockError, Unexpected
@@ -62,6 +63,7 @@ def temporary_folder() -> str:
 def serve(descriptor: int, parent: int) -> None:
     """Answer the calls that come through a socket, until the parent closes it or ends."""
     die_with_parent(parent)
+    hide_devices()
     priority = os.sched_getparam(0).sched_priority if is_linux() else 0
     if priority > 1:  # under `chrt`, spinning threads would starve the parent
         os.sched_setparam(0, os.sched_param(priority - 1))

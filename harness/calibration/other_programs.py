@@ -4,6 +4,7 @@ import hashlib
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+from hardware.real.cores.idle_cores import put_idle_cores_first
 from hardware.real.machine import RealMachine
 from harness.environment.system import pin
 
@@ -18,7 +19,8 @@ def measure_lost_frac(machine: RealMachine) -> float:
 
     If the cores were tried in turn, the scheduler would move another program to an idle one.
     """
-    cpus = [seat.cpus[0] for seat in machine.topology.seats(min(machine.workers_offered, MOST_CORES))]
+    topology = put_idle_cores_first(machine.topology)
+    cpus = [seat.cpus[0] for seat in topology.seats(min(machine.workers_offered, MOST_CORES))]
     with ThreadPoolExecutor(len(cpus)) as pool:
         return max(pool.map(_use_core, cpus))
 

@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 
 from harness.calibration.constant import Constant, warning
+from harness.environment.devices import hide_devices
 from harness.errors import TwinclockError, require
 from harness.records import stored_calibration
 from harness.terminal.commands import typed
@@ -58,13 +59,14 @@ def _all(output: Path | None) -> int:
 def _memory(output: Path, name: str) -> int:
     """Measure memory and a core, and write their device files."""
     require(name.isidentifier(), "--name", "must be a name of letters, digits and underscores", name)
+    from hardware.real.cores.idle_cores import put_idle_cores_first  # noqa: PLC0415
     from hardware.real.cores.topology import read_topology  # noqa: PLC0415 - imports torch, which --help must not wait for
     from harness.calibration import core, memory  # noqa: PLC0415
     from harness.calibration.deadlines import Deadlines  # noqa: PLC0415
     from harness.calibration.files import check_folder, write  # noqa: PLC0415
 
     check_folder(output)  # refuse a bad folder before anything is measured
-    topology = read_topology().choose_cores()
+    topology = put_idle_cores_first(read_topology().choose_cores())
     found = list[Constant]()
     memory.pairs(topology)
     memory.check_system()
@@ -105,4 +107,5 @@ def _parser() -> argparse.ArgumentParser:
 
 
 if __name__ == "__main__":
+    hide_devices()
     sys.exit(main(sys.argv[1:]))

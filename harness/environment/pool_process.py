@@ -20,6 +20,7 @@ from typing import Any
 
 import psutil
 
+from harness.environment.busy_cpus import find_share_of_cpus
 from harness.environment.child_signals import ignore_sigterm
 from harness.environment.claims import share_claims
 from harness.environment.ending import run_new_exit_handlers
@@ -38,21 +39,23 @@ class PoolProcess:
     Args:
         context: the `multiprocessing` context that starts the process.
         function: the pickle of the function that computes a job's result.
-        core: the core on which the process simulates.
+        core: the core on which the process simulates, unless a CPU quota leaves that choice to the system.
         claims: the descriptor of the pool's file of claims.
+        environment: the variables that the process gets in addition to those of its parent.
 
     Attributes:
         job: the number of the running job; None while the process is idle.
         began_s: the time at which that job began, by `time.monotonic`.
     """
 
-    def __init__(self, context: Any, function: bytes, core: int, claims: int) -> None:
+    def __init__(self, context: Any, function: bytes, core: int, claims: int, environment: dict[str, str]) -> None:
         self.core = core
         self.job: int | None = None
         self.began_s = 0.0
         self.pipe, theirs = context.Pipe()
         with theirs, Connection(os.dup(claims)) as claims_file:  # `multiprocessing` can pass a connection's descriptor
-            arguments = (function, theirs, core, claims_file, dict(os.environ))
+            assigned = None if find_share_of_cpus() else core  # under a quota, other containers would take it too
+            arguments = (function, theirs, assigned, claims_file, dict(os.environ) | environment)
             self._process = context.Process(target=_serve_jobs, args=arguments)
             try:
                 self._process.start()
@@ -96,7 +99,9 @@ class PoolProcess:
         return self._process.exitcode
 
 
-def _serve_jobs(function: bytes, pipe: Connection, core: int, claims: Connection, environment: dict[str, str]) -> None:
+def _serve_jobs(
+    function: bytes, pipe: Connection, core: int | None, claims: Connection, environment: dict[str, str]
+) -> None:
     """Answer the jobs that come through a pipe, until the parent closes it."""
     signal.signal(INTERRUPT, signal.SIG_DFL)  # the fork server ignores it
     os.setsid()  # a group in the terminal's session would be stopped as soon as it used the terminal
@@ -109,7 +114,8 @@ def _serve_jobs(function: bytes, pipe: Connection, core: int, claims: Connection
     os.environ.clear()
     os.environ.update(environment)
     multiprocessing.set_start_method(None, force=True)  # a user's code finds the default, as in the command's process
-    assign_core(core)
+    if core is not None:
+        assign_core(core)
     share_claims(claims.fileno())
     count_as_free(_measure_siblings_bytes)
     load_function = cache(partial(pickle.loads, function))

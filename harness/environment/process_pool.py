@@ -22,6 +22,7 @@ from typing import Any, Generic, Self, TypeVar
 
 from harness.environment.child_signals import pass_on_suspension
 from harness.environment.claims import try_preemption
+from harness.environment.devices import NO_DEVICES
 from harness.environment.limits import allow_files_for, free_bytes
 from harness.environment.pool_process import PoolProcess
 from harness.environment.processes import describe_exit, read_allocated_bytes
@@ -49,6 +50,7 @@ class ProcessPool(Generic[Job, Result]):
         cores: the core of each process. Without one, a simulation would stay on whichever core it begins.
         context: the `multiprocessing` context that starts the processes, by "forkserver" or "spawn".
         death_message: the message of `ProcessDied`, in which "{}" stands for words such as "exited with code 1".
+        needs_devices: whether the jobs use a GPU. Otherwise the processes see none.
 
     Attributes:
         peak_bytes: the most memory that any process has had.
@@ -56,12 +58,19 @@ class ProcessPool(Generic[Job, Result]):
     """
 
     def __init__(
-        self, function: Callable[[Job], Result], *, cores: Sequence[int], context: Any, death_message: str
+        self,
+        function: Callable[[Job], Result],
+        *,
+        cores: Sequence[int],
+        context: Any,
+        death_message: str,
+        needs_devices: bool = False,
     ) -> None:
         self._function = pickle.dumps(function)
         self._cores = cores
         self._context = context
         self._death_message = death_message
+        self._environment = {} if needs_devices else NO_DEVICES
         self._processes: list[PoolProcess] = []
         self._numbers = count()
         self._jobs: dict[int, Job] = {}  # by their numbers, until their results are asked for
@@ -162,7 +171,8 @@ class ProcessPool(Generic[Job, Result]):
                 return process
             self._end_processes([process])  # it has died between two jobs
         free_cores = Counter(self._cores) - Counter(process.core for process in self._processes)
-        self._processes.append(PoolProcess(self._context, self._function, next(iter(free_cores)), self._claims))
+        core = next(iter(free_cores))
+        self._processes.append(PoolProcess(self._context, self._function, core, self._claims, self._environment))
         return self._processes[-1]
 
     def _measure_memory(self) -> tuple[int, int]:

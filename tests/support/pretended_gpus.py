@@ -25,7 +25,7 @@ import torch
 from hardware.launcher.simulated.cuda import functions, patches
 from hardware.launcher.simulated.cuda.driver import VISIBLE, Driver
 from hardware.real import gpus
-from hardware.real.cores import cuda
+from hardware.real.cores import cuda, nccl_memory
 from hardware.real.workers.crew import Crew
 from hardware.simulated.execution import real_values
 
@@ -101,6 +101,7 @@ def pretend(assign=setattr, count=COUNT):
     assign(torch.cuda, "init", open_gpu)
     assign(cuda, "devices", lambda: [cuda.CudaDevice("Pretended", MEMORY_BYTES, "9.0")] * count)
     assign(cuda, "has_nccl", lambda: True)
+    assign(nccl_memory, "read_free_bytes", lambda: 2**30)
     assign(cuda, "versions", dict)
     assign(gpus, "Crew", PretendedCrew)
 

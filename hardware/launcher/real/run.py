@@ -25,6 +25,7 @@ from hardware.launcher.common.options import Options
 from hardware.launcher.common.output import Output
 from hardware.launcher.real.files import Job, read_attempts
 from hardware.real.cores import cuda, simd
+from hardware.real.cores.idle_cores import put_idle_cores_first
 from hardware.real.gpus import Gpus
 from hardware.real.machine import RealMachine
 from harness.environment import torch_private
@@ -99,7 +100,8 @@ def execute(hardware: Hardware, options: Options) -> list[Attempt]:
 def _cpus(hardware: RealMachine | Gpus) -> list[tuple[int, ...]] | None:
     if not (isinstance(hardware, RealMachine) and hardware.pinning):
         return None
-    seats = hardware.topology.seats(hardware.workers_offered, hardware.intra_op_threads, hardware.pin_policy)
+    topology = put_idle_cores_first(hardware.topology)
+    seats = topology.seats(hardware.workers_offered, hardware.intra_op_threads, hardware.pin_policy)
     return [seat.cpus for seat in seats]
 
 

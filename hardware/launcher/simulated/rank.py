@@ -51,6 +51,7 @@ from hardware.simulated.devices.shared_core import SharedCore
 from hardware.simulated.engine.activity import Died
 from hardware.simulated.machine import Simulation
 from hardware.simulated.torch_backend import torch_world
+from harness.environment.devices import hide_devices
 from harness.environment.patching import patch
 
 _FILES = io.TextIOWrapper.__mro__[1], io.BufferedWriter.__mro__[1]  # io.TextIOBase takes 100 times as long to ask
@@ -227,6 +228,8 @@ def _begin_anew(environment: Mapping[str, str], with_gpus: bool) -> None:
     """Complete the environment, and set up the standard streams in a process that has just begun."""
     if with_gpus and VISIBLE in os.environ:  # the launcher's own value names GPUs of this machine
         os.environ[VISIBLE] = ",".join(map(str, range(int(environment["LOCAL_WORLD_SIZE"]))))
+    if not with_gpus:
+        hide_devices()
     os.environ.update(environment)
     open_standard_streams()
 

@@ -31,15 +31,6 @@ def devices() -> list[CudaDevice]:
     return [CudaDevice(each.name, each.total_memory, f"{each.major}.{each.minor}") for each in seen]
 
 
-def hide_devices() -> None:
-    """Hide all GPUs from this process and its children. Call it before torch first looks for one.
-
-    Where torch sees a GPU, a step of Adam on the CPU asks for the current stream and so starts CUDA, and the first
-    backward pass starts a thread for each device.
-    """
-    os.environ["CUDA_VISIBLE_DEVICES"] = ""
-
-
 def why_no_device() -> str:
     """Return why torch sees no device, and what to do about it."""
     driver = install_torch.find_driver()

@@ -81,6 +81,15 @@ def apply_policy(tensor: torch.Tensor, policy: str, nodes: Sequence[int]) -> str
     return _call(number, *arguments) or policy
 
 
+def why_no_placement(nodes: Sequence[int]) -> str:
+    """Try to place a page on these NUMA nodes. Return why the system refuses that, or "" if it does not."""
+    _, applied = allocate((1,), torch.uint8, "interleave", nodes)
+    if applied == "interleave":
+        return ""
+    reason = applied.removeprefix("unproved: ")
+    return f"mbind fails here ({reason}), as it does in Docker without --cap-add SYS_NICE"
+
+
 def prove(tensor: torch.Tensor) -> dict[str, int] | str:
     """Ask the kernel on which NUMA node each page of a tensor is.
 

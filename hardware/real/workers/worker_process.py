@@ -22,7 +22,7 @@ from hardware.real import namespaces
 from hardware.real.backend.aside import AsideGroup
 from hardware.real.backend.libraries import Connections
 from hardware.real.backend.metered_group import GroupOptions, MeteredGroup, init_metered_group
-from hardware.real.cores import cuda, simd
+from hardware.real.cores import simd
 from hardware.real.faults import mortal
 from hardware.real.stragglers import Straggler
 from hardware.real.timing.breakdown import Details, Ledger
@@ -46,6 +46,7 @@ from harness.data_files import reads
 from harness.environment import torch_private
 from harness.environment.child_signals import ignore_sigterm
 from harness.environment.cuda_switches import switched
+from harness.environment.devices import hide_devices
 from harness.environment.parent import die_with_parent
 from harness.environment.processes import read_peak_bytes
 from harness.environment.system import allowed_cpus, is_linux, pin
@@ -147,8 +148,8 @@ def warm_up(meter: Meter, device: torch.device) -> None:
 def _run_worker(launch: Launch, line: Line) -> None:
     os.environ.clear()
     os.environ.update(launch.environment)
-    if launch.crew.devices is None:
-        cuda.hide_devices()
+    if launch.crew.device(launch.rank).type == "cpu":
+        hide_devices()
     print_into_log()
     reads.report_to_parent()
     keep_freed_memory()

@@ -13,7 +13,8 @@ from pathlib import Path
 
 import torch
 
-from hardware.real.cores import cuda
+from hardware.real.cores import cuda, nccl_memory
+from hardware.real.cores.idle_cores import put_idle_cores_first
 from hardware.real.cores.topology import Topology, read_topology
 from hardware.real.world.world import LOOPBACK, World
 from harness.environment.system import require_linux
@@ -38,6 +39,7 @@ class Card:
         device: the number of its CUDA device, or None if it has none.
         device_id: an identifier of that device that is unique in the world.
         device_facts: a description of that device.
+        shared_bytes: the free space in its /dev/shm; None if unknown.
     """
 
     host: str
@@ -49,6 +51,7 @@ class Card:
     device: int | None
     device_id: str | None
     device_facts: cuda.CudaDevice | None
+    shared_bytes: int | None = None
 
 
 def own_card(world: World) -> Card:
@@ -65,10 +68,11 @@ def own_card(world: World) -> Card:
         machine=boot,
         clock=f"{boot} {os.readlink(TIME_NAMESPACE) if TIME_NAMESPACE.is_symlink() else ''}",
         address=chosen or (LOOPBACK if world.is_one_host else address_towards(world.address)),
-        cores=read_topology(),
+        cores=put_idle_cores_first(read_topology()),
         device=device,
         device_id=None if device is None else str(torch.cuda.get_device_properties(device).uuid),
         device_facts=None if device is None else found[device],
+        shared_bytes=nccl_memory.read_free_bytes(),
     )
 
 
@@ -114,11 +118,11 @@ def seats(cards: Sequence[Card], threads: int, policy: str) -> list[tuple[int, .
     """Return the hardware threads of each rank. The ranks of a machine divide them, unless the launcher has done so."""
     assigned: dict[int, tuple[int, ...]] = {}
     for ranks in together(card.machine for card in cards):
-        cores = {cards[rank].cores for rank in ranks}
-        if len(cores) > 1:
+        if len({every_cpu(cards[rank]) for rank in ranks}) > 1:
             assigned |= {rank: every_cpu(cards[rank]) for rank in ranks}
             continue
-        assigned |= zip(ranks, (seat.cpus for seat in cores.pop().seats(len(ranks), threads, policy)), strict=True)
+        cores = cards[ranks[0]].cores  # under a CPU quota, each rank has put them in another order
+        assigned |= zip(ranks, (seat.cpus for seat in cores.seats(len(ranks), threads, policy)), strict=True)
     return [assigned[rank] for rank in range(len(cards))]
 
 

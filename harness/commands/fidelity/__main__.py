@@ -8,6 +8,7 @@ from datetime import datetime
 from pathlib import Path
 
 from harness.commands.fidelity.suites import SUITES, Suite
+from harness.environment.devices import hide_devices
 from harness.errors import UserError, require
 from harness.settings.mistakes import MISTAKES, sentence
 from harness.terminal.commands import typed
@@ -20,6 +21,7 @@ def main(arguments: Sequence[str]) -> int:
     try:
         if "hardware=gpus" in known.settings:
             return _check_gpus(known.settings, known.suite, known.timeout)
+        hide_devices()
         _run(SUITES[known.suite].changed(known.settings), time.monotonic())
     except MISTAKES as error:
         raise UserError(sentence(error)) from error

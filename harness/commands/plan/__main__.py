@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from harness.commands.job_server import start_job_server
+from harness.environment.devices import hide_devices
 from harness.environment.importing import import_without_collecting, rare_full_collections
 from harness.environment.whole_files import explain_unwritable, replace_text
 from harness.errors import require
@@ -98,4 +99,5 @@ def _write(path: Path, text: Callable[[], Any]) -> None:
 
 
 if __name__ == "__main__":
+    hide_devices()
     sys.exit(status_of(main))

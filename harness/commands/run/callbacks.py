@@ -2,15 +2,18 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
 
+from hydra.core.global_hydra import GlobalHydra
 from hydra.core.override_parser.types import Quote, QuotedString
 from hydra.core.utils import JobReturn, JobStatus
 from hydra.experimental.callback import Callback
 from hydra.types import RunMode
 from omegaconf import DictConfig, OmegaConf, open_dict
 
+from harness.commands.unneeded_devices import hide_devices_from_runs
 from harness.settings.arguments import is_override, of_hydra
 from harness.settings.folder_names import list_named_settings
 from harness.settings.mistakes import MISTAKES, say, sentence
@@ -24,12 +27,14 @@ class Report(Callback):
         arguments: the command line's arguments, as typed.
         failed: the number of runs that did not finish.
         hands_on: whether Hydra gets the error too, and raises it in the end.
+        owns_process: whether the process does nothing but these runs, so that it may hide GPUs that they do not need.
         sweep_folder: the folder of the sweep that has ended, if any.
     """
 
     arguments: ClassVar[Sequence[str]] = ()
     failed: ClassVar[int] = 0
     hands_on: ClassVar[bool] = False
+    owns_process: ClassVar[bool] = False
     sweep_folder: ClassVar[Path | None] = None
 
     def __init__(
@@ -38,7 +43,9 @@ class Report(Callback):
         """Accept the settings that each job of a sweep reads from the configuration, in its own process."""
 
     def on_run_start(self, config: DictConfig, **kwargs: Any) -> None:
-        """Give a folder that is named by settings the values that the run will use."""
+        """Hide unneeded GPUs, and give a folder that is named by settings the values that the run will use."""
+        if self.owns_process:
+            hide_devices_from_runs([], lambda _: config)
         if list_named_settings(config, "hydra.run.dir"):
             from harness.runner.building.folder_name import name_folder_  # noqa: PLC0415 - slow imports, unlike --help
 
@@ -58,13 +65,16 @@ class Report(Callback):
                 job_return.return_value = None
 
     def on_multirun_start(self, config: DictConfig, **kwargs: Any) -> None:
-        """Pass the typed arguments, the sweep's folder and the swept keys on to the jobs."""
+        """Hide unneeded GPUs, and pass the typed arguments, the sweep's folder and the swept keys on to the jobs."""
         overrides = config.hydra.overrides
         if self.arguments:
             overrides.task = [each for each in self.arguments if is_override(each) and not of_hydra(each)]
         params = OmegaConf.select(config, "hydra.sweeper.params") or {}
         typed: Any = OmegaConf.to_container(overrides.task, resolve=False)  # each job resolves `${...}` itself
-        varies = varying(parsed([*(f"{key}={value}" for key, value in params.items()), *typed]))
+        settings = [*(f"{key}={value}" for key, value in params.items()), *typed]
+        if self.owns_process:
+            hide_devices_from_runs(settings, partial(GlobalHydra.instance().config_loader().load_sweep_config, config))
+        varies = varying(parsed(settings))
         report = config.hydra.callbacks.report
         with open_dict(report):  # a copy of an earlier version's config.yaml lacks these keys
             report.directory = str(Path(config.hydra.sweep.dir).resolve())

@@ -6,12 +6,12 @@ from functools import partial
 from hydra.core.utils import setup_globals
 from omegaconf import OmegaConf
 
-from hardware.real.cores import cuda
 from hardware.real.world.follower import follow
 from hardware.real.world.job import Job
 from hardware.real.world.world import World
 from harness.commands.run.joining import apply_recorded_settings, build_rank_program
 from harness.core.worker.program import Program
+from harness.environment.devices import hide_devices
 from harness.errors import UserError
 from harness.runner.build import build_setup
 from harness.settings.invocation import make_current
@@ -23,7 +23,7 @@ def following(world: World, arguments: Sequence[str]) -> int:
     """Run rank 0's job, and return rank 0's exit status. This rank builds its setup after rank 0's checks."""
     config = composed_as_typed(arguments)  # also fills Hydra's caches while rank 0 prepares
     if config is not None and OmegaConf.select(config, "hardware.backend", throw_on_resolution_failure=False) == "gloo":
-        cuda.hide_devices()
+        hide_devices()
     return follow(world, partial(_program, world.rank, arguments))
 
 

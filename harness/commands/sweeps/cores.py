@@ -7,12 +7,10 @@ from pathlib import Path
 import psutil
 from omegaconf import DictConfig
 
+from harness.environment.busy_cpus import find_busy_cpus
 from harness.environment.limits import cpu_quota
 from harness.environment.system import allowed_cpus, is_linux
 from twinclock_imports import ROOT
-
-BUSY_PERCENT = 50  # a core that other programs use more than this is not free
-WATCH_S = 0.1  # the time for which the cores are watched
 
 
 def may_run_side_by_side(config: DictConfig, is_our_task: bool = False) -> bool:
@@ -39,8 +37,7 @@ def choose_cores(config: DictConfig, num_jobs: int) -> list[int]:
     cores = sorted(allowed_cpus())
     if wanted := config.hydra.sweeper.get("n_jobs"):
         return [cores[number % len(cores)] for number in range(min(wanted, num_jobs))]
-    busy_percents = psutil.cpu_percent(WATCH_S, percpu=True)
-    free = [core for core in cores if core >= len(busy_percents) or busy_percents[core] <= BUSY_PERCENT]
+    free = sorted({*cores} - find_busy_cpus())
     return free[: int(min(num_jobs, cpu_quota() or len(free)))]
 
 

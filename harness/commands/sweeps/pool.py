@@ -15,7 +15,9 @@ Result = TypeVar("Result")
 _DIED = "a process of the sweep {}: give it fewer cores, as with `taskset -c 0`, if memory has run out"
 
 
-def in_parallel(function: Callable[[Job], Result], jobs: Sequence[Job]) -> list[Result]:
+def in_parallel(function: Callable[[Job], Result], jobs: Sequence[Job], needs_devices: bool = False) -> list[Result]:
     """Return a function's result for each job, computed by one new process per core, with a progress bar."""
-    with ProcessPool(function, cores=sorted(allowed_cpus()), context=start_job_server(), death_message=_DIED) as pool:
+    cores = sorted(allowed_cpus())
+    context = start_job_server()
+    with ProcessPool(function, cores=cores, context=context, death_message=_DIED, needs_devices=needs_devices) as pool:
         return list(track(pool.run_in_order(jobs), "runs", len(jobs), console=Terminal(stderr=True)))

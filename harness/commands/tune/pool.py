@@ -34,13 +34,15 @@ def here(trials: Sequence[Trial]) -> Iterator[tuple[Trial, Result]]:
 
 
 @contextmanager
-def processes(count: int, cores: Sequence[int]) -> Iterator[Pool]:
+def processes(count: int, cores: Sequence[int], needs_devices: bool = True) -> Iterator[Pool]:
     """Yield a pool whose processes start when they get their first trial, and end with the block."""
     if count == 1:
         yield here
         return
     assigned = [cores[index % len(cores)] for index in range(count)]
-    with ProcessPool(_run_on_one_thread, cores=assigned, context=start_job_server(), death_message=_DIED) as pool:
+    with ProcessPool(
+        _run_on_one_thread, cores=assigned, context=start_job_server(), death_message=_DIED, needs_devices=needs_devices
+    ) as pool:
         yield pool.run_unordered
 
 

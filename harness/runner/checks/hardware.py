@@ -5,6 +5,7 @@ import os
 from algorithms.base import Algorithm
 from algorithms.hogwild import Hogwild
 from algorithms.parts.shared_memory.shared_optimizer import NOT_ON_GPUS
+from hardware.real.machine import RealMachine
 from hardware.real.transport.choice import find_default_transport
 from hardware.real.world.world import TORCHRUN, find_world
 from harness.calibration.parts import MESSAGES, find_needed_parts
@@ -135,4 +136,10 @@ def check_symmetry(setup: Setup) -> list[str]:
 
 def ask_hardware(setup: Setup) -> list[str]:
     """Let the hardware refuse these workers and servers, and return its notes."""
-    return setup.machine.check(setup.num_servers)
+    machine = setup.machine
+    notes = machine.check(setup.num_servers)
+    if isinstance(machine, RealMachine) and setup.data.per_node:
+        notes += machine.check_placement(f"data={setup.choices['data']}")
+    if isinstance(machine, RealMachine) and setup.algorithm.known_settings.sharing == "replica_per_node":
+        notes += machine.check_placement("algorithm.sharing=replica_per_node")
+    return notes

@@ -18,7 +18,7 @@ from hardware.base import Execution, WorkerReport
 from hardware.real.backend import metered_group, staging
 from hardware.real.backend.libraries import Connections
 from hardware.real.backend.metered_group import init_metered_group
-from hardware.real.cores import cuda
+from hardware.real.cores import cuda, nccl_memory
 from hardware.real.cores.segment import Segment
 from hardware.real.gpus import Gpus
 from hardware.real.timing import stopwatch
@@ -42,9 +42,10 @@ TWO_GPUS = pytest.mark.skipif(torch.cuda.device_count() < 2, reason="needs 2 GPU
 def machine(monkeypatch):
     """Pretends that this machine has so many devices."""
 
-    def pretend(count, nccl=True):
+    def pretend(count, nccl=True, shared_bytes=2**30):
         monkeypatch.setattr(cuda, "devices", lambda: [cuda.CudaDevice("Pretended", 2**30, "9.0")] * count)
         monkeypatch.setattr(cuda, "has_nccl", lambda: nccl)
+        monkeypatch.setattr(nccl_memory, "read_free_bytes", lambda: shared_bytes)
 
     return pretend
 
@@ -64,6 +65,15 @@ def test_missing_gpus_are_refused(machine, count, nccl, workers, backend, senten
     machine(count, nccl)
     with pytest.raises(UserError, match=sentence):
         gpus(workers, backend).check()
+
+
+def test_a_small_dev_shm_is_noted_only_if_nccl_connects_gpus(machine):
+    machine(2, shared_bytes=64 * 2**20)
+    (notice,) = gpus(2).check()
+    assert all(words in notice for words in ("hardware.backend=nccl", "/dev/shm", "64 MiB", "--shm-size=1g"))
+    assert gpus(1).check() == gpus(2, "gloo").check() == []
+    machine(2, shared_bytes=2**30 - 4096)
+    assert gpus(2).check() == []
 
 
 def test_a_machine_without_a_gpu_is_refused_before_data_is_loaded(machine, monkeypatch):

@@ -15,6 +15,7 @@ from worlds import by_hand, close_store, free_port, parameters, rows, summary, t
 
 from hardware.real.cores.topology import Core, Topology
 from hardware.real.timing.breakdown import Ledger
+from hardware.real.torchrun import Torchrun
 from hardware.real.world import card
 from hardware.real.world.card import Card
 from hardware.real.world.world import find_world, joined_world
@@ -95,7 +96,20 @@ def test_ranks_of_a_host_are_pinned_unless_the_launcher_has_done_so():
         return card.seats(ranks, 1, "spread")
 
     assert seated(tuple(cores), tuple(cores)) == [(0,), (1,)]
+    assert seated(tuple(cores[::-1]), tuple(cores)) == [(3,), (2,)]  # as under a CPU quota
     assert seated(tuple(cores[:2]), tuple(cores[2:])) == [(0, 1), (2, 3)]
+
+
+@pytest.mark.parametrize(("hosts", "num_notices"), [("large small small", 1), ("large large small", 0)])
+def test_a_small_dev_shm_is_noted_on_a_host_with_several_gpus(hosts, num_notices, monkeypatch):
+    sizes = {"small": 64 * 2**20, "large": 2**30}
+    cards = []
+    for rank, host in enumerate(hosts.split()):
+        cards.append(Card(host, 1, host, "clock", "1.1.1.1", Topology(()), 0, str(rank), None, sizes[host]))
+    monkeypatch.setattr("hardware.real.cores.cuda.has_nccl", lambda: True)
+    monkeypatch.setattr(Torchrun, "_cards", cards)
+    hardware = Torchrun(3, backend="nccl", pinning=False, pin_policy="spread", intra_op_threads=1, timeout_s=1.0)
+    assert ["64 MiB free on host small" in notice for notice in hardware.check()] == [True] * num_notices
 
 
 def test_a_world_of_one_rank_trains():

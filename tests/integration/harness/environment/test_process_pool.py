@@ -44,9 +44,20 @@ def test_calls_run_at_the_same_time_and_each_gets_its_own_results(tmp_path):
         assert list(first) == ["sent", 0]
 
 
-def test_each_process_has_its_core_and_sees_the_whole_machine():
+def test_each_process_has_its_core_and_sees_all_cores_but_no_gpu(monkeypatch):
+    monkeypatch.setattr("harness.environment.busy_cpus.cpu_quota", lambda: None)
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "0")
     with make_pool() as pool:
-        assert list(pool.run_in_order([get_assigned_core, get_assigned_core, allowed_cpus])) == [*CORES, allowed_cpus()]
+        jobs = [get_assigned_core, get_assigned_core, allowed_cpus, partial(os.getenv, "CUDA_VISIBLE_DEVICES")]
+        assert list(pool.run_in_order(jobs)) == [*CORES, allowed_cpus(), ""]
+
+
+def test_under_a_quota_the_system_chooses_the_core_and_jobs_keep_the_gpus_that_they_need(monkeypatch):
+    monkeypatch.setattr("harness.environment.busy_cpus.cpu_quota", lambda: 0.5)
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "0")
+    context = multiprocessing.get_context("spawn")
+    with ProcessPool(operator.call, cores=CORES[:1], context=context, death_message="", needs_devices=True) as pool:
+        assert list(pool.run_in_order([get_assigned_core, partial(os.getenv, "CUDA_VISIBLE_DEVICES")])) == [None, "0"]
 
 
 def test_an_error_reaches_the_parent_with_its_traceback_even_if_it_cannot_be_pickled():

@@ -10,6 +10,7 @@ from commands import command
 from composed import checked, execution, setup
 from pages import shown
 
+from hardware.real.cores import placement
 from hardware.real.cores.topology import read_topology
 from hardware.real.world import card
 from harness.calibration import bandwidth, everything, waking
@@ -149,3 +150,27 @@ def test_the_open_file_limit_rises_with_the_number_of_workers(monkeypatch):
 
 def test_gloo_takes_the_first_of_several_network_interfaces():
     assert card._address_of("lo,eth9") == "127.0.0.1"
+
+
+@pytest.mark.linux("NUMA nodes")
+@pytest.mark.parametrize(
+    "setting", ["hardware.memory_policy=bind:0", "data=sharded_per_node", "algorithm.sharing=replica_per_node"]
+)
+def test_a_placement_that_the_system_denies_is_noted_or_refused(machine, setting, monkeypatch):
+    machine(4, nodes=2)
+    monkeypatch.setattr("hardware.real.machine.may_pin", lambda: True)
+    monkeypatch.setattr(placement, "_call", lambda *_: "unproved: Operation not permitted")
+    usual = ["algorithm=hogwild", *TINY, "hardware=cpu", "hardware.num_workers=2"]
+    assert not [note for note in checked(*usual, "hardware.strict=true")[1] if "mbind" in note]
+    (note,) = (note for note in checked(*usual, setting)[1] if "mbind" in note)
+    assert setting in note and "--cap-add SYS_NICE" in note
+    with pytest.raises(UserError, match=f"{setting}.*mbind.*hardware.strict=true"):
+        checked(*usual, setting, "hardware.strict=true")
+
+
+@pytest.mark.parametrize(("nodes", "answer"), [(1, "unproved: Operation not permitted"), (2, "")])
+def test_a_placement_that_works_or_makes_no_difference_is_not_noted(machine, nodes, answer, monkeypatch):
+    machine(4, nodes=nodes)
+    monkeypatch.setattr(placement, "_name_architecture", lambda: "x86_64")
+    monkeypatch.setattr(placement, "_call", lambda *_: answer)
+    assert setup(*TINY, "hardware=cpu").hardware.check_placement("hardware.memory_policy=interleave") == []

@@ -129,7 +129,8 @@ def test_unmodified_ddp_is_metered():
     assert all(worker.sent_bytes >= 32 * 8 and worker.comm_s > 0 for worker in execution.workers)
 
 
-def test_every_worker_is_pinned():
+def test_every_worker_is_pinned(monkeypatch):
+    monkeypatch.setattr("harness.environment.busy_cpus.cpu_quota", lambda: None)
     two = machine(2)
     execution = two.execute(program(ReportsCPUs), no_progress)
     cpus_of_worker = [seat.cpus for seat in two.topology.seats(2)]
