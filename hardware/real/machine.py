@@ -135,7 +135,7 @@ class RealMachine(Hardware):
         notices = self._refuse_if_strict([notice for notice in possible if notice])
         if self.memory_policy != "first_touch":
             notices += self.check_placement(f"hardware.memory_policy={self.memory_policy}")
-        return notices + self._note_slow_cores() + self._note_unused_threads()
+        return notices + self._note_slow_cores()
 
     def check_placement(self, setting: str) -> list[str]:
         """Return a notice if the system does not let a setting place memory. With one NUMA node nothing is lost.
@@ -229,16 +229,6 @@ class RealMachine(Hardware):
             return []
         most = whole.num_places(self.pin_policy) // threads
         return [f"{has}: the run takes the fast ones (hardware.num_workers={most} takes all)"]
-
-    def _note_unused_threads(self) -> list[str]:
-        """Return a notice if the default is a single worker, although the only core has threads for more."""
-        if self.num_workers or self.workers_offered > 1 or self.topology.num_cores > 1:
-            return []
-        most = replace(self, pin_policy="siblings").workers_offered
-        if most == 1:
-            return []
-        has = f"this machine has 1 core with {self.topology.num_places('siblings')} hardware threads"
-        return [f"{has}: the run has 1 worker (hardware.pin_policy=siblings starts {most}, which share the core)"]
 
     def _unpinned_policy(self) -> str:
         if not is_linux() and (self.pinning or self.num_nodes not in (None, 1)):

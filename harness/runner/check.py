@@ -81,6 +81,7 @@ CHECKS: tuple[Check, ...] = (
     algorithm.check_weights,
     kernels.warn_about_kernels,
     workers.warn_about_workers,
+    hardware.note_unused_threads,
     memory.check_room,
     memory.warn_about_building,
     streams.check_stream,

@@ -1,6 +1,7 @@
 """Refuses hardware that is missing, or that cannot run the algorithm or the problem."""
 
 import os
+from dataclasses import replace
 
 from algorithms.base import Algorithm
 from algorithms.hogwild import Hogwild
@@ -143,3 +144,15 @@ def ask_hardware(setup: Setup) -> list[str]:
     if isinstance(machine, RealMachine) and setup.algorithm.known_settings.sharing == "replica_per_node":
         notes += machine.check_placement("algorithm.sharing=replica_per_node")
     return notes
+
+
+def note_unused_threads(setup: Setup) -> list[str]:
+    """Return a note if a run has one worker by default, although the only core has hardware threads for more."""
+    hardware = setup.hardware
+    if not isinstance(hardware, RealMachine) or hardware.num_workers or hardware.topology.num_cores > 1:
+        return []
+    most = replace(setup, hardware=replace(hardware, pin_policy="siblings")).num_workers
+    if most == setup.num_workers:
+        return []
+    has = f"this machine has 1 core with {hardware.topology.num_places('siblings')} hardware threads"
+    return [f"{has}: the run has 1 worker (hardware.pin_policy=siblings starts {most}, which share the core)"]
