@@ -10,11 +10,12 @@ worker could use CUDA. Off Linux it does not import torch either, since macOS's 
 
 import multiprocessing
 import os
+import signal
 import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from multiprocessing import forkserver, spawn, util
+from multiprocessing import forkserver, resource_tracker, spawn, util
 from types import ModuleType
 from typing import Any
 
@@ -69,13 +70,23 @@ def start_fork_server(modules: Sequence[str]) -> Any:
         }
     ):
         try:
-            forkserver.ensure_running()
+            _ensure_running()
         except OSError as error:
             if "AF_UNIX" not in str(error):
                 raise
             folder = tempfile.gettempdir()
             raise UserError(f"TMPDIR={folder} is too long for the path of a socket: set a shorter one") from None
     return context
+
+
+def _ensure_running() -> None:
+    """Let a new server inherit a blocked Ctrl-C, which would otherwise end its first imports with a traceback."""
+    resource_tracker.ensure_running()  # its start unblocks the signal
+    blocked = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+    try:
+        forkserver.ensure_running()
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
 
 
 @contextmanager

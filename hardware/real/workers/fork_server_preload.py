@@ -10,6 +10,7 @@ from harness.environment.ending import end_quickly
 from harness.environment.system import is_linux
 
 signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches every process of the terminal; the parent handles it
+signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})  # the parent has blocked it until here
 for number in (signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2):
     signal.signal(number, signal.SIG_IGN)  # Slurm signals all processes; workers would die with the fork server
 

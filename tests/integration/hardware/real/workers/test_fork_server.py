@@ -2,8 +2,10 @@
 
 import json
 import os
+import signal
 import subprocess
 import sys
+from multiprocessing import forkserver
 from types import ModuleType
 
 import pytest
@@ -14,7 +16,7 @@ from patience import PATIENCE_S
 from worlds import clean_environment, free_port
 
 from algorithms.ddp import DDP
-from hardware.real.workers.fork_server import _preloaded
+from hardware.real.workers.fork_server import _ensure_running, _preloaded
 
 LISTED = """
 import json, os
@@ -89,3 +91,13 @@ def test_a_launched_script_and_its_torchrun_listen_on_loopback(tmp_path, flag):
     words = [sys.executable, "-m", "harness.commands.launch", *flags, tmp_path / "script.py"]
     subprocess.run(words, env=clean_environment(), cwd=tmp_path, check=True, timeout=PATIENCE_S)
     assert [(len(each["addresses"]), each["nccl"]) for each in noted(tmp_path)] == [(2, "=lo")] * 2
+
+
+def test_ctrl_c_is_blocked_only_while_the_fork_server_starts(monkeypatch):
+    def is_blocked():
+        return signal.SIGINT in signal.pthread_sigmask(signal.SIG_BLOCK, ())
+
+    at_start = []
+    monkeypatch.setattr(forkserver, "ensure_running", lambda: at_start.append(is_blocked()))
+    _ensure_running()
+    assert at_start == [True] and not is_blocked()
