@@ -203,10 +203,11 @@ def _time_slices(timers: Sequence[Setup]) -> list[Timing]:
     program = replace(_make_timer_program(widest, MOST_SAMPLES), algorithm=slices, ending=Ending())
     metrics = _execute_program(program, machine).metrics
     disturbed_frac = metrics.get("perf/disturbed_frac", 0.0)
+    equal_cores = _count_equal_cores()
     timings = []
     for index, turn in enumerate(turns):
         timing = Timing(metrics[f"{LOADING}/{index}_mean"], metrics[f"{COMPUTING}/{index}_mean"], disturbed_frac)
-        if turn.cores <= _count_equal_cores():
+        if turn.cores <= equal_cores:
             workers_s = tuple(metrics[f"{WORKER_STEP}/{index}/{rank}_mean"] for rank in range(turn.cores))
             timing = replace(timing, workers_s=workers_s)
         timings.append(timing)
