@@ -159,7 +159,8 @@ class Life:
         """Run the script; its operators cost virtual time."""
         options = self.options
         activity = engine.current
-        activity.pay, activity.measure = partial(device.charge, 0.0), self.simulation.machine.compute.meter()
+        activity.pay = partial(device.charge, 0.0)
+        activity.measure = self.simulation.machine.compute.meter()
         dtensor_speed.speed_up()
         Steps(partial(_end_step, engine, parent), options.steps)
         tags = ["simulated", "fake"] if options.fake else ["simulated"]
