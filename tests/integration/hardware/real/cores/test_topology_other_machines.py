@@ -36,6 +36,7 @@ def machine(tmp_path, monkeypatch):
         topology = read_topology(tmp_path, set(range(2 * cores)))
         monkeypatch.setattr("hardware.real.machine.read_topology", lambda: topology)
         monkeypatch.setattr("hardware.real.machine.cpu_quota", lambda: quota)
+        monkeypatch.setattr("harness.environment.busy_cpus.cpu_quota", lambda: None)  # keeps the order of the cores
         return topology
 
     return pretend
