@@ -33,6 +33,7 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)  # the caller sends it, and may itself ignore it
     handle_interrupts()
     terminate_with_caller()
+    Report.owns_process = True
     answer: dict[str, Any] = {}
     try:
         if is_tuning := request.get("task") == "tuning":
@@ -58,7 +59,7 @@ def _run(config: DictConfig, answer: dict[str, Any]) -> None:
     """Do the run, and put its folder or its error into `answer`. Hydra would also print an error that reached it."""
     if Invocation.current().is_job:
         raise UserError("twinclock.run does one run: give the settings to twinclock.sweep, which runs several")
-    with as_sigterm(), beginning():
+    with as_sigterm(), beginning(config):
         from harness.commands.run.start import start  # noqa: PLC0415 - imports torch, which a typing mistake must not wait for
 
         try:
