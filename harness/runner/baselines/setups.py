@@ -16,7 +16,7 @@ from harness.runner.checks.budget import why_length_matters
 from harness.runner.checks.schedule import schedule_by_samples
 from harness.runner.defaults.baseline import CONSTANT as CONSTANT
 from harness.runner.defaults.epochs import count_recipe_epochs
-from harness.runner.defaults.recipe import build_recipe_optimizer, get_recipe
+from harness.runner.defaults.recipe import build_recipe_optimizer, get_recipe, is_same_kind
 from harness.runner.program.evaluation_place import get_metric_schedule
 from harness.runner.setup import Setup
 
@@ -93,11 +93,11 @@ def _apply_recipe(sequential: SGD, setup: Setup) -> SGD:
     if sequential.optimizer == PlainSGD(0.0):
         if sequential.schedule == CONSTANT:
             sequential = replace(sequential, schedule=replace(CONSTANT, warmup_epochs=recipe.warmup_epochs))
-    elif type(sequential.optimizer) is type(optimizer):
+    elif is_same_kind(sequential.optimizer, optimizer):
         optimizer = sequential.optimizer  # with the run's weight decay
     elif type(sequential.optimizer) is not PlainSGD:
         return sequential
-    size = setup.problem.minibatch_size
+    size = recipe.batch_size or setup.problem.minibatch_size
     return replace(sequential, learning_rate=recipe.learning_rate, batch_size=size, optimizer=optimizer)
 
 

@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from algorithms.base import Preflight
+from algorithms.base import Algorithm, Preflight
 from algorithms.parts.federation.clients import WithClients
 from algorithms.parts.mixing.matrices import Mixing
 from algorithms.parts.optimizers.built_in import PlainSGD
@@ -86,6 +86,11 @@ def find_layout(setup: Setup) -> tuple[int, Preflight]:
         setup, _ = apply_checks(setup, [check_ranks, check_devices_exist, fit_workers_to_layers])
         preflight = setup.preflight
     return setup.num_workers, preflight
+
+
+def averages_every_step(algorithm: Algorithm) -> bool:
+    """Return whether all workers of an algorithm take each step together, on one model."""
+    return algorithm.synchronous and not algorithm.decentralised and algorithm.takes != "own"
 
 
 def count_averaged_batch(setup: Setup, global_batch: int) -> int:

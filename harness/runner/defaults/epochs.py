@@ -4,7 +4,7 @@ import math
 from dataclasses import replace
 
 from harness.problems.recipe import Recipe
-from harness.runner.defaults.batch import count_averaged_batch, count_global_batch
+from harness.runner.defaults.batch import averages_every_step, count_averaged_batch, count_global_batch
 from harness.runner.defaults.keys import EPOCHS
 from harness.runner.defaults.recipe import find_any_recipe, find_batch_recipe
 from harness.runner.setup import Setup
@@ -17,7 +17,7 @@ def choose_epochs_(defaults: Defaults, setup: Setup) -> Setup:
     budget = setup.settings.budget
     if recipe is None or not (budget.epochs and defaults.has(EPOCHS)):
         return setup
-    usual_batch = setup.problem.minibatch_size
+    usual_batch = recipe.batch_size or setup.problem.minibatch_size
     global_batch = count_global_batch(setup) if find_batch_recipe(defaults, setup) else usual_batch
     averaged_batch = count_averaged_batch(setup, global_batch)
     # The run needs the steps of the batch that it averages, and each step takes the global batch.
@@ -26,14 +26,16 @@ def choose_epochs_(defaults: Defaults, setup: Setup) -> Setup:
     more = min(growth / setup.stable_fraction, global_batch / usual_batch)
     reason = "the lower rate needs more steps" if more > growth else "the problem's recipe gives it"
     growth = max(growth, more)
+    if not (averages_every_step(setup.algorithm) and setup.algorithm.is_sgd):
+        growth *= recipe.untuned_epochs_factor
     epochs = _round_epochs(recipe.epochs * growth * len(setup.algorithm.seeds(0)))
     defaults.replace_(EPOCHS, epochs, reason)
     return replace(setup, settings=replace(setup.settings, budget=replace(budget, epochs=epochs)), budget_recipe=recipe)
 
 
-def count_recipe_epochs(recipe: Recipe, batch_size: int, usual_batch: int) -> float:
+def count_recipe_epochs(recipe: Recipe, batch_size: int, minibatch_size: int) -> float:
     """Return the default budget of sequential SGD with a batch size."""
-    return _round_epochs(recipe.epochs * _count_growth(recipe, batch_size, usual_batch))
+    return _round_epochs(recipe.epochs * _count_growth(recipe, batch_size, recipe.batch_size or minibatch_size))
 
 
 def _count_growth(recipe: Recipe, batch_size: int, usual_batch: int) -> float:

@@ -8,7 +8,12 @@ from algorithms.parts.federation.clients import WithClients
 from algorithms.parts.optimizers.built_in import PlainSGD
 from harness.problems.recipe import Recipe
 from harness.runner.defaults.keys import OPTIMIZER, replace_setting_
-from harness.runner.defaults.recipe import build_recipe_optimizer, find_batch_recipe, read_recipe_optimizer
+from harness.runner.defaults.recipe import (
+    build_recipe_optimizer,
+    find_batch_recipe,
+    is_same_kind,
+    read_recipe_optimizer,
+)
 from harness.runner.setup import Setup
 from harness.settings.build import build
 from harness.settings.defaults import REPLACES, Defaults
@@ -23,7 +28,7 @@ def choose_optimizer_(defaults: Defaults, setup: Setup) -> Setup:
         return setup
     if _may_replace_optimizer(defaults, setup) and build_recipe_optimizer(setup) != PlainSGD(0.0):
         setup = _replace_optimizer_(defaults, setup, recipe)
-    elif defaults.find_our_option("algorithm/optimizer") != recipe.optimizer:
+    elif not _has_recipes_option(defaults, setup, recipe):
         return setup
     values = {f"{OPTIMIZER}.{name}": value for name, value in (recipe.optimizer_settings or {}).items()}
     if recipe.warmup_epochs:
@@ -32,6 +37,16 @@ def choose_optimizer_(defaults: Defaults, setup: Setup) -> Setup:
         if defaults.has(key):
             setup = replace_setting_(defaults, setup, key, value, "the problem's recipe gives it")
     return setup
+
+
+def _has_recipes_option(defaults: Defaults, setup: Setup, recipe: Recipe) -> bool:
+    """Return whether the run has the recipe's option of `algorithm/optimizer`, and names no other class in it."""
+    if defaults.find_our_option("algorithm/optimizer") != recipe.optimizer:
+        return False
+    optimizer = setup.algorithm.known_settings.optimizer
+    if optimizer is None or not defaults.is_chosen(f"{OPTIMIZER}.name"):
+        return True
+    return is_same_kind(optimizer, build_recipe_optimizer(setup))
 
 
 def _may_replace_optimizer(defaults: Defaults, setup: Setup) -> bool:

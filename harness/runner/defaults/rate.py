@@ -11,6 +11,7 @@ that the user has written goes before the recipe and the problem's rates. Our ow
 """
 
 import inspect
+import math
 from contextlib import suppress
 from dataclasses import replace
 
@@ -22,9 +23,9 @@ from harness.errors import UserError
 from harness.problems.hints import get_hints
 from harness.problems.recipe import Recipe
 from harness.runner.checks.hints import list_optimizer_names
-from harness.runner.defaults.batch import count_averaged_batch, count_global_batch
+from harness.runner.defaults.batch import averages_every_step, count_averaged_batch, count_global_batch
 from harness.runner.defaults.keys import BATCH_RATE, RATE, SAMPLE_RATE, SGD_RATE, replace_setting_
-from harness.runner.defaults.recipe import build_recipe_optimizer, find_any_recipe, find_batch_recipe
+from harness.runner.defaults.recipe import build_recipe_optimizer, find_any_recipe, find_batch_recipe, is_same_kind
 from harness.runner.defaults.stable_rate import find_stable_rate, is_unmeasured
 from harness.runner.setup import Setup
 from harness.settings.defaults import Defaults, written
@@ -46,7 +47,7 @@ def choose_rate_(defaults: Defaults, setup: Setup) -> Setup:
 
     optimizer = setup.algorithm.known_settings.optimizer or PlainSGD(0.0)
     is_problems_rate = written(defaults.config, RATE) == BATCH_RATE
-    has_recipes_optimizer = recipe is not None and type(optimizer) is type(build_recipe_optimizer(setup))
+    has_recipes_optimizer = recipe is not None and is_same_kind(optimizer, build_recipe_optimizer(setup))
     if is_problems_rate and (has_recipes_optimizer or type(optimizer) is PlainSGD):
         return _scale_rate_(defaults, setup, recipe, has_recipes_optimizer)
     if (is_problems_rate or defaults.has(RATE)) and not defaults.is_chosen(SGD_RATE):
@@ -69,6 +70,13 @@ def find_sequential_rate(defaults: Defaults, setup: Setup, batch_size: int) -> f
     if not is_kernel_baseline and is_unmeasured(setup):
         rate = find_stable_rate(defaults, setup, rate, batch_size)
     return _round_rate(rate, problem.minibatch_learning_rate)
+
+
+def normalises_steps(optimizer: Optimizer) -> bool:
+    """Return whether the length of an optimizer's steps hardly depends on the size of the gradient, as for Adam."""
+    if isinstance(optimizer, TorchOptimizer):
+        return not issubclass(optimizer_class(optimizer.name), torch.optim.SGD | torch.optim.ASGD)
+    return any(base.__name__ in USUAL_RATES for base in type(optimizer).__mro__)
 
 
 def _find_users_hint(defaults: Defaults, setup: Setup) -> float | None:
@@ -116,13 +124,19 @@ def _scale_rate_(defaults: Defaults, setup: Setup, recipe: Recipe | None, has_re
     global_batch = algorithm.batch_size if algorithm.known_settings.linear_scaling else count_global_batch(setup)
     batch = count_averaged_batch(setup, global_batch)
     updates = _count_stale_updates(setup)
-    if recipe:
-        rate *= recipe.compare_steps(batch, problem.minibatch_size) ** exponent
-    else:
-        rate *= updates  # without a recipe, each update has the problem's rate if their sum is stable
     reason = f"the problem's recipe gives it for a global batch of {global_batch}"
     if batch < global_batch:
         reason += f", of which neighbours average about {batch}"
+    if recipe and has_recipes_optimizer:
+        rate = recipe.find_rate(batch, problem.minibatch_size)
+        highest = _find_highest_rate(setup, recipe, updates)
+        if highest < rate:
+            rate = highest
+            reason = "the problem's recipe limits the rate of local steps"
+    elif recipe:
+        rate *= recipe.compare_steps(batch, problem.minibatch_size)
+    else:
+        rate *= updates  # without a recipe, each update has the problem's rate if their sum is stable
     if needs_trial:
         stable = find_stable_rate(defaults, setup, rate, batch, algorithm)
         if stable < rate:
@@ -130,9 +144,18 @@ def _scale_rate_(defaults: Defaults, setup: Setup, recipe: Recipe | None, has_re
         setup = replace(setup, stable_fraction=stable / rate)
         rate = stable
     if updates > 1:
-        rate /= updates**exponent
+        rate = recipe.divide_rate(rate, updates) if recipe and has_recipes_optimizer else rate / updates
         reason += f", in {updates} stale updates"
     return replace_setting_(defaults, setup, RATE, _round_rate(rate, algorithm.learning_rate), reason)
+
+
+def _find_highest_rate(setup: Setup, recipe: Recipe, updates: int) -> float:
+    """Return the recipe's limit for a run whose workers step on models of their own; infinity for any other run."""
+    algorithm = setup.algorithm
+    if recipe.highest_local_rate is None or updates > 1 or averages_every_step(algorithm):
+        return math.inf
+    batch_size = algorithm.count_batch_samples(setup.problem)
+    return max(recipe.highest_local_rate, recipe.find_rate(batch_size, setup.problem.minibatch_size))
 
 
 def _count_stale_updates(setup: Setup) -> int:
@@ -158,9 +181,8 @@ def _find_optimizers_rate(defaults: Defaults, setup: Setup, optimizer: Optimizer
 
 def _find_default_lr(optimizer: TorchOptimizer) -> float | None:
     """Return the default of the argument `lr` of an optimizer's class; None for SGD, or if there is none."""
-    kind = optimizer_class(optimizer.name)
-    default = getattr(inspect.signature(kind).parameters.get("lr"), "default", None)
-    return default if isinstance(default, float) and not issubclass(kind, torch.optim.SGD | torch.optim.ASGD) else None
+    default = getattr(inspect.signature(optimizer_class(optimizer.name)).parameters.get("lr"), "default", None)
+    return default if isinstance(default, float) and normalises_steps(optimizer) else None
 
 
 def _has_our_sgd_rate(defaults: Defaults) -> bool:

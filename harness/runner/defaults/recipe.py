@@ -6,6 +6,7 @@ from typing import Any, cast
 from omegaconf import DictConfig, OmegaConf
 
 from algorithms.parts.optimizers.built_in import Optimizer, PlainSGD
+from algorithms.parts.optimizers.torch_optimizers import TorchOptimizer, optimizer_class
 from algorithms.parts.step.gradient import GradientAlgorithm
 from harness.errors import UserError
 from harness.problems.hints import get_hints
@@ -45,12 +46,16 @@ def read_recipe_optimizer(setup: Setup) -> DictConfig:
     """Return the settings of the optimizer of a run's tuned recipe."""
     recipe = setup.problem.recipe
     assert recipe is not None
-    name = recipe.optimizer
+    usual = read_optimizer_option(setup, recipe.optimizer)
+    return cast(DictConfig, OmegaConf.merge(usual, recipe.optimizer_settings or {}))
+
+
+def read_optimizer_option(setup: Setup, name: str) -> DictConfig:
+    """Return the settings of the option of `algorithm/optimizer` that a recipe names."""
     files = {file.stem: file for file in option_files(setup.invocation.sources, "algorithm/optimizer")}
     if name not in files:
         raise UserError(f"problem.recipe.optimizer={name} is no algorithm/optimizer: use {'|'.join(sorted(files))}")
-    usual = with_parts(files[name], "algorithm/optimizer")
-    return cast(DictConfig, OmegaConf.merge(usual, recipe.optimizer_settings or {}))
+    return with_parts(files[name], "algorithm/optimizer")
 
 
 def build_recipe_optimizer(setup: Setup) -> Optimizer:
@@ -58,6 +63,13 @@ def build_recipe_optimizer(setup: Setup) -> Optimizer:
     if get_recipe(setup) is None:
         return PlainSGD(0.0)
     return build(read_recipe_optimizer(setup), "problem.recipe.optimizer_settings")
+
+
+def is_same_kind(optimizer: Optimizer, other: Optimizer) -> bool:
+    """Return whether two optimizers differ at most in their settings, so that one learning rate may suit both."""
+    if isinstance(optimizer, TorchOptimizer) and isinstance(other, TorchOptimizer):
+        return optimizer_class(optimizer.name) is optimizer_class(other.name)
+    return type(optimizer) is type(other)
 
 
 def _has_native_kernel(defaults: Defaults, setup: Setup) -> bool:

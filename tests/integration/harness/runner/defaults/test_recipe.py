@@ -7,6 +7,7 @@ import torch
 from composed import checked, execution, setup
 
 from algorithms.parts.optimizers.built_in import Adam, PlainSGD
+from harness.errors import UserError
 from harness.runner.baselines.setups import make_baseline
 from harness.runner.build import build_setup
 from harness.runner.identity import describe_run
@@ -46,6 +47,56 @@ ADAM = ["problem.recipe.optimizer=adam", "problem.recipe.learning_rate=0.01", "p
 def test_defaults_follow_the_global_batch(settings, batch_size, learning_rate, epochs):
     run = setup(*TINY, *settings.split())
     assert (run.algorithm.batch_size, run.algorithm.learning_rate, run.epochs) == (batch_size, learning_rate, epochs)
+
+
+MEASURED = ["+problem.recipe.batch_size=100", "+problem.recipe.tuned_rates=[[100,0.1],[400,0.4],[1600,0.4]]"]
+
+
+@pytest.mark.parametrize(
+    ("settings", "learning_rate", "epochs"),
+    [
+        ("algorithm=all_reduce hardware.num_workers=2", 0.2, 1.3),
+        ("algorithm=all_reduce hardware.num_workers=16", 0.4, 4.8),
+        ("algorithm=all_reduce hardware.num_workers=32", 0.4, 9.5),  # the steps fall no further, like the rate
+        ("algorithm=all_reduce hardware.num_workers=2 problem.minibatch_size=200", 0.4, 1.8),
+        ("algorithm=parameter_server hardware.num_workers=4", 0.1, 1.8),
+    ],
+)
+def test_measured_rates_take_the_place_of_the_formula(settings, learning_rate, epochs):
+    run = setup(*TINY, *MEASURED, *settings.split(), "problem.recipe.learning_rate=0.1")
+    assert (run.algorithm.learning_rate, run.epochs) == (learning_rate, epochs)
+    baseline = make_baseline(run)
+    assert (baseline.algorithm.batch_size, baseline.algorithm.learning_rate, baseline.epochs) == (100, 0.1, 1.0)
+
+
+@pytest.mark.parametrize(
+    ("settings", "learning_rate", "epochs"),
+    [
+        ("algorithm=all_reduce", 0.4, 1.8),
+        ("algorithm=parameter_server", 0.01, 3.5),
+        ("algorithm=local_sgd", 0.15, 3.5),
+        ("algorithm=local_sgd algorithm.batch_size=200", 0.2, 5.5),  # the rate of the worker's own batch is safe
+    ],
+)
+def test_a_recipe_may_give_stale_and_local_steps_a_lower_rate_and_more_epochs(settings, learning_rate, epochs):
+    margins = "+problem.recipe={stale_share:0.1,highest_local_rate:0.15,untuned_epochs_factor:2}"
+    run = setup(*TINY, *MEASURED, margins, "hardware.num_workers=4", *settings.split())
+    assert (run.algorithm.learning_rate, run.epochs) == (learning_rate, epochs)
+
+
+@pytest.mark.parametrize("rates", ["[]", "[[400,0.4],[100,0.1]]", "[[100,0.1,3]]", "[[100,0]]"])
+def test_rates_that_are_no_table_are_refused(rates):
+    with pytest.raises(UserError, match=r"problem\.recipe\.tuned_rates"):
+        setup(*TINY, f"+problem.recipe.tuned_rates={rates}")
+
+
+def test_the_rate_of_one_class_of_torch_is_not_given_to_another():
+    recipe = ["problem.recipe.optimizer=torch", "+problem.recipe.optimizer_settings={name:torch.optim.Adamax}"]
+    command = [*TINY, *recipe, "problem.recipe.learning_rate=0.07", "algorithm=all_reduce", "hardware.num_workers=1"]
+    assert setup(*command).algorithm.learning_rate == 0.07
+    other = setup(*command, "algorithm/optimizer=torch", "algorithm.optimizer.name=torch.optim.NAdam")
+    assert other.algorithm.learning_rate == 0.1  # the problem's typed rate
+    assert make_baseline(other).algorithm.optimizer.name == "torch.optim.NAdam"
 
 
 @pytest.mark.parametrize("settings", ["algorithm=all_reduce algorithm.learning_rate=0.7", "algorithm=pipeline"])
