@@ -6,12 +6,14 @@ from typing import Any
 from algorithms.parts.optimizers.built_in import PlainSGD
 from algorithms.parts.step.gradient import GradientAlgorithm
 from harness.errors import UserError
+from harness.problems.recipe import Recipe
 from harness.runner.checks import Findings
 from harness.runner.checks.algorithm import ask_algorithm
 from harness.runner.setup import Setup
 from harness.settings.options import names_of
 
 KERNELS = ("rows", "samples")  # the values of `Algorithm.takes` for algorithms with native kernels
+USUAL_BATCH = 32  # the batch to suggest for a problem whose own minibatches have one sample
 
 
 def name_kernel_obstacle(setup: Setup) -> str:
@@ -113,16 +115,27 @@ def _why_rows_stay(setup: Setup) -> str:
 def warn_about_kernels(setup: Setup) -> list[str]:
     """Return a warning if single samples are trained without a native kernel."""
     algorithm = setup.algorithm
-    problem = setup.problem
-    if setup.hardware.has_gpus and algorithm.takes in KERNELS and algorithm.batch_size == 1:
-        faster = (
-            f"algorithm.batch_size={problem.minibatch_size} algorithm.learning_rate={problem.minibatch_learning_rate:g}"
-        )
+    if algorithm.takes not in KERNELS or algorithm.batch_size != 1:
+        return []
+    faster = _suggest_minibatches(setup)
+    if setup.hardware.has_gpus:
         return [f"algorithm.batch_size=1 is slow on GPUs, where autograd takes a step for each sample: try {faster}"]
-    if algorithm.takes not in KERNELS or algorithm.batch_size != 1 or algorithm.releases_gil(problem):
+    if algorithm.releases_gil(setup.problem):
         return []
     lacks = f"algorithm={setup.choices['algorithm']} has no native kernel {name_kernel_obstacle(setup)}"
-    return [f"{lacks}: it uses torch's autograd, hundreds of times slower"]
+    return [f"{lacks}, so torch's autograd takes a step for each sample, hundreds of times slower: try {faster}"]
+
+
+def _suggest_minibatches(setup: Setup) -> str:
+    """Return the overrides that give a run the problem's minibatches, and their rate unless it follows by itself."""
+    problem = setup.problem
+    if problem.minibatch_size == 1:
+        return f"algorithm.batch_size={USUAL_BATCH}"
+    batch = f"algorithm.batch_size={problem.minibatch_size}"
+    is_sgd = type(setup.algorithm.known_settings.optimizer) is PlainSGD
+    if not is_sgd or isinstance(problem.recipe, Recipe):
+        return batch
+    return f"{batch} algorithm.learning_rate={problem.minibatch_learning_rate:g}"
 
 
 def fall_back_to_autograd(setup: Setup) -> Findings:
