@@ -22,6 +22,7 @@ def tune(
     config_dir: str | Path | None = None,
     quiet: bool = False,
     metrics: Mapping[str, Any] | None = None,
+    recipe: bool = False,
 ) -> list[dict[str, Any]]:
     """Do what `twinclock tune` does with the same settings, and return the entries of its --json, best first.
 
@@ -31,6 +32,7 @@ def tune(
         seeds: the number of fresh seeds with which each winner is run.
         jobs: the number of processes for simulated trials; None for one per core.
         model, dataset, loss, test_dataset, collate_fn, config_dir, quiet, metrics: as for `twinclock.run`.
+        recipe: whether to write a problem option with a recipe, as --recipe does.
 
     Raises:
         UserError: for a setting or an object that cannot work.
@@ -46,6 +48,10 @@ def tune(
         flags.append(f"--jobs={jobs}")
     if config_dir is not None:
         flags.append(f"--config-dir={config_dir}")
+    if recipe:
+        rule = "must be files or wandb for a recipe of model= and dataset=, whose option names their saved copies"
+        require(model is None or "tracking=none" not in settings, "tracking", rule, "none")
+        flags.append("--recipe")
     given = dict(
         model=model, dataset=dataset, loss=loss, test_dataset=test_dataset, collate_fn=collate_fn, metrics=metrics
     )

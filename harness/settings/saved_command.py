@@ -25,7 +25,7 @@ from harness.settings.folders import CONF, CONFIG_DIR, folders, shown
 
 CONFIG_PATH = ("--config-path", "-cp")
 CONFIG_NAME = ("--config-name", "-cn")
-HARMLESS = ("-m", "--multirun", *CONFIG_NAME, "--tune", "--seeds", "--jobs", "--json", "--html")
+HARMLESS = ("-m", "--multirun", *CONFIG_NAME, "--tune", "--seeds", "--jobs", "--json", "--html", "--recipe")
 _ABSOLUTE = re.compile(r"""(?:(?<=file://)|(?<=[=:,\['"])|(?<=[:,] ))/(?!/)[^'",\]}]*""")
 _TARGET = re.compile(r"""_target_['"]?\s*[=:]\s*['"]?([\w.]+)""")
 _KNOWN = ("algorithms.", "harness.", "hardware.", "torch.nn.", "torch.optim.")

@@ -5,4 +5,5 @@ study       the trials that tune them, and the runs with fresh seeds; `harness.t
 executing   one trial or run, in any process
 pool        the processes that run trials; journal records the finished trials
 answer      times, speedups, ties and predictions; lines.py prints them, and page.py draws them
+recipes     the end of --recipe; recipe_rows chooses its rows, recipe_fit its numbers, and recipe_option writes its file
 """

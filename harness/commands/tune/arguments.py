@@ -13,7 +13,8 @@ from harness.terminal.commands import typed
 
 _EPILOG = """Settings are those of `twinclock run`, and each combination of their comma-separated values is tuned.
 resume=FOLDER or resume=last continues a tuning that was interrupted. hydra/launcher=NAME runs the
-simulated trials through a launcher of Hydra. See docs/guides/tune.md."""
+simulated trials through a launcher of Hydra. --recipe tunes all_reduce with three global batches, unless you list
+others, and adds its option to the folder of --config-dir, or else to ./recipes. See docs/guides/tune.md."""
 
 
 def parsed(arguments: list[str]) -> argparse.Namespace:
@@ -25,6 +26,7 @@ def parsed(arguments: list[str]) -> argparse.Namespace:
     add = parser.add_argument
     add("settings", nargs="*", metavar="KEY=VALUES", help="such as algorithm=ddp,gossip hardware.num_workers=2,8")
     add("--tune", action="append", default=[], metavar="KEY", help="a further number to tune, such as algorithm.period")
+    add("--recipe", action="store_true", help="write a problem option that gives all algorithms fair defaults")
     add("--seeds", type=int, default=5, metavar="N", help="fresh seeds of each winner (default: 5)")
     add("--jobs", type=int, metavar="N", help="processes for simulated trials (default: one for each core)")
     add("--json", type=Path, metavar="FILE", help="write the results, best first")

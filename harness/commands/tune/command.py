@@ -5,6 +5,7 @@ from argparse import Namespace
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import asdict, replace
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -17,8 +18,12 @@ from harness.commands.tune.changed_files import check_files
 from harness.commands.tune.folder import begin
 from harness.commands.tune.forecast import Forecast
 from harness.commands.tune.journal import Journal
+from harness.commands.tune.recipe_option import USUAL_FOLDER
+from harness.commands.tune.recipe_rows import add_recipe_settings, check_recipe_rows
+from harness.commands.tune.recipes import offer_recipes, write_recipes
 from harness.commands.tune.scaling import Scaling, scalings
 from harness.commands.tune.study import grouped, study
+from harness.commands.unneeded_devices import hide_devices_from_runs, needs_devices
 from harness.environment.system import allowed_cpus
 from harness.environment.whole_files import explain_unwritable, replace_text
 from harness.errors import UserError
@@ -31,6 +36,7 @@ from harness.runner.evaluation.measurements import warn_about_measurements
 from harness.runner.resume.lock import lock_folder
 from harness.runner.twin.measuring import add_own_steps
 from harness.settings.arguments import of_hydra
+from harness.settings.composing import composed, quoted
 from harness.settings.folders import shown
 from harness.terminal.commands import typed
 from harness.terminal.console import Terminal
@@ -49,14 +55,18 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
 
     Returns:
         the entries of --json, and whether every combination has a result.
+
+    Raises:
+        UserError: for a mistake in the settings, or if --recipe can write no recipe. The results are written first.
     """
     console = Terminal()
     settings = [each for each in given.settings if not of_hydra(each)]
+    hide_devices_from_runs([*map(quoted, settings)], partial(composed, config_dir=given.config_dir))
     keys = [key if "." in key else f"algorithm.{key}" for each in given.tune for key in each.split(",")]
     with ExitStack() as stack:
         keeps = "tracking=none" not in settings
         hidden = [] if keeps else [f"runs_dir={stack.enter_context(TemporaryDirectory(prefix='twinclock-'))}"]
-        rows, refused = rows_of(settings, [key for key in dict.fromkeys(keys) if key != RATE], given.config_dir, hidden)
+        rows, refused = _make_rows(settings, [key for key in dict.fromkeys(keys) if key != RATE], given, hidden)
         for each in refused:
             console.say(f"note: {each}")
         folder = folder or begin(Path(rows[0].setup.settings.runs_dir), arguments)
@@ -74,9 +84,26 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
         entries = [contest.entry(row) for contest, _ in answers for row in contest.rows]
         for contest, found in answers:
             _show(console, contest, found)
-        _ask_for_seeds(console, [contest for contest, _ in answers], given.seeds, folder if keeps else None)
+        contests = [contest for contest, _ in answers]
+        if not given.recipe:
+            _ask_for_seeds(console, contests, given.seeds, folder if keeps else None)
+            offer_recipes(console, contests)
         _write(answers, entries, folder if keeps else None, given, console)
+        if given.recipe:
+            write_recipes(console, contests, given.config_dir or USUAL_FOLDER)
     return entries, not refused and all(each["time_to_target_s"] is not None for each in entries)
+
+
+def _make_rows(
+    settings: Sequence[str], keys: Sequence[str], given: Namespace, hidden: Sequence[str]
+) -> tuple[list[Row], list[str]]:
+    """Return the result of `rows_of`. With --recipe, rows that cannot give a recipe are refused."""
+    if not given.recipe:
+        return rows_of(settings, keys, given.config_dir, hidden)
+    settings = add_recipe_settings(settings, lambda some: rows_of(some, keys, given.config_dir, hidden)[0])
+    rows, refused = rows_of(settings, keys, given.config_dir, hidden)
+    check_recipe_rows(rows, (given.config_dir or USUAL_FOLDER) / "problem")
+    return rows, refused
 
 
 def _time_own_steps(rows: Sequence[Row], console: Terminal) -> None:
@@ -97,9 +124,10 @@ def _answers(rows: Sequence[Row], given: Namespace, folder: Path, progress: Prog
         return [*zip(contests, (yield from together([scalings(each) for each in contests])), strict=True)]
 
     cores = sorted(allowed_cpus())
+    on_gpu = any(needs_devices(row.case.config()) for row in rows if not row.case.is_real)
     of_launcher = [each for each in given.settings if of_hydra(each)]
     with (
-        pool.processes(given.jobs or len(cores), cores) as own,
+        pool.processes(given.jobs or len(cores), cores, on_gpu) as own,
         progress.phase("tuning", None, "expected trials", "") as update,
     ):
 

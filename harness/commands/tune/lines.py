@@ -10,6 +10,7 @@ from harness.compare.text.sentences import describe_interval, describe_ratio
 from harness.compare.verdict.judge import TIED, UNDECIDED
 from harness.runner.program.timed_as import describe_sources
 from harness.terminal.numbers import format_ratio, seconds, written
+from harness.tuning.critical_batch import CriticalBatch
 from harness.tuning.trials import RATE
 
 Cells = dict[str, str]
@@ -79,6 +80,11 @@ def critical_batch(scaling: Scaling) -> str:
     assert fit is not None
     if not fit.holds:
         return f"no critical batch size, since the steps are up to {fit.error:.0%} off the fit; nothing is predicted"
+    return describe_critical_batch(fit)
+
+
+def describe_critical_batch(fit: CriticalBatch) -> str:
+    """Return a text that gives a fit's critical batch size with its interval, or else its only known bound."""
     if fit.low == 0 or fit.high == math.inf:
         bound = f"below {written(fit.high, 2)}" if fit.low == 0 else f"above {written(fit.low, 2)}"
         return f"critical batch size {'unknown' if (fit.low, fit.high) == (0, math.inf) else bound}"

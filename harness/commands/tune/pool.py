@@ -34,7 +34,7 @@ def here(trials: Sequence[Trial]) -> Iterator[tuple[Trial, Result]]:
 
 
 @contextmanager
-def processes(count: int, cores: Sequence[int], needs_devices: bool = True) -> Iterator[Pool]:
+def processes(count: int, cores: Sequence[int], needs_devices: bool = False) -> Iterator[Pool]:
     """Yield a pool whose processes start when they get their first trial, and end with the block."""
     if count == 1:
         yield here

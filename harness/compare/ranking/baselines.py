@@ -43,7 +43,8 @@ FOUND = ("auto", "fresh", "full", "tuned", "none")
 
 _TIME = "target/time_s"
 _RESULT = ("speedup/baseline_name", "speedup/baseline_s", "speedup/throughput", "stat/efficiency_ratio")
-_OF_ANY_BASELINE: tuple[str, ...] = ("speedup/self", "speedup/self_over", "speedup/tune_command", OWN_ID)
+_OF_ANY_BASELINE: tuple[str, ...] = ("speedup/self", "speedup/self_over", OWN_ID)
+_OF_ANY_BASELINE += ("speedup/tune_command", "speedup/recipe_command")
 _OF_ANY_BASELINE += ("speedup/self_extent", "speedup/self_limit", TIMING_FACTOR)
 
 

@@ -1,4 +1,4 @@
-"""Joins the commands that tune single jobs into the one that tunes their whole sweep."""
+"""Replaces the command that tunes a job by one for its whole sweep: a tuning of all jobs, or a recipe."""
 
 import shlex
 from collections.abc import Sequence
@@ -7,15 +7,34 @@ from harness.compare.reading.run import Run
 
 COMMAND = "speedup/tune_command"
 CHOSEN_BY_TUNING = ("seed", "algorithm.learning_rate")  # a tuning refuses several values of these
+RECIPE_COMMAND = "speedup/recipe_command"
+MANY_ROWS = 6  # a recipe tunes three rows on one worker, so it is much cheaper than a tuning of this many
 
 
 def widen_tune_command(warning: str, runs: Sequence[Run]) -> str:
-    """Return a job's warning, in which the command that tunes the job is replaced by one that tunes all these runs."""
+    """Return a job's warning, in which the command that tunes the job is replaced by one for all these runs."""
     commands = [run.summary[COMMAND] for run in runs if COMMAND in run.summary]
     quoted = [command for command in commands if command in warning]
     if not quoted:
         return warning
-    return warning.replace(max(quoted, key=len), join_commands(commands))
+    return warning.replace(max(quoted, key=len), _find_cheaper_recipe(runs) or join_commands(commands))
+
+
+def _find_cheaper_recipe(runs: Sequence[Run]) -> str:
+    """Return the command for a recipe, if one serves all runs and saves most of their tuning; else ""."""
+    summaries = [run.summary for run in runs if COMMAND in run.summary]
+    if not all(RECIPE_COMMAND in summary for summary in summaries):
+        return ""
+    rows = {_drop_machine(summary[COMMAND]) for summary in summaries}
+    recipes = {_drop_machine(summary[RECIPE_COMMAND]) for summary in summaries}
+    return str(summaries[0][RECIPE_COMMAND]) if len(rows) >= MANY_ROWS and len(recipes) == 1 else ""
+
+
+def _drop_machine(command: str) -> frozenset[str]:
+    """Return the words of a command without its seed and its machine, which hardly change what has to be tuned."""
+    words = shlex.split(command)
+    workers = [word for word in words if word.startswith("hardware.num_workers=")]
+    return frozenset([*workers, *(word for word in words if not word.lstrip("+").startswith(("seed=", "hardware")))])
 
 
 def list_jobs(job: Run, runs: Sequence[Run]) -> list[Run]:

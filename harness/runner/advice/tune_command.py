@@ -1,8 +1,10 @@
-"""Says whether a run's baseline was tuned, and which command tunes it."""
+"""Says whether a run's baseline was tuned, which command tunes it, and which one gives its problem a recipe."""
 
 import shlex
+from collections.abc import Sequence
 from pathlib import Path
 
+from algorithms.parts.optimizers.schedules import Constant
 from harness.records.metrics import Summary
 from harness.runner.advice.remedies import merge_overrides
 from harness.runner.baselines.setups import FOUND
@@ -11,9 +13,16 @@ from harness.runner.baselines.trials import (
 )
 from harness.runner.checks.budget import why_length_matters
 from harness.runner.checks.streams import lacks_length
+from harness.runner.defaults.recipe import get_recipe
 from harness.runner.setup import Setup
 from harness.settings.folders import shown
 from harness.terminal.commands import typed
+
+# A recipe is measured on one worker, whatever the run's algorithm and its share of the data are.
+_OF_PARALLELISM = ("algorithm", "data", "seed", "evaluate_replicas", "hardware.num_workers", "hardware.stragglers")
+_OF_PARALLELISM += ("hardware.deaths",)
+_OF_EACH_STEP = ("algorithm.optimizer", "algorithm.max_grad_norm", "algorithm.autocast", "algorithm.accumulate")
+_OF_EACH_STEP += ("algorithm.schedule.warmup_epochs", "algorithm.schedule.warmup_start")
 
 
 def summarize_tuning(setup: Setup) -> Summary:
@@ -22,7 +31,58 @@ def summarize_tuning(setup: Setup) -> Summary:
         return {"speedup/baseline_tuned": True}
     if setup.settings.baseline not in FOUND or why_not_tunable(setup):
         return {}
-    folders = [f"--config-dir={shown(Path(each))}" for each in setup.invocation.config_dirs]
+    config_dirs = setup.invocation.config_dirs
+    entries: Summary = {"speedup/baseline_tuned": False}
+    entries["speedup/tune_command"] = _format_command(config_dirs, _list_tuning_settings(setup))
+    if would_follow_recipe(setup):
+        entries["speedup/recipe_command"] = format_recipe_command(setup, config_dirs)
+    return entries
+
+
+def would_follow_recipe(setup: Setup) -> bool:
+    """Return whether a run's problem has no recipe, and one could be measured that gives the run its learning rate."""
+    has_typed_rate = "algorithm.learning_rate" in map(get_key, setup.invocation.overrides)
+    return get_recipe(setup) is None and has_constant_schedule(setup) and not has_typed_rate
+
+
+def has_constant_schedule(setup: Setup) -> bool:
+    """Return whether a run's learning rate is constant after its warmup."""
+    schedule = setup.algorithm.known_settings.schedule
+    return schedule is None or type(schedule) is Constant
+
+
+def format_recipe_command(setup: Setup, config_dirs: Sequence[str]) -> str:
+    """Return the command that measures a recipe for a run's problem, target and optimizer, on its hardware."""
+    settings = [setting for setting in _list_tuning_settings(setup) if is_kept_for_recipe(setting)]
+    if "problem" not in map(get_key, settings):  # the default problem depends on the algorithm
+        settings.insert(0, f"problem={setup.choices['problem']}")
+    if not has_constant_schedule(setup):  # a file may have chosen the schedule
+        settings.append("algorithm/schedule=constant")
+    return _format_command(config_dirs, ["--recipe", *settings])
+
+
+def is_kept_for_recipe(override: str) -> bool:
+    """Return whether an override of a run also belongs to the measurement of its problem's recipe.
+
+    >>> is_kept_for_recipe("algorithm/optimizer=adam"), is_kept_for_recipe("algorithm.period=4")
+    (True, False)
+    """
+    key = get_key(override)
+    return is_inside(key, _OF_EACH_STEP) or not is_inside(key, _OF_PARALLELISM)
+
+
+def get_key(override: str) -> str:
+    """Return the setting or the group that an override names, with dots in place of slashes."""
+    return override.partition("=")[0].lstrip("+~").replace("/", ".")
+
+
+def is_inside(key: str, places: tuple[str, ...]) -> bool:
+    """Return whether a dotted key is one of some keys, or lies below one of them."""
+    return any(f"{key}.".startswith(f"{place}.") for place in places)
+
+
+def _list_tuning_settings(setup: Setup) -> list[str]:
+    """Return a run's overrides without those that a tuning chooses by itself."""
     budget = ("budget.seconds", "budget.until_target") if why_length_matters(setup) else ("budget.",)
     left_out = (*budget, "baseline=", "resume=", "sweep=", "checkpoint.", "faults.", "faults/")
     settings = [
@@ -30,7 +90,9 @@ def summarize_tuning(setup: Setup) -> Summary:
     ]
     if lacks_length(setup) and not why_length_matters(setup):
         settings.append("budget.until_target=true")
-    return {
-        "speedup/baseline_tuned": False,
-        "speedup/tune_command": f"{typed('tune')} {shlex.join([*folders, *settings])}".strip(),
-    }
+    return settings
+
+
+def _format_command(config_dirs: Sequence[str], arguments: list[str]) -> str:
+    folders = [f"--config-dir={shown(Path(folder))}" for folder in config_dirs]
+    return f"{typed('tune')} {shlex.join([*folders, *arguments])}".strip()

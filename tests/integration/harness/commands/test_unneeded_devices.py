@@ -3,7 +3,7 @@
 import os
 
 import pytest
-from commands import command, python
+from commands import command, module, python
 
 from harness.commands.unneeded_devices import hide_devices_from_runs
 from harness.settings.composing import composed
@@ -64,6 +64,14 @@ def noting(tmp_path, monkeypatch):
 def test_the_users_code_sees_gpus_only_in_a_process_that_may_need_them(noting, settings, seen, tmp_path):
     command(*settings.split(), *noting, "--config-dir", str(tmp_path), cwd=tmp_path)
     assert (tmp_path / "seen.txt").read_text().split() == seen
+
+
+@pytest.mark.slow
+def test_a_tuning_on_simulated_hardware_sees_no_gpu(noting, tmp_path):
+    settings = [setting for setting in noting if not setting.startswith(("baseline=", "budget."))]
+    flags = ["--seeds=1", "--jobs=2", f"--config-dir={tmp_path}"]
+    done = module("harness.commands.tune", "hardware=sim_ethernet", *settings, *flags, cwd=tmp_path)
+    assert (tmp_path / "seen.txt").read_text().split() == ["''"] * 3, done.stderr
 
 
 @pytest.mark.slow

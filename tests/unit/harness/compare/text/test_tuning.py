@@ -2,7 +2,9 @@
 
 import shlex
 from itertools import product
+from types import SimpleNamespace
 
+import pytest
 from run_folders import write_run
 
 from harness.commands.sweeps.journal import Ended
@@ -10,7 +12,7 @@ from harness.commands.sweeps.lines import list_warnings
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.runs import read_runs
 from harness.compare.text import caveats
-from harness.compare.text.tuning import join_commands
+from harness.compare.text.tuning import join_commands, widen_tune_command
 from harness.records.record import Record
 
 
@@ -27,6 +29,32 @@ def test_the_sweep_and_its_report_offer_to_tune_all_algorithms_also_those_withou
     assert [*list_warnings(tmp_path, jobs, runs)] == [f"warning for jobs 0-3: {offer}"]
     ((_, reported),) = caveats.list_warnings(*tables(runs))
     assert reported.endswith(offer)
+
+
+@pytest.mark.parametrize(
+    ("workers", "optimizers", "has_recipes", "offers_recipe"),
+    [
+        ((2, 4, 8), ("sgd",), True, True),
+        ((2, 4), ("sgd",), True, False),  # four rows cost hardly more than a recipe, on however many machines
+        ((2, 4, 8), ("sgd", "adam"), True, False),  # a recipe has one optimizer
+        ((2, 4, 8), ("sgd",), False, False),  # the runs have a schedule, or a typed rate
+    ],
+)
+def test_a_sweep_offers_a_recipe_only_where_one_saves_most_of_the_tuning(
+    workers, optimizers, has_recipes, offers_recipe
+):
+    runs = []
+    for name, count, optimizer, machine in product(("ddp", "gossip"), workers, optimizers, ("sim_cpu", "sim_dgx")):
+        common = f"problem=mine algorithm/optimizer={optimizer} hardware={machine}"
+        summary = {"speedup/tune_command": f"twinclock tune algorithm={name} hardware.num_workers={count} {common}"}
+        if has_recipes:
+            summary["speedup/recipe_command"] = f"twinclock tune --recipe {common}"
+        runs.append(SimpleNamespace(summary=summary))
+    offer = widen_tune_command(f"unfair: {runs[0].summary['speedup/tune_command']}", runs)
+    if offers_recipe:
+        assert offer == "unfair: twinclock tune --recipe problem=mine algorithm/optimizer=sgd hardware=sim_cpu"
+    else:
+        assert offer.startswith("unfair: twinclock tune algorithm=ddp,gossip hardware.num_workers=2,4")
 
 
 def test_a_joined_command_keeps_its_folders_and_lists_and_leaves_the_rate_to_the_tuning():

@@ -1,0 +1,177 @@
+"""Computes a recipe's numbers from the tuned rows and the tuned baseline of one problem."""
+
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import partial
+from statistics import geometric_mean
+
+from algorithms.parts.optimizers.built_in import Momentum, Optimizer, PlainSGD
+from algorithms.parts.optimizers.torch_optimizers import TorchOptimizer
+from harness.commands.tune.answer import Contest, Measured, why_not
+from harness.commands.tune.efficiency import EPOCHS, has_same_optimizer
+from harness.commands.tune.recipe_rows import is_large_batch_training
+from harness.compare.grouping.statistics import CONFIDENCE, student
+from harness.errors import UserError
+from harness.runner.baselines.setups import make_matching_baseline
+from harness.runner.defaults.rate import normalises_steps
+from harness.runner.setup import Setup
+from harness.tuning.critical_batch import FEWEST_BATCHES, CriticalBatch, fitted
+from harness.tuning.learning_rate import point_of, rate_at
+from harness.tuning.trials import RATE
+
+RESERVE = 3.0  # the budget is this multiple of the epochs of tuned all-reduce, for unlucky seeds and untuned batches
+UNTUNED_EPOCHS_FACTOR = 2.0  # stale and local steps have needed up to four times the epochs of tuned all-reduce
+# A recipe takes only its budget from the law, and has a reserve. So the steps may be further off than for a prediction.
+TOLERANCE = 0.3
+
+
+@dataclass(frozen=True)
+class Findings:
+    """What a tuning has measured for a recipe.
+
+    Args:
+        best: the fastest sequential training with minibatches.
+        law: the fit of the steps to the target.
+        rates: the learning rate for each global batch, with rising batches.
+        sample_rate: the best rate of the problem's native kernel; None if the baseline has none.
+    """
+
+    best: Measured
+    law: CriticalBatch
+    rates: dict[int, float]
+    sample_rate: float | None
+
+    @property
+    def setup(self) -> Setup:
+        """A run with the recipe's problem, target, optimizer and schedule."""
+        return self.best.winner.row.setup
+
+    @property
+    def learning_rate(self) -> float:
+        """The rate of the fastest sequential training."""
+        return get_rate(self.best)
+
+    @property
+    def exponent(self) -> float:
+        """The power of the batch by which the rate falls for batches below the tuned ones."""
+        return 0.5 if normalises_steps(_get_optimizer(self.setup)) else 1.0
+
+    @property
+    def stale_share(self) -> float:
+        """The fraction of a step's rate that asynchronous workers may divide among them.
+
+        Staleness acts like momentum (Mitliagkas et al., 2016). So SGD with a momentum m of its own diverges, unless
+        the rate also falls by 1 - m. Normalised steps only oscillate, and need a smaller margin.
+        """
+        optimizer = _get_optimizer(self.setup)
+        if normalises_steps(optimizer):
+            return 0.5
+        momentum = 0.0
+        if isinstance(optimizer, Momentum):
+            momentum = optimizer.momentum
+        elif isinstance(optimizer, TorchOptimizer):
+            momentum = optimizer.options.get("momentum", 0.0)
+        return float(f"{1 - max(momentum, 0.0):.3g}")
+
+    @property
+    def highest_local_rate(self) -> float | None:
+        """The limit for the rate of local steps, whose noise makes SGD diverge at the best rate of a large batch."""
+        return None if normalises_steps(_get_optimizer(self.setup)) else max(self.rates.values()) / 2
+
+    @property
+    def epochs(self) -> float:
+        """The budget of the fastest sequential training."""
+        batch = self.best.global_batch
+        by_law = self.law.steps(batch) * batch / self.setup.problem.num_samples
+        return float(f"{RESERVE * max(by_law, self.best.mean(EPOCHS).value):.2g}")
+
+
+def fit_recipe(contest: Contest) -> Findings:
+    """Return what the results of a tuning say about the recipe of its problem.
+
+    Raises:
+        UserError: if too few batches have reached the target, or if their steps do not follow the law.
+    """
+    baseline = contest.sequential
+    if not baseline.is_whole:
+        cause = "some seeds missed the target: choose an easier one" if baseline.summaries else why_not(baseline)
+        raise UserError(f"the sequential baseline has no reliable setting; {cause}")
+    has_kernel = _runs_kernel(baseline)
+    rows = [row for row in contest.rows if row.is_whole and is_large_batch_training(row.winner.row.setup)]
+    rows = [row for row in rows if not _runs_kernel(row)]
+    # A native kernel has no batch to tune, so the row that is fastest with minibatches stands in for the baseline.
+    best = min(rows, key=lambda row: (row.num_workers, row.order()), default=baseline) if has_kernel else baseline
+    by_batch = {row.global_batch: row for row in [*reversed(rows), best] if has_same_optimizer(row, best)}
+    by_batch = dict(sorted(by_batch.items()))
+
+    law = fitted({batch: _count_steps(row) for batch, row in by_batch.items()}, partial(student, CONFIDENCE))
+    if law is None:
+        reached = " and ".join(map(str, by_batch))
+        raise UserError(
+            f"it needs {FEWEST_BATCHES} global batches with the best optimizer, and only {reached} held the target "
+            "with every seed: choose an easier target, or smaller batches"
+        )
+    if law.error > TOLERANCE and not law.holds:
+        raise UserError(_describe_misfit(by_batch, law))
+    best_rates = {batch: get_rate(row) for batch, row in by_batch.items()}
+    failed_rates = {batch: _find_lowest_failure(row) for batch, row in by_batch.items()}
+    return Findings(best, law, limit_rates(best_rates, failed_rates), get_rate(baseline) if has_kernel else None)
+
+
+def limit_rates(best_rates: Mapping[int, float], failed_rates: Mapping[int, float]) -> dict[int, float]:
+    """Return each batch's best rate, lowered where that rate has failed at a larger batch, which has less noise.
+
+    So no rate between two tuned batches reaches a rate that has failed at the larger one.
+
+    Args:
+        failed_rates: the lowest rate that was too high for each batch; infinity if none was.
+
+    >>> limit_rates({64: 1.0, 256: 4.0, 1024: 2.83}, {64: 1.41, 256: 5.66, 1024: 4.0})
+    {64: 1.0, 256: 2.83, 1024: 2.83}
+    """
+    rates = {}
+    for batch, rate in best_rates.items():
+        limit = min(failed for other, failed in failed_rates.items() if other >= batch)
+        rates[batch] = rate if rate < limit else rate_at(point_of(limit) - 1)
+    return rates
+
+
+def get_rate(row: Measured) -> float:
+    """Return the learning rate of a row's runs with fresh seeds."""
+    return dict(row.winner.settings)[RATE]
+
+
+def _find_lowest_failure(row: Measured) -> float:
+    """Return the lowest rate above a row's own with which a trial or a fresh seed has missed the target."""
+    search = row.winner.tuned.best
+    rate = get_rate(row)
+    if rate < search.rate:  # the tuning has lowered the rate, since a fresh seed missed the target
+        return rate_at(point_of(rate) + 1)
+    failed = [tried for tried, epochs in search.tried.items() if tried > rate and epochs == math.inf]
+    return min(failed, default=math.inf)
+
+
+def _count_steps(row: Measured) -> list[float]:
+    """Return the steps to the target with each seed."""
+    steps_per_epoch = row.winner.row.setup.problem.num_samples / row.global_batch
+    return [summary[EPOCHS] * steps_per_epoch for summary in row.summaries.values()]
+
+
+def _describe_misfit(by_batch: Mapping[int, Measured], law: CriticalBatch) -> str:
+    steps = [f"{geometric_mean(_count_steps(row)):.3g} at {batch}" for batch, row in by_batch.items()]
+    return (
+        f"the steps to the target ({', '.join(steps)}) are up to {law.error:.0%} off the law of the critical batch, "
+        f"and {TOLERANCE:.0%} are allowed: try more --seeds, other batches, or a target that takes more steps"
+    )
+
+
+def _get_optimizer(setup: Setup) -> Optimizer:
+    return setup.algorithm.known_settings.optimizer or PlainSGD(0.0)
+
+
+def _runs_kernel(row: Measured) -> bool:
+    setup = row.winner.row.setup
+    if row.winner.row.case.is_sequential:
+        setup = make_matching_baseline(setup)
+    return setup.algorithm.releases_gil(setup.problem)

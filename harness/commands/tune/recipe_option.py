@@ -1,0 +1,147 @@
+"""Writes the problem option that has a recipe, and says how to use it. No existing file is changed."""
+
+import json
+import shlex
+from itertools import count
+from pathlib import Path
+from typing import Any, cast
+
+from omegaconf import DictConfig, OmegaConf
+
+from harness.commands.tune.cases import set_up_trial
+from harness.commands.tune.recipe_fit import UNTUNED_EPOCHS_FACTOR, Findings
+from harness.environment.whole_files import explain_unwritable, replace_text
+from harness.problems.hints import get_hints
+from harness.runner.advice.tune_command import get_key, is_inside, is_kept_for_recipe
+from harness.runner.checks.hints import list_optimizer_names
+from harness.runner.defaults.keys import OPTIMIZER
+from harness.runner.defaults.recipe import get_recipe, read_optimizer_option
+from harness.runner.setup import Setup
+from harness.settings.folders import shown
+from harness.terminal.commands import typed
+
+USUAL_FOLDER = Path("recipes")  # takes the place of --config-dir for a tuning that has none
+_OPTION = "algorithm/optimizer"
+# The file takes the place of these overrides.
+_IN_FILE = ("problem", "target.loss", OPTIMIZER, "algorithm.schedule.warmup_epochs")
+_OF_TUNING = ("budget", "runs_dir")  # the overrides that later runs should not repeat
+
+Line = tuple[str, Any, str]  # a key, its value and its comment
+
+
+def write_option(findings: Findings, folder: Path) -> Path:
+    """Write a problem option with the recipe into a folder of options, and return its file.
+
+    Raises:
+        UserError: if the file cannot be written.
+    """
+    text = format_option(findings)
+    name = findings.setup.choices["problem"].removesuffix(".yaml")
+    for number in count(1):
+        file = folder / "problem" / f"{name}_recipe{f'_{number}' if number > 1 else ''}.yaml"
+        if not file.exists():
+            break
+        if file.is_file() and file.read_bytes() == text.encode():  # a resumed tuning has written it before
+            return file
+    with explain_unwritable(file):
+        file.parent.mkdir(parents=True, exist_ok=True)
+        replace_text(file, text)
+    return file
+
+
+def format_usage(findings: Findings, folder: Path, file: Path) -> str:
+    """Return a command that runs the written option, with the tuning's settings that the file cannot hold."""
+    option = file.relative_to(folder / "problem").with_suffix("").as_posix()
+    words = [f"--config-dir={shown(folder)}", f"problem={option}", "algorithm=all_reduce"]
+    for override in findings.setup.invocation.overrides:
+        is_in_file = is_inside(get_key(override), _IN_FILE) and not override.startswith("~")
+        if is_kept_for_recipe(override) and not is_in_file and not is_inside(get_key(override), _OF_TUNING):
+            words.append(override)
+    return f"{typed('run')} {shlex.join(words)}"
+
+
+def format_option(findings: Findings) -> str:
+    """Return the text of the YAML file."""
+    config = findings.best.winner.row.case.config()
+    typed_values = _list_typed_values(findings.setup, config)
+    setup, _ = set_up_trial(config)  # this writes the defaults that give way into `config`, such as an optimizer
+    base = Path(setup.choices["problem"]).name
+    about = f"{base} with a recipe, which `twinclock tune --recipe` has measured for {setup.settings.target}"
+    lines = [
+        "# " + " ".join(f"{about} on hardware={setup.choices['hardware']}.".split()),
+        "# Measure it again after you change the model, the data or the target.",
+        f"defaults: [{json.dumps(base, ensure_ascii=False)}, _self_]",
+    ]
+    for line in {line[0]: line for line in [*typed_values, *_list_problem_values(findings, config)]}.values():
+        lines.append(_format_line(line))
+    lines.append("recipe:  # gives every algorithm its defaults, and the baseline its settings")
+    lines.append("  _target_: twinclock.Recipe")
+    for line in _list_recipe_values(findings, setup, config):
+        lines.append(f"  {_format_line(line)}")
+    return "\n".join(lines) + "\n"
+
+
+def _list_typed_values(setup: Setup, config: DictConfig) -> list[Line]:
+    """Return the problem's settings that the command line has changed. Interpolations stay as they were typed."""
+    written = cast(dict[str, Any], OmegaConf.to_container(config.problem))
+    lines: list[Line] = []
+    for key in map(get_key, setup.invocation.overrides):
+        group, _, rest = key.partition(".")
+        name = rest.partition(".")[0]
+        if group == "problem" and name in written and name != "recipe":
+            lines.append((name, written[name], "as typed for the tuning"))
+        if key == "target.loss":
+            lines.append(("target_loss", setup.settings.target.loss, "as typed for the tuning"))
+    return lines
+
+
+def _list_problem_values(findings: Findings, config: DictConfig) -> list[Line]:
+    """Return the problem's own settings that the tuning has measured, or that would go before the recipe."""
+    setup = findings.setup
+    optimizer_names = [name.lower() for name in list_optimizer_names(setup)]
+    lines: list[Line] = [("minibatch_size", findings.best.global_batch, "samples per worker and step")]
+    if findings.sample_rate is not None:
+        lines.append(("learning_rate", findings.sample_rate, "the best rate of the native kernel"))
+
+    hints = get_hints(setup.problem)
+    outdated: dict[str, None] = {}
+    if any(name.lower() in optimizer_names for name in hints.learning_rates or {}):
+        outdated["learning_rates"] = None
+    if hints.measured_on and not optimizer_names:
+        outdated["measured_on"] = None
+    if outdated:
+        written = cast(dict[str, Any], OmegaConf.to_container(config.problem.training_hints))
+        lines.append(("training_hints", written | outdated, "the measured rates replace the hints that are null"))
+    return lines
+
+
+def _list_recipe_values(findings: Findings, setup: Setup, config: DictConfig) -> list[Line]:
+    """Return every setting of the recipe, since the extended problem may have a recipe of its own."""
+    earlier = get_recipe(setup)
+    option = (
+        earlier.optimizer if earlier and OPTIMIZER in setup.suited else setup.invocation.choices.get(_OPTION, "sgd")
+    )
+    usual = cast(dict[str, Any], OmegaConf.to_container(read_optimizer_option(setup, option)))
+    chosen = cast(dict[str, Any], OmegaConf.to_container(config.algorithm.optimizer, resolve=True))
+    changed = {name: value for name, value in chosen.items() if name not in usual or value != usual[name]}
+    warmup_epochs = OmegaConf.select(config, "algorithm.schedule.warmup_epochs", default=0.0)
+    return [
+        ("optimizer", option, "an option of algorithm/optimizer"),
+        ("optimizer_settings", changed or None, "the settings that differ from that option's"),
+        ("warmup_epochs", warmup_epochs, "epochs of linear learning rate warmup"),
+        ("batch_size", findings.best.global_batch, "the fastest batch on one worker"),
+        ("learning_rate", findings.learning_rate, "the best rate for that batch"),
+        ("epochs", findings.epochs, "the budget for that batch; it grows with the global batch"),
+        ("critical_batch", float(f"{findings.law.batch:.3g}"), "the global batch that doubles the samples needed"),
+        ("tuned_rates", [[batch, rate] for batch, rate in findings.rates.items()], "global batches and their rates"),
+        ("exponent", findings.exponent, "the power by which the rate falls for smaller batches"),
+        ("largest_batch", max(findings.rates), "many workers get smaller batches, since no larger one was tuned"),
+        ("stale_share", findings.stale_share, "each of W asynchronous workers gets this / W of the rate"),
+        ("highest_local_rate", findings.highest_local_rate, "the limit for workers that step on their own models"),
+        ("untuned_epochs_factor", UNTUNED_EPOCHS_FACTOR, "the factor of the budget for other steps than all-reduce's"),
+    ]
+
+
+def _format_line(line: Line) -> str:
+    key, value, comment = line
+    return f"{key}: {json.dumps(value, ensure_ascii=False)}  # {comment}"  # JSON is YAML, and keeps a text a text

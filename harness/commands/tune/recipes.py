@@ -1,0 +1,66 @@
+"""Ends a tuning with the recipes of its problems, or with the command that measures them."""
+
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from harness.commands.tune.answer import Contest
+from harness.commands.tune.lines import describe_critical_batch, title
+from harness.commands.tune.recipe_fit import Findings, fit_recipe
+from harness.commands.tune.recipe_option import format_usage, write_option
+from harness.commands.tune.recipe_rows import FACTOR, format_batches, format_command
+from harness.errors import UserError
+from harness.runner.advice.tune_command import would_follow_recipe
+from harness.settings.folders import shown
+from harness.terminal.console import Terminal
+from harness.terminal.summary import show_lines
+
+
+def write_recipes(console: Terminal, contests: Sequence[Contest], folder: Path) -> None:
+    """Write a recipe for each contest into a folder of options, and print how to use it.
+
+    Raises:
+        UserError: if a contest gives no recipe, once the others have theirs.
+    """
+    refusals = []
+    for contest in contests:
+        try:
+            findings = fit_recipe(contest)
+        except UserError as error:
+            refusals.append(f"no recipe is written for {title(contest)}, since {error}")
+            continue
+        file = write_option(findings, folder)
+        show_lines(console, f"recipe for {title(contest)}", _describe_recipe(findings, folder, file))
+    if refusals:
+        raise UserError("\n".join(refusals))
+
+
+def offer_recipes(console: Terminal, contests: Sequence[Contest]) -> None:
+    """Print the command that measures a recipe for each problem that lacks one."""
+    commands = {}
+    for contest in contests:
+        if contest.baseline and would_follow_recipe(contest.setup):
+            commands[contest.setup.choices["problem"]] = format_command(contest.rows[0].winner.row)
+    for command in commands.values():
+        console.say(f"\nfor fair defaults on any number of workers, measure a recipe: {command}")
+
+
+def _describe_recipe(findings: Findings, folder: Path, file: Path) -> Iterator[tuple[str, str]]:
+    """Yield pairs of a label and a sentence."""
+    yield "sequential", f"batch_size={findings.best.global_batch} learning_rate={findings.learning_rate:g}"
+    law = findings.law
+    yield "scaling", f"{describe_critical_batch(law)}; the measured steps are up to {law.error:.0%} off that law"
+    rates = ", ".join(f"{rate:g} at {batch}" for batch, rate in findings.rates.items())
+    yield "rates", f"by global batch: {rates}"
+    yield "limit", _describe_limit(findings)
+    yield "file", shown(file)
+    yield "use it", format_usage(findings, folder, file)
+
+
+def _describe_limit(findings: Findings) -> str:
+    """Return how to measure a larger batch, if the largest tuned one is below the critical batch; else ""."""
+    largest = max(findings.rates)
+    if largest >= findings.law.batch or FACTOR * largest > findings.setup.problem.num_samples:
+        return ""
+    batches = format_batches([largest // FACTOR or 1, largest, FACTOR * largest])
+    limit = f"the recipe limits the global batch to {largest}, and a larger one would still save steps"
+    return f"{limit}; for many workers, measure it with {format_command(findings.best.winner.row)} {batches}"
