@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from posixpath import normpath
 from typing import Any
 
 from hydra._internal import config_loader_impl
@@ -73,7 +74,7 @@ def list_merged_files(invocation: Invocation) -> list[MergedFile]:
         name = str(default.config_path)
         file = None if name.startswith("hydra/") else repository.load_config(name)
         if file is not None:
-            found.append(_describe_file(name.removesuffix(".yaml"), default.package or "", file))
+            found.append(_describe_file(normpath(name).removesuffix(".yaml"), default.package or "", file))
     return found
 
 

@@ -15,7 +15,7 @@ from harness.commands.tune import lines, pool
 from harness.commands.tune.answer import Contest, Entry
 from harness.commands.tune.cases import Case, Row, rows_of
 from harness.commands.tune.changed_files import check_files
-from harness.commands.tune.folder import begin
+from harness.commands.tune.folder import began_with, begin
 from harness.commands.tune.forecast import Forecast
 from harness.commands.tune.journal import Journal
 from harness.commands.tune.recipe_option import USUAL_FOLDER
@@ -66,7 +66,13 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
     with ExitStack() as stack:
         keeps = "tracking=none" not in settings
         hidden = [] if keeps else [f"runs_dir={stack.enter_context(TemporaryDirectory(prefix='twinclock-'))}"]
-        rows, refused = _make_rows(settings, [key for key in dict.fromkeys(keys) if key != RATE], given, hidden)
+        keys = [key for key in dict.fromkeys(keys) if key != RATE]
+        if given.recipe and (folder is None or began_with(folder, "--recipe")):  # any other tuning keeps its rows
+            settings = add_recipe_settings(settings, lambda some: rows_of(some, keys, given.config_dir, hidden)[0])
+        rows, refused = rows_of(settings, keys, given.config_dir, hidden)
+        options_folder = (given.config_dir or USUAL_FOLDER).absolute()
+        if given.recipe:
+            check_recipe_rows(rows, options_folder / "problem")
         for each in refused:
             console.say(f"note: {each}")
         folder = folder or begin(Path(rows[0].setup.settings.runs_dir), arguments)
@@ -90,20 +96,8 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
             offer_recipes(console, contests)
         _write(answers, entries, folder if keeps else None, given, console)
         if given.recipe:
-            write_recipes(console, contests, given.config_dir or USUAL_FOLDER)
+            write_recipes(console, contests, options_folder)
     return entries, not refused and all(each["time_to_target_s"] is not None for each in entries)
-
-
-def _make_rows(
-    settings: Sequence[str], keys: Sequence[str], given: Namespace, hidden: Sequence[str]
-) -> tuple[list[Row], list[str]]:
-    """Return the result of `rows_of`. With --recipe, rows that cannot give a recipe are refused."""
-    if not given.recipe:
-        return rows_of(settings, keys, given.config_dir, hidden)
-    settings = add_recipe_settings(settings, lambda some: rows_of(some, keys, given.config_dir, hidden)[0])
-    rows, refused = rows_of(settings, keys, given.config_dir, hidden)
-    check_recipe_rows(rows, (given.config_dir or USUAL_FOLDER) / "problem")
-    return rows, refused
 
 
 def _time_own_steps(rows: Sequence[Row], console: Terminal) -> None:

@@ -1,5 +1,6 @@
 """Makes the folder of a tuning, and finds it and its arguments again for `resume=`."""
 
+import json
 from collections.abc import Sequence
 from datetime import datetime
 from pathlib import Path
@@ -28,6 +29,11 @@ def begin(runs_dir: Path, arguments: Sequence[str]) -> Path:
     except OSError as error:
         raise UserError(unwritable(folder, error)) from error
     return folder
+
+
+def began_with(folder: Path, flag: str) -> bool:
+    """Return whether the command that began the tuning in a folder had a flag."""
+    return flag in json.loads((folder / ARGUMENTS).read_text(encoding="utf-8"))["arguments"]
 
 
 def continued(arguments: Sequence[str]) -> tuple[list[str], Path | None]:

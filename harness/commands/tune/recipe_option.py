@@ -10,20 +10,26 @@ from omegaconf import DictConfig, OmegaConf
 
 from harness.commands.tune.cases import set_up_trial
 from harness.commands.tune.recipe_fit import UNTUNED_EPOCHS_FACTOR, Findings
+from harness.environment.hidden import scrubbed
 from harness.environment.whole_files import explain_unwritable, replace_text
 from harness.problems.hints import get_hints
 from harness.runner.advice.tune_command import get_key, is_inside, is_kept_for_recipe
 from harness.runner.checks.hints import list_optimizer_names
+from harness.runner.checks.streams import lacks_length
 from harness.runner.defaults.keys import OPTIMIZER
 from harness.runner.defaults.recipe import get_recipe, read_optimizer_option
 from harness.runner.setup import Setup
 from harness.settings.folders import shown
+from harness.settings.from_environment import mapped
+from harness.settings.options import plain
+from harness.settings.users_files import find_written_settings, list_merged_files, list_values
 from harness.terminal.commands import typed
 
 USUAL_FOLDER = Path("recipes")  # takes the place of --config-dir for a tuning that has none
 _OPTION = "algorithm/optimizer"
 # The file takes the place of these overrides.
 _IN_FILE = ("problem", "target.loss", OPTIMIZER, "algorithm.schedule.warmup_epochs")
+_MEASURED = ("problem.minibatch_size", "problem.learning_rate", "problem.recipe")
 _OF_TUNING = ("budget", "runs_dir")  # the overrides that later runs should not repeat
 
 Line = tuple[str, Any, str]  # a key, its value and its comment
@@ -53,11 +59,30 @@ def format_usage(findings: Findings, folder: Path, file: Path) -> str:
     """Return a command that runs the written option, with the tuning's settings that the file cannot hold."""
     option = file.relative_to(folder / "problem").with_suffix("").as_posix()
     words = [f"--config-dir={shown(folder)}", f"problem={option}", "algorithm=all_reduce"]
-    for override in findings.setup.invocation.overrides:
-        is_in_file = is_inside(get_key(override), _IN_FILE) and not override.startswith("~")
-        if is_kept_for_recipe(override) and not is_in_file and not is_inside(get_key(override), _OF_TUNING):
+    setup = findings.setup
+    presets = [merged for merged in list_merged_files(setup.invocation) if merged.is_preset]
+    of_presets = find_written_settings(presets) - {"problem"}  # these go before the file, unless they are typed
+    measured = _override_presets(file, of_presets)
+    for override in setup.invocation.overrides:
+        key = get_key(override)
+        is_in_file = is_inside(key, _IN_FILE) and not override.startswith("~")
+        if is_in_file and (key == "problem" or not any(is_inside(name, (key,)) for name in of_presets)):
+            continue
+        if is_kept_for_recipe(override) and not is_inside(key, (*_OF_TUNING, *measured)):
             words.append(override)
+    words += [f"{key}={value}" for key, value in measured.items()]
+    if lacks_length(setup):
+        words.append("budget.until_target=true")
     return f"{typed('run')} {shlex.join(words)}"
+
+
+def _override_presets(file: Path, of_presets: set[str]) -> dict[str, str]:
+    """Return the measured settings of a written option that a preset would replace, with their values as typed."""
+    measured = {}
+    for key, value in list_values(plain(file), "problem"):
+        if is_inside(key, _MEASURED) and any(is_inside(name, (key,)) for name in of_presets):
+            measured[key] = json.dumps(value, separators=(",", ":"))
+    return measured
 
 
 def format_option(findings: Findings) -> str:
@@ -65,12 +90,12 @@ def format_option(findings: Findings) -> str:
     config = findings.best.winner.row.case.config()
     typed_values = _list_typed_values(findings.setup, config)
     setup, _ = set_up_trial(config)  # this writes the defaults that give way into `config`, such as an optimizer
-    base = Path(setup.choices["problem"]).name
+    base = setup.choices["problem"]
     about = f"{base} with a recipe, which `twinclock tune --recipe` has measured for {setup.settings.target}"
     lines = [
         "# " + " ".join(f"{about} on hardware={setup.choices['hardware']}.".split()),
         "# Measure it again after you change the model, the data or the target.",
-        f"defaults: [{json.dumps(base, ensure_ascii=False)}, _self_]",
+        f"defaults: [{json.dumps(_name_default(base), ensure_ascii=False)}, _self_]",
     ]
     for line in {line[0]: line for line in [*typed_values, *_list_problem_values(findings, config)]}.values():
         lines.append(_format_line(line))
@@ -79,6 +104,14 @@ def format_option(findings: Findings) -> str:
     for line in _list_recipe_values(findings, setup, config):
         lines.append(f"  {_format_line(line)}")
     return "\n".join(lines) + "\n"
+
+
+def _name_default(option: str) -> str | dict[str, str]:
+    """Return the entry of a defaults list that extends a problem option.
+
+    Hydra takes the subfolder in a plain entry for a group, and would look there for the files that the option extends.
+    """
+    return {".@_here_": option} if "/" in option else option
 
 
 def _list_typed_values(setup: Setup, config: DictConfig) -> list[Line]:
@@ -124,6 +157,7 @@ def _list_recipe_values(findings: Findings, setup: Setup, config: DictConfig) ->
     usual = cast(dict[str, Any], OmegaConf.to_container(read_optimizer_option(setup, option)))
     chosen = cast(dict[str, Any], OmegaConf.to_container(config.algorithm.optimizer, resolve=True))
     changed = {name: value for name, value in chosen.items() if name not in usual or value != usual[name]}
+    changed = mapped(changed, lambda _, value: scrubbed(value) if isinstance(value, str) else value)
     warmup_epochs = OmegaConf.select(config, "algorithm.schedule.warmup_epochs", default=0.0)
     return [
         ("optimizer", option, "an option of algorithm/optimizer"),

@@ -58,7 +58,7 @@ def format_batches(batches: Sequence[int]) -> str:
 
 def format_command(row: Row) -> str:
     """Return the command that measures a recipe for the problem of a row."""
-    return format_recipe_command(row.setup, [row.case.config_dir] if row.case.config_dir else [])
+    return format_recipe_command(row.setup, [row.case.config_dir] if row.case.config_dir else [], row.case.hidden)
 
 
 def is_large_batch_training(setup: Setup) -> bool:

@@ -51,9 +51,16 @@ def has_constant_schedule(setup: Setup) -> bool:
     return schedule is None or type(schedule) is Constant
 
 
-def format_recipe_command(setup: Setup, config_dirs: Sequence[str]) -> str:
-    """Return the command that measures a recipe for a run's problem, target and optimizer, on its hardware."""
-    settings = [setting for setting in _list_tuning_settings(setup) if is_kept_for_recipe(setting)]
+def format_recipe_command(setup: Setup, config_dirs: Sequence[str], hidden: Sequence[str] = ()) -> str:
+    """Return the command that measures a recipe for a run's problem, target and optimizer, on its hardware.
+
+    Args:
+        hidden: the run's overrides that the user has not typed.
+    """
+    settings = [word for word in _list_tuning_settings(setup) if is_kept_for_recipe(word) and word not in hidden]
+    optimizer = setup.invocation.choices.get("algorithm/optimizer") or "sgd"
+    if optimizer != "sgd" and f"algorithm/optimizer={optimizer}" not in settings:  # the algorithm's file has chosen it
+        settings.insert(0, f"algorithm/optimizer={optimizer}")
     if "problem" not in map(get_key, settings):  # the default problem depends on the algorithm
         settings.insert(0, f"problem={setup.choices['problem']}")
     if not has_constant_schedule(setup):  # a file may have chosen the schedule

@@ -7,6 +7,7 @@ from algorithms.parts.federation.clients import WithClients
 from algorithms.parts.mixing.matrices import Mixing
 from algorithms.parts.optimizers.built_in import PlainSGD
 from algorithms.parts.replica.outer import OuterAlgorithm
+from algorithms.parts.step.gradient import GradientAlgorithm
 from harness.errors import UserError
 from harness.runner.checks import apply_checks
 from harness.runner.checks.hardware import check_devices_exist
@@ -70,9 +71,17 @@ def limit_global_batch_(defaults: Defaults, setup: Setup) -> Setup:
     global_batch = count_global_batch(setup)
     if global_batch <= recipe.largest_batch:
         return setup
-    size = max(setup.algorithm.least_batch, setup.algorithm.batch_size * recipe.largest_batch // global_batch)
+    size = max(_find_least_batch(setup), setup.algorithm.batch_size * recipe.largest_batch // global_batch)
     reason = f"the problem's recipe limits the global batch to {recipe.largest_batch}"
     return replace_setting_(defaults, setup, BATCH, size, reason)
+
+
+def _find_least_batch(setup: Setup) -> int:
+    """Return the smallest batch that the algorithm and the model's BatchNorm layers can take."""
+    algorithm = setup.algorithm
+    if setup.problem.is_fake or not isinstance(algorithm, GradientAlgorithm):
+        return algorithm.least_batch
+    return max(algorithm.least_batch, setup.problem.traits.min_batch_size * algorithm.accumulate)
 
 
 def _has_default_batch(defaults: Defaults) -> bool:

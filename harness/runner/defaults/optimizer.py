@@ -35,13 +35,15 @@ def choose_optimizer_(defaults: Defaults, setup: Setup) -> Setup:
         values[WARMUP] = recipe.warmup_epochs
     for key, value in values.items():
         if defaults.has(key):
-            setup = replace_setting_(defaults, setup, key, value, "the problem's recipe gives it")
+            with open_dict(defaults.config):  # the options of a torch optimizer are keys that its file lacks
+                setup = replace_setting_(defaults, setup, key, value, "the problem's recipe gives it")
     return setup
 
 
 def _has_recipes_option(defaults: Defaults, setup: Setup, recipe: Recipe) -> bool:
     """Return whether the run has the recipe's option of `algorithm/optimizer`, and names no other class in it."""
-    if defaults.find_our_option("algorithm/optimizer") != recipe.optimizer:
+    group = "algorithm/optimizer"
+    if recipe.optimizer not in (defaults.choices.get(group), defaults.find_our_option(group)):
         return False
     optimizer = setup.algorithm.known_settings.optimizer
     if optimizer is None or not defaults.is_chosen(f"{OPTIMIZER}.name"):

@@ -14,11 +14,12 @@ from algorithms.parts.optimizers.built_in import Adam
 from harness.commands.tune.answer import Contest
 from harness.commands.tune.arguments import tuned_as_typed
 from harness.commands.tune.cases import baselines_of, rows_of
+from harness.commands.tune.folder import begin
 from harness.commands.tune.recipe_rows import add_recipe_settings
 from harness.commands.tune.recipes import write_recipes
 from harness.commands.tune.study import Winner
 from harness.errors import UserError
-from harness.runner.advice.tune_command import summarize_tuning
+from harness.runner.advice.tune_command import format_recipe_command, summarize_tuning
 from harness.runner.baselines.setups import make_baseline
 from harness.runner.build import build_setup
 from harness.settings.composing import composed
@@ -116,6 +117,65 @@ def test_the_option_keeps_what_was_typed_and_the_printed_command_has_the_rest(st
     assert (run.algorithm.learning_rate, run.algorithm.schedule.warmup_epochs) == (2.83, 0.25)
     assert (run.settings.target.level, run.problem.recipe.exponent) == (1.5, 0.5)
     assert composed(["problem=line_recipe"], study).problem.dataset.note == "1e3: #é"
+
+
+def write_and_read_usage(study, capsys, *settings):
+    write_recipes(Terminal(), [plant_contest(study, *settings)], study)
+    (usage,) = re.findall(r"use it +twinclock run --config-dir=study (.*)", capsys.readouterr().out)
+    return [word for word in shlex.split(usage) if word not in MACHINE]
+
+
+@pytest.mark.slow
+def test_the_option_of_a_problem_in_a_subfolder_finds_the_files_that_it_extends(study, capsys):
+    (study / "problem/toys").mkdir()
+    (study / "problem/toys/line.yaml").write_text(PROBLEM)
+    run = set_up(study, *write_and_read_usage(study, capsys, "problem=toys/line"), "hardware.num_workers=4")
+    assert (run.choices["problem"], run.algorithm.learning_rate) == ("toys/line_recipe", 2.83)
+
+
+@pytest.mark.slow
+def test_the_printed_command_keeps_a_preset_from_replacing_what_was_typed_or_measured(study, capsys):
+    recipe = "{_target_: twinclock.Recipe, optimizer: sgd, learning_rate: 9, exponent: 1, critical_batch: 9, epochs: 9}"
+    (study / "experiment").mkdir()
+    preset = f"# @package _global_\nproblem: {{minibatch_size: 64, target_loss: 9, recipe: {recipe}}}\n"
+    (study / "experiment/old.yaml").write_text(preset)
+    run = set_up(study, *write_and_read_usage(study, capsys, "experiment=old", "problem.target_loss=1.5"))
+    alone = set_up(study, "problem=line_recipe", "algorithm=all_reduce")
+    assert run.problem.recipe == alone.problem.recipe
+    assert (run.problem.minibatch_size, run.settings.target.level) == (256, 1.5)
+
+
+@pytest.mark.slow
+def test_a_torch_optimizer_keeps_its_options_and_no_text_of_the_environment_is_written(study, capsys, monkeypatch):
+    monkeypatch.setenv("LINE_OPTIMIZER", "torch.optim.Adamax")
+    monkeypatch.setattr("harness.environment.hidden._variables", {})
+    typed = ["algorithm/optimizer=torch", "algorithm.optimizer.name=${oc.env:LINE_OPTIMIZER}"]
+    usage = write_and_read_usage(study, capsys, *typed, "+algorithm.optimizer.options.eps=0.01")
+    assert "Adamax" not in (study / "problem/line_recipe.yaml").read_text()
+    for more in ([], typed[:1]):
+        optimizer = set_up(study, *usage, *more).algorithm.optimizer
+        assert (optimizer.name, optimizer.options) == ("torch.optim.Adamax", {"eps": 0.01})
+
+
+@pytest.mark.slow
+def test_many_workers_keep_the_two_samples_that_batch_norm_needs(study, capsys):
+    layers = "[{_target_:torch.nn.BatchNorm1d,num_features:4},{_target_:torch.nn.Linear,in_features:4,out_features:1}]"
+    usage = write_and_read_usage(study, capsys, f"problem.model._args_={layers}")
+    assert set_up(study, *usage, "hardware.num_workers=1024").algorithm.batch_size == 2
+
+
+def test_a_finished_tuning_keeps_its_rows_when_it_is_resumed_for_a_recipe(study):
+    begin(Path("runs"), ["--config-dir=study", "problem=line", "algorithm=all_reduce", *MACHINE])
+    with pytest.raises(UserError, match="this tuning has only") as refusal:
+        tuned_as_typed(["resume=last", "--recipe"])
+    assert str(refusal.value).endswith(f"--recipe problem=line {' '.join(MACHINE)}")  # without its temporary runs_dir
+
+
+def test_the_command_for_a_recipe_names_the_optimizer_of_the_algorithms_file(study):
+    (study / "algorithm").mkdir()
+    (study / "algorithm/mine.yaml").write_text("defaults: [all_reduce, {override optimizer: adam}]\n")
+    run = set_up(study, "problem=line", "algorithm=mine", "algorithm.optimizer.beta1=0.5")
+    assert "--recipe algorithm/optimizer=adam problem=line algorithm.optimizer.beta1=" in format_recipe_command(run, [])
 
 
 def test_steps_that_do_not_follow_the_law_give_no_file(study):
