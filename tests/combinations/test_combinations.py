@@ -67,7 +67,13 @@ RARE_DRAWS = {} if "COMBINATIONS" in os.environ else find_rare_draws()
 NUMBERS = list_numbers(RARE_DRAWS.values())
 
 
-@pytest.mark.parametrize(("seed", "number"), [(SEED, number) for number in NUMBERS])
+def make_case(number: int) -> object:
+    """Return the parameters of a draw. CI leaves every second ordinary draw to `make test-slow`."""
+    is_slow = bool(RARE_DRAWS) and number % 2 == 1 and number not in RARE_DRAWS.values()
+    return pytest.param(SEED, number, marks=[pytest.mark.slow(all_cases=True)] if is_slow else [])
+
+
+@pytest.mark.parametrize(("seed", "number"), list(map(make_case, NUMBERS)))
 def test_draw(seed: int, number: int, tmp_path: Path, record_property: Callable[[str, str], None]) -> None:
     case = Case(draw_run(seed, number), tmp_path)
     try:

@@ -140,7 +140,11 @@ class NeedsPeers(AllReduce):
     ("chosen", "reason"),
     [
         ([f"algorithm.combining._target_={__name__}.Krum"], "ended with an error"),
-        ([f"algorithm.combining._target_={__name__}.Krum", "budget.until_target=true"], "ended with an error"),
+        pytest.param(
+            [f"algorithm.combining._target_={__name__}.Krum", "budget.until_target=true"],
+            "ended with an error",
+            marks=pytest.mark.slow(all_cases=True),
+        ),
         ([f"algorithm._target_={__name__}.NeedsPeers"], "hardware.num_workers must be >= 2, got 1"),
     ],
 )
