@@ -28,7 +28,7 @@ TOLERANCE = 0.3
 
 @dataclass(frozen=True)
 class Findings:
-    """What a tuning has measured for a recipe.
+    """The results of a tuning from which a recipe's settings follow.
 
     Args:
         best: the fastest sequential training with minibatches.

@@ -19,10 +19,16 @@ from harness.settings.folders import shown
 from harness.terminal.commands import typed
 
 # A recipe is measured on one worker, whatever the run's algorithm and its share of the data are.
-_OF_PARALLELISM = ("algorithm", "data", "seed", "evaluate_replicas", "hardware.num_workers", "hardware.stragglers")
-_OF_PARALLELISM += ("hardware.deaths",)
-_OF_EACH_STEP = ("algorithm.optimizer", "algorithm.max_grad_norm", "algorithm.autocast", "algorithm.accumulate")
-_OF_EACH_STEP += ("algorithm.schedule.warmup_epochs", "algorithm.schedule.warmup_start")
+_OF_WORKERS = ("hardware.num_workers", "hardware.stragglers", "hardware.deaths")
+_OF_PARALLELISM = ("algorithm", "data", "seed", "evaluate_replicas", *_OF_WORKERS)
+_WARMUP = ("algorithm.schedule.warmup_epochs", "algorithm.schedule.warmup_start")
+_OF_EACH_STEP = (
+    "algorithm.optimizer",
+    "algorithm.max_grad_norm",
+    "algorithm.autocast",
+    "algorithm.accumulate",
+    *_WARMUP,
+)
 
 
 def summarize_tuning(setup: Setup) -> Summary:
