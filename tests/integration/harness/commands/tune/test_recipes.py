@@ -23,6 +23,7 @@ from harness.runner.advice.tune_command import format_recipe_command, summarize_
 from harness.runner.baselines.setups import make_baseline
 from harness.runner.build import build_setup
 from harness.settings.composing import composed
+from harness.terminal import commands
 from harness.terminal.console import Terminal
 from harness.tuning.learning_rate import BestRate
 from harness.tuning.settings import Tuned
@@ -204,7 +205,7 @@ def test_a_tuning_that_cannot_give_a_recipe_is_refused_at_once_with_the_command_
 def test_a_run_names_the_command_for_a_recipe_unless_a_recipe_would_not_set_its_rate():
     run = ["algorithm=local_sgd", "algorithm.period=2", "algorithm/optimizer=adam", "hardware=sim_ethernet"]
     run += ["problem=digits_mlp", "hardware.num_workers=2", "seed=3"]
-    offer = "twinclock tune --recipe algorithm/optimizer=adam hardware=sim_ethernet problem=digits_mlp"
+    offer = f"{commands.typed('tune')} --recipe algorithm/optimizer=adam hardware=sim_ethernet problem=digits_mlp"
     assert summarize_tuning(checked(*run)[0])["speedup/recipe_command"] == offer
     for other in ("algorithm.learning_rate=0.01", "algorithm/schedule=cosine"):
         assert "speedup/recipe_command" not in summarize_tuning(checked(*run, other)[0])
