@@ -68,6 +68,7 @@ def assert_names_every_field(part, name):
     rare = {"recipe", "training_hints"}  # few problems have these
     if issubclass(cls, Recipe):
         rare = {"optimizer_settings", "warmup_epochs", "largest_batch"}
+        rare |= {"batch_size", "tuned_rates", "stale_share", "highest_local_rate", "untuned_epochs_factor"}  # measured
     assert named - {"_target_", *rare} == set(setting_names(cls)) - rare, name
 
 
