@@ -189,6 +189,6 @@ def test_every_run_tells_its_release(stored, tmp_path):
 
 
 def test_changelog_begins_with_this_release_and_all_earlier_ones_have_stored_runs():
-    newest, *earlier = re.findall(r"^## (\d+\.\d+)$", (ROOT / "CHANGELOG.md").read_text(), re.M)
+    newest, *earlier = re.findall(r"^## (\d+\.\d+) \(\d{4}-\d\d-\d\d\)$", (ROOT / "CHANGELOG.md").read_text(), re.M)
     assert VERSION.startswith(f"{newest}.")
     assert set(earlier) == set(RELEASES) - {newest}
