@@ -46,8 +46,8 @@ if TYPE_CHECKING:  # for editors and type checkers
     from harness.api.tuning import tune
     from harness.compare.plots.lines import Line, lines
     from harness.compare.plots.style import Axis as PlotAxis
-    from harness.core.contract.headers import announce
-    from harness.core.contract.repeats import equal_step
+    from harness.core.declarations.headers import announce
+    from harness.core.declarations.repeats import equal_step
     from harness.core.worker import Worker
     from harness.errors import Diverged, TwinclockError, Unfit, UserError, WorkerFailed, require
     from harness.kernels.base import Kernel
@@ -92,8 +92,8 @@ _NAMES = {
     "harness.api.tuning": ("tune",),
     "harness.compare.plots.lines": ("Line", "lines"),
     "harness.compare.plots.style": ("PlotAxis",),
-    "harness.core.contract.headers": ("announce",),
-    "harness.core.contract.repeats": ("equal_step",),
+    "harness.core.declarations.headers": ("announce",),
+    "harness.core.declarations.repeats": ("equal_step",),
     "harness.core.worker": ("Worker",),
     "harness.errors": ("Diverged", "TwinclockError", "Unfit", "UserError", "WorkerFailed", "require"),
     "harness.kernels.base": ("Kernel",),

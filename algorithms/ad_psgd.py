@@ -40,7 +40,7 @@ from algorithms.parts.optimizers.schedules import Constant, Schedule
 from algorithms.parts.replica.outer import OuterAlgorithm
 from algorithms.parts.servers.correspondence import read_values
 from harness.core.contract.deaths import PeersDied
-from harness.core.contract.headers import announce, expect_from
+from harness.core.declarations.headers import announce, expect_from
 from harness.core.worker import Worker
 from harness.environment.torch_private import unset_fake_temporarily
 from harness.problems.base import Problem

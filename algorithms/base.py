@@ -26,7 +26,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, Literal
 
-from harness.core.contract.preflight import Axis, Preflight
+from harness.core.declarations.preflight import Axis, Preflight
 from harness.errors import UserError
 from harness.problems.hints import Suggestion
 from harness.rules import Component, Count, Positive, shared_settings
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from algorithms.parts.optimizers.built_in import Optimizer
     from algorithms.parts.optimizers.schedules import Schedule
     from algorithms.parts.replica.inner import Inner
-    from harness.core.contract.memory_use import MemoryUse, Saving
+    from harness.core.declarations.memory_use import MemoryUse, Saving
     from harness.core.worker import Worker
     from harness.problems.base import Problem
     from harness.sampling.splits import Split

@@ -27,7 +27,7 @@ from algorithms.parts.federation.clients import Clients, ClientTrainer, WithClie
 from algorithms.parts.federation.tasks import GOODBYE, Task, make_message
 from algorithms.parts.replica.buffers import SentBuffers
 from algorithms.parts.sums import round_into_, upcast_for_sum
-from harness.core.contract.preflight import Rounds
+from harness.core.declarations.preflight import Rounds
 from harness.state.parameters import layout_of
 from harness.state.stateful import Stateful
 from twinclock import Correspondence, Count, FlatOptimizer, NonNegative, Preflight, Problem, Suggestion, Worker, require

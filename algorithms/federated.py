@@ -38,7 +38,7 @@ from algorithms.parts.federation.clients import Clients, ClientTrainer, WithClie
 from algorithms.parts.federation.tasks import Task, assign_tasks, collect_answers, dismiss_workers
 from algorithms.parts.replica.buffers import SentBuffers
 from algorithms.parts.sums import round_into_, upcast_for_sum
-from harness.core.contract.preflight import Rounds
+from harness.core.declarations.preflight import Rounds
 from harness.rules import BelowOne
 from harness.state.parameters import layout_of
 from harness.state.stateful import Stateful

@@ -34,7 +34,7 @@ from algorithms.parts.split_models.mesh import Mesh
 from algorithms.parts.split_models.setting_names import INNER_NAMES, SettingNames
 from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.parts.worker_mesh import WorkerMesh
-from harness.core.contract.memory_use import MemoryUse, Saving
+from harness.core.declarations.memory_use import MemoryUse, Saving
 from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem

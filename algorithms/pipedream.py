@@ -36,7 +36,7 @@ from algorithms.parts.split_models.flat_parameters import FlatParameters
 from algorithms.parts.split_models.local_parameters import observed_part
 from algorithms.parts.split_models.split_algorithm import SplitAlgorithm
 from algorithms.parts.worker_mesh import WorkerMesh
-from harness.core.contract.preflight import ring_pairs
+from harness.core.declarations.preflight import ring_pairs
 from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem

@@ -11,7 +11,7 @@ import torch
 import torch.distributed as dist
 
 from harness.core.contract.place import Place
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.problems.outline import shapes_of
 from harness.state.parameters import trainable
 

@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any, ClassVar, Literal
 
 from harness.core.contract.interleaving import Interleaving
-from harness.core.contract.measures import Measures, distributions
 from harness.core.contract.place import Observation
-from harness.core.contract.preflight import Axis
-from harness.core.worker.program import Program
+from harness.core.declarations.preflight import Axis
+from harness.core.measuring.measures import Measures, distributions
+from harness.core.program.program import Program
 from harness.errors import UserError, require
 from harness.rules import Component, Count, shared_settings
 from harness.target import EXCHANGE

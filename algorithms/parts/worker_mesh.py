@@ -18,7 +18,7 @@ import torch
 import torch.distributed as dist
 from torch.distributed.device_mesh import DeviceMesh
 
-from harness.core.contract.preflight import Axis
+from harness.core.declarations.preflight import Axis
 from harness.environment.torch_private import _disable_current_modes, preload
 
 preload("torch._subclasses.schema_check_mode")  # otherwise _disable_current_modes imports it in the timed run

@@ -35,7 +35,7 @@ import torch
 
 from experiments import pictures
 from experiments.benchmarks.commands import run_command
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.environment.patching import patch
 from harness.problems.base import Problem
 from harness.settings.build import build

@@ -23,7 +23,7 @@ from sklearn.datasets import load_digits
 
 from experiments.benchmarks import overhead_script
 from experiments.benchmarks.overhead_script import BATCH, CASES, PARTS, SIZES, WORKERS
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.environment.parent import die_with_parent
 from harness.runner.build import build_setup
 from harness.runner.check import check_setup

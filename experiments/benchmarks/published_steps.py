@@ -78,7 +78,7 @@ import numpy as np
 from experiments.benchmarks.predictions import setup_of
 from experiments.benchmarks.published_runs import Unsupported, global_batch, settings_of
 from experiments.benchmarks.tables import Row, errors_of, read_table
-from harness.core.contract.memory_use import GIB
+from harness.core.declarations.memory_use import GIB
 from harness.errors import UserError
 from harness.runner.program.making import make_program
 

@@ -33,8 +33,8 @@ from unittest.mock import patch
 from typing_extensions import override
 
 from hardware.real.transport import progress
+from harness.core.program.program import Program
 from harness.core.worker import Worker
-from harness.core.worker.program import Program
 from harness.environment.system import allowed_cpus, pin
 from harness.runner.build import build_setup
 from harness.runner.check import check_setup

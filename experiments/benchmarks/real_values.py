@@ -18,7 +18,7 @@ from dataclasses import replace
 import torch
 
 from hardware.base import Hardware
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.settings.build import build
 from harness.settings.composing import composed
 

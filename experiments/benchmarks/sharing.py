@@ -39,8 +39,8 @@ from hardware.base import Execution, Hardware
 from hardware.real.cores.topology import read_topology
 from harness.calibration import core, files, memory
 from harness.core.contract.place import Observation
+from harness.core.program.program import Program
 from harness.core.worker import Worker
-from harness.core.worker.program import Program
 from harness.problems.base import Problem
 from harness.records.metrics import history, to_target
 from harness.runner.evaluation.snapshots import evaluate_snapshots

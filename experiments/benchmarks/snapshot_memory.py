@@ -24,7 +24,7 @@ import torch
 from rich.console import Console
 from torch import nn
 
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.problems.layered import Layered
 from harness.runner.build import build_setup
 from harness.runner.check import check_setup

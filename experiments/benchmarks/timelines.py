@@ -29,7 +29,7 @@ from hardware.real.workers.process_place import Launch, ProcessPlace
 from hardware.real.workers.processes import run_in_processes
 from hardware.real.workers.rendezvous import Rendezvous
 from hardware.real.workers.snapshot_log import SnapshotLog
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 
 WORKERS = 2
 STEPS = 2000

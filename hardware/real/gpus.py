@@ -17,7 +17,7 @@ from typing_extensions import override
 from hardware.base import Execution, Hardware, crowd
 from hardware.real.cores import cuda, nccl_memory
 from hardware.real.workers.crew import Crew
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.environment.system import allowed_cpus
 from harness.errors import UserError, require
 from harness.rules import Count, Positive, optional

@@ -7,8 +7,8 @@ from typing_extensions import override
 from hardware.real.stragglers import Straggler
 from hardware.real.timing.host_clock import HostClock
 from harness.core.contract.clock import SETUP_S
-from harness.core.contract.measures import Measures
 from harness.core.contract.place import Place
+from harness.core.measuring.measures import Measures
 
 POLL_S = 5e-5  # the shortest sleep of a rank that waits for the others
 POLL_FRAC = 0.002  # a sleep lasts this fraction of the wait so far, since the counters may be on another host

@@ -20,7 +20,7 @@ from hardware.real.machine import RealMachine
 from hardware.real.namespaces import Links, address, connected
 from hardware.real.stragglers import check_stragglers
 from hardware.real.workers.crew import Crew
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.environment.system import UNPINNED, may_pin, require_linux
 from harness.errors import UserError
 from harness.rules import Count, Positive

@@ -16,7 +16,7 @@ from hardware.real.cores.topology import FEWEST_PLACES, Seat, Topology, read_top
 from hardware.real.stragglers import check_stragglers
 from hardware.real.transport.choice import Transport, TransportSetting, find_default_transport
 from hardware.real.workers.crew import Crew
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.environment.limits import cpu_quota
 from harness.environment.system import OFF_LINUX, UNPINNED, is_linux, may_pin
 from harness.errors import UserError, require

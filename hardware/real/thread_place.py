@@ -23,7 +23,7 @@ from hardware.timeline import IDLE, MEETING
 from harness.core.contract.kernel_job import KernelJob
 from harness.core.contract.place import MeasuredNote, Observation
 from harness.core.contract.rows import Rows
-from harness.core.contract.spool import hold_or_spool
+from harness.core.serialization.spool import hold_or_spool
 from harness.kernels.access import Access
 from harness.kernels.base import Kernel, Model
 

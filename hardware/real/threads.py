@@ -31,11 +31,11 @@ from hardware.real.timing.thinning import describe_thinning
 from hardware.real.workers.crew import Crew, as_failure
 from hardware.real.workers.messages import Arrived, disagreement, waited_in_vain
 from harness.core.checkpoints.attempt import Killed
-from harness.core.contract.measures import Measures, copied, so_far
 from harness.core.contract.monitor import Monitor
 from harness.core.contract.place import Observation
+from harness.core.measuring.measures import Measures, copied, so_far
+from harness.core.program.program import Program
 from harness.core.worker import Worker
-from harness.core.worker.program import Program
 from harness.environment.system import pin
 from harness.errors import WorkerFailed
 from harness.kernels.base import Kernel, Model, SplitModel

@@ -22,7 +22,7 @@ from hardware.real.stragglers import check_stragglers
 from hardware.real.workers.crew import Crew
 from hardware.real.world.card import Card, addresses, every_cpu, seats, together
 from hardware.real.world.world import SRUN, World, find_world
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.environment.system import UNPINNED, may_pin
 from harness.errors import UserError, require
 from harness.rules import Count, Positive, optional

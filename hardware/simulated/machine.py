@@ -47,11 +47,11 @@ from hardware.simulated.shared_memory.memory import SharedMemory
 from hardware.simulated.shared_memory.shared_models import SharedModels
 from hardware.simulated.timed_as import run as timed_as
 from hardware.simulated.timed_as.follower import Follower
-from harness.core.contract.measures import so_far
 from harness.core.contract.monitor import Monitor
-from harness.core.contract.preflight import Axis
+from harness.core.declarations.preflight import Axis
+from harness.core.measuring.measures import so_far
+from harness.core.program.program import Program
 from harness.core.worker import Worker
-from harness.core.worker.program import Program
 from harness.environment.cuda_switches import switched
 from harness.environment.default_group import replace_default_group
 from harness.environment.sizes import SIMULATED_RANKS

@@ -26,7 +26,7 @@ from hardware.simulated.torch_backend.process_group import BACKEND, SimulatedGro
 from hardware.timeline import IDLE, LOCK, MEETING
 from harness.core.checkpoints.counts import SENT, THROUGH_HOST
 from harness.core.contract.place import MeasuredNote, Observation, SentNote
-from harness.core.contract.spool import hold_or_spool
+from harness.core.serialization.spool import hold_or_spool
 from harness.environment.torch_private import _disable_current_modes
 from harness.kernels.minibatch import allowing_passes
 

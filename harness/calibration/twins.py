@@ -18,7 +18,7 @@ from hardware.simulated.machine import Simulated
 from hardware.simulated.network.protocol import Protocol
 from hardware.simulated.network.topologies import Switch
 from harness.calibration.files import full_name
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.problems.base import Problem
 from harness.sampling.policies import Partitioned
 from harness.settings.build import build

@@ -8,8 +8,8 @@ from functools import partial
 from typing import Any
 
 from algorithms.base import Algorithm
-from harness.core.contract.memory_use import MemoryUse, Saving
-from harness.core.contract.preflight import Axis, Preflight
+from harness.core.declarations.memory_use import MemoryUse, Saving
+from harness.core.declarations.preflight import Axis, Preflight
 from harness.deprecated.subclasses import defines_member
 from harness.problems.base import Problem
 from harness.rules import Component, Natural

@@ -7,7 +7,7 @@ import torch.distributed as dist
 
 from algorithms.parts.split_models.mesh import Mesh, MeshSizes
 from algorithms.parts.worker_mesh import WorkerMesh
-from harness.core.contract.preflight import Axis
+from harness.core.declarations.preflight import Axis
 from harness.core.worker import Worker
 
 AXES = ("tensor", "data", "pipeline", "context", "expert")

@@ -3,7 +3,7 @@
 | place | receiver |
 |---|---|
 | a rank that trains or serves | `harness/core/worker/rank_receiver.py` makes curves of the numbers |
-| an evaluation | `harness/core/evaluation/logged.py` keeps numbers and media in the run's folder |
+| an evaluation | `harness/core/user_logs/logged.py` keeps numbers and media in the run's folder |
 | imports, building, dry runs and warm-ups | `EarlyReceiver` keeps the keys, so that the run can warn of lost ones |
 | a loader process, or a thread that the user has started | `RefusingReceiver` says that nothing is recorded |
 """

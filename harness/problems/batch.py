@@ -48,7 +48,7 @@ Layout = list[tuple[tuple[int, ...], torch.dtype]]  # shapes and dtypes of rows
 
 
 class RowReader(Protocol):
-    """The object that reads a worker's batches; see harness/core/worker/reader.py."""
+    """The object that reads a worker's batches; see harness/core/worker/samples/reader.py."""
 
     def rows(self, problem: "Problem", samples: torch.Tensor) -> tuple[torch.Tensor, ...] | None:
         """Return the rows of some samples; None if they are not part of a batch that the worker has been given."""

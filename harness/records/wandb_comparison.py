@@ -71,7 +71,7 @@ def write_comparison(settings: "WandB", comparison: ComparisonRun) -> tuple[str,
 
 def _write_run(settings: "WandB", comparison: ComparisonRun, folder: Path) -> str:
     """Write the files of the run into a new folder, and return the run's id."""
-    from harness.core.evaluation import wandb_media  # noqa: PLC0415 - imports wandb
+    from harness.core.user_logs import wandb_media  # noqa: PLC0415 - imports wandb
 
     (folder / "files").mkdir(parents=True)
     media = wandb_media.FolderRun(folder / "files")

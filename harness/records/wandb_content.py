@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from harness.core.evaluation.logged import read_logged
+from harness.core.user_logs.logged import read_logged
 from harness.records.canonical import digest, plain
 from harness.records.manifest import LABEL, RunInfo
 from harness.records.metrics import Row, Summary

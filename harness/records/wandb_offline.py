@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from typing_extensions import override
 
-from harness.core.evaluation.logged import copy_logged_files
+from harness.core.user_logs.logged import copy_logged_files
 from harness.environment.working_directory import typed_in
 from harness.records import wandb_log
 from harness.records.manifest import RunInfo

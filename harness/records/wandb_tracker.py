@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from typing_extensions import override
 
-from harness.core.evaluation.logged import copy_logged_files
+from harness.core.user_logs.logged import copy_logged_files
 from harness.errors import UserError
 from harness.records import wandb_runs
 from harness.records.manifest import RunInfo

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from hardware.base import Execution
 from hardware.real.signals import deferred
 from harness.core.evaluation.final_weights import write_models
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.environment.whole_files import add_files
 from harness.errors import Diverged, TwinclockError, Unexpected
 from harness.records.manifest import RunInfo

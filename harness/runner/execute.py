@@ -5,8 +5,8 @@ from dataclasses import replace
 from functools import partial
 
 from harness.core.checkpoints.folder import CheckpointFolder
-from harness.core.contract.measures import SHARED_STATE
-from harness.core.contract.spool import free_earlier_runs
+from harness.core.measuring.measures import SHARED_STATE
+from harness.core.serialization.spool import free_earlier_runs
 from harness.kernels.compiling import announced
 from harness.records.manifest import RunInfo
 from harness.records.outcome import Outcome

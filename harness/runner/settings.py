@@ -8,7 +8,7 @@ from harness.budget import Budget
 from harness.core.checkpoints.attempt import Checkpointing
 from harness.core.checkpoints.faults import Faults
 from harness.core.contract.loading import Loader
-from harness.core.worker.feedback import Patience
+from harness.core.program.feedback import Patience
 from harness.data_files.stamps import stamp
 from harness.rules import Component, Natural
 from harness.runner.scaling import Measurements

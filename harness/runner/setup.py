@@ -12,8 +12,8 @@ from algorithms.parts.optimizers.built_in import PlainSGD
 from algorithms.parts.step.gradient import GradientAlgorithm
 from hardware.base import Hardware
 from harness.budget import MOST_SAMPLES, USUAL_EPOCHS, USUAL_OBSERVATIONS, Budget, drop_tiny_last_step
-from harness.core.worker.index_sampler import chunk_size
-from harness.core.worker.program import RoundLimit
+from harness.core.program.program import RoundLimit
+from harness.core.worker.samples.index_sampler import chunk_size
 from harness.environment.limits import cpu_quota
 from harness.environment.system import allowed_cpus
 from harness.problems.base import Problem

@@ -10,7 +10,7 @@ import pytest
 from algorithms.all_reduce import AllReduce
 from algorithms.ddp import DDP
 from harness.compare.reading.settings import settings
-from harness.core.contract.memory_use import MemoryUse, Saving
+from harness.core.declarations.memory_use import MemoryUse, Saving
 from harness.records.canonical import normalize_manifest
 from harness.runner.program.making import make_program
 from twinclock import DataParallel

@@ -22,7 +22,7 @@ from simulated_networks import QUIET, carried
 from simulated_ranks import shared_memory
 from worlds import by_hand, clean_environment, free_port
 
-from harness.core.contract.codec import Decoder, encode
+from harness.core.serialization.codec import Decoder, encode
 from harness.deprecated.moved import MOVED
 from harness.errors import UserError
 from harness.runner.program.making import make_program

@@ -5,8 +5,8 @@ from itertools import accumulate
 import pytest
 
 from hardware.launcher.common.attempt import Attempt
+from hardware.periods import Sent
 from harness.commands.launch.step_time import step_time
-from harness.core.contract.periods import Sent
 
 BOTH = frozenset([frozenset((0, 1))])
 NOTHING, SOME, MORE = Sent(0, frozenset()), Sent(100, BOTH), Sent(900, BOTH)

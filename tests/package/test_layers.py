@@ -13,6 +13,17 @@ FLOOR = ("environment", "state", "inspection", "kernels", "data_files", "problem
 BETWEEN = ("terminal", "records", "settings", "calibration", "tuning", "runner", "compare")
 ROOF = ("commands", "api", "deprecated")
 HARNESS = (*FLOOR, *BETWEEN, *ROOF)  # each folder imports only from those before it
+CORE = (
+    "measuring",
+    "declarations",
+    "contract",
+    "serialization",
+    "checkpoints",
+    "user_logs",
+    "evaluation",
+    "program",
+    "worker",
+)
 ABOVE_FLOOR = (*(f"harness.{folder}" for folder in (*BETWEEN, *ROOF)), "experiments", "tests")
 FORBIDDEN = {  # package -> what of this project it may not import
     "algorithms": (*ABOVE_FLOOR, "hardware"),
@@ -23,14 +34,14 @@ FORBIDDEN = {  # package -> what of this project it may not import
     "harness": ("experiments", "tests"),
     "twinclock_imports": ("algorithms", "hardware", "harness", "experiments"),
 }
-FOR_TYPES = {"harness/core/worker/program.py": ["algorithms.base.Algorithm"]}  # what only type checkers import upwards
+FOR_TYPES = {"harness/core/program/program.py": ["algorithms.base.Algorithm"]}  # what only type checkers import upwards
 INTO_DEPRECATED = {  # the three places at which live code enters harness/deprecated, and the module that each uses
     "twinclock_imports/shared_names.py": "harness.deprecated.old_names",  # an old name is looked up
     "harness/rules.py": "harness.deprecated.subclasses",  # a subclass defines an old hook
     "harness/records/canonical.py": "harness.deprecated.manifests",  # a stored run is compared
 }
 ONLY_IN = {
-    "wandb": ("harness/records/wandb_runs.py", "harness/core/evaluation/wandb_media.py"),
+    "wandb": ("harness/records/wandb_runs.py", "harness/core/user_logs/wandb_media.py"),
     "wandb_workspaces": "harness/records/wandb_workspace.py",
     "simpy": "hardware/simulated/",
     "hydra": ("harness/", "run.py"),
@@ -82,6 +93,14 @@ def test_folders_of_the_harness_import_only_from_those_below_them():
     for index, folder in enumerate(HARNESS, 1):
         above = [f"harness.{each}" for each in HARNESS[index:]]
         for path in sources(f"harness/{folder}"):
+            assert not [module for module in imports(path) if within(module, above)], path
+
+
+def test_folders_of_the_core_import_only_from_those_below_them():
+    assert {path.parent.name for path in ROOT.glob("harness/core/*/__init__.py")} == set(CORE)
+    for index, folder in enumerate(CORE, 1):
+        above = [f"harness.core.{name}" for name in CORE[index:]]
+        for path in sources(f"harness/core/{folder}"):
             assert not [module for module in imports(path) if within(module, above)], path
 
 

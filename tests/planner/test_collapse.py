@@ -17,7 +17,7 @@ from hardware.simulated.network.collapsed import CollapsedLinks
 from hardware.simulated.network.plans import Plan, step
 from hardware.simulated.network.topologies import FatTree, Switch
 from hardware.simulated.prediction.symmetry import Symmetry, keeping
-from harness.core.contract.preflight import Axis
+from harness.core.declarations.preflight import Axis
 from harness.problems.fake.tensors import FakeTensors
 from harness.settings.build import build
 from harness.settings.composing import composed

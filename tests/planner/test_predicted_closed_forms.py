@@ -8,7 +8,7 @@ from simulated_ranks import machine
 from uniform import NOWHERE, Products, Uniform, pipeline
 
 from algorithms.parts.pipeline.schedules import GPipe, Interleaved, OneFOneB, ZeroBubble
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.sampling.policies import Partitioned
 
 

@@ -10,8 +10,8 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from hardware.real import gpus
 from hardware.real.workers.rank_place import RankPlace
+from harness.core.program.program import Program
 from harness.core.worker import Worker
-from harness.core.worker.program import Program
 
 aten, ROOT = torch.ops.aten, str(Path(__file__).parents[2])
 NEED_VALUES = {aten._local_scalar_dense, aten.is_nonzero, aten.equal, aten.nonzero, aten.masked_select, aten._unique2}

@@ -13,7 +13,7 @@ from hardware.simulated.machine import Simulated
 from hardware.simulated.network.protocol import Gloo, Nccl
 from hardware.simulated.network.topologies import Switch
 from hardware.simulated.shared_memory.memory import SharedMemory
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.inspection.losses.terms import LossTerms
 from harness.inspection.traits import Traits
 from harness.sampling.policies import Partitioned

@@ -20,7 +20,7 @@ from algorithms.base import Algorithm
 from algorithms.flat import flat_parameters
 from hardware.real.machine import RealMachine
 from hardware.real.workers import gloo_threads
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.environment.system import allowed_cpus
 from harness.kernels.access import COORDINATES, MUTEX, SPIN, TICKET, Access, lock_words, open_mutex
 from harness.kernels.base import Kernel

@@ -11,7 +11,7 @@ from algorithms.parts.optimizers.schedules import Constant
 from algorithms.pipeline import Pipeline
 from hardware.simulated.costs.compute import Roofline
 from hardware.simulated.network.topologies import Switch
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.problems.layered import Layered
 from harness.sampling.policies import Partitioned
 

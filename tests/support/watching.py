@@ -3,7 +3,7 @@
 import sys
 from dataclasses import dataclass
 
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 
 
 @dataclass(frozen=True)

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 from algorithms.parts.optimizers.built_in import Optimizer
-from harness.core.contract.memory_use import MemoryUse, Saving
+from harness.core.declarations.memory_use import MemoryUse, Saving
 from harness.problems.base import Problem
 
 if TYPE_CHECKING:

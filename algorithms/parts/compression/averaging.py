@@ -16,7 +16,7 @@ from typing_extensions import override
 
 from algorithms.parts.compression.error_feedback import Sender
 from algorithms.parts.sums import round_into_, upcast_for_sum
-from harness.core.contract.inner_work import inner_work
+from harness.core.declarations.inner_work import inner_work
 from harness.state.stateful import Stateful
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.parts.compression.averaging import Averaging, CollectiveAveraging
-from harness.core.contract.inner_work import inner_work
+from harness.core.declarations.inner_work import inner_work
 
 MAX_WHOLE = 2**31  # the most elements that are compressed as one vector; int32 indices reach no further
 PIECE = 2**27  # the number of elements that are compressed at once in a vector above MAX_WHOLE

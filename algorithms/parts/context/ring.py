@@ -26,7 +26,7 @@ from typing_extensions import override
 from algorithms.parts.context.attention import Call
 from algorithms.parts.context.chunks import Chunks
 from algorithms.parts.context.kernels import kernel_for
-from harness.core.contract.permutations import Arrival, permute
+from harness.core.declarations.permutations import Arrival, permute
 
 
 @dataclass(frozen=True)

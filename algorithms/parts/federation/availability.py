@@ -4,7 +4,7 @@ always    at all times
 periodic  for a fraction of every period, such as the night, starting at a random offset
 trace     in the intervals of a file, a line for each: client,begin_s,end_s (`trace_file.py`)
 
-With `faults.availability` the same policies say when workers are present (`harness/core/worker/presence.py`).
+With `faults.availability` the same policies say when workers are present (`harness/core/worker/samples/presence.py`).
 """
 
 from abc import ABC, abstractmethod

@@ -29,7 +29,7 @@ from algorithms.parts.optimizers.schedules import Schedule
 from algorithms.parts.replica.buffers import SentBuffers
 from algorithms.parts.step.flat_model import FlatModel
 from algorithms.parts.step.gradient import GradientAlgorithm
-from harness.core.contract.repeats import equal_step
+from harness.core.declarations.repeats import equal_step
 from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem

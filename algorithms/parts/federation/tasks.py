@@ -16,7 +16,7 @@ import torch.distributed as dist
 
 from algorithms.parts.compression.bits import join_bytes, split_bytes
 from algorithms.parts.servers.correspondence import read_values
-from harness.core.contract.headers import announce
+from harness.core.declarations.headers import announce
 from harness.core.worker import Worker
 
 

@@ -19,7 +19,7 @@ from algorithms.parts.split_models.split_optimizer import Settings, SplitOptimiz
 from algorithms.parts.step.footprint import Footprint
 from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.worker import Worker
-from harness.core.worker.model_watch import ModelWatch
+from harness.core.worker.observing.model_watch import ModelWatch
 
 
 class ShardedParameters(LocalWeights):

@@ -26,7 +26,7 @@ import torch
 import torch.distributed as dist
 
 from algorithms.parts.sums import FEW, round_into_, upcast_for_sum
-from harness.core.contract.preflight import Preflight
+from harness.core.declarations.preflight import Preflight
 from harness.environment.sizes import MIXED_WORKERS
 from harness.errors import UserError, require
 from harness.rules import Component

@@ -6,7 +6,7 @@ there are passed on to the real optimizers (`scheduled_rate.py`). The scheduler'
 far, so it needs no checkpoint.
 
 A scheduler with a `metric`, such as `ReduceLROnPlateau`, steps after each evaluation of the model, and these take place
-after each `interval`. All workers wait for them, and checkpoints hold their values (harness/core/worker/feedback.py).
+after each `interval`. All workers wait for them, and checkpoints hold their values (harness/core/program/feedback.py).
 If `mode` is left out, it follows from the metric's name.
 
 If the outermost scheduler lacks `total_steps`, `T_max`, `num_training_steps` or `steps_per_epoch`, it follows the
@@ -41,7 +41,7 @@ from typing_extensions import override
 from algorithms.parts.optimizers.built_in import PlainSGD, stand_ins
 from algorithms.parts.optimizers.scheduled_rate import GroupRate, ScheduledRate
 from algorithms.parts.optimizers.schedules import Schedule
-from harness.core.worker.feedback import Evaluations
+from harness.core.program.feedback import Evaluations
 from harness.errors import UserError, require
 from harness.problems.named.targets import imported, make, make_function, reported
 from harness.problems.outline import shapes_of

@@ -10,7 +10,7 @@ from algorithms.parts.parallelize.checks import check_parallelism
 from algorithms.parts.parallelize.memory import find_split_savings
 from algorithms.parts.parallelize.settings import SplitSettings
 from algorithms.parts.split_models.split_algorithm import SplitAlgorithm
-from harness.core.contract.memory_use import MemoryUse, Saving
+from harness.core.declarations.memory_use import MemoryUse, Saving
 from harness.problems.base import Problem
 
 

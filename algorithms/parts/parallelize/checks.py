@@ -22,7 +22,7 @@ from algorithms.parts.split_models.checks import (
 )
 from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.parts.tensor_parallel.plan_checks import check_tensor_parallel
-from harness.core.contract.preflight import ring_pairs
+from harness.core.declarations.preflight import ring_pairs
 from harness.problems.base import Problem
 
 

@@ -14,7 +14,7 @@ from torch import nn
 from algorithms.parts.fsdp.blocks import find_blocks
 from algorithms.parts.parallelize.settings import Parallelism
 from algorithms.parts.tensor_parallel.plan import shards_loss
-from harness.core.contract.preflight import WHOLE_STEP
+from harness.core.declarations.preflight import WHOLE_STEP
 from harness.core.worker.compiler import Compiler
 from harness.problems.base import Problem
 from harness.problems.experts.modules import experts_in

@@ -11,7 +11,7 @@ from algorithms.parts.pipeline.micro_batch_counts import suggest_fewer_activatio
 from algorithms.parts.pipeline.schedules import GPipe
 from algorithms.parts.pipeline.stages import most_stages
 from algorithms.parts.tensor_parallel.plan import larger_degree
-from harness.core.contract.memory_use import MemoryUse, Saving
+from harness.core.declarations.memory_use import MemoryUse, Saving
 from harness.problems.base import Problem
 from harness.problems.outline import shapes_of
 

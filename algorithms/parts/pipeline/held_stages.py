@@ -24,7 +24,7 @@ from algorithms.parts.split_models.local_parameters import LocalParameter, local
 from algorithms.parts.split_models.meta_model import MetaModel
 from algorithms.parts.tensor_parallel.layers import LayerSplit
 from harness.core.worker import Worker
-from harness.core.worker.shards import Part
+from harness.core.worker.observing.shards import Part
 from harness.errors import UserError
 from harness.problems.dry_runs import throw_away_model
 from harness.problems.fake.models import give_memory_

@@ -18,7 +18,7 @@ from typing_extensions import override
 
 from algorithms.parts.pipeline.sends import Sends, without_values
 from algorithms.parts.pipeline.stage_shapes import cast_outputs
-from harness.core.contract.repeats import StagePasses
+from harness.core.declarations.repeats import StagePasses
 
 KEPT_BYTES = 1 << 13  # buffers up to this size are kept and reused: freeing them would slow small models down
 

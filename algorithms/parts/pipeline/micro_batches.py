@@ -26,7 +26,7 @@ from algorithms.parts.split_models.shared_batches import BatchReader
 from algorithms.parts.split_models.trace import trace_of
 from algorithms.parts.step.weighing import Weighing, weighing_of
 from algorithms.parts.worker_mesh import WorkerMesh
-from harness.core.contract.repeats import StagePasses, stage_passes
+from harness.core.declarations.repeats import StagePasses, stage_passes
 from harness.core.worker import Worker
 from harness.errors import UserError
 from harness.problems.base import Problem

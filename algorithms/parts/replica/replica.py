@@ -18,8 +18,8 @@ from algorithms.parts.replica.weights import Weights
 from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.parts.step.statistics import RunningStatistics
 from algorithms.parts.worker_mesh import WorkerMesh
-from harness.core.contract.inner_work import inner_work
-from harness.core.contract.repeats import equal_step
+from harness.core.declarations.inner_work import inner_work
+from harness.core.declarations.repeats import equal_step
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.problems.batch import Samples

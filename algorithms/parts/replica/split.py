@@ -21,9 +21,9 @@ from algorithms.parts.split_models.local_weights import SplitStep
 from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.parts.step.unused import still_marked
 from algorithms.parts.worker_mesh import WorkerMesh
-from harness.core.contract.inner_work import inner_work
+from harness.core.declarations.inner_work import inner_work
 from harness.core.worker import Worker
-from harness.core.worker.shards import Part
+from harness.core.worker.observing.shards import Part
 from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.problems.batch import Samples

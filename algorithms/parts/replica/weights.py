@@ -19,7 +19,7 @@ import torch
 import torch.distributed as dist
 
 from algorithms.parts.split_models.local_parameters import DimShard, FlatShard, LocalParameter
-from harness.core.contract.inner_work import inner_work
+from harness.core.declarations.inner_work import inner_work
 from harness.state.parameters import Slot
 
 

@@ -16,7 +16,7 @@ from algorithms.parts.servers.buckets import (
     make_blank_message,
 )
 from algorithms.parts.servers.client import ServerConnection, Works, wait_for_messages
-from harness.core.contract.headers import announce, copy_in_background
+from harness.core.declarations.headers import announce, copy_in_background
 from harness.core.worker import Worker
 from harness.problems.batch import Samples
 from harness.state.parameters import whole_parameter_shards

@@ -21,7 +21,7 @@ from torch import nn
 from algorithms.parts.compression.compressor import Compressor
 from algorithms.parts.replica.flat import FlatReplica
 from algorithms.parts.servers.reducing_replica import ReducingReplica
-from harness.core.contract.inner_work import call_outside, inner_work
+from harness.core.declarations.inner_work import call_outside, inner_work
 from harness.errors import UserError
 from harness.problems.batch import Samples
 from harness.state.parameters import Slot, layout_of_shard, trainable

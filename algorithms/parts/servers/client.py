@@ -10,7 +10,7 @@ from algorithms.parts.compression.compressor import Compressor
 from algorithms.parts.replica.replica import Replica
 from algorithms.parts.servers.server import GOES_ON, LEAVES, LISTS_UNUSED, ONLY_PULLS, SKIPS_PULL, UNUSED_TAG
 from algorithms.parts.servers.statistics import WorkerStatistics
-from harness.core.contract.headers import announce
+from harness.core.declarations.headers import announce
 from harness.core.worker import Worker
 from harness.problems.batch import Samples
 from harness.state.parameters import Slot, layout_of_shard

@@ -7,7 +7,7 @@ import torch
 import torch.distributed as dist
 
 from harness.core.contract.deaths import PeersDied
-from harness.core.contract.headers import announced, watch_senders
+from harness.core.declarations.headers import announced, watch_senders
 from harness.core.worker import Worker
 
 

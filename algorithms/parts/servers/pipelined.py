@@ -36,7 +36,7 @@ from algorithms.parts.servers.client import ServerConnection, Works, wait_for_me
 from algorithms.parts.servers.server import GOES_ON, LEAVES, Server, find_optimizer
 from algorithms.parts.step.unused import still_marked
 from algorithms.parts.sums import upcast_for_sum
-from harness.core.contract.headers import announce, copy_in_background, expect_whole
+from harness.core.declarations.headers import announce, copy_in_background, expect_whole
 from harness.core.worker import Worker
 from harness.problems.batch import Samples
 from harness.state.parameters import Slot

@@ -19,7 +19,7 @@ from algorithms.parts.servers.statistics import ServerStatistics
 from algorithms.parts.step.gradient import clip_, squared_norm
 from algorithms.parts.sums import round_into_, upcast_for_sum
 from harness.core.contract.deaths import PeersDied
-from harness.core.contract.inner_work import inner_work
+from harness.core.declarations.inner_work import inner_work
 from harness.core.worker import Worker
 from harness.state.parameters import Slot
 from harness.state.stateful import Stateful

@@ -10,7 +10,7 @@ import torch.distributed as dist
 from torch import nn
 
 from harness.core.worker import Worker
-from harness.core.worker.shards import Part
+from harness.core.worker.observing.shards import Part
 from harness.state.parameters import trainable
 from harness.state.pieces import Piece, pieces_of
 

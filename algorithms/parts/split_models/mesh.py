@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass
 from math import prod
 
 from algorithms.parts.split_models.setting_names import ALGORITHM_NAMES, SettingNames
-from harness.core.contract.preflight import Axis
+from harness.core.declarations.preflight import Axis
 from harness.errors import UserError, require
 from harness.rules import Component, Count, optional
 

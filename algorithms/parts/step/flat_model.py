@@ -34,7 +34,7 @@ from algorithms.parts.step.guard import guard_parameters_
 from algorithms.parts.step.unused import NeverUsed, UnusedParameters, still_marked
 from algorithms.parts.step.weighing import weighing_of
 from algorithms.parts.worker_mesh import WorkerMesh
-from harness.core.contract.inner_work import inner_work
+from harness.core.declarations.inner_work import inner_work
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.problems.batch import Samples

@@ -14,7 +14,7 @@ from algorithms.base import Algorithm, KnownSettings
 from algorithms.parts.combining.rules import find_combining
 from algorithms.parts.sparse.gradient import SparseGradient
 from algorithms.parts.step.weighing import Weighing
-from harness.core.contract.repeats import equal_passes
+from harness.core.declarations.repeats import equal_passes
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
 from harness.rules import Count, Positive, annotated_in, optional, shared_settings

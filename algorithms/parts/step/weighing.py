@@ -24,7 +24,7 @@ import torch.distributed as dist
 from torch import nn
 
 from algorithms.parts.worker_mesh import WorkerMesh
-from harness.core.contract.deferred import check_later
+from harness.core.declarations.deferred import check_later
 from harness.errors import UserError
 from harness.inspection.losses.counts import agree
 from harness.inspection.losses.reductions import Reduction, Reductions

@@ -6,7 +6,7 @@ from itertools import accumulate, zip_longest
 from typing import NamedTuple
 
 from hardware.base import Execution
-from harness.core.contract.periods import Sent
+from hardware.periods import Sent
 
 
 class Logged(NamedTuple):

@@ -19,9 +19,9 @@ from weakref import WeakKeyDictionary
 import torch
 import torch.distributed as dist
 
+from hardware.periods import Group, SentLog
 from hardware.real.backend.metered_work import record_stalls, stop_recording_stalls
 from hardware.real.timing.meter import ANYONE, Log, Meter
-from harness.core.contract.periods import Group, SentLog
 from harness.environment.patching import patch
 
 OPERATORS = {  # torch's name -> the name in a timeline, and the position of the tensors that a rank gives

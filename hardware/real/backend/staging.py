@@ -13,7 +13,7 @@ import torch
 import torch.distributed as dist
 
 from hardware.real.backend import background_copies
-from harness.core.contract.headers import expects_whole, is_copied_in_background
+from harness.core.declarations.headers import expects_whole, is_copied_in_background
 
 
 class Staging:

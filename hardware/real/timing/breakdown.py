@@ -32,7 +32,7 @@ from hardware.real.timing.meter import BLOCKED, COMPLETED, RELEASED, STALLS, STA
 from hardware.real.timing.thinning import Thinned, list_windows
 from hardware.timeline import merged
 from harness.core.contract.place import Observation
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 
 
 @dataclass(frozen=True)

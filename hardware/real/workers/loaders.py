@@ -31,7 +31,7 @@ import torch
 from hardware.real.cores.rows_file import RowsFile
 from hardware.real.workers.crew import as_failure
 from hardware.real.workers.rank_place import RankPlace
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.environment.child_signals import ignore_sigterm
 from harness.environment.parent import die_with_parent
 from harness.environment.processes import describe_exit, find_open_files

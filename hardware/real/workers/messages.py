@@ -35,8 +35,8 @@ import torch
 
 from hardware.real.timing.breakdown import Ledger
 from harness.core.contract.interleaving import Interleaving
-from harness.core.contract.measures import Measures
-from harness.core.contract.spool import TensorFile
+from harness.core.measuring.measures import Measures
+from harness.core.serialization.spool import TensorFile
 from harness.errors import UserError, WorkerFailed
 
 VERBS = {

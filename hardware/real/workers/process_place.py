@@ -24,9 +24,9 @@ from hardware.real.workers.parcel import Parcel
 from hardware.real.workers.rank_place import RankPlace, say_failed
 from hardware.real.workers.rendezvous import Rendezvous
 from hardware.real.workers.snapshot_log import SnapshotLog
-from harness.core.contract.codec import Decoder, encode
 from harness.core.contract.place import MeasuredNote, Observation, SentNote
-from harness.core.contract.spool import Packer, TensorFile
+from harness.core.serialization.codec import Decoder, encode
+from harness.core.serialization.spool import Packer, TensorFile
 
 _VALUES = "the values of worker.memory.put"  # the name of their lock
 SENT_STRIDE = 16  # the ranks' counts of bytes lie this many int64 apart, so that no two share a pair of cache lines

@@ -35,11 +35,11 @@ from hardware.real.workers.process_place import SENT_STRIDE, Launch
 from hardware.real.workers.rendezvous import Rendezvous
 from hardware.real.workers.snapshot_log import SnapshotLog
 from harness.core.checkpoints.attempt import Killed
-from harness.core.contract.measures import Measures, so_far
 from harness.core.contract.monitor import Monitor
 from harness.core.contract.place import COUNTERS, Note, Observation
-from harness.core.contract.spool import Unpacker
-from harness.core.worker.program import Program
+from harness.core.measuring.measures import Measures, so_far
+from harness.core.program.program import Program
+from harness.core.serialization.spool import Unpacker
 from harness.data_files import reads
 from harness.environment.limits import allow_files_for
 from harness.environment.processes import is_stopped

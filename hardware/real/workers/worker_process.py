@@ -39,9 +39,9 @@ from hardware.real.workers.messages import Arrived, Failed, Finished, Line, Pipe
 from hardware.real.workers.output import print_into_log
 from hardware.real.workers.process_place import Launch, ProcessPlace
 from hardware.real.workers.rank_place import RankPlace
-from harness.core.contract.measures import Conclusion
+from harness.core.measuring.measures import Conclusion
+from harness.core.program.program import Program
 from harness.core.worker import Worker
-from harness.core.worker.program import Program
 from harness.data_files import reads
 from harness.environment import torch_private
 from harness.environment.child_signals import ignore_sigterm

@@ -19,7 +19,7 @@ from hardware.real.world.member import BEAT_S, StoreLine, work
 from hardware.real.world.snapshots import SnapshotSender, following_flag
 from hardware.real.world.world import World, explain_end
 from hardware.real.world.world_store import store_of
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.errors import TwinclockError
 
 LOOK_S = 0.1  # seconds between two checks for messages from rank 0

@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import Any
 
 from hardware.real.workers.crew import Crew
-from harness.core.contract.codec import Decoder, NoData, encode
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
+from harness.core.serialization.codec import Decoder, NoData, encode
 from harness.errors import UserError
 from harness.problems.base import Problem
 

@@ -23,12 +23,12 @@ from hardware.real.world.member import BEAT_S, StoreLine, work
 from hardware.real.world.snapshots import LeadingFlag, SnapshotReceiver
 from hardware.real.world.world import TORCHRUN, World
 from hardware.real.world.world_store import StoreCounters, WorldStore, store_of
-from harness.core.contract.codec import NoData
-from harness.core.contract.measures import so_far
 from harness.core.contract.monitor import Monitor
 from harness.core.contract.place import Observation
-from harness.core.contract.spool import spooled
-from harness.core.worker.program import Program
+from harness.core.measuring.measures import so_far
+from harness.core.program.program import Program
+from harness.core.serialization.codec import NoData
+from harness.core.serialization.spool import spooled
 from harness.environment.processes import has_ended
 from harness.errors import LostConnection, UserError, WorkerFailed
 

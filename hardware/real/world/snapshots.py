@@ -20,9 +20,9 @@ from typing_extensions import override
 
 from hardware.real.pauses import PauseFlag
 from hardware.real.world.world_store import WorldStore
-from harness.core.contract.codec import bytes_of
 from harness.core.contract.place import Note, Observation
-from harness.core.contract.spool import Packer, TensorFile, Unpacker
+from harness.core.serialization.codec import bytes_of
+from harness.core.serialization.spool import Packer, TensorFile, Unpacker
 
 CHUNK_BYTES = 2**21  # smaller than the largest value that the store accepts
 CHUNKS_AHEAD = 8  # the most chunks that a rank sends before rank 0 has taken them

@@ -3,7 +3,7 @@
 If torchrun started the ranks, the store is torchrun's own; otherwise rank 0 opens one. Counters, locks, barriers and
 messages go through it. Each takes a round trip over the network, but an algorithm's collectives do not use the store.
 
-The store has no authentication, so its values are data (`harness.core.contract.codec`), and never pickles.
+The store has no authentication, so its values are data (`harness.core.serialization.codec`), and never pickles.
 """
 
 import os
@@ -23,10 +23,10 @@ from hardware.real.world.card import Card
 from hardware.real.world.job import Job
 from hardware.real.world.starts import agreed_start
 from hardware.real.world.world import LOOPBACK, World
-from harness.core.contract.codec import Decoder, NoData, encode
-from harness.core.contract.measures import Conclusion
 from harness.core.contract.place import MeasuredNote, SentNote
-from harness.core.contract.tally import Tally
+from harness.core.measuring.measures import Conclusion
+from harness.core.measuring.tally import Tally
+from harness.core.serialization.codec import Decoder, NoData, encode
 from harness.errors import TwinclockError, WorkerFailed
 
 CHUNK_BYTES = 4 * 2**20  # the store accepts values of up to 8 MiB

@@ -14,6 +14,7 @@ from typing import NoReturn
 import numpy as np
 import torch
 
+from hardware.periods import SentLog
 from hardware.routes import Pairs
 from hardware.simulated.communication.exchange import OVER_NCCL, Carry, Exchange, Part, Post, Route
 from hardware.simulated.communication.gloo_threads import GlooThreads
@@ -30,8 +31,7 @@ from hardware.simulated.network.protocol import Nccl, Protocol
 from hardware.simulated.prediction.replay.links import ReservedLinks
 from hardware.simulated.prediction.symmetry import HINT, CannotCollapse, Symmetry
 from hardware.simulated.torch_backend.values import MADE_UP, Call, described, nbytes, unwatched
-from harness.core.contract.headers import get_expected_senders, get_watched_senders
-from harness.core.contract.periods import SentLog
+from harness.core.declarations.headers import get_expected_senders, get_watched_senders
 from harness.errors import UserError, WorkerFailed, describe_error
 
 ROOTED = ("broadcast", "reduce", "gather", "scatter")  # collectives with a root rank

@@ -11,7 +11,7 @@ import torch
 from hardware.simulated.communication.exchange import OVER_NCCL, Carry, Exchange, Part, Post, Route
 from hardware.simulated.engine.activity import Signal
 from hardware.simulated.torch_backend.values import MADE_UP, described, is_fake, unwatched
-from harness.core.contract.headers import announce, announced
+from harness.core.declarations.headers import announce, announced
 from harness.errors import WorkerFailed
 
 if TYPE_CHECKING:

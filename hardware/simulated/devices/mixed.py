@@ -10,7 +10,7 @@ import numpy as np
 
 from hardware.simulated.costs.compute import Compute
 from hardware.simulated.prediction.symmetry import Symmetry
-from harness.core.contract.preflight import Axis
+from harness.core.declarations.preflight import Axis
 from harness.errors import require
 
 

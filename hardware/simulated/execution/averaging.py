@@ -9,7 +9,7 @@ import torch.distributed as dist
 from hardware.averaging import count_shard_bytes, join_shard_holders
 from hardware.simulated.execution.restarts import since
 from hardware.simulated.place import SimulatedPlace
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.errors import TwinclockError
 
 if TYPE_CHECKING:

@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 from torch import nn
 
 from hardware.simulated.network.base import Wires
-from harness.core.contract.preflight import Axis
-from harness.core.worker.program import Program
+from harness.core.declarations.preflight import Axis
+from harness.core.program.program import Program
 from harness.problems.experts.modules import experts_in
 from harness.problems.outline import model_to_look_at
 from twinclock_imports.users_modules import is_ours

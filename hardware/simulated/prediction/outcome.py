@@ -6,7 +6,7 @@ from hardware.simulated.network.base import Network
 from hardware.simulated.network.ethernet import NcclOverTcp
 from hardware.simulated.prediction.known_error import Cluster, is_slow
 from hardware.simulated.prediction.steps import Predicted
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 
 
 def add_prediction(simulation: Simulation, network: Network, program: Program, execution: Execution) -> None:

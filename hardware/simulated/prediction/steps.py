@@ -6,6 +6,7 @@ from itertools import pairwise
 from statistics import fmean, harmonic_mean
 from typing import Any, NamedTuple
 
+from hardware.periods import SentLog
 from hardware.simulated.account import Split
 from hardware.simulated.devices.device import Device
 from hardware.simulated.engine.activity import Signal
@@ -19,9 +20,8 @@ from hardware.simulated.prediction.known_error import (
 )
 from hardware.simulated.prediction.symmetry import Symmetry
 from hardware.simulated.prediction.windows import Unknown, Window, period_of, windows_of
-from harness.core.contract.memory_use import GIB, MemoryUse
-from harness.core.contract.periods import SentLog
-from harness.core.worker.program import Program
+from harness.core.declarations.memory_use import GIB, MemoryUse
+from harness.core.program.program import Program
 from harness.errors import DoesNotFit, UserError
 
 

@@ -14,7 +14,7 @@ from math import prod
 
 import numpy as np
 
-from harness.core.contract.preflight import Axis
+from harness.core.declarations.preflight import Axis
 from harness.errors import UserError
 
 HINT = "set hardware.collapse=none"

@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
+from hardware.periods import SCALARS_BYTES, are_connected, find_period, groups_in
 from hardware.simulated.prediction.symmetry import Symmetry
-from harness.core.contract.periods import SCALARS_BYTES, are_connected, find_period, groups_in
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.problems.outline import whole_layout
 
 if TYPE_CHECKING:

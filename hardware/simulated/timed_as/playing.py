@@ -15,7 +15,7 @@ from hardware.simulated.place import SimulatedPlace
 from hardware.simulated.timed_as.follower import Follower
 from hardware.simulated.timed_as.profile import AFTER, PASSES, WHOLE_STEP, Cost, Profile, RankProfile
 from hardware.simulated.timed_as.sizes import CallSites, LargeSizes, Site
-from harness.core.contract.inner_work import watched_by
+from harness.core.declarations.inner_work import watched_by
 from harness.environment.torch_private import _disable_current_modes
 from harness.errors import UserError
 

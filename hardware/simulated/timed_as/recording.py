@@ -16,8 +16,8 @@ from hardware.simulated.place import SimulatedPlace
 from hardware.simulated.timed_as.follower import Follower
 from hardware.simulated.timed_as.profile import AFTER, PASSES, WHOLE_STEP, Cost, Profile, RankProfile
 from hardware.simulated.timed_as.sizes import CallSites, Site
-from harness.core.contract.inner_work import watched_by
-from harness.core.worker.program import Program
+from harness.core.declarations.inner_work import watched_by
+from harness.core.program.program import Program
 from harness.errors import UserError
 
 _WITH_BUBBLES = (*PASSES, "step")  # waits inside this work count as its cost; other work may wait for another replica

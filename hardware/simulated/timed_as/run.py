@@ -14,7 +14,7 @@ from hardware.simulated.timed_as.playing import Player
 from hardware.simulated.timed_as.profile import Profile
 from hardware.simulated.timed_as.recording import Recorder
 from hardware.simulated.timed_as.scaled import Unwatched, scaled
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.errors import UserError
 from harness.problems.outline import shapes_of
 from harness.state.parameters import trainable

@@ -16,7 +16,7 @@ from hardware.simulated.devices.background_copies import BackgroundCopies
 from hardware.simulated.devices.interfaces import AnyChannel, AnyDevice
 from hardware.simulated.devices.processor import PartT
 from hardware.simulated.devices.streams import StreamDevice
-from harness.core.contract.headers import expects_whole, is_copied_in_background
+from harness.core.declarations.headers import expects_whole, is_copied_in_background
 
 
 class Rules(Protocol):

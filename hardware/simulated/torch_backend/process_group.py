@@ -231,7 +231,7 @@ class SimulatedGroup(NamedGroup):
         return self._all_to_all("all_to_all_single", self._rows(output, output_sizes), self._rows(input, input_sizes))
 
     def permute(self, output: Tensor, input: Tensor, targets: tuple[int, ...]) -> dist.Work:
-        """Give rank `targets[i]` the tensor of rank i; see harness/core/contract/permutations.py."""
+        """Give rank `targets[i]` the tensor of rank i; see harness/core/declarations/permutations.py."""
         call = Call(f"all_to_all to ranks {[*targets]}", [input], [input], [output], targets=targets)
         return self._meet(call, values.permute, "all_to_all", _nbytes([input]))
 

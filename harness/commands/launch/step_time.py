@@ -6,7 +6,7 @@ from itertools import pairwise
 from statistics import fmean, median
 
 from hardware.launcher.common.attempt import Attempt
-from harness.core.contract.periods import are_connected, find_period, groups_in
+from hardware.periods import are_connected, find_period, groups_in
 from harness.records.metrics import Summary
 
 STEP = "perf/step_s"

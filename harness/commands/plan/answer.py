@@ -12,7 +12,7 @@ from harness.commands.plan.search import MOST_GPUS, Found
 from harness.commands.plan.simulation import KINDS, Prediction, describe_eager_step
 from harness.commands.plan.weights import experts_of
 from harness.compare.text.sentences import counted
-from harness.core.contract.memory_use import GIB
+from harness.core.declarations.memory_use import GIB
 from harness.problems.outline import shapes_of
 from harness.terminal.guesses import describe_missing_tests
 from harness.terminal.numbers import choose_unit, round_to_digits

@@ -8,7 +8,7 @@ import plotly.graph_objects as go
 from harness.commands.plan.answer import Answer, cells, title
 from harness.commands.plan.simulation import Prediction
 from harness.compare.reports import report
-from harness.core.contract.memory_use import GIB
+from harness.core.declarations.memory_use import GIB
 
 _LOOKS = {  # of each group of layouts: a colour and a marker
     "the fastest, and its ties": ("#0072b2", "circle"),

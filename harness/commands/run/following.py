@@ -10,7 +10,7 @@ from hardware.real.world.follower import follow
 from hardware.real.world.job import Job
 from hardware.real.world.world import World
 from harness.commands.run.joining import apply_recorded_settings, build_rank_program
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.environment.devices import hide_devices
 from harness.errors import UserError
 from harness.runner.build import build_setup

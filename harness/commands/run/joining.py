@@ -13,8 +13,8 @@ from algorithms.parts.context.plan import ContextPlan
 from algorithms.parts.fsdp.inputs import InputPlan
 from algorithms.parts.split_models.trace import Trace
 from hardware.real.world.job import COMPONENTS, Job
-from harness.core.contract.codec import Decoder
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
+from harness.core.serialization.codec import Decoder
 from harness.errors import UserError
 from harness.inspection.losses.terms import LossTerms
 from harness.inspection.traits import Traits

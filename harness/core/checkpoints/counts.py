@@ -15,8 +15,8 @@ from typing import Any, Self
 import numpy as np
 
 from harness.core.checkpoints.files import durable, writable
-from harness.core.contract.measures import Measures
-from harness.core.contract.tally import Tally, count_pairs
+from harness.core.measuring.measures import Measures
+from harness.core.measuring.tally import Tally, count_pairs
 
 # keys of `Place.totals`
 SENT = "sent_bytes"

@@ -1,1 +1,4 @@
-"""What hardware provides for a worker, and what an algorithm declares before a run."""
+"""What hardware provides for a worker.
+
+place.py         `Place`, through which a worker gets all of it
+"""

@@ -31,11 +31,11 @@ COUNTERS += (
     "step",
     "stops",
     "ends",
-)  # the counters by which ranks agree on checkpoints and the end, see `harness.core.worker.state`
-COUNTERS += ("paths",)  # whether workers have used the same modules, see `harness.core.worker.model_watch`
+)  # the counters by which ranks agree on checkpoints and the end, see `harness.core.worker.saving.state`
+COUNTERS += ("paths",)  # whether workers have used the same modules, see `harness.core.worker.observing.model_watch`
 COUNTERS += ("writes",)  # the updates that torch has made to a shared model
-COUNTERS += ("absent",)  # the workers that wait for their return, see `harness.core.worker.presence`
-COUNTERS += ("compilations",)  # those of all real workers, see `harness.core.worker.compile_pauses`
+COUNTERS += ("absent",)  # the workers that wait for their return, see `harness.core.worker.samples.presence`
+COUNTERS += ("compilations",)  # those of all real workers, see `harness.core.worker.untimed.compile_pauses`
 COUNTERS += ("killed_ns",)  # the host time at which a fault has killed a real worker
 COUNTERS += ("ready", "setup_ns")  # the real ranks whose set-up has ended, and the time that it took
 
@@ -110,7 +110,7 @@ class SentNote:
 
 @dataclass(frozen=True)
 class MeasuredNote:
-    """The values that a rank has passed to `worker.measure` for one row; see `harness/core/worker/curves.py`.
+    """The values that a rank has passed to `worker.measure` for one row; see `harness/core/worker/observing/curves.py`.
 
     Args:
         samples: the values belong to the first row with at least this many samples.
@@ -139,7 +139,7 @@ class Place(ABC):
         host_memory: the object through which a worker on a GPU reads and updates shared tensors; None on a CPU.
         loaders: the worker's loader processes; None if it has none.
         interleaving: the worker's timing-dependent decisions, recorded for replay.
-        measures: the values of `worker.measure` and `worker.conclude`; see `harness.core.contract.measures`.
+        measures: the values of `worker.measure` and `worker.conclude`; see `harness.core.measuring.measures`.
     """
 
     rank: int

@@ -3,6 +3,4 @@
 on_workers.py     an evaluation, from the shards to the metrics
 gathering.py      brings whole parameters to the worker that asks for them
 final_weights.py  writes the trained model into the run's folder
-logged.py         keeps what metrics pass to `wandb.log` in the run's folder, wherever they are evaluated
-wandb_media.py    converts W&B's pictures, figures and tables to files
 """

@@ -1,7 +1,12 @@
 """The Worker: all that an algorithm sees of the machine it runs on.
 
 Most algorithms need six members: `rank`, `num_workers`, `seed`, `device`, `batches` and `observe`. The rarer ones are
-grouped in attributes such as `memory`, each with a module in this folder.
+grouped in attributes such as `memory`, each with a module in this folder or below it.
+
+samples/    which samples the worker trains on, and when
+saving/     what it saves in a checkpoint, and when
+observing/  its counts, its measures and the snapshots of its model
+untimed/    keeps its set-up and its compilations off the clock
 
 `Worker` is final and holds the rules that are the same everywhere (budget, order of samples, snapshots).
 What differs between a pinned thread, a process and a simulated rank is behind `Place`.
@@ -17,32 +22,34 @@ import torch
 
 from harness.core.contract.clock import Clock
 from harness.core.contract.interleaving import Decisions, Interleaving
-from harness.core.contract.measures import Conclusion, check_kind
 from harness.core.contract.place import Place
-from harness.core.contract.tally import Tally
+from harness.core.measuring.measures import Conclusion, check_kind
+from harness.core.measuring.tally import Tally
+from harness.core.program.program import Program
 from harness.core.worker.asynchronous import Asynchronous
-from harness.core.worker.chunk_observer import ChunkObserver
-from harness.core.worker.compile_pauses import CompilePauses
-from harness.core.worker.evaluating_observer import EvaluatingObserver
 from harness.core.worker.kernels import Kernels
 from harness.core.worker.memory import SharedMemory
-from harness.core.worker.model_watch import ModelWatch
-from harness.core.worker.observer import Observed, Observer
-from harness.core.worker.presence import Presence
-from harness.core.worker.program import Program
+from harness.core.worker.observing.chunk_observer import ChunkObserver
+from harness.core.worker.observing.evaluating_observer import EvaluatingObserver
+from harness.core.worker.observing.model_watch import ModelWatch
+from harness.core.worker.observing.observer import Observed, Observer
+from harness.core.worker.observing.shards import Part
+from harness.core.worker.observing.waiting_observer import WaitingObserver
 from harness.core.worker.progress import Progress
-from harness.core.worker.sampler import Sampler
-from harness.core.worker.shards import Part
-from harness.core.worker.start import ClockWithSetup
-from harness.core.worker.state import State
+from harness.core.worker.rank_receiver import RankReceiver
+from harness.core.worker.samples.presence import Presence
+from harness.core.worker.samples.sampler import Sampler
+from harness.core.worker.saving.state import State
 from harness.core.worker.synchronization import Synchronization
 from harness.core.worker.timing import Timing
-from harness.core.worker.waiting_observer import WaitingObserver
+from harness.core.worker.untimed.compile_pauses import CompilePauses
+from harness.core.worker.untimed.start import ClockWithSetup
 from harness.environment.torch_private import _disable_current_modes
+from harness.environment.wandb_routing import send_calls_to
 from harness.errors import UserError, require
 from harness.problems.base import Problem
-from harness.problems.batch import Samples
-from harness.state.building import keep_built_models
+from harness.problems.batch import Samples, read_by
+from harness.state.building import BuiltModels, keep_built_models
 from harness.state.parts import copy_algorithm, find_users_parts
 from harness.state.random_streams import GlobalGenerators, forked_generators
 
@@ -272,6 +279,41 @@ class Worker:
         except (ValueError, TypeError, RuntimeError):
             return None
         return array.ravel().tolist() if array.dtype.kind in "biuf" else None
+
+    def _run(self) -> None:
+        """Train or serve until the run ends. Hardware calls this through `Program.run`."""
+        program = self.program
+        algorithm = program.algorithm
+        self.state._start.begin_setup()
+        saves = program.attempt.folder is not None
+        models = BuiltModels(self.clock.paused, frozen_too=not algorithm.splits_model, attributes_too=saves)
+        self.state._runtime["the models' buffers"] = models
+        with (
+            models.watching(),
+            self._observer.point.collecting(),
+            self.watch.parameters.watching(),
+            read_by(self.sampler._reader),
+            send_calls_to(RankReceiver(self), is_rank=True),
+        ):
+            if self.rank < self.num_workers:
+                algorithm.train(self, self.sampler._weigh(program.problem))
+                self._finish()
+            elif self.rank < self.num_workers + algorithm.servers():
+                algorithm.serve(self, program.problem)
+                self._finish_serving()
+            else:
+                self._serve_rows(program.problem)
+        self._observer.curves.finish()
+        self._measure_stream()
+
+    def _measure_stream(self) -> None:
+        """Record the length of a stream, or of the worker's share of it, that has ended."""
+        stream = self.program.problem.training_stream if self.sees_values else None
+        if stream is None:
+            return
+        read = stream if self.program.division is None else stream.shares.pop(self.rank, None)
+        if read is not None and read.pass_samples:
+            self.measure("data/stream_samples", float(read.pass_samples))
 
     def _serve_rows(self, problem: Problem) -> None:
         """Send rows to the workers, as a data server, until all of them have finished. The harness calls this."""

@@ -11,11 +11,11 @@ import torch
 
 from harness.core.contract.kernel_job import Chunk, Horizon, KernelJob, Merge
 from harness.core.contract.place import Place
-from harness.core.worker.chunks import Chunking, ChunkSize
-from harness.core.worker.index_sampler import chunk_size
-from harness.core.worker.observer import Observed, Observer
-from harness.core.worker.program import Program
-from harness.core.worker.sampler import Sampler
+from harness.core.program.program import Program
+from harness.core.worker.observing.observer import Observed, Observer
+from harness.core.worker.samples.chunks import Chunking, ChunkSize
+from harness.core.worker.samples.index_sampler import chunk_size
+from harness.core.worker.samples.sampler import Sampler
 from harness.core.worker.synchronization import Synchronization
 from harness.kernels.access import Access
 from harness.kernels.base import Kernel, Model

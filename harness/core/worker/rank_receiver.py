@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 from typing_extensions import override
 
-from harness.core.contract.measures import USERS_SUMMARY, Conclusion
+from harness.core.measuring.measures import USERS_SUMMARY, Conclusion
 from harness.environment.wandb_receivers import SUMMARY, Receiver
 
 if TYPE_CHECKING:

@@ -19,7 +19,7 @@ from algorithms.parts.compression.compressor import Uncompressed
 from algorithms.parts.optimizers.built_in import PlainSGD
 from algorithms.parts.optimizers.schedules import Constant
 from hardware.real.machine import RealMachine
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.problems.built_in.mlp import DigitsMLP
 from harness.sampling.policies import Partitioned
 

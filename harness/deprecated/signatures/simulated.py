@@ -15,7 +15,7 @@ from hardware.simulated.shared_memory.memory import SharedMemory
 from hardware.simulated.shared_memory.memory_records import Costs
 from hardware.simulated.shared_memory.shared_models import SharedModels
 from hardware.timeline import Exchanged
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.deprecated.old_calls import adapt_field_order, only_if
 from harness.errors import UserError
 

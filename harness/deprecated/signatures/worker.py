@@ -7,15 +7,15 @@ import torch
 
 from algorithms.parts.search.server import SearchServer
 from algorithms.parts.search.strategies import Jobs
-from harness.core.contract.memory_use import MemoryUse, Saving
 from harness.core.contract.place import Place
+from harness.core.declarations.memory_use import MemoryUse, Saving
+from harness.core.program.program import Program
 from harness.core.worker import Worker
-from harness.core.worker.index_sampler import IndexSampler
-from harness.core.worker.model_watch import ModelWatch
-from harness.core.worker.observer import Observer
-from harness.core.worker.program import Program
-from harness.core.worker.sampler import Sampler
-from harness.core.worker.state import State
+from harness.core.worker.observing.model_watch import ModelWatch
+from harness.core.worker.observing.observer import Observer
+from harness.core.worker.samples.index_sampler import IndexSampler
+from harness.core.worker.samples.sampler import Sampler
+from harness.core.worker.saving.state import State
 from harness.deprecated.old_calls import only_if
 from harness.sampling.order import Order
 

@@ -16,7 +16,7 @@ from hardware.real.world.member import StoreLine
 from hardware.real.world.snapshots import SnapshotSender, following_flag
 from hardware.real.world.world_store import WorldStore
 from harness.commands.run.following import _program, following
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.deprecated.old_calls import only_if
 
 

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from harness.core.evaluation.logged import read_logged
+from harness.core.user_logs.logged import read_logged
 from harness.environment.wandb_receivers import PLACES
 from harness.environment.wandb_routing import EARLY
 from harness.records.metrics import Summary

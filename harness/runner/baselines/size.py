@@ -20,7 +20,7 @@ from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.torch_schedulers import TorchSchedule
 from hardware.real.cores import cuda
 from harness.budget import USUAL_OBSERVATIONS, Budget
-from harness.core.contract.memory_use import GIB
+from harness.core.declarations.memory_use import GIB
 from harness.environment.limits import free_bytes
 from harness.errors import DoesNotFit, RanOutOfMemory, TwinclockError, is_failed_allocation
 from harness.runner.program.timed_as import why_untimed

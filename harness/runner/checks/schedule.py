@@ -6,7 +6,7 @@ from typing import Any
 from algorithms.base import Algorithm
 from algorithms.parts.optimizers.built_in import Momentum, PlainSGD
 from algorithms.parts.optimizers.torch_schedulers import Scheduler, TorchSchedule
-from harness.core.worker.index_sampler import CHUNK
+from harness.core.worker.samples.index_sampler import CHUNK
 from harness.environment import sizes
 from harness.errors import UserError, require
 from harness.runner.checks import Findings

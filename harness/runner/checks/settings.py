@@ -1,7 +1,7 @@
 """Warns before a run about settings that work, but perhaps not as the user expects."""
 
 from algorithms.parts.optimizers.built_in import Adam
-from harness.core.contract.preflight import WHOLE_STEP
+from harness.core.declarations.preflight import WHOLE_STEP
 from harness.environment import torch_private, torch_versions
 from harness.problems.hints import get_hints
 from harness.problems.recipe import Recipe

@@ -23,7 +23,7 @@ from hardware.real.signals import deferred
 from harness.core.checkpoints.attempt import Attempt
 from harness.core.contract.monitor import Monitor
 from harness.core.contract.place import MeasuredNote, Note, Observation
-from harness.core.worker.feedback import Feedback
+from harness.core.program.feedback import Feedback
 from harness.errors import TwinclockError, Unexpected
 from harness.records.metrics import Row, SteadyRates, first_divergence, next_row
 from harness.runner.evaluation.cancelling import Cancelled, Cancelling

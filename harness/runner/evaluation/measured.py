@@ -1,4 +1,4 @@
-"""Turns the ranks' notes of `worker.measure` into columns of the history; see `harness/core/worker/curves.py`.
+"""Turns the ranks' notes of `worker.measure` into columns of the history; see `worker/observing/curves.py`.
 
 A row has the mean of all values that any rank has measured since the row before. A row that is written during the run
 may lack the values of ranks that lag behind, so all rows get their means again when the run ends.

@@ -6,8 +6,8 @@ from statistics import fmean
 from hardware.averaging import evaluates_average
 from hardware.base import Execution
 from harness.core.contract.place import Observation
-from harness.core.evaluation.logged import catch_logs
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
+from harness.core.user_logs.logged import catch_logs
 from harness.records.metrics import Row
 from harness.runner.evaluation.snapshots import Point, join_snapshots
 from harness.runner.setup import Setup

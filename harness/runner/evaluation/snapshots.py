@@ -11,8 +11,8 @@ import torch
 from torch import nn
 
 from harness.core.contract.place import Observation
-from harness.core.contract.spool import release_pages
-from harness.core.evaluation.logged import catch_logs
+from harness.core.serialization.spool import release_pages
+from harness.core.user_logs.logged import catch_logs
 from harness.environment.system import return_freed_memory
 from harness.inspection.eager import eager
 from harness.problems.base import Problem

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from statistics import median
 from typing import Any
 
-from harness.core.worker.feedback import Patience
+from harness.core.program.feedback import Patience
 from harness.target import BLOWN_UP, LOSS, Target
 
 # A stall lasts for at least this fraction of the run's samples, and at least so many epochs, updates and probes.

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from harness.core.contract.measures import LOST_STATE, SHARED_STATE, UNEQUAL
+from harness.core.measuring.measures import LOST_STATE, SHARED_STATE, UNEQUAL
 from harness.problems.streams.stream import Stream
 from harness.records.metrics import Row, Summary
 from harness.runner.evaluation.vanished_rate import describe_vanished_rate

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from harness.core.contract.memory_use import GIB
+from harness.core.declarations.memory_use import GIB
 from harness.records.metrics import Summary
 from harness.runner.program.making import make_program
 from harness.runner.setup import Setup

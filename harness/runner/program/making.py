@@ -6,7 +6,7 @@ from functools import partial
 from pathlib import Path
 
 from harness.core.contract.interleaving import FILE, Interleaving, read
-from harness.core.worker.program import Ending, Program
+from harness.core.program.program import Ending, Program
 from harness.errors import require
 from harness.runner.program.evaluation_place import evaluates_on_workers, get_metric_schedule, list_steering_metrics
 from harness.runner.program.prediction import estimate_needed_samples, find_sample_limit

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from harness.budget import USUAL_OBSERVATIONS, space_geometrically
-from harness.core.worker.chunks import FIRST_CHUNKS, Chunking, ChunkSize
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
+from harness.core.worker.samples.chunks import FIRST_CHUNKS, Chunking, ChunkSize
 from harness.runner.setup import Setup, find_usual_chunk
 
 # The chunks of all workers together have at most this fraction of the samples so far. Smaller chunks would slow real

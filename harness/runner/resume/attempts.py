@@ -11,7 +11,7 @@ from hardware.base import Execution
 from harness.core.checkpoints.attempt import LOAD_S, SAVE_S, Attempt, Killed, Stopped
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.core.checkpoints.spent import PARTS, Spent
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.errors import TooManyFaults, UserError, unwritable
 from harness.records.metrics import Summary
 from harness.runner.evaluation.live import Live

@@ -7,9 +7,9 @@ from hardware.base import Execution
 from harness.core.checkpoints.attempt import Attempt
 from harness.core.checkpoints.counts import REPEATED, SENT, THROUGH_HOST, Counts
 from harness.core.contract.interleaving import Interleaving
-from harness.core.contract.measures import distributions
-from harness.core.contract.tally import Tally
-from harness.core.worker.program import Program
+from harness.core.measuring.measures import distributions
+from harness.core.measuring.tally import Tally
+from harness.core.program.program import Program
 
 HOST_BYTES = "comm/host_bytes_total"
 

@@ -21,7 +21,7 @@ from harness.budget import MOST_SAMPLES, Budget
 from harness.calibration import twins
 from harness.calibration.step_slices import WORKER_STEP, SliceTimer, Turn
 from harness.calibration.step_timer import COMPUTING, LOADING, KernelTimer, StepTimer
-from harness.core.worker.program import Ending, Program
+from harness.core.program.program import Ending, Program
 from harness.inspection.losses.communication import communicates
 from harness.problems.dry_runs import dry_run_model
 from harness.records.canonical import digest

@@ -8,7 +8,7 @@ from composed import execution, setup
 from simulated_ranks import machine, steady
 
 from algorithms.flat import flatten_
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.sampling.policies import Partitioned
 
 BATCH = 8

@@ -8,7 +8,7 @@ from composed import execution, setup
 from simulated_ranks import SECOND, machine, steady
 
 from harness.core.contract.interleaving import read
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.errors import UserError, WorkerFailed
 from harness.runner.evaluation.snapshots import average_snapshots
 from harness.sampling.policies import Partitioned

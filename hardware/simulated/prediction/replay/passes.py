@@ -1,4 +1,4 @@
-"""Replays the passes over micro-batches that an algorithm has declared equal (harness/core/contract/repeats.py).
+"""Replays the passes over micro-batches that an algorithm has declared equal (harness/core/declarations/repeats.py).
 
 The first pass of a step is run, since it gathers parameters and allocates gradients, and so is the last if it differs.
 The second is run and recorded once, and then played for all others. Passes that are run replay their blocks.
@@ -18,7 +18,7 @@ from hardware.simulated.prediction.replay.steps import ReplayedSteps
 from hardware.simulated.prediction.replay.tape import Recording, Tape
 from hardware.simulated.prediction.replay.tensors import Like, storage_key
 from hardware.simulated.torch_backend.values import is_fake
-from harness.core.contract.repeats import MicroBatch, Repeats, Result, StagePasses
+from harness.core.declarations.repeats import MicroBatch, Repeats, Result, StagePasses
 
 
 class ReplayedPasses(Repeats):

@@ -30,7 +30,7 @@ from hardware.simulated.torch_backend import values
 from hardware.simulated.torch_backend.messages import Messages
 from hardware.simulated.torch_backend.process_group import SimulatedGroup
 from hardware.simulated.torch_backend.torch_world import RankWorld
-from harness.core.contract.headers import is_copied_in_background
+from harness.core.declarations.headers import is_copied_in_background
 
 
 class Player:

@@ -22,8 +22,8 @@ from hardware.simulated.torch_backend.messages import Messages
 from hardware.simulated.torch_backend.process_group import SimulatedGroup
 from hardware.simulated.torch_backend.replaced import replaced
 from hardware.simulated.torch_backend.torch_world import current_world
-from harness.core.contract.repeats import decided_by
-from harness.core.worker.program import Program
+from harness.core.declarations.repeats import decided_by
+from harness.core.program.program import Program
 from harness.environment.importing import rare_full_collections
 
 

@@ -21,7 +21,7 @@ from harness.calibration import deadlines, probes, steps, twins, waking
 from harness.calibration.deadlines import Deadlines, Overdue
 from harness.calibration.rounds import Rounds
 from harness.commands.calibrate import main
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
 from harness.environment.processes import has_ended
 from harness.environment.system import allowed_cpus
 from harness.errors import Unexpected, UserError, require

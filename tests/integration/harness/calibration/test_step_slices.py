@@ -11,7 +11,7 @@ from torch import nn
 from torch.utils.data import TensorDataset
 
 from harness.calibration import twins
-from harness.core.worker.start import ClockWithSetup
+from harness.core.worker.untimed.start import ClockWithSetup
 from harness.runner.baselines.setups import make_baseline
 from harness.runner.twin import timing
 

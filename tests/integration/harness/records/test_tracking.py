@@ -22,7 +22,7 @@ from plotly.graph_objects import Figure, Scatter
 from wandb_files import read_offline
 from wandb_server import environment, serving, streamed, summary_on
 
-from harness.core.evaluation.logged import catch_logs
+from harness.core.user_logs.logged import catch_logs
 from harness.errors import UserError
 from harness.records import wandb_log, wandb_runs, wandb_tracker
 from harness.records.manifest import RunInfo, manifest

@@ -9,8 +9,8 @@ from composed import execution, setup
 
 from algorithms.parts.optimizers.built_in import PlainSGD
 from harness.core.contract.interleaving import Interleaving
-from harness.core.worker.index_sampler import IndexSampler
-from harness.core.worker.program import Program
+from harness.core.program.program import Program
+from harness.core.worker.samples.index_sampler import IndexSampler
 from harness.errors import UserError
 from harness.runner.evaluation.snapshots import average_snapshots, evaluate_snapshots
 from harness.runner.program.making import make_program

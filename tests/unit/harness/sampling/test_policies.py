@@ -6,8 +6,8 @@ from algorithms.sgd import SGD
 from hardware.real.timing.host_clock import HostClock
 from harness.core.contract.place import Place
 from harness.core.contract.rows import Rows, within_epochs
+from harness.core.program.program import Program
 from harness.core.worker import Worker
-from harness.core.worker.program import Program
 from harness.errors import UserError
 from harness.kernels.row_data import RowData
 from harness.runner.baselines.setups import CONSTANT

@@ -3,7 +3,7 @@
 import pytest
 from composed import setup
 
-from harness.core.contract.memory_use import GIB, MemoryUse, Saving
+from harness.core.declarations.memory_use import GIB, MemoryUse, Saving
 
 TOO_MUCH = MemoryUse(peak_bytes=100, kept_bytes=20, limit_bytes=60)
 STAYS = MemoryUse(peak_bytes=100, kept_bytes=80, limit_bytes=30)

@@ -14,7 +14,7 @@ from algorithms.parts.parallelize.parallelize import parallelize
 from algorithms.parts.pipeline.micro_batches import Passes
 from algorithms.parts.split_models.flat_parameters import FlatParameters
 from algorithms.pipeline import Pipeline
-from harness.core.contract.memory_use import MemoryUse
+from harness.core.declarations.memory_use import MemoryUse
 from harness.deprecated.mesh_shape import Groups, world_group
 from harness.deprecated.split_steps import hold_stages
 from harness.errors import UserError

@@ -25,7 +25,7 @@ from hardware.real.world.world_store import store_of
 from harness.commands.run.joining import DRY_RUN_RESULTS, build_rank_program
 from harness.core.checkpoints.attempt import Attempt
 from harness.core.checkpoints.folder import CheckpointFolder
-from harness.core.contract.codec import Decoder, NoData, encode
+from harness.core.serialization.codec import Decoder, NoData, encode
 from harness.errors import UserError
 from harness.runner.program.making import make_program
 

@@ -16,7 +16,7 @@ from worlds import world
 
 from hardware.real.cores.rows_file import RowsFile
 from harness.core.checkpoints.attempt import Attempt
-from harness.core.worker.index_sampler import IndexSampler
+from harness.core.worker.samples.index_sampler import IndexSampler
 from harness.environment.processes import has_ended
 from harness.errors import UserError
 from harness.records.metrics import _fractions

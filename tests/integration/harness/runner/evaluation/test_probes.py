@@ -8,9 +8,9 @@ import torch
 from composed import setup
 from rich.console import Console
 
-from harness.core.contract import spool
 from harness.core.contract.place import Observation
-from harness.core.worker.observer import Observer
+from harness.core.serialization import spool
+from harness.core.worker.observing.observer import Observer
 from harness.runner.evaluation.snapshots import Evaluator
 from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run

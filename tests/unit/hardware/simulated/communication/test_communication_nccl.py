@@ -12,8 +12,8 @@ from algorithms.parts.mixing.matrices import begin_messages
 from hardware.simulated.costs.compute import Fixed
 from hardware.simulated.devices.streams import StreamDevice
 from hardware.simulated.network.topologies import Rails
-from harness.core.contract.headers import copy_in_background
-from harness.core.contract.preflight import Preflight, ring_pairs
+from harness.core.declarations.headers import copy_in_background
+from harness.core.declarations.preflight import Preflight, ring_pairs
 
 GPU = Fixed("none", streams=True, seconds_per_sample=1.0)
 HOSTS = Rails({}, {}, 3, 0.0, 4.0, 0.0, 0.25)  # an element takes 1 s inside a host of three GPUs, 16 s between hosts

@@ -13,7 +13,7 @@ from torch.nn.parallel import DistributedDataParallel
 
 from hardware.simulated.costs.compute import Fixed, Roofline
 from hardware.simulated.network.topologies import Switch
-from harness.core.contract.permutations import permute
+from harness.core.declarations.permutations import permute
 
 STREAMS = Fixed("none", streams=True, seconds_per_sample=1.0)
 HOST = Fixed("none", streams=False, seconds_per_sample=1.0)

@@ -1,0 +1,102 @@
+"""The values that workers measure during a run, and the statistics of them that the summary reports."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+
+from harness.core.measuring import tally
+from harness.core.measuring.tally import Tally, count_values, has_histogram
+from harness.errors import UserError
+
+Measures = Mapping[str, Any]  # maps a key of docs/reference/metrics.md to a `Tally`, a list or a `Conclusion`
+MOST_BINS = tally.MOST_BINS
+CHECKSUMS = "checksums of rank "  # with a rank, the key of its parameters' checksums, which all ranks should share
+USERS_SUMMARY = "wandb.summary of rank "  # with a rank, the key of the values that it has put there
+UNEQUAL = "run/unequal_parameters"
+LOST_STATE = "run/lost_state"
+SHARED_STATE = "run/shared_state"
+
+
+@dataclass(frozen=True)
+class Conclusion:
+    """A single value, set by `worker.conclude`, that the summary reports unchanged."""
+
+    value: Any
+
+
+def check_kind(measures: Measures, key: str, kind: type) -> None:
+    """Refuse a key that is used with both `Worker.measure` and `Worker.conclude`.
+
+    Args:
+        kind: `Tally` for a call of `measure`, `Conclusion` for a call of `conclude`.
+
+    Raises:
+        UserError: if the key already holds the other kind.
+    """
+    if key in measures and isinstance(measures[key], Conclusion) != (kind is Conclusion):
+        raise UserError(f"{key!r} is recorded by both worker.measure and worker.conclude: use one of them, or two keys")
+
+
+def copied(measures: Measures) -> Measures:
+    """Return a copy of the measures that later measurements do not change."""
+    tallies = {key: Tally(each.pairs, [*each.recent]) for key, each in measures.items() if isinstance(each, Tally)}
+    return {key: [*value] if isinstance(value, list) else value for key, value in measures.items()} | tallies
+
+
+def so_far(measures: Sequence[Measures]) -> list[Measures]:
+    """Return the conclusions of all ranks, and the measures that every measuring rank has recorded.
+
+    This summarizes a run that has not finished.
+
+    >>> so_far([{"sync": [1.0], "wait": [2.0]}, {"sync": [3.0]}, {}])
+    [{'sync': [1.0]}, {'sync': [3.0]}]
+    """
+    measuring = [each for each in measures if any(isinstance(value, list | Tally) for value in each.values())]
+    common = set.intersection(*map(set, measuring)) if measuring else set()
+    return [
+        {key: value for key, value in each.items() if key in common or isinstance(value, Conclusion)}
+        for each in measures
+        if each
+    ]
+
+
+def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
+    """Return mean, 95th percentile and maximum of every measure over all ranks.
+
+    Integer measures also get a histogram of 0, 1, 2, ... if all values are in [0, `MOST_BINS`). Conclusions are
+    returned unchanged, except that `CHECKSUMS` become the names of the parameters that differ between ranks.
+    Of the ranks that have set a key of `wandb.summary`, the first one counts.
+
+    Args:
+        measures: one mapping per rank.
+
+    Raises:
+        UserError: if two ranks set the same key with `worker.conclude`, since only one value would be kept.
+
+    >>> distributions([{"async/staleness": [0, 1]}, {"async/staleness": [3]}])["async/staleness_hist"]
+    [1, 1, 0, 1]
+    """
+    found: dict[str, Any] = {}
+    concluded = [(key, value) for each in measures for key, value in each.items() if isinstance(value, Conclusion)]
+    for key, conclusion in concluded:
+        if key in found:
+            raise UserError(f"{key!r} is recorded by worker.conclude on several ranks: use one rank, or worker.measure")
+        found[key] = conclusion.value
+    for key in sorted({key for each in measures for key in each} - set(found)):
+        values, counts = count_values(each[key] for each in measures if key in each)
+        if len(values):
+            p95 = values[np.searchsorted(100 * np.cumsum(counts), 95 * counts.sum())]
+            mean = np.average(values.astype(float), weights=counts)
+            found |= {f"{key}_mean": float(mean), f"{key}_p95": p95.item(), f"{key}_max": values[-1].item()}
+            if has_histogram(values):
+                found[f"{key}_hist"] = np.bincount(values, counts).astype(np.int64).tolist()
+    for key in [*found]:
+        if key.startswith(USERS_SUMMARY):
+            found = found.pop(key) | found
+    replicas = [found.pop(key) for key in [*found] if key.startswith(CHECKSUMS)]
+    unequal = [name for each in replicas for name in each if each[name] != replicas[0].get(name)]
+    if unequal:
+        found[UNEQUAL] = [*dict.fromkeys(unequal)]
+    return found

@@ -1,0 +1,126 @@
+"""Keeps what a user's metrics pass to `wandb.log` in the run's folder, from where W&B gets it with the rows.
+
+An evaluation after n samples writes `logged/n.json`, and its pictures go to `logged/media/`. So it may take place in
+any process, and before the W&B run has begun.
+"""
+
+import json
+import shutil
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import asdict, dataclass, field
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from typing_extensions import override
+
+from harness.environment.wandb_receivers import SUMMARY, Receiver, print_note
+from harness.environment.wandb_routing import get_receiver, send_calls_to
+
+FOLDER = "logged"
+
+
+@dataclass(frozen=True)
+class Logged:
+    """The values that metrics have logged during one evaluation.
+
+    Args:
+        values: the keys and values, as W&B stores them in a row.
+        files: the files that these values name, relative to the folder `logged`.
+    """
+
+    values: dict[str, Any] = field(default_factory=dict)
+    files: list[str] = field(default_factory=list)
+
+
+@contextmanager
+def catch_logs(folder: Path | None = None, samples: int | None = None) -> Iterator[None]:
+    """Keep what this thread passes to wandb in the block. Of nested blocks, the outermost decides where logs go.
+
+    Args:
+        folder: the run's folder; None to discard what is logged.
+        samples: the value of `progress/sample` in the row that is being evaluated; None to discard too.
+    """
+    if isinstance(get_receiver(), _EvaluationReceiver):
+        yield
+        return
+    own_folder = None if folder is None or samples is None else folder / FOLDER
+    with ExitStack() as stack, send_calls_to(_EvaluationReceiver(own_folder, samples or 0, stack)):
+        yield
+
+
+def read_logged(folder: Path | None, samples: object) -> Logged:
+    """Return what was logged in a run's folder at the evaluation after this number of samples, which may be nothing."""
+    try:
+        return Logged(**json.loads((folder / FOLDER / f"{samples}.json").read_bytes())) if folder else Logged()
+    except (OSError, ValueError, TypeError):
+        return Logged()
+
+
+def copy_logged_files(folder: Path | None, samples: object, destination: Path) -> list[str]:
+    """Copy the files of one evaluation into a W&B run's folder of files, and return their relative paths."""
+    copied = []
+    for name in read_logged(folder, samples).files:
+        source = Path(folder or "", FOLDER, name)
+        if source.is_file() and source.resolve().is_relative_to(Path(folder or "").resolve()):
+            (destination / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(source, destination / name)
+            copied.append(name)
+    return copied
+
+
+class _EvaluationReceiver(Receiver):
+    """Makes one row of what an evaluation logs. The row also has all values that the summary has so far.
+
+    Args:
+        folder: the folder `logged`; None to discard the row.
+        stack: saves the row when it closes.
+    """
+
+    records = True
+
+    def __init__(self, folder: Path | None, samples: int, stack: ExitStack) -> None:
+        super().__init__()
+        self._folder = folder
+        self._samples = samples
+        self._stack = stack
+        self._run: Any = None
+
+    @override
+    def prepare(self) -> None:
+        from harness.core.user_logs import wandb_media  # noqa: PLC0415 - imports wandb, which most runs never need
+
+        if self._run is None:
+            self._run = wandb_media.FolderRun(self._folder, self._samples)
+            if self._folder is not None:
+                self.summary = _get_summary(self._folder)
+            self._stack.enter_context(wandb_media.use_own_temporary_folder())
+            self._stack.callback(self._save)
+
+    @override
+    def log(self, data: Mapping[str, Any]) -> None:
+        self.prepare()
+        self._run.log(dict(data))
+
+    @override
+    def note(self, sentence: str) -> None:
+        print_note(sentence)
+
+    @override
+    def get_folder(self) -> str | None:
+        return str(self._folder)
+
+    def _save(self) -> None:
+        if self.summary:
+            self._run.log({f"{SUMMARY}{key}": value for key, value in self.summary.items()})
+        if self._folder is not None and self._run.values:
+            self._folder.mkdir(exist_ok=True)
+            logged = Logged(self._run.values, self._run.files)
+            (self._folder / f"{self._samples}.json").write_text(json.dumps(asdict(logged)), "utf-8")
+
+
+@cache
+def _get_summary(folder: Path) -> dict[str, Any]:
+    """Return the summary that the evaluations of one run share in this process."""
+    return {}

@@ -1,0 +1,148 @@
+"""The observer for workers that evaluate their model together. It reports metrics instead of snapshots.
+
+    all workers   step | barrier | the clock stops: [save the final model] evaluate | step
+
+Rank 0 reports for all workers. The wait at the barrier counts as run time, since the next step would have waited too.
+"""
+
+import math
+import time
+from bisect import bisect_right
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+import torch
+from torch.distributed import ReduceOp
+from typing_extensions import override
+
+from harness.core.contract.place import Observation, Place
+from harness.core.evaluation.gathering import Abandoned, Shards
+from harness.core.evaluation.on_workers import Metrics, WorkerEvaluator
+from harness.core.program.program import Program
+from harness.core.user_logs.logged import catch_logs
+from harness.core.worker.observing.observer import Observer
+from harness.core.worker.observing.shards import local_values
+from harness.environment.system import return_freed_memory
+from harness.state.buffers import Buffers
+from harness.state.building import changed_buffers
+
+
+class EvaluatingObserver(Observer):
+    """Counts one worker's samples and updates, and joins the other workers for each evaluation.
+
+    Args:
+        check_model: raises an error if the trained model would be wrong. It is called before the final model is saved.
+    """
+
+    def __init__(self, place: Place, program: Program, check_model: Callable[[], None]) -> None:
+        super().__init__(place, program)
+        folder = program.attempt.folder
+        # A run that is asked to stop must finish an evaluation that steers it, since its checkpoint needs the result.
+        should_stop = bool if folder is None or program.steering_metrics else folder.stop_file.exists
+        self._evaluator = WorkerEvaluator(place, program.problem, program.seed, program.pass_size, should_stop)
+        self._check_model = check_model
+        self._has_ended = False
+        self._needs_initial = not program.knows_initial_metrics
+
+    @override
+    def finish(self) -> None:
+        if self._model is not None and not self._has_ended:
+            self._meet(None if self._reported == self._seen[0] else len(self._milestones), None, is_last=True)
+
+    @override
+    def finish_early(self) -> None:
+        self.finish()
+
+    @override
+    def _take_due(self, before: int) -> None:
+        reached, passed = (bisect_right(each, self._seen[0]) for each in (self._milestones, self._probes))
+        milestone = reached - 1 if bisect_right(self._milestones, before) < reached else None
+        probe, self._probed = passed - 1 if self._probed < passed else None, max(self._probed, passed)
+        if milestone is not None or probe is not None:
+            self._meet(milestone, probe, is_last=reached == len(self._milestones))
+
+    @override
+    def _report(self, milestone: int) -> None:
+        """End the run with an error if this worker's shard is not finite, which the other workers cannot see."""
+        with torch.no_grad():
+            self._require_finite(local_values(self._model))
+
+    def _meet(self, milestone: int | None, probe: int | None, is_last: bool) -> None:
+        """Evaluate the model with the other workers if an evaluation is due, and save the model if it is final."""
+        place = self._place
+        if is_last:
+            self._has_ended = True
+            self._check_model()
+        place.settle_model()
+        place.barrier(place.num_workers)
+        stamp = Observation(place.clock.now(), time.perf_counter(), *self._seen, torch.empty(0))
+        with place.clock.paused(), torch.no_grad(), suppress(Abandoned):
+            if place.rank == 0:
+                stamp = replace(stamp, sent_bytes=self.sent.read_bytes(None))
+            probe = None if probe is None else self._if_needed(probe)
+            numbers = [(each, is_probe) for each, is_probe in ((probe, True), (milestone, False)) if each is not None]
+            if numbers or is_last:
+                self._make_room()
+                stamp = self._evaluated(stamp, bool(numbers), is_last)
+                self._make_room()
+            for number, is_probe in numbers if place.rank == 0 else ():
+                place.report(replace(stamp, milestone=number, is_probe=is_probe))
+            if milestone is not None:
+                self._reported = self._seen[0]
+                self._share_metrics(stamp.metrics or {})
+
+    def _share_metrics(self, metrics: Mapping[str, float]) -> None:
+        """Give all workers rank 0's values of the metrics that steer the run."""
+        names = self._program.steering_metrics
+        if not names:
+            return
+        own = [metrics.get(name, math.nan) if self._place.rank == 0 else 0.0 for name in names]
+        values = torch.tensor(own, dtype=torch.float64)
+        self._place.all_reduce_aside(values, ReduceOp.SUM)
+        self.feedback.add_evaluation(self._seen[0], dict(zip(names, values.tolist(), strict=True)))
+
+    def _if_needed(self, probe: int) -> int | None:
+        """Return the probe, or None if the runner does not need it.
+
+        An all-reduce makes the workers agree, since the runner's decision reaches them at different times.
+        """
+        needed_from = torch.tensor([self._place.probes_from], dtype=torch.float64)
+        self._place.all_reduce_aside(needed_from, ReduceOp.MAX)
+        if float(needed_from) == math.inf:
+            self._probed = len(self._probes)
+        return probe if self._probes[probe] >= float(needed_from) else None
+
+    def _evaluated(self, stamp: Observation, needs_metrics: bool, is_last: bool) -> Observation:
+        with self.point.entered():
+            shards, buffers, spread = self._run_model()
+            if is_last and self._program.weights_folder is not None:
+                self._evaluator.save(shards, buffers, Path(self._program.weights_folder))
+            if not needs_metrics:
+                return stamp
+            with catch_logs(self._program.logs_folder, None if stamp.is_probe else stamp.samples):
+                stamp = replace(stamp, metrics=self._evaluator.metrics(shards, buffers, is_last) | spread)
+        del shards
+        self._make_room()
+        if self._needs_initial:
+            with catch_logs(self._program.logs_folder, 0):
+                stamp = replace(stamp, initial_metrics=self._evaluator.initial_metrics(is_last))
+            self._needs_initial = False
+        return stamp
+
+    def _make_room(self) -> None:
+        """Return freed memory to the system, since steps and evaluations cannot reuse each other's tensors."""
+        if self._program.problem.is_large:
+            return_freed_memory()
+
+    def _run_model(self) -> tuple[Shards, Buffers, Metrics]:
+        """Return this worker's shards of the run's model, the buffers, and the consensus distance of any replicas."""
+        algorithm = self._program.algorithm
+        evaluator = self._evaluator
+        self._require_finite(vector := local_values(self._model).detach())
+        shards = self._part(vector) if callable(self._part) else evaluator.whole_shards(vector)
+        changed = changed_buffers().get(self._program.seed, {}) if self._own or self._place.rank == 0 else {}
+        shards, spread = evaluator.averaged(shards) if algorithm.decentralised else (shards, {})
+        are_own = algorithm.known_settings.evaluate != "outer"
+        return shards, evaluator.buffers(changed, algorithm.decentralised), spread if are_own else {}

@@ -1,0 +1,134 @@
+"""Checks between a worker's batches that a user's model behaves as it did in its dry runs."""
+
+from collections.abc import Iterator
+from typing import TypeVar
+from zlib import crc32
+
+from torch import nn
+
+from harness.core.contract.place import Place
+from harness.core.measuring.measures import CHECKSUMS, Conclusion
+from harness.core.program.program import Program
+from harness.errors import UserError
+from harness.state.attributes import Counters, counters
+from harness.state.buffers import checksum
+from harness.state.building import changed_buffers
+from harness.state.parameters import trainable
+from harness.state.watched_parameters import WatchedParameters
+
+Batch = TypeVar("Batch")
+
+# One counter holds the number of finished workers in its low bits, and a sum of hashes in its high bits.
+_WORKERS = 2**20
+_HASHES = 2**20
+
+
+class ModelWatch:
+    """Checks the model of one rank. It is off for algorithms that may write to parameters themselves."""
+
+    def __init__(self, place: Place, program: Program) -> None:
+        self._place = place
+        self._program = program
+        algorithm = program.algorithm
+        problem = program.problem
+        is_users = problem.runs_user_code and not problem.is_fake and not algorithm.releases_gil(problem)
+        self._is_users_model = is_users
+        self.is_on = is_users and algorithm.uses_standard_step
+        rewritten = (lambda: problem.traits.rewritten) if is_users else tuple
+        self.parameters = WatchedParameters(algorithm.loses_writes_to, rewritten)
+        self._modules: dict[str, nn.Module] = {}  # this rank's modules of a split model
+        self._counters: Counters = {}
+        self._replica: dict[str, nn.Parameter] = {}  # the parameters that all workers should have equal
+        self._path = 0
+        self._weight: int | None = None
+        self._has_finished = False
+
+    def switch_on(self) -> None:
+        """Check the model, since a replica holds its parameters. Call it before the first batch."""
+        self.is_on = self._is_users_model
+
+    def switch_off(self) -> None:
+        """Stop checking the model, since the algorithm handles its parameters itself."""
+        self.is_on = False
+
+    def around(self, batches: Iterator[Batch]) -> Iterator[Batch]:
+        """Return an iterator over `batches` that checks the model after each batch."""
+        return self._checked(batches) if self.is_on else batches
+
+    def expect_one_path(self, is_first: bool, group_size: int) -> None:
+        """Declare that all workers of a group must use the same modules in the same order. All workers call this."""
+        self._weight = 1 - group_size if is_first else 1
+
+    def expect_equal_replicas(self, model: nn.Module) -> None:
+        """Declare that all workers should end with the same trainable parameters. The run warns if they do not."""
+        if self.is_on and self._place.num_workers > 1:
+            self._replica = trainable(model)
+
+    def note_path(self, event: str) -> None:
+        """Add an event to this worker's path: the call of a module, or a parameter that got no gradient."""
+        self._path = crc32(event.encode(), self._path)
+
+    def finish(self) -> None:
+        """Run the checks that read tensor values. They run once, after the last batch.
+
+        Raises:
+            UserError: if the trained model would be wrong.
+        """
+        if self._has_finished:
+            return
+        self._has_finished = True
+        if self.is_on and self._program.algorithm.loses_writes_to:
+            with self._place.clock.paused():
+                self.parameters.check_values()
+                if self._modules:
+                    self._try_again()
+        if self._replica:
+            self._record_checksums()
+        self._compare_paths()
+
+    def _record_checksums(self) -> None:
+        self._place.settle_model()  # the last step must not end inside the pause
+        with self._place.clock.paused():
+            checksums = {name: checksum(each) for name, each in self._replica.items()}
+        self._place.measures[f"{CHECKSUMS}{self._place.rank}"] = Conclusion(checksums)
+        self._replica = {}
+
+    def _compare_paths(self) -> None:
+        """Compare the workers' paths without messages: the last to end checks that the weighted hashes sum to 0."""
+        if self._weight is None:
+            return
+        own = self._weight * (self._path % _HASHES) * _WORKERS + 1
+        hashes, ended = divmod(self._place.add("paths", own) + own, _WORKERS)
+        if hashes and ended == self._program.workers(self._place.num_workers):
+            what = "workers have used different modules or parameters in a step, which no dry run showed"
+            raise UserError(
+                f"{what}, and FSDP has mixed up their shards: use one path on all ranks, or use algorithm=ddp"
+            )
+
+    def _checked(self, batches: Iterator[Batch]) -> Iterator[Batch]:
+        has_begun = False
+        for batch in batches:
+            if not has_begun:  # not earlier, since a checkpoint must be loaded first
+                with self._place.clock.paused():
+                    self._begin()
+                has_begun = True
+            yield batch
+            if self.is_on:
+                self.parameters.check()
+
+    def _begin(self) -> None:
+        num_models = sum(not path for path, _ in self.parameters.modules())
+        if num_models > 1 and not self._program.algorithm.uses_standard_step:  # it may update a teacher by itself
+            return self.switch_off()
+        self.parameters.begin()
+        if len(self._program.algorithm.loses_writes_to) > 1 and not self._modules:  # the model is split
+            self._modules = dict(self.parameters.modules())
+            self._counters = counters(self._modules.items())
+
+    def _try_again(self) -> None:
+        program = self._program
+        buffers = [name for each in changed_buffers().values() for name in each]
+        counted = dict(counters(self._modules.items()).items() - self._counters.items())
+        workers = program.workers(self._place.num_workers)
+        epochs = program.budget_samples / program.problem.num_samples
+        program.algorithm.check_again(program.problem, workers, epochs, buffers, counted)

@@ -1,0 +1,28 @@
+"""The observer for simulated workers whose next step depends on an evaluation; see `feedback.py`."""
+
+from bisect import bisect_right
+from collections.abc import Sequence
+
+from typing_extensions import override
+
+from harness.core.worker.observing.observer import Observer
+
+
+class WaitingObserver(Observer):
+    """Takes snapshots as usual, and then waits with all other workers until the runner has evaluated them."""
+
+    @override
+    def _take_due(self, before: int) -> None:
+        super()._take_due(before)
+        if bisect_right(self._milestones, before) == bisect_right(self._milestones, self._seen[0]):
+            return
+        place = self._place
+        place.settle_model()
+        place.barrier(place.num_workers)
+        with place.clock.paused():
+            self.feedback.add_evaluation(self._seen[0], place.evaluate_snapshots())
+
+    @override
+    def _snapshot(self, milestones: Sequence[int], probes: Sequence[int]) -> None:
+        if self._own or self._place.rank == 0:  # the other workers count their samples only to know when to wait
+            super()._snapshot(milestones, probes)

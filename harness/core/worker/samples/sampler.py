@@ -1,0 +1,176 @@
+"""`worker.sampler`: the progress through the budget, and alternatives to `worker.batches`."""
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+
+import torch
+
+from harness.core.contract.place import Place
+from harness.core.program.program import Program
+from harness.core.worker.observing.model_watch import ModelWatch
+from harness.core.worker.samples.index_sampler import IndexSampler
+from harness.core.worker.samples.lockstep import Lockstep
+from harness.core.worker.samples.presence import Presence
+from harness.core.worker.samples.reader import Reader
+from harness.core.worker.samples.size_weights import weigh_gradients
+from harness.core.worker.samples.stream_share import open_share
+from harness.core.worker.saving.state import State
+from harness.errors import UserError
+from harness.problems.base import Problem
+from harness.problems.batch import Samples, move_to_device
+from harness.sampling.order import Order
+from harness.sampling.streaming import Stream, Streamed, serve
+
+
+class Sampler:
+    """Draws the samples of one worker.
+
+    Attributes:
+        budget: the number of samples that all workers process together.
+        step_samples: the number of samples in one optimizer step; see `Preflight.batches_of_update`.
+        total_epochs: the number of epochs in the whole run.
+        elapsed_epochs: the epochs that all workers had sampled before the latest batch; equal on workers in lockstep.
+        epoch: the epoch of the latest batch, from 0.
+        position: the offset, within its epoch, of the latest batch that `epochs` has yielded.
+    """
+
+    def __init__(
+        self, place: Place, program: Program, state: State, watch: ModelWatch, presence: Presence | None = None
+    ) -> None:
+        self._watch = watch
+        self._place = place
+        self._indices = IndexSampler(place, program, presence)
+        self.budget = program.budget_samples
+        self.total_epochs = program.budget_samples / program.problem.num_samples
+        self.elapsed_epochs = 0.0
+        self.epoch = self.position = 0
+        self._reader = Reader(place, program, self._indices)
+        batches = program.preflight.batches_of_update(program.workers(place.num_workers), program.algorithm.synchronous)
+        self._batch_size = program.algorithm.count_batch_samples(program.problem)
+        self.step_samples = self._batch_size * batches
+        self._data = program.data
+        self._stream = None
+        self._sees_values = not program.problem.is_fake
+        is_worker = place.rank < program.workers(place.num_workers)
+        self._state = state
+        self._has_replicas = program.preflight.replica_size > 1
+        self._is_due = state._is_due_for_all if program.algorithm.synchronous else lambda epochs: state.is_due()
+        if is_worker:
+            state._runtime["the order of samples"] = self._indices
+        if is_worker and program.division is not None:
+            state._runtime["the share of the stream"] = open_share(place, program)
+        if is_worker or program.data.servers():
+            self._indices.order(program.problem.num_samples)  # draw the order before the clock starts
+        if isinstance(program.data, Streamed) and is_worker:
+            self._stream = stream = Stream(program.data, place.all_ranks())
+            state._tracked.counting.served_bytes = lambda: stream.asked_bytes
+
+    def epochs(self, problem: Problem, batch_size: int) -> Iterator[tuple[int, Iterator[torch.Tensor]]]:
+        """Yield this worker's batches as `worker.batches` does, grouped by epoch: no batch reaches into the next epoch.
+
+        Use it for asynchronous algorithms that do something between epochs. Every worker goes through all epochs, even
+        if the others were faster and claimed all batches of one. Checkpoints are saved between epochs.
+
+        Yields:
+            the epoch, from 0, and an iterator over this worker's batches in it, which must be exhausted.
+
+        Raises:
+            UserError: if the data policy moves rows, or has data servers.
+        """
+        self._indices.check_unmoved()
+        self._indices.check_at_hand()
+        order = self._indices.order(problem.num_samples)
+
+        def of_epoch(epoch: int) -> Iterator[torch.Tensor]:
+            for first, own, size in self._indices.of_epoch(epoch, problem.num_samples, batch_size):
+                self.elapsed_epochs = epoch + first / problem.num_samples
+                self.epoch = epoch
+                self.position = first
+                yield self._batch(order, problem.num_samples, batch_size, own, size)
+
+        is_due = partial(self._state._is_due_for_all, step_samples=problem.num_samples)
+        for _ in self._state._intervals_of_batches():
+            for epoch in self._indices.epochs(problem.num_samples, is_due):
+                yield epoch, self._watch.around(of_epoch(epoch))
+
+    def batches_of(self, samples: torch.Tensor, batch_size: int) -> Iterator[torch.Tensor]:
+        """Cut samples that the algorithm has chosen itself into batches, ignoring the budget and the data policy.
+
+        Yields:
+            slices of `samples`, shape (<= batch_size,).
+
+        Raises:
+            UserError: if each worker has samples of its own, or gets its rows from a data server.
+        """
+        self._indices.check_at_hand()
+        self._indices.check_everywhere()
+        self._state._start.end_setup()
+        device = self._place.device
+        is_on_host = samples.device.type == "cpu"
+        batches = move_to_device(samples, device).split(batch_size)
+        for number, batch in enumerate(self._watch.around(iter(batches))):
+            if is_on_host:
+                own = None if device.type == "cpu" else samples[number * batch_size :]
+                self._reader.note_chosen(batch, own)
+            self._place.dealt(len(batch))
+            yield batch
+
+    def claim_together(self, ranks: Sequence[int], batches: int) -> None:
+        """Declare that these workers form one replica, so that they step together even in an asynchronous algorithm.
+
+        Args:
+            ranks: consecutive ranks, all of which call this before their first batch.
+            batches: the number of different batches in one step of the replica, as declared in `Preflight.axes`.
+        """
+        self._indices.lockstep = Lockstep(ranks, batches, self._place.device, self._sees_values)
+        if self._indices.presence is not None:
+            self._indices.presence._lockstep = self._indices.lockstep
+
+    def _weigh(self, problem: Problem) -> Problem:
+        """Return the problem that this worker trains on, whose gradients have the weight of the data policy."""
+        if not self._indices.needs_size_weight:
+            return problem
+        batch_size = self._batch_size
+        return weigh_gradients(problem, lambda: self._indices.find_size_weight(self.elapsed_epochs, batch_size))
+
+    def _batches(self, problem: Problem, batch_size: int) -> Iterator[Samples]:
+        self._indices.check_unmoved()
+        if self._has_replicas and self._indices.lockstep is None:
+            fix = "call self.replica(worker, problem) in `train`, or set algorithm/inner=none"
+            raise UserError(f"algorithm/inner would be ignored, since the algorithm builds no replica: {fix}")
+        order = self._indices.order(problem.num_samples)
+        if self._stream is None:
+            for position, size in self._positions(problem.num_samples, batch_size):
+                yield self._batch(order, problem.num_samples, batch_size, position, size)
+            return
+        for _ in self._state._intervals_of_batches():
+            positions = self._indices.positions(problem.num_samples, batch_size, self._is_due)
+            for elapsed, batch in self._stream.batches(problem, order, positions):
+                self._begin_batch(elapsed, len(batch))
+                yield batch
+
+    def _batch(self, order: Order, num_samples: int, batch_size: int, position: int, size: int) -> torch.Tensor:
+        samples = order.rows(position, position + size)
+        if self._reader.is_on:
+            self._reader.note(samples, position, self._indices.following(num_samples, batch_size, position, size))
+        return samples
+
+    def _serve(self, problem: Problem, num_workers: int, seed: int) -> None:
+        assert isinstance(self._data, Streamed)
+        serve(self._data, self._place.all_ranks(), problem, self._indices.order(problem.num_samples), num_workers, seed)
+
+    def _close(self) -> None:
+        self._reader.close()
+        if self._stream is not None:
+            self._stream.close()
+
+    def _positions(self, num_samples: int, batch_size: int) -> Iterator[tuple[int, int]]:
+        for _ in self._state._intervals_of_batches():
+            for elapsed, position, size in self._indices.positions(num_samples, batch_size, self._is_due):
+                self._begin_batch(elapsed, size)
+                yield from self._indices.cut_pieces(batch_size, position, size)
+
+    def _begin_batch(self, elapsed_epochs: float, size: int) -> None:
+        self.elapsed_epochs = elapsed_epochs
+        self.epoch = int(elapsed_epochs)
+        self._place.dealt(size)

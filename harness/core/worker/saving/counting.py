@@ -1,0 +1,63 @@
+"""Carries one rank's counts across checkpoints; see `harness.core.checkpoints.counts`."""
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from harness.core.checkpoints.counts import REPEATED, SENT, THROUGH_HOST, Counts
+from harness.core.contract.place import Place
+from harness.core.measuring.measures import Conclusion
+from harness.core.program.program import Program
+
+
+class Counting:
+    """The counts of one rank in one execution.
+
+    Attributes:
+        served_bytes: returns the bytes that data servers have sent to this rank; they save no counts themselves.
+        list_curves: returns this rank's part of `Counts.curves`.
+    """
+
+    def __init__(self, place: Place, program: Program) -> None:
+        self._place = place
+        self._attempt = program.attempt
+        self._repeated = Counter[str]()
+        self.served_bytes: Callable[[], int] = lambda: 0
+        self.list_curves: Callable[[], list[list[Any]]] = list
+
+    def resume(self) -> None:
+        """Exclude the bytes that a resumed rank sent during setup, since the first execution has counted them."""
+        self._leave_out(self._sent() - self._repeated)
+
+    @contextmanager
+    def repeating(self) -> Iterator[None]:
+        """Exclude the bytes that the rank sends in this block from the run's counts."""
+        before = self._sent()
+        yield
+        self._leave_out(self._sent() - before)
+
+    def write(self, folder: Path) -> None:
+        """Add this rank's counts to a checkpoint, unless the run resumed from a checkpoint without counts."""
+        place = self._place
+        earlier = self._attempt.counted or Counts()
+        if self._attempt.start is not None and self._attempt.counted is None:
+            return
+        sent = self._sent()
+        sent[SENT] += self.served_bytes()
+        sent.subtract(self._repeated)
+        claims = place.interleaving.num_claims
+        measures = earlier.new_of(place.measures)
+        own = Counts.of_rank(place.rank, place.totals() | sent, claims, measures) + Counts(curves=self.list_curves())
+        (own if place.rank else earlier + own).write(folder, place.rank)
+
+    def _sent(self) -> Counter[str]:
+        totals = self._place.totals()
+        return Counter({key: totals.get(key, 0) for key in (SENT, THROUGH_HOST)})
+
+    def _leave_out(self, sent: Counter[str]) -> None:
+        self._repeated += sent
+        self._place.leave_out_bytes(sent[SENT])
+        for key, size_bytes in self._repeated.items():
+            self._place.measures[f"{REPEATED}{key} {self._place.rank}"] = Conclusion(size_bytes)
