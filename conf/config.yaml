@@ -10,7 +10,7 @@ defaults:
   - _self_
   - faults/availability: null  # periodic or trace: workers leave and return
   - experiment: null
-  - optional experiment/by_algorithm@algorithm: ${experiment}_${algorithm}  # a preset's settings for one algorithm
+  - optional experiment/by_algorithm@algorithm: ${experiment}_${algorithm}  # a preset's settings for one algorithm; options that extend the preset or the algorithm do not get them
   - sweep: null
 
 seed: 0  # of the model and the sampler; the data's is problem.seed

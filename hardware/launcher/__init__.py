@@ -20,4 +20,19 @@ These programs have run under the launcher, most with tiny models and made-up da
     DeepSpeed 0.20.3           one step with `"torch_adam": true`
     Liger Kernel 0.8.7         six functions, both passes
     Stanford CS336 9d95f3b     the distributed tests of assignment 2, with `-m pytest`
+
+docs/guides/launcher.md has the limits that many scripts meet. These are rarer:
+
+- The launcher's memory grows by about 600 bytes a step with two ranks, and faster if a simulated rank takes no steps.
+- In a real launch, the wait in a `recv` without a source rank counts as communication, and not as idle time.
+- On Python 3.14, a script that uses Hydra 1.3.8 fails in a real launch, as it does under torchrun.
+- Simulated ranks fork the workers of a `DataLoader`, even on Python 3.14. So a script that lacks
+  `if __name__ == "__main__"` can work in a simulation, and fail for real.
+- A simulated host issues at most 128 steps ahead of its GPU. A real host waits when its queue of kernels is full.
+- Until a script first uses `cuda`, its operators on the CPU are charged at the speed of the simulated GPU.
+- On simulated GPUs, the messages of a gloo group travel over the links of the GPUs.
+- `nn.LSTM` is timed without cuDNN.
+- `checkpoint.async_save` saves before it returns.
+- `datetime.now` returns the real time.
+- Virtual time stands still while a rank waits for another one on a queue or a lock.
 """

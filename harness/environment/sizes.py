@@ -1,6 +1,6 @@
 """Limits on the sizes that users type. Beyond them a command would compute for hours before printing anything.
 
-docs/reference/limits.md lists those that a study may meet. This module imports nothing heavy.
+This module imports nothing heavy.
 """
 
 import math

@@ -10,5 +10,6 @@ mean, and keeps P vectors. The rule runs on the clock.
 `comm/bytes_total` counts the payload, which stays the same. The further bytes show in a simulated run's `facts.links`,
 and in the time. Small vectors may still be gathered sooner than all-reduced, since a ring has more latencies.
 
-Buffers, such as BatchNorm's statistics, bypass the rule.
+Buffers, such as BatchNorm's statistics, bypass the rule. With backup workers, the rule gets fewer updates while workers
+are dead or absent.
 """

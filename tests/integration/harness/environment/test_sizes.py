@@ -6,7 +6,6 @@ import os
 import pytest
 from composed import setup, unchecked
 from omegaconf import OmegaConf
-from pages import page
 
 from harness.commands.run.help_page import help_page
 from harness.commands.sweeps.plan import combinations
@@ -114,10 +113,3 @@ def test_the_size_of_a_sweep_is_checked_before_its_jobs_are_created(sweep):
 def test_running_out_of_memory_is_not_reported_as_an_unexpected_error():
     error = Unexpected.of(MemoryError("Unable to allocate 7.45 GiB for an array"))
     assert str(error).startswith("memory has run out when 7.45 GiB were asked for")
-
-
-def test_the_docs_state_the_limits_that_a_study_may_meet():
-    limits = [sizes.RANKS, sizes.SIMULATED_RANKS, sizes.MIXED_WORKERS, sizes.PROCESSES, sizes.THREADS]
-    limits += [sizes.LAYERS, sizes.EXPERTS, sizes.MICRO_BATCHES, sizes.JOBS, sizes.MODELS]
-    stated = page("docs/reference/limits.md#Sizes")
-    assert [each for each in limits if f" {each.most:,} {each.what}" not in stated] == []
