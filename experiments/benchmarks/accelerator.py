@@ -36,8 +36,8 @@ import torch
 from torch._subclasses.fake_tensor import FakeTensor, FakeTensorMode
 
 from experiments.benchmarks.accelerator_cases import Call, Case, cases
+from hardware.simulated.costs import optimizers
 from hardware.simulated.costs.compute import Roofline
-from hardware.simulated.torch_backend import optimizers
 from harness.settings.build import build
 from harness.settings.composing import composed
 from harness.settings.folders import CONF

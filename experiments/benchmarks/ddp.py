@@ -16,8 +16,8 @@ from torch.nn.parallel import DistributedDataParallel
 
 from experiments.benchmarks.engine import COMPUTE, NETWORK, PROTOCOL
 from hardware.simulated.costs.compute import Compute, Roofline
+from hardware.simulated.execution.place import SimulatedPlace
 from hardware.simulated.machine import Simulated
-from hardware.simulated.place import SimulatedPlace
 from harness.settings.build import build
 from harness.settings.composing import composed
 

@@ -24,10 +24,10 @@ import torch
 import torch.distributed as dist
 
 from hardware.simulated.costs.compute import Fixed
+from hardware.simulated.execution.place import SimulatedPlace
 from hardware.simulated.machine import Simulated
 from hardware.simulated.network.protocol import Gloo
 from hardware.simulated.network.topologies import Switch
-from hardware.simulated.place import SimulatedPlace
 
 ELEMENTS = 10
 REPEATS = 5

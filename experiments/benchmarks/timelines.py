@@ -18,9 +18,9 @@ from multiprocessing import Pipe
 import torch.distributed as dist
 
 from experiments.benchmarks.overhead import program
+from hardware.real.control.counters import COUNTERS
+from hardware.real.control.pauses import PauseFlag
 from hardware.real.cores.segment import Segment
-from hardware.real.counters import COUNTERS
-from hardware.real.pauses import PauseFlag
 from hardware.real.timing.meter import Meter
 from hardware.real.workers.crew import Crew
 from hardware.real.workers.messages import PipeLine

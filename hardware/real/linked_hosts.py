@@ -14,11 +14,11 @@ from typing import Any, ClassVar
 from typing_extensions import override
 
 from hardware.base import Execution, Hardware, crowd
+from hardware.real.control.stragglers import check_stragglers
 from hardware.real.cores.idle_cores import put_idle_cores_first
 from hardware.real.cores.topology import Topology, read_topology
 from hardware.real.machine import RealMachine
 from hardware.real.namespaces import Links, address, connected
-from hardware.real.stragglers import check_stragglers
 from hardware.real.workers.crew import Crew
 from harness.core.program.program import Program
 from harness.environment.system import UNPINNED, may_pin, require_linux

@@ -9,11 +9,11 @@ from typing import Any, ClassVar, Self
 from typing_extensions import override
 
 from hardware.base import Execution, Hardware, PinPolicy, check_memory_policy, crowd
+from hardware.real.control.stragglers import check_stragglers
 from hardware.real.cores.idle_cores import put_idle_cores_first
 from hardware.real.cores.placement import why_no_placement
 from hardware.real.cores.simd import LevelName, check_level
 from hardware.real.cores.topology import FEWEST_PLACES, Seat, Topology, read_topology
-from hardware.real.stragglers import check_stragglers
 from hardware.real.transport.choice import Transport, TransportSetting, find_default_transport
 from hardware.real.workers.crew import Crew
 from harness.core.program.program import Program

@@ -8,7 +8,6 @@ Both ends of a link limit the rate at which they send (tc's token bucket filter)
 removes it with its interfaces as soon as no process has it open, so that a killed run leaves nothing behind.
 """
 
-import ctypes
 import os
 import subprocess
 import sys
@@ -20,10 +19,10 @@ from pathlib import Path
 from typing import TypeVar
 
 from hardware.real import delay_line
+from hardware.real.cores.network_namespace import enter, enter_new
 from harness.errors import UserError
 from harness.rules import Component, NonNegative, Positive
 
-CLONE_NEWNET = 0x40000000  # flag of unshare(2) and setns(2)
 # a full Ethernet frame: the size that tc counts, and the size with preamble, checksum and gap
 FRAME_BYTES = 1514
 WIRE_BYTES = 1538
@@ -32,7 +31,6 @@ QUEUE_BYTES = 2**26  # the queue of a link, long enough never to drop packets
 BURST_S = 3e-4  # an idle link may send this many seconds of traffic in one burst, to catch up when the kernel is late
 FRAMES = 3  # the smallest burst, in frames
 
-_LIBC = ctypes.CDLL(None, use_errno=True)
 _Result = TypeVar("_Result")
 
 
@@ -75,12 +73,6 @@ def address(host: int) -> str:
     ('10.0.0.2', '10.1.44.2')
     """
     return f"10.{host // 256}.{host % 256}.2"
-
-
-def enter(namespace: str) -> None:
-    """Move the calling thread, and the threads and processes that it starts later, into a network namespace."""
-    with open(namespace, "rb") as opened:
-        _raise_if(_LIBC.setns(opened.fileno(), CLONE_NEWNET))
 
 
 @contextmanager
@@ -155,7 +147,7 @@ def _namespace() -> Iterator[str]:
     """Make a network namespace; yield the path by which other processes enter it."""
 
     def make() -> int:
-        _raise_if(_LIBC.unshare(CLONE_NEWNET))
+        enter_new()
         return os.open("/proc/thread-self/ns/net", os.O_RDONLY)
 
     try:
@@ -201,9 +193,3 @@ def _in_thread(work: Callable[[], _Result]) -> _Result:
     """Call `work` in a new thread, which may leave this process's namespace, and return its result."""
     with ThreadPoolExecutor(1) as thread:
         return thread.submit(work).result()
-
-
-def _raise_if(failed: int) -> None:
-    """Raise the error in errno if a system call has failed."""
-    if failed:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

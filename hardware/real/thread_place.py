@@ -11,9 +11,9 @@ import numpy as np
 import torch
 from typing_extensions import override
 
+from hardware.real.control.host_place import HostPlace
+from hardware.real.control.locks import held
 from hardware.real.cores.placement import allocate
-from hardware.real.host_place import HostPlace
-from hardware.real.locks import held
 from hardware.real.timing.breakdown import Details
 from hardware.real.timing.spending import spend
 from hardware.real.timing.waits import Waits

@@ -12,15 +12,15 @@ import numpy as np
 import torch
 
 from hardware.base import Execution
+from hardware.real.control.counters import LocalCounters
+from hardware.real.control.faults import find_fault_s, mortal
+from hardware.real.control.host_place import setup_span
+from hardware.real.control.interruptible import interruptible
+from hardware.real.control.locks import LocalLocks
+from hardware.real.control.pauses import LOOK_S, PauseFlag, Pauses
+from hardware.real.control.signals import deaf
+from hardware.real.control.stragglers import Straggler
 from hardware.real.cores.placement import prove
-from hardware.real.counters import LocalCounters
-from hardware.real.faults import find_fault_s, mortal
-from hardware.real.host_place import setup_span
-from hardware.real.interruptible import interruptible
-from hardware.real.locks import LocalLocks
-from hardware.real.pauses import LOOK_S, PauseFlag, Pauses
-from hardware.real.signals import deaf
-from hardware.real.stragglers import Straggler
 from hardware.real.stretches import Stretches
 from hardware.real.thread_place import PlacedTensor, ThreadPlace
 from hardware.real.timing import timeline

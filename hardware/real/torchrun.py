@@ -15,10 +15,10 @@ from typing import Any, ClassVar, Literal
 from typing_extensions import override
 
 from hardware.base import Execution, Hardware, PinPolicy
+from hardware.real.control.stragglers import check_stragglers
 from hardware.real.cores import cuda, nccl_memory
 from hardware.real.gpus import Gpus
 from hardware.real.machine import RealMachine
-from hardware.real.stragglers import check_stragglers
 from hardware.real.workers.crew import Crew
 from hardware.real.world.card import Card, addresses, every_cpu, seats, together
 from hardware.real.world.world import SRUN, World, find_world

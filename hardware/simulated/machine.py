@@ -18,17 +18,19 @@ from typing_extensions import override
 
 from hardware.base import Execution, Hardware, crowd
 from hardware.real.transport.choice import TransportSetting
-from hardware.simulated import timeline
 from hardware.simulated.communication.fabric import Fabric
 from hardware.simulated.costs.compute import Compute, Roofline
+from hardware.simulated.costs.pace import Pace
 from hardware.simulated.costs.repeats.mode import Repeats
 from hardware.simulated.devices.mixed import check_kinds, device_of, keeps_kinds
-from hardware.simulated.devices.pace import Pace
 from hardware.simulated.devices.streams import StreamDevice
 from hardware.simulated.engine.engine import Engine
+from hardware.simulated.execution import timeline
 from hardware.simulated.execution.averaging import simulate_averaging_s
 from hardware.simulated.execution.deaths import death_metrics, look_at_the_end, reporting_death
+from hardware.simulated.execution.follower import Follower
 from hardware.simulated.execution.metrics import collect_metrics
+from hardware.simulated.execution.place import SimulatedPlace
 from hardware.simulated.execution.real_values import RealValues, release_threads
 from hardware.simulated.execution.restarts import kill_at, since
 from hardware.simulated.execution.run_state import Machine
@@ -37,16 +39,14 @@ from hardware.simulated.execution.simulation import Simulation
 from hardware.simulated.network.base import Network
 from hardware.simulated.network.protocol import Nccl, Protocol
 from hardware.simulated.network.server_hosts import WithServers
-from hardware.simulated.place import SimulatedPlace
+from hardware.simulated.prediction.collapse.symmetry import CannotCollapse, Symmetry, joined
 from hardware.simulated.prediction.outcome import add_prediction
 from hardware.simulated.prediction.replay.device import TapedDevice
 from hardware.simulated.prediction.replay.run import Replay, can_replay
-from hardware.simulated.prediction.symmetry import CannotCollapse, Symmetry, joined
 from hardware.simulated.prediction.windows import ignore_statistics, longer
 from hardware.simulated.shared_memory.memory import SharedMemory
 from hardware.simulated.shared_memory.shared_models import SharedModels
 from hardware.simulated.timed_as import run as timed_as
-from hardware.simulated.timed_as.follower import Follower
 from harness.core.contract.monitor import Monitor
 from harness.core.declarations.preflight import Axis
 from harness.core.measuring.measures import so_far

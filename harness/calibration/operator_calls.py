@@ -17,7 +17,7 @@ from typing_extensions import override
 
 from algorithms.base import Algorithm, Baseline
 from hardware.simulated.costs.compute import Roofline
-from hardware.simulated.torch_backend.operators import ALIAS, ALLOCATE
+from hardware.simulated.torch_tools.operators import ALIAS, ALLOCATE
 from harness.calibration import twins
 from harness.core.worker import Worker
 from harness.environment.dispatch_mode import DispatchMode

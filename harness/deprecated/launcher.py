@@ -9,7 +9,7 @@ from hardware.base import Hardware
 from hardware.launcher.common.options import Options
 from hardware.launcher.simulated.restarts import execute
 from hardware.launcher.simulated.run import check
-from hardware.simulated import timeline
+from hardware.simulated.execution import timeline
 from hardware.simulated.machine import Simulated, Simulation
 from harness.errors import UserError, find_remedy
 from harness.terminal.console import Terminal

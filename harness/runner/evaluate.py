@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from hardware.base import Execution
-from hardware.real.signals import deferred
+from hardware.real.control.signals import deferred
 from harness.core.evaluation.final_weights import write_models
 from harness.core.program.program import Program
 from harness.environment.whole_files import add_files

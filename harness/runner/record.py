@@ -10,7 +10,7 @@ from typing import Any
 from rich.console import Console
 from typing_extensions import override
 
-from hardware.real.signals import deferred
+from hardware.real.control.signals import deferred
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError

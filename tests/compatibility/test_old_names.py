@@ -194,7 +194,7 @@ def test_modules_of_a_package_that_was_split_are_found_by_its_old_name():
 
     found = (compute, gpu_meter, kernels, known_error, traits, weights)
     assert [module.__name__.split(".", 1)[1] for module in found] == [
-        *("simulated.costs.compute", "simulated.costs.gpu.meter", "simulated.costs.gpu.kernels"),
+        *("simulated.costs.compute", "simulated.costs.gpu_meter", "simulated.costs.gpu.kernels"),
         *("simulated.prediction.known_error", "inspection.traits", "state.weights"),
     ]
     assert Worker is look_up("harness.core.worker:Worker") and main is look_up("harness.commands.dispatch:main")

@@ -20,8 +20,8 @@ from commands import Python, forked_torchrun, module
 from patience import PATIENCE_S
 from torch.distributed import distributed_c10d as c10d
 
-from hardware.simulated import timeline
-from hardware.simulated.account import Account
+from hardware.simulated.devices.account import Account
+from hardware.simulated.execution import timeline
 from hardware.timeline import Exchanged
 from harness.deprecated.launch_command import main
 from harness.settings.folders import CONF

@@ -11,7 +11,7 @@ from numba import njit
 
 import harness.kernels  # noqa: F401 - every module with compiled code imports it
 from hardware.launcher.simulated.cuda.stand_ins import nvidia_smi
-from hardware.simulated.torch_backend.compiling import compiled
+from hardware.simulated.torch_tools.compiling import compiled
 from harness.data_files.tokens import Tokens, cached_shard
 from harness.records import accuracy, stored_calibration
 

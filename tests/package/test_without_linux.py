@@ -23,8 +23,8 @@ SMALL = ("problem.synthetic_samples=2000", *SHORT)
 SAMPLE = (  # of `make test`: each needs a fallback, or Linux
     "tests/unit/hardware/test_memory_file.py",
     "tests/unit/hardware/real/timing/test_breakdown.py",
-    "tests/unit/hardware/real/workers/test_gloo_threads.py",
-    "tests/integration/hardware/real/test_locks.py",
+    "tests/unit/hardware/real/backend/test_gloo_threads.py",
+    "tests/integration/hardware/real/control/test_locks.py",
     "tests/unit/harness/environment/test_limits.py",
 )
 

@@ -13,10 +13,10 @@ from torch.distributed.fsdp import fully_shard
 from torch.distributed.tensor.parallel import ColwiseParallel, RowwiseParallel, parallelize_module
 
 from hardware.simulated.engine.engine import Engine
-from hardware.simulated.network.collapsed import CollapsedLinks
 from hardware.simulated.network.plans import Plan, step
 from hardware.simulated.network.topologies import FatTree, Switch
-from hardware.simulated.prediction.symmetry import Symmetry, keeping
+from hardware.simulated.prediction.collapse.links import CollapsedLinks
+from hardware.simulated.prediction.collapse.symmetry import Symmetry, keeping
 from harness.core.declarations.preflight import Axis
 from harness.problems.fake.tensors import FakeTensors
 from harness.settings.build import build

@@ -10,10 +10,10 @@ from composed import execution, unchecked
 from experiments.benchmarks.playbook_collectives import format_test
 from hardware.simulated.communication.plan_cache import PlanCache
 from hardware.simulated.machine import Simulated
-from hardware.simulated.network.collapsed import _Quiet
 from hardware.simulated.network.links import Links
 from hardware.simulated.network.measured import KINDS
 from hardware.simulated.network.nccl_tests import read_timings
+from hardware.simulated.prediction.collapse.links import _Quiet
 from harness.errors import UserError
 from harness.terminal.guesses import describe_missing_tests
 

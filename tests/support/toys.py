@@ -18,8 +18,8 @@ from torch import nn
 
 from algorithms.base import Algorithm
 from algorithms.flat import flat_parameters
+from hardware.real.backend import gloo_threads
 from hardware.real.machine import RealMachine
-from hardware.real.workers import gloo_threads
 from harness.core.program.program import Program
 from harness.environment.system import allowed_cpus
 from harness.kernels.access import COORDINATES, MUTEX, SPIN, TICKET, Access, lock_words, open_mutex

@@ -30,11 +30,11 @@ from hardware.launcher.common.steps import Steps, Stopped
 from hardware.launcher.real.collectives import Collectives
 from hardware.launcher.real.files import Job, RankFiles, RoleFiles
 from hardware.launcher.real.spawns import STOP, Parent, Seat, needs_other_ranks, resolve_size, watch_groups
+from hardware.real.backend import gloo_threads
 from hardware.real.timing.breakdown import Details, Ledger
 from hardware.real.timing.disturbance import TICK_S, CoreWatch
 from hardware.real.timing.meter import Meter
 from hardware.real.timing.stopwatch import Stopwatch, stopwatch_of
-from hardware.real.workers import gloo_threads
 from hardware.real.workers.worker_process import keep_freed_memory
 from hardware.timeline import events_kept
 from harness.environment.json_lines import write_line

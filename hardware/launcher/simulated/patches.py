@@ -18,14 +18,14 @@ from torch import distributed as dist
 from torch.distributed import distributed_c10d as c10d
 
 from hardware.launcher.simulated import nccl
-from hardware.launcher.simulated.cuda.opening import shared_by
+from hardware.launcher.simulated.gpu_opening import shared_by
 from hardware.launcher.simulated.ranks.store import FileStore, RankStore, TCPStore, passed_on
 from hardware.launcher.simulated.spawns.parent import NOT_A_RANK, Parent
 from hardware.launcher.simulated.timing import compiling, loading
 from hardware.launcher.simulated.virtual_time import Clock, RankClock, virtual_time
 from hardware.simulated.torch_backend.process_group import BACKEND
-from hardware.simulated.torch_backend.replaced import replaced
 from hardware.simulated.torch_backend.torch_world import current_world
+from hardware.simulated.torch_tools.replaced import replaced
 from harness.errors import UserError
 
 

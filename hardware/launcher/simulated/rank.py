@@ -29,24 +29,25 @@ from hardware.launcher.common.role import START
 from hardware.launcher.common.script import Script, note_of, seed_rank
 from hardware.launcher.common.steps import Steps
 from hardware.launcher.simulated import debugger, dtensor_speed, patches
+from hardware.launcher.simulated.cuda import torch_fakes
 from hardware.launcher.simulated.cuda.advice import advice
 from hardware.launcher.simulated.cuda.driver import VISIBLE
-from hardware.launcher.simulated.cuda.opening import has_gpus
-from hardware.launcher.simulated.fake import block_masks, torch_mode
+from hardware.launcher.simulated.fake import block_masks
 from hardware.launcher.simulated.fake.mode import SkipsLargeOperators
 from hardware.launcher.simulated.fake.reads import Reads
+from hardware.launcher.simulated.gpu_opening import has_gpus
 from hardware.launcher.simulated.ranks.arena import Arena, leave_note
 from hardware.launcher.simulated.ranks.channel import RankFabric
 from hardware.launcher.simulated.ranks.device import RankAccelerator, RankHost
 from hardware.launcher.simulated.ranks.engine import RankEngine
 from hardware.launcher.simulated.ranks.store import RankStore
 from hardware.launcher.simulated.ranks.wire import Wire
+from hardware.launcher.simulated.script_costs import ScriptCosts
 from hardware.launcher.simulated.spawns.child import Child, allow_gpus
 from hardware.launcher.simulated.spawns.parent import Parent, guard_other_processes
 from hardware.launcher.simulated.spawns.server import Server
-from hardware.launcher.simulated.timing.script_costs import ScriptCosts
 from hardware.launcher.simulated.virtual_time import RankClock
-from hardware.simulated.costs.gpu.meter import end_kernel
+from hardware.simulated.costs.gpu_meter import end_kernel
 from hardware.simulated.devices.shared_core import SharedCore
 from hardware.simulated.engine.activity import Died
 from hardware.simulated.machine import Simulation
@@ -144,11 +145,11 @@ class Life:
 
     def _faking(self, reads: Reads) -> AbstractContextManager[object]:
         """Return a context in which large tensors are fake tensors, if `--fake` is set."""
-        torch_mode.watch()
+        torch_fakes.watch()
         if not self.options.fake:
             return nullcontext()
         if has_gpus(self.simulation.machine.compute):
-            torch_mode.reserve_nothing()
+            torch_fakes.reserve_nothing()
         reads.watch()
         block_masks.sample(reads)
         return SkipsLargeOperators(reads)

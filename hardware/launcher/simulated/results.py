@@ -9,9 +9,9 @@ from typing import Any
 from hardware.base import WorkerReport
 from hardware.launcher.common.attempt import Attempt, last_of_all, measured
 from hardware.launcher.simulated.ranks.proxy import Proxy
-from hardware.simulated.account import Split
+from hardware.simulated.devices.account import Split
+from hardware.simulated.execution.timeline import workers_of
 from hardware.simulated.machine import Simulation
-from hardware.simulated.timeline import workers_of
 from hardware.timeline import write
 
 

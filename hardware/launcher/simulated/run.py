@@ -16,11 +16,11 @@ import torch
 from hardware.launcher.common.attempt import Attempt, with_spawns
 from hardware.launcher.common.memory_guard import PREDICT, MemoryGuard
 from hardware.launcher.common.options import Options
+from hardware.launcher.simulated import gpu_opening
 from hardware.launcher.simulated.autograd_threads import start_autograd_without_devices
-from hardware.launcher.simulated.cuda import opening
-from hardware.launcher.simulated.environment import environments
 from hardware.launcher.simulated.patches import patched
 from hardware.launcher.simulated.rank import Life
+from hardware.launcher.simulated.ranks.environment import environments
 from hardware.launcher.simulated.ranks.gate import Gate
 from hardware.launcher.simulated.ranks.processes import RankProcess, forked
 from hardware.launcher.simulated.ranks.proxy import Proxy
@@ -90,9 +90,9 @@ def attempt(
         torch._dynamo.trace_rules.clear_lru_cache()
     source = options.source()
     assert source is not None
-    names_gpus = opening.has_gpus(hardware.compute) and opening.names_gpus(source, options.arguments)
-    if names_gpus or (options.fake and opening.has_gpus(hardware.compute)):
-        opening.prepare()
+    names_gpus = gpu_opening.has_gpus(hardware.compute) and gpu_opening.names_gpus(source, options.arguments)
+    if names_gpus or (options.fake and gpu_opening.has_gpus(hardware.compute)):
+        gpu_opening.prepare()
     added = environments(_nodes(hardware, options), options.agent, restarts)
     life = partial(Life, options=options, identity=identity, names_gpus=names_gpus)
 

@@ -24,7 +24,7 @@ from typing import Any, Protocol
 import torch
 
 from hardware.launcher.simulated.ranks.engine import RankEngine, in_main_thread
-from hardware.simulated.torch_backend.replaced import replaced
+from hardware.simulated.torch_tools.replaced import replaced
 from harness.environment.patching import patch
 from harness.libraries import INSTALLED, find_package
 

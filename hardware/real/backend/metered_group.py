@@ -29,7 +29,7 @@ from torch.distributed.distributed_c10d import AllgatherOptions
 
 from hardware import python_groups, routes
 from hardware.python_groups import unwrap_tensors
-from hardware.real.backend import staging
+from hardware.real.backend import gloo_threads, staging
 from hardware.real.backend.arguments import count_bytes, is_on_cpu
 from hardware.real.backend.libraries import Connections, Gloo, Nccl
 from hardware.real.backend.metered_work import MeteredWork, keep_works_of_reducers, record_stalls
@@ -37,7 +37,6 @@ from hardware.real.timing.meter import ANYONE, Log, Meter
 from hardware.real.timing.stopwatch import stopwatch_of
 from hardware.real.transport.group import SharedGroup
 from hardware.real.transport.progress import Progress
-from hardware.real.workers import gloo_threads
 from harness.core.contract.place import NO_UNTIMED_MESSAGES
 from harness.errors import UserError
 

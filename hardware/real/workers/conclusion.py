@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from hardware.base import Execution
-from hardware.real.host_place import setup_span
+from hardware.real.control.host_place import setup_span
 from hardware.real.timing import timeline
 from hardware.real.timing.breakdown import break_down
 from hardware.real.timing.disturbance import disturbance

@@ -10,15 +10,15 @@ from threading import Lock
 import torch
 from typing_extensions import override
 
+from hardware.real.backend.gloo_threads import has_own_core
+from hardware.real.control.counters import SharedCounters
+from hardware.real.control.locks import SharedLocks
+from hardware.real.control.pauses import PauseFlag
 from hardware.real.cores.placement import apply_policy, prove, tensor_over
 from hardware.real.cores.segment import Segment
 from hardware.real.cores.shared_values import SharedValues
-from hardware.real.counters import SharedCounters
-from hardware.real.locks import SharedLocks
-from hardware.real.pauses import PauseFlag
 from hardware.real.transport.progress import Progress
 from hardware.real.workers.crew import Crew
-from hardware.real.workers.gloo_threads import has_own_core
 from hardware.real.workers.messages import Arrived, Line, Observed, Spooled
 from hardware.real.workers.parcel import Parcel
 from hardware.real.workers.rank_place import RankPlace, say_failed

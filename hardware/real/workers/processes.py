@@ -16,12 +16,12 @@ from multiprocessing.connection import Connection, wait
 from typing import Any, Self
 
 from hardware.base import Execution
+from hardware.real.control.counters import SharedCounters, processed
+from hardware.real.control.interruptible import interruptible
+from hardware.real.control.pauses import PauseFlag, Pauses
+from hardware.real.control.signals import deaf, suspending, terminable
 from hardware.real.cores import simd
 from hardware.real.cores.segment import Segment
-from hardware.real.counters import SharedCounters, processed
-from hardware.real.interruptible import interruptible
-from hardware.real.pauses import PauseFlag, Pauses
-from hardware.real.signals import deaf, suspending, terminable
 from hardware.real.timing.breakdown import shares_of
 from hardware.real.transport.choice import Transport
 from hardware.real.transport.progress import create_segment

@@ -10,17 +10,17 @@ import torch
 import torch.distributed as dist
 from typing_extensions import override
 
+from hardware.real.backend import gloo_threads
 from hardware.real.backend.aside import AsideGroup
-from hardware.real.counters import Counters
-from hardware.real.host_place import HostPlace
-from hardware.real.locks import LocalLocks, Locks, held
-from hardware.real.pauses import PauseFlag
+from hardware.real.control.counters import Counters
+from hardware.real.control.host_place import HostPlace
+from hardware.real.control.locks import LocalLocks, Locks, held
+from hardware.real.control.pauses import PauseFlag
 from hardware.real.timing.meter import Meter
 from hardware.real.timing.spending import spend
 from hardware.real.timing.stopwatch import HostStopwatch, Stopwatch
 from hardware.real.timing.untimed_block import UntimedBlock
 from hardware.real.timing.waits import Waits
-from hardware.real.workers import gloo_threads
 from hardware.real.workers.crew import Background, Crew, as_failure
 from hardware.real.workers.messages import Arrived, Failed, Line, Measured, waited_in_vain
 from hardware.timeline import IDLE, MEETING

@@ -18,13 +18,13 @@ import torch
 import torch.distributed as dist
 
 from hardware.averaging import evaluates_average, measure_averaging_s
-from hardware.real import namespaces
+from hardware.real.backend import gloo_threads
 from hardware.real.backend.aside import AsideGroup
 from hardware.real.backend.libraries import Connections
 from hardware.real.backend.metered_group import GroupOptions, MeteredGroup, init_metered_group
-from hardware.real.cores import simd
-from hardware.real.faults import mortal
-from hardware.real.stragglers import Straggler
+from hardware.real.control.faults import mortal
+from hardware.real.control.stragglers import Straggler
+from hardware.real.cores import network_namespace, simd
 from hardware.real.timing.breakdown import Details, Ledger
 from hardware.real.timing.cpu_time import read_cpu_time
 from hardware.real.timing.disturbance import CoreWatch
@@ -32,7 +32,6 @@ from hardware.real.timing.host_clock import HostClock
 from hardware.real.timing.host_memory import MeteredHostMemory
 from hardware.real.timing.meter import Meter
 from hardware.real.transport.progress import Progress
-from hardware.real.workers import gloo_threads
 from hardware.real.workers.crew import as_failure
 from hardware.real.workers.loaders import loading
 from hardware.real.workers.messages import Arrived, Failed, Finished, Line, PipeLine
@@ -154,7 +153,7 @@ def _run_worker(launch: Launch, line: Line) -> None:
     reads.report_to_parent()
     keep_freed_memory()
     if launch.crew.namespaces is not None:
-        namespaces.enter(launch.crew.namespaces[launch.rank])
+        network_namespace.enter(launch.crew.namespaces[launch.rank])
     pin(launch.crew.cpus[launch.rank])
     torch.set_num_threads(launch.crew.intra_op_threads)
     simd.confirm(launch.crew.simd)

@@ -10,8 +10,8 @@ import torch
 import torch.distributed as dist
 
 from hardware.base import Execution
-from hardware.real.counters import processed
-from hardware.real.pauses import LOOK_S, Pauses
+from hardware.real.control.counters import processed
+from hardware.real.control.pauses import LOOK_S, Pauses
 from hardware.real.timing.breakdown import shares_of
 from hardware.real.workers.conclusion import conclude
 from hardware.real.workers.crew import Crew, as_failure

@@ -27,8 +27,8 @@ import torch
 import torch.distributed as dist
 from typing_extensions import override
 
-from hardware.real.pauses import PauseFlag
-from hardware.real.workers import gloo_threads
+from hardware.real.backend import gloo_threads
+from hardware.real.control.pauses import PauseFlag
 from hardware.real.workers.crew import Crew, as_failure
 from hardware.real.workers.messages import Arrived, Failed, Finished, Message
 from hardware.real.workers.rank_place import RankPlace, say_failed

@@ -18,7 +18,7 @@ import torch
 import torch.distributed as dist
 from typing_extensions import override
 
-from hardware.real.pauses import PauseFlag
+from hardware.real.control.pauses import PauseFlag
 from hardware.real.world.world_store import WorldStore
 from harness.core.contract.place import Note, Observation
 from harness.core.serialization.codec import bytes_of

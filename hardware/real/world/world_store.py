@@ -185,7 +185,7 @@ def _wait_for(address: str, port: int) -> None:
 
 
 class StoreCounters:
-    """The counters of a run, see `hardware.real.counters.Counters`."""
+    """The counters of a run, see `hardware.real.control.counters.Counters`."""
 
     def __init__(self, store: WorldStore) -> None:
         self._store = store
@@ -222,7 +222,7 @@ class StoreCounters:
 
 
 class StoreLocks:
-    """The locks of a run, see `hardware.real.locks.Locks`. A process that is killed does not release its locks.
+    """The locks of a run, see `hardware.real.control.locks.Locks`. A process that is killed does not release its locks.
 
     Args:
         store: the store of the world.

@@ -23,14 +23,14 @@ from hardware.simulated.communication.mailbox import Mailbox
 from hardware.simulated.communication.plan_cache import PlanCache, Targets
 from hardware.simulated.communication.sizing import Sizing
 from hardware.simulated.communication.slow_start import SlowStart
+from hardware.simulated.communication.values import MADE_UP, Call, described, nbytes, unwatched
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.network.base import Network, Wires
 from hardware.simulated.network.links import Links
 from hardware.simulated.network.plans import Plan
 from hardware.simulated.network.protocol import Nccl, Protocol
+from hardware.simulated.prediction.collapse.symmetry import HINT, CannotCollapse, Symmetry
 from hardware.simulated.prediction.replay.links import ReservedLinks
-from hardware.simulated.prediction.symmetry import HINT, CannotCollapse, Symmetry
-from hardware.simulated.torch_backend.values import MADE_UP, Call, described, nbytes, unwatched
 from harness.core.declarations.headers import get_expected_senders, get_watched_senders
 from harness.errors import UserError, WorkerFailed, describe_error
 

@@ -9,8 +9,8 @@ import numpy as np
 import torch
 
 from hardware.simulated.communication.exchange import OVER_NCCL, Carry, Exchange, Part, Post, Route
+from hardware.simulated.communication.values import MADE_UP, described, is_fake, unwatched
 from hardware.simulated.engine.activity import Signal
-from hardware.simulated.torch_backend.values import MADE_UP, described, is_fake, unwatched
 from harness.core.declarations.headers import announce, announced
 from harness.errors import WorkerFailed
 

@@ -16,16 +16,16 @@ from hardware.simulated.costs.counts import cycles, rows
 from hardware.simulated.costs.counts.flops import allows_tf32, count_other_flops, counted, product_flops
 from hardware.simulated.costs.counts.matmuls import Attention, attention_of, first_matrix, is_attention, matmul_of
 from hardware.simulated.costs.counts.operands import distinct_bytes, nbytes, tensors, tensors_read, tensors_written
-from hardware.simulated.costs.gpu.image_kernels import IMAGE_KERNELS, price_image_kernel
 from hardware.simulated.costs.gpu.kernels import Kernels
-from hardware.simulated.costs.gpu.meter import GpuMeter
 from hardware.simulated.costs.gpu.partial_fusion import PARTIAL
+from hardware.simulated.costs.gpu.properties import Gpu
+from hardware.simulated.costs.gpu_meter import GpuMeter
+from hardware.simulated.costs.image_kernels import IMAGE_KERNELS, price_image_kernel
 from hardware.simulated.costs.kernel_cost import KernelCost
 from hardware.simulated.costs.metering import Meter, Reader
-from hardware.simulated.devices.gpu import Gpu
-from hardware.simulated.devices.pace import drawn
-from hardware.simulated.torch_backend.operators import ALLOCATE, MOVE, PICK
-from hardware.simulated.torch_backend.table_rows import narrow_table
+from hardware.simulated.costs.pace import drawn
+from hardware.simulated.torch_tools.operators import ALLOCATE, MOVE, PICK
+from hardware.simulated.torch_tools.table_rows import narrow_table
 from harness.errors import UserError, require
 from harness.kernels.minibatch import count_work, is_pass
 from harness.rules import Component, Fraction, NonNegative, Positive, UpToOne, optional

@@ -11,11 +11,11 @@ import torch
 
 from hardware.simulated.costs.counts.cycles import find_count
 from hardware.simulated.costs.counts.flops import allows_tf32, counted
+from hardware.simulated.costs.optimizers import StepCounters
 from hardware.simulated.costs.phases import BEGIN_PHASE
 from hardware.simulated.costs.priced import has_price
 from hardware.simulated.costs.synchronization import waits
-from hardware.simulated.torch_backend.operators import ALIAS, wraps_others
-from hardware.simulated.torch_backend.optimizers import StepCounters
+from hardware.simulated.torch_tools.operators import ALIAS, wraps_others
 from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.torch_private import FakeTensor
 from harness.problems.fake.spending import SPEND

@@ -11,7 +11,7 @@ from typing import Any
 import torch
 from torch.profiler import record_function
 
-from hardware.simulated.torch_backend.replaced import replaced
+from hardware.simulated.torch_tools.replaced import replaced
 
 BEGIN_PHASE = torch.ops.profiler._record_function_enter_new.default
 LABELS = {  # how the labels of each kind of phase begin

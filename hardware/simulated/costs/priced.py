@@ -7,7 +7,7 @@ from typing import Any
 import torch
 
 from hardware.simulated.costs.counts.flops import LAYERS, LINEAR_ALGEBRA, counted
-from hardware.simulated.torch_backend.operators import ALLOCATE, LIKE, MOVE, NEW, OVERWRITE, PICK
+from hardware.simulated.torch_tools.operators import ALLOCATE, LIKE, MOVE, NEW, OVERWRITE, PICK
 from harness.kernels.minibatch import is_pass
 
 _LISTED = {*LAYERS, *LINEAR_ALGEBRA, *ALLOCATE, *LIKE, *MOVE, *NEW, *OVERWRITE, *PICK}

@@ -13,17 +13,17 @@ import torch
 import torch.distributed as dist
 from typing_extensions import override
 
-from hardware.simulated.account import Account
 from hardware.simulated.communication.exchange import Part
+from hardware.simulated.costs.pace import Pace
 from hardware.simulated.costs.repeats.tally import Tally
+from hardware.simulated.devices.account import Account
 from hardware.simulated.devices.device_memory import DeviceMemory
+from hardware.simulated.devices.futures import ExchangeFuture, Outstanding
 from hardware.simulated.devices.interfaces import AnyDevice
-from hardware.simulated.devices.pace import Pace
 from hardware.simulated.devices.processor import RELOADING, PartT, Processor
 from hardware.simulated.devices.shared_core import UNSHARED, SharedCore
 from hardware.simulated.engine.activity import Activity, Signal, TimedOut
 from hardware.simulated.engine.engine import Engine
-from hardware.simulated.torch_backend.futures import ExchangeFuture, Outstanding
 from harness.core.contract.deaths import PeersDied
 
 __all__ = ["RELOADING", "ConnectionLost", "Device", "ExchangeFailed", "ExchangeTimedOut", "ExchangeWork", "HostDevice"]

@@ -2,7 +2,7 @@
 
 from typing import Protocol
 
-from hardware.simulated.account import Intervals
+from hardware.simulated.devices.account import Intervals
 
 
 class Queue(Protocol):

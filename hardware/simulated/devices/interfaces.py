@@ -18,9 +18,9 @@ import torch.distributed as dist
 
 from hardware.routes import Pairs
 from hardware.simulated.communication.exchange import Route
+from hardware.simulated.communication.values import Call
+from hardware.simulated.devices.futures import Outstanding
 from hardware.simulated.engine.activity import Signal
-from hardware.simulated.torch_backend.futures import Outstanding
-from hardware.simulated.torch_backend.values import Call
 
 Made = TypeVar("Made", covariant=True)
 Taken = TypeVar("Taken", contravariant=True)

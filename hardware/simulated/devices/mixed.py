@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 import numpy as np
 
 from hardware.simulated.costs.compute import Compute
-from hardware.simulated.prediction.symmetry import Symmetry
+from hardware.simulated.prediction.collapse.symmetry import Symmetry
 from harness.core.declarations.preflight import Axis
 from harness.errors import require
 

@@ -8,7 +8,7 @@ from typing import ClassVar, Generic, Protocol, TypeVar
 import torch
 import torch.distributed as dist
 
-from hardware.simulated.devices.pace import Pace
+from hardware.simulated.costs.pace import Pace
 from hardware.simulated.devices.shared_core import SharedCore
 from hardware.simulated.engine.activity import Signal
 from hardware.simulated.engine.timekeeper import Timekeeper

@@ -27,12 +27,12 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from hardware.simulated.communication.exchange import Part
+from hardware.simulated.communication.values import is_fake
+from hardware.simulated.costs.pace import Pace
 from hardware.simulated.devices.device import Device, ExchangeTimedOut
 from hardware.simulated.devices.engines import CopyEngine, Kernels
-from hardware.simulated.devices.pace import Pace
 from hardware.simulated.engine.activity import Activity, Signal, TimedOut
 from hardware.simulated.engine.engine import Engine
-from hardware.simulated.torch_backend.values import is_fake
 
 Task = Callable[["Stream"], None]
 

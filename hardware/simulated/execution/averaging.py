@@ -7,8 +7,8 @@ import torch
 import torch.distributed as dist
 
 from hardware.averaging import count_shard_bytes, join_shard_holders
+from hardware.simulated.execution.place import SimulatedPlace
 from hardware.simulated.execution.restarts import since
-from hardware.simulated.place import SimulatedPlace
 from harness.core.program.program import Program
 from harness.errors import TwinclockError
 

@@ -6,20 +6,20 @@ from dataclasses import dataclass, field
 import torch
 
 from hardware.simulated.communication.fabric import Fabric
+from hardware.simulated.communication.values import described
 from hardware.simulated.costs.compute import Compute
 from hardware.simulated.costs.repeats.mode import Repeats
 from hardware.simulated.devices.mixed import device_of
 from hardware.simulated.engine.activity import Signal
 from hardware.simulated.engine.engine import Engine
+from hardware.simulated.engine.pause import Pause
 from hardware.simulated.engine.turns import Locks, Meeting
 from hardware.simulated.execution.clock_start import ClockStart
-from hardware.simulated.execution.pause import Pause
 from hardware.simulated.execution.real_values import RealValues
 from hardware.simulated.shared_memory.memory import SharedMemory
 from hardware.simulated.shared_memory.shared_models import SharedModels
 from hardware.simulated.torch_backend.store import SimulatedStore
 from hardware.simulated.torch_backend.untimed import UntimedCollectives
-from hardware.simulated.torch_backend.values import described
 from harness.core.contract.monitor import Monitor
 from harness.core.contract.place import COUNTERS, Observation
 from harness.kernels.base import Kernel

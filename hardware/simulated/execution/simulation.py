@@ -5,16 +5,16 @@ from dataclasses import replace
 from functools import cached_property, partial
 
 from hardware.base import WorkerReport
-from hardware.simulated.account import Split
+from hardware.simulated.costs.pace import Pace
+from hardware.simulated.devices.account import Split
 from hardware.simulated.devices.device import Device, HostDevice
-from hardware.simulated.devices.pace import Pace
 from hardware.simulated.devices.shared_core import SharedCore
 from hardware.simulated.devices.streams import StreamDevice
+from hardware.simulated.execution.place import SimulatedPlace
 from hardware.simulated.execution.run_state import Machine
 from hardware.simulated.network.links import Links, Traffic
 from hardware.simulated.network.protocol import Nccl
-from hardware.simulated.place import SimulatedPlace
-from hardware.simulated.prediction.symmetry import CannotCollapse
+from hardware.simulated.prediction.collapse.symmetry import CannotCollapse
 from hardware.simulated.torch_backend import torch_world
 from hardware.simulated.watchdog.stuck_ranks import Watchdog
 from hardware.timeline import events_kept

@@ -7,9 +7,10 @@ from statistics import fmean, harmonic_mean
 from typing import Any, NamedTuple
 
 from hardware.periods import SentLog
-from hardware.simulated.account import Split
+from hardware.simulated.devices.account import Split
 from hardware.simulated.devices.device import Device
 from hardware.simulated.engine.activity import Signal
+from hardware.simulated.prediction.collapse.symmetry import Symmetry
 from hardware.simulated.prediction.known_error import (
     ONE_HOST,
     Cluster,
@@ -18,7 +19,6 @@ from hardware.simulated.prediction.known_error import (
     find_unchecked,
     known_error,
 )
-from hardware.simulated.prediction.symmetry import Symmetry
 from hardware.simulated.prediction.windows import Unknown, Window, period_of, windows_of
 from harness.core.declarations.memory_use import GIB, MemoryUse
 from harness.core.program.program import Program

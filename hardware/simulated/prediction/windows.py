@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 
 from hardware.periods import SCALARS_BYTES, are_connected, find_period, groups_in
-from hardware.simulated.prediction.symmetry import Symmetry
+from hardware.simulated.prediction.collapse.symmetry import Symmetry
 from harness.core.program.program import Program
 from harness.problems.outline import whole_layout
 

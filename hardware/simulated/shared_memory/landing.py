@@ -18,8 +18,8 @@ import torch
 
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.shared_memory.shared_models import SharedModels
-from hardware.simulated.torch_backend.operators import LIKE, NEW, effects
-from hardware.simulated.torch_backend.table_rows import find_table_rows
+from hardware.simulated.torch_tools.operators import LIKE, NEW, effects
+from hardware.simulated.torch_tools.table_rows import find_table_rows
 from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.torch_private import _disable_current_modes, _DisableTorchDispatch, tree_leaves
 

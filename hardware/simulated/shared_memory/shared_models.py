@@ -13,7 +13,7 @@ import numpy as np
 import torch
 
 from hardware.simulated.costs.compute import KernelCost
-from hardware.simulated.devices.pace import Pace
+from hardware.simulated.costs.pace import Pace
 from hardware.simulated.engine.activity import Died, Signal
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.shared_memory import memory_ledger, memory_locks, memory_loop, memory_records

@@ -10,9 +10,9 @@ from typing_extensions import override
 
 from hardware.simulated.communication.sizing import FREE, Size
 from hardware.simulated.devices.streams import StreamDevice
+from hardware.simulated.execution.follower import Follower
+from hardware.simulated.execution.place import SimulatedPlace
 from hardware.simulated.execution.simulation import Simulation
-from hardware.simulated.place import SimulatedPlace
-from hardware.simulated.timed_as.follower import Follower
 from hardware.simulated.timed_as.profile import AFTER, PASSES, WHOLE_STEP, Cost, Profile, RankProfile
 from hardware.simulated.timed_as.sizes import CallSites, LargeSizes, Site
 from harness.core.declarations.inner_work import watched_by

@@ -8,12 +8,12 @@ from typing import NamedTuple
 from typing_extensions import override
 
 from hardware.base import Execution
-from hardware.simulated.account import Split
 from hardware.simulated.communication.sizing import Size
+from hardware.simulated.devices.account import Split
 from hardware.simulated.engine.activity import Signal
+from hardware.simulated.execution.follower import Follower
+from hardware.simulated.execution.place import SimulatedPlace
 from hardware.simulated.execution.simulation import Simulation
-from hardware.simulated.place import SimulatedPlace
-from hardware.simulated.timed_as.follower import Follower
 from hardware.simulated.timed_as.profile import AFTER, PASSES, WHOLE_STEP, Cost, Profile, RankProfile
 from hardware.simulated.timed_as.sizes import CallSites, Site
 from harness.core.declarations.inner_work import watched_by

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import torch
 
-from hardware.simulated.torch_backend.values import Reduction, described
+from hardware.simulated.communication.values import Reduction, described
 
 Tensor = torch.Tensor
 EVERYWHERE = frozenset({"SUM", "PRODUCT", "MIN", "MAX"})  # reductions that every library has, for every dtype

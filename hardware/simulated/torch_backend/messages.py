@@ -11,7 +11,7 @@ import torch.distributed as dist
 from hardware import routes
 from hardware.simulated.communication.exchange import Part, Route
 from hardware.simulated.communication.sizing import Sizing
-from hardware.simulated.costs.gpu.meter import end_kernel
+from hardware.simulated.costs.gpu_meter import end_kernel
 from hardware.simulated.devices.background_copies import BackgroundCopies
 from hardware.simulated.devices.interfaces import AnyChannel, AnyDevice
 from hardware.simulated.devices.processor import PartT

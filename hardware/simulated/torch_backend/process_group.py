@@ -22,16 +22,17 @@ import torch.distributed as dist
 
 from hardware import python_groups
 from hardware.routes import Pairs, Routes, hand_batches_to_groups
-from hardware.simulated.costs.gpu.meter import end_kernel
+from hardware.simulated.communication import values
+from hardware.simulated.communication.values import Call, Reduction
+from hardware.simulated.costs.gpu_meter import end_kernel
 from hardware.simulated.devices.device import ConnectionLost, ExchangeTimedOut
 from hardware.simulated.devices.interfaces import AnyChannel, AnyDevice
 from hardware.simulated.devices.processor import PartT
-from hardware.simulated.torch_backend import arguments, values
+from hardware.simulated.torch_backend import arguments
 from hardware.simulated.torch_backend.messages import Messages, Rules
 from hardware.simulated.torch_backend.named_group import NamedGroup
 from hardware.simulated.torch_backend.torch_world import current_world
 from hardware.simulated.torch_backend.untimed import get_untimed_collectives
-from hardware.simulated.torch_backend.values import Call, Reduction
 from harness.core.contract.place import NO_UNTIMED_MESSAGES
 from harness.errors import UserError
 

@@ -19,8 +19,8 @@ import torch
 import torch.distributed as dist
 from torch.distributed.device_mesh import DeviceMesh
 
-from hardware.simulated.torch_backend import optimizers
-from hardware.simulated.torch_backend.values import is_fake
+from hardware.simulated.communication.values import is_fake
+from hardware.simulated.costs import optimizers
 from harness.environment.patching import patch
 from harness.environment.torch_private import FakeTensor, _fsdp_param, _PipelineSchedule, unset_fake_temporarily
 

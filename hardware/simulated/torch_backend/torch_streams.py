@@ -12,9 +12,9 @@ from typing import Any, NoReturn
 
 import torch
 
+from hardware.simulated.costs import optimizers
 from hardware.simulated.devices.streams import Event, StreamCalls
-from hardware.simulated.torch_backend import optimizers
-from hardware.simulated.torch_backend.replaced import replaced
+from hardware.simulated.torch_tools.replaced import replaced
 from harness.environment.patching import patch
 from harness.errors import UserError
 

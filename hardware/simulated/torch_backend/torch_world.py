@@ -25,11 +25,11 @@ import torch.distributed.nn.functional  # before there is a group, which would b
 from torch.distributed import distributed_c10d as c10d
 
 from hardware.simulated.costs import phases
-from hardware.simulated.devices import device_memory
+from hardware.simulated.devices import device_memory, futures
 from hardware.simulated.devices.interfaces import AnyDevice, AnyFabric
 from hardware.simulated.devices.processor import PartT
-from hardware.simulated.torch_backend import futures, torch_streams
-from hardware.simulated.torch_backend.replaced import replaced
+from hardware.simulated.torch_backend import torch_streams
+from hardware.simulated.torch_tools.replaced import replaced
 from harness.environment.patching import patch
 from harness.environment.torch_private import _distributed_c10d as native
 from harness.environment.torch_private import _World, require

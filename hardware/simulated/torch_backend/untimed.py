@@ -16,9 +16,9 @@ import torch
 import torch.distributed as dist
 from typing_extensions import override
 
+from hardware.simulated.communication.values import Call, unwatched
 from hardware.simulated.engine.activity import Signal
 from hardware.simulated.engine.engine import Engine
-from hardware.simulated.torch_backend.values import Call, unwatched
 from harness.errors import WorkerFailed
 
 _active: ContextVar["UntimedCollectives | None"] = ContextVar("untimed collectives", default=None)

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 
-from hardware.simulated.torch_backend.compiling import CompilerFailed, NoCompiler, compiled
+from hardware.simulated.torch_tools.compiling import CompilerFailed, NoCompiler, compiled
 
 
 @contextmanager

@@ -23,7 +23,7 @@ from types import FrameType
 from hardware.simulated.engine.activity import Activity
 from hardware.simulated.engine.code_place import code_place, frames
 from hardware.simulated.engine.engine import Engine
-from hardware.simulated.execution.pause import Pause
+from hardware.simulated.engine.pause import Pause
 from hardware.simulated.watchdog.gil import guard_gil
 from hardware.simulated.watchdog.stacks import (
     describe_place,

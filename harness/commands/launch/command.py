@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import NoReturn
 
 from hardware.launcher.common.output import OutputClosed
-from hardware.real.signals import terminable
+from hardware.real.control.signals import terminable
 from harness.commands.launch.arguments import launches
 from harness.environment.system import require_linux
 from harness.kernels.compiling import announced

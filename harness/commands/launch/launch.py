@@ -15,7 +15,7 @@ from hardware.launcher.common.options import Options
 from hardware.launcher.common.output import OutputClosed
 from hardware.launcher.real import run as real
 from hardware.launcher.simulated import restarts
-from hardware.real.signals import deferred
+from hardware.real.control.signals import deferred
 from hardware.simulated.machine import Simulated
 from harness.commands.launch import metrics
 from harness.commands.launch.setup import ScriptSetup, resized, set_up

@@ -4,7 +4,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from algorithms.parts.optimizers.embeddings import name_embeddings
-from hardware.simulated.prediction.symmetry import CannotCollapse
+from hardware.simulated.prediction.collapse.symmetry import CannotCollapse
 from harness.commands.plan.layouts import Layout
 from harness.commands.plan.preference import USUAL_ERROR, Standing
 from harness.commands.plan.probes import PassMemory, Watcher

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from hardware.base import Execution
-from hardware.real.pauses import PauseFlag
+from hardware.real.control.pauses import PauseFlag
 from hardware.real.timing.waits import Waits
 from hardware.real.workers import conclusion, crew
 from hardware.real.workers.crew import Crew

@@ -19,7 +19,7 @@ from dataclasses import replace
 import torch
 from typing_extensions import override
 
-from hardware.real.signals import deferred
+from hardware.real.control.signals import deferred
 from harness.core.checkpoints.attempt import Attempt
 from harness.core.contract.monitor import Monitor
 from harness.core.contract.place import MeasuredNote, Note, Observation

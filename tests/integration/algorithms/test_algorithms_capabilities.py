@@ -8,7 +8,7 @@ from closed_forms import bytes_per_update, staleness_bound
 from composed import options
 from small_runs import NATIVE, SENDING, SILENT, UNTRAINED, briefly, run, settings
 
-from hardware.simulated.place import SimulatedPlace
+from hardware.simulated.execution.place import SimulatedPlace
 from harness.runner.evaluation.snapshots import average_snapshots
 
 TWO_SERVERS = "algorithm.num_servers=2"

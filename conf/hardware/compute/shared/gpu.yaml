@@ -14,7 +14,7 @@ operator_launch_s:                     # extra launch overhead of operators in s
   convolution: 1.7e-5                  # same
   convolution_backward: 4.5e-5         # same: it makes two calls
 gpu:                                   # properties of the simulated CUDA device; null hides it from a launched script
-  _target_: hardware.simulated.devices.gpu.Gpu
+  _target_: hardware.simulated.costs.gpu.properties.Gpu
   pinned_bytes_per_s: 2.75e10          # bytes/s to and from pinned memory of the host, each way; assumed: half of an H100's, as PCIe 4 is of PCIe 5
   pageable_bytes_per_s: 1.1e10         # bytes/s to and from pageable memory; assumed: same
   host_flops_per_s: 7.2e10             # flop/s of one core of its host, float32; assumed: 2.25 GHz x 2 AVX2 units x 8 lanes x 2 flops (epyc_socket.yaml)

@@ -9,7 +9,7 @@ from typing import IO
 from uuid import UUID
 
 from hardware.launcher.simulated.cuda.library import library
-from hardware.simulated.devices.gpu import Gpu
+from hardware.simulated.costs.gpu.properties import Gpu
 
 VISIBLE = "CUDA_VISIBLE_DEVICES"
 CUDA_VERSION, NCCL_VERSION = "13.0", (2, 28, 0)  # what scripts read, unless torch is a CUDA build, which has its own

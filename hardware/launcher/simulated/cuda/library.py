@@ -13,8 +13,8 @@ from unittest.mock import patch
 
 import torch
 
-from hardware.launcher.simulated.cuda import kernels
-from hardware.simulated.torch_backend.compiling import CompilerFailed, NoCompiler, compiled
+from hardware.launcher.simulated.cuda import kernels, refusals
+from hardware.simulated.torch_tools.compiling import CompilerFailed, NoCompiler, compiled
 from harness.environment.torch_versions import REMEDY, is_tried
 from harness.errors import UserError
 
@@ -61,6 +61,7 @@ def _loaded() -> ctypes.CDLL | NoGpus:
     _hide_real_gpus()
     native.twinclock_load()
     kernels.register(native)
+    refusals.refuse_sparse_tensors()
     return native
 
 

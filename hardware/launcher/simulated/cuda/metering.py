@@ -20,9 +20,9 @@ from hardware.launcher.simulated.timing.compiling import Regions
 from hardware.launcher.simulated.timing.notes import note
 from hardware.simulated.costs.compute import Roofline
 from hardware.simulated.costs.gpu.fusion import is_fusible
-from hardware.simulated.costs.gpu.meter import GpuMeter
-from hardware.simulated.devices.gpu import Gpu
-from hardware.simulated.torch_backend.operators import wraps_others
+from hardware.simulated.costs.gpu.properties import Gpu
+from hardware.simulated.costs.gpu_meter import GpuMeter
+from hardware.simulated.torch_tools.operators import wraps_others
 from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.torch_private import HigherOrderOperator
 

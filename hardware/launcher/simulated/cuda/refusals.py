@@ -1,6 +1,7 @@
 """Refuse the calls of `torch.cuda` that need a real GPU, each with a sentence that says what to do."""
 
 import sys
+import warnings
 from collections.abc import Callable
 from importlib import import_module
 from importlib.util import find_spec
@@ -11,6 +12,7 @@ import torch
 from harness.environment.patching import patch
 from harness.errors import UserError
 
+_kept = list[torch.library.Library]()  # kernels stay registered while this object lives
 _NO_ADDRESSES = "let torch allocate tensors in its usual way"
 _NO_SENSORS = "the summary of the run has the share of time in which the GPU computes"
 _REFUSED = {  # what to do instead -> modules of torch, and names in them; no names for all of `__all__`
@@ -82,6 +84,19 @@ def refuse_all() -> None:
         for name, old in vars(module).items():
             if id(old) in refusing:
                 patch(module, name, refusing[id(old)])
+
+
+def refuse_sparse_tensors() -> None:
+    """Refuse permanently to make sparse tensors on a GPU."""
+
+    def refuse(*arguments: Any, **options: Any) -> NoReturn:
+        raise Refused("sparse tensors cannot lie on a simulated GPU: keep them dense, or on the CPU")
+
+    aten = torch.library.Library("aten", "IMPL")
+    with warnings.catch_warnings(action="ignore"):  # about kernels that are replaced
+        for name in ("_sparse_coo_tensor_with_dims", "_sparse_coo_tensor_with_dims_and_tensors"):
+            aten.impl(name, refuse, "SparseCUDA")
+    _kept.append(aten)
 
 
 def _classes(module: Any) -> list[str]:

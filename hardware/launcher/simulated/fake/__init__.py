@@ -10,5 +10,4 @@ machine. Torch's own `FakeTensor` would not do: libraries such as Transformers r
     routing.py     spreads tokens evenly over experts, and computes what follows from that
     block_masks.py finds the blocks of flex_attention's masks, which decide its time
     reads.py       reports where the script reads values that are not there, and refuses to save them
-    torch_mode.py  counts memory and runs collectives for a script that uses torch's `FakeTensorMode` itself
 """

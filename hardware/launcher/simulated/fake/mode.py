@@ -10,7 +10,7 @@ from hardware.launcher.simulated.fake import routing, values
 from hardware.launcher.simulated.fake.reads import Reads
 from hardware.launcher.simulated.fake.shapes import Effect, Given, Shape, describe, effect_of
 from hardware.launcher.simulated.fake.values import STAND_IN, TRUE, UNWRITTEN
-from hardware.simulated.torch_backend.operators import LIKE, NEW, effects
+from hardware.simulated.torch_tools.operators import LIKE, NEW, effects
 from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.torch_private import tree_leaves
 

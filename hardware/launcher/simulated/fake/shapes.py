@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 import torch
 
 from hardware.launcher.simulated.fake import values
-from hardware.simulated.torch_backend.operators import effects
+from hardware.simulated.torch_tools.operators import effects
 from harness.environment.torch_private import tree_leaves, tree_map
 
 _PLAIN = {int, float, bool, complex, str, type(None), torch.dtype, torch.device, torch.layout, torch.memory_format}

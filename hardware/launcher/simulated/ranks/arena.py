@@ -15,7 +15,7 @@ from typing import Any
 import torch
 
 from hardware.launcher.simulated.fake import values
-from hardware.simulated.torch_backend.values import MADE_UP, is_fake
+from hardware.simulated.communication.values import MADE_UP, is_fake
 from harness.environment.torch_private import FakeTensorMode, _disable_current_modes
 from harness.errors import UserError
 

@@ -11,8 +11,8 @@ from hardware.launcher.simulated.ranks.arena import Arena, Parcel
 from hardware.launcher.simulated.ranks.engine import RankEngine, RankPart
 from hardware.simulated.communication.exchange import Route
 from hardware.simulated.communication.fabric import GroupKey
+from hardware.simulated.communication.values import Call
 from hardware.simulated.devices.interfaces import AnyChannel
-from hardware.simulated.torch_backend.values import Call
 
 
 class RankFabric:

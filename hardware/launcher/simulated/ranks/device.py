@@ -10,14 +10,14 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from hardware.launcher.simulated.ranks.engine import KnownSignal, RankEngine, RankPart, in_main_thread
-from hardware.simulated.costs.gpu.meter import end_kernel
+from hardware.simulated.costs.gpu_meter import end_kernel
+from hardware.simulated.costs.pace import Pace
 from hardware.simulated.devices.device import ExchangeWork
-from hardware.simulated.devices.pace import Pace
+from hardware.simulated.devices.futures import Outstanding
 from hardware.simulated.devices.processor import Processor
 from hardware.simulated.devices.shared_core import UNSHARED, SharedCore
 from hardware.simulated.devices.streams import StreamCalls
 from hardware.simulated.engine.activity import Signal
-from hardware.simulated.torch_backend.futures import Outstanding
 from hardware.simulated.torch_backend.store import ENDLESS_S, SLOWING
 
 _EAGER_S = 1e-3  # a polling loop starts to back off after this time

@@ -17,17 +17,17 @@ from hardware.launcher.simulated.ranks.arena import Spec, Views
 from hardware.launcher.simulated.ranks.gate import Gate
 from hardware.launcher.simulated.ranks.processes import RankProcess
 from hardware.launcher.simulated.ranks.wire import Ended
+from hardware.simulated.communication import values
 from hardware.simulated.communication.exchange import Part
 from hardware.simulated.communication.fabric import Channel
+from hardware.simulated.communication.values import Call
 from hardware.simulated.devices.packing import Packer
 from hardware.simulated.devices.shared_core import SharedCore
 from hardware.simulated.devices.streams import Stream, StreamDevice
 from hardware.simulated.engine.activity import Activity, Signal, TimedOut
 from hardware.simulated.engine.code_place import CodePlace
+from hardware.simulated.execution.place import SimulatedPlace
 from hardware.simulated.machine import Simulation
-from hardware.simulated.place import SimulatedPlace
-from hardware.simulated.torch_backend import values
-from hardware.simulated.torch_backend.values import Call
 
 STEPS_AHEAD = 128  # the most steps that a host is ahead of its GPU; CUDA's queue of launches is limited too
 

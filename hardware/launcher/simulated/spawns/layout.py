@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from hardware.launcher.common.options import Options
-from hardware.launcher.simulated.environment import environments
+from hardware.launcher.simulated.ranks.environment import environments
 from hardware.launcher.simulated.spawns.child import Child
 from hardware.launcher.simulated.spawns.server import Request
 from hardware.simulated.machine import Simulated

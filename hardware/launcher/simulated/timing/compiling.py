@@ -14,7 +14,7 @@ import torch
 
 from hardware.launcher.simulated.ranks.engine import in_main_thread
 from hardware.launcher.simulated.timing.notes import note
-from hardware.simulated.costs.gpu.meter import GpuMeter
+from hardware.simulated.costs.gpu_meter import GpuMeter
 from harness.environment.torch_private import tree_leaves
 
 _KEPT = 2**16  # the calls of compiled functions whose backward passes are recognised

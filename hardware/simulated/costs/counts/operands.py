@@ -6,7 +6,7 @@ from typing import Any
 
 import torch
 
-from hardware.simulated.torch_backend.operators import LIKE, NEW, OVERWRITE, PICK, effects
+from hardware.simulated.torch_tools.operators import LIKE, NEW, OVERWRITE, PICK, effects
 
 
 def tensors_read(operator: Any, name: str, inputs: tuple, options: Mapping[str, Any]) -> dict[int, torch.Tensor]:

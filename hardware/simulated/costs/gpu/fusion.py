@@ -24,7 +24,7 @@ from typing import Any, NamedTuple
 import torch
 
 from hardware.simulated.costs.counts.operands import distinct_bytes, tensors, tensors_read, tensors_written
-from hardware.simulated.torch_backend.operators import LIKE, NEW, OVERWRITE
+from hardware.simulated.torch_tools.operators import LIKE, NEW, OVERWRITE
 
 _SLACK = 1.25  # sources may have this many times the bytes of a result: statistics of rows, tables of angles
 _ALSO = {"_to_copy", "cat", "stack", "copy_", "fill_", "zero_", "masked_fill_", "slice_backward", "select_backward"}

@@ -19,7 +19,7 @@ from hardware.simulated.costs.metering import DETACH, Meter, Price
 from hardware.simulated.costs.repeats.native import UNNUMBERED, Native, native
 from hardware.simulated.costs.repeats.tally import KEPT_CHARGES, KnownCharge, Tally
 from hardware.simulated.costs.synchronization import may_wait
-from hardware.simulated.torch_backend.operators import ALIAS
+from hardware.simulated.torch_tools.operators import ALIAS
 from harness.environment.dispatch_mode import DispatchMode
 
 KEPT_PRICES = 100_000  # for each kind of device; when there are more, all are forgotten

@@ -18,7 +18,7 @@ from typing import Any
 import torch
 
 from hardware.simulated.costs.repeats.tally import Tally
-from hardware.simulated.torch_backend.compiling import CompilerFailed, NoCompiler, compiled, library_file
+from hardware.simulated.torch_tools.compiling import CompilerFailed, NoCompiler, compiled, library_file
 from harness.environment.torch_versions import is_tried
 
 UNNUMBERED = -1  # the number of a call whose result has no signature, such as a sparse tensor

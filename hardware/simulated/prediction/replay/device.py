@@ -11,8 +11,8 @@ from torch import nn
 from typing_extensions import override
 
 from hardware.simulated.communication.exchange import Part
+from hardware.simulated.costs.pace import Pace
 from hardware.simulated.devices.device_memory import DeviceMemory
-from hardware.simulated.devices.pace import Pace
 from hardware.simulated.devices.streams import Stream, StreamDevice, Task
 from hardware.simulated.engine.activity import Signal
 from hardware.simulated.engine.engine import Engine

@@ -17,12 +17,12 @@ import numpy as np
 import torch
 from typing_extensions import override
 
+from hardware.simulated.communication.values import is_fake
 from hardware.simulated.prediction.replay import watchers
 from hardware.simulated.prediction.replay.kernel_ends import end_before, matmul_s
 from hardware.simulated.prediction.replay.player import Player
 from hardware.simulated.prediction.replay.tape import NotRepeatable, Recording, Tape
 from hardware.simulated.prediction.replay.tensors import Like, storage_key
-from hardware.simulated.torch_backend.values import is_fake
 
 Release = (
     int | Literal["output", "gradient"]

@@ -11,7 +11,7 @@ import torch
 
 from hardware.simulated.costs.counts.operands import tensors
 from hardware.simulated.costs.gpu.cuda_operators import REPLACEMENTS
-from hardware.simulated.costs.gpu.meter import end_kernel
+from hardware.simulated.costs.gpu_meter import end_kernel
 from hardware.simulated.prediction.replay.tensors import storage_key
 
 

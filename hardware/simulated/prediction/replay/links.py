@@ -14,11 +14,11 @@ from typing_extensions import override
 
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.network.base import Network
-from hardware.simulated.network.collapsed import CollapsedLinks
 from hardware.simulated.network.links import Ended
 from hardware.simulated.network.plans import Plan
+from hardware.simulated.prediction.collapse.links import CollapsedLinks
+from hardware.simulated.prediction.collapse.symmetry import Symmetry
 from hardware.simulated.prediction.replay.solved import ROUNDING, SolvedLinks
-from hardware.simulated.prediction.symmetry import Symmetry
 
 LONG_RUN = 1000  # collectives that tapes have issued one by one, after which links between hosts are reserved too
 _TOLERATED = 0.02  # fraction of a run's time in which messages may have met reserved collectives between hosts

@@ -11,13 +11,13 @@ from typing import Any
 import torch
 from typing_extensions import override
 
+from hardware.simulated.communication.values import is_fake
 from hardware.simulated.prediction.replay.blocks import Blocks
 from hardware.simulated.prediction.replay.dry_run import without_python_randomness
 from hardware.simulated.prediction.replay.kernel_ends import end_before
 from hardware.simulated.prediction.replay.steps import ReplayedSteps
 from hardware.simulated.prediction.replay.tape import Recording, Tape
 from hardware.simulated.prediction.replay.tensors import Like, storage_key
-from hardware.simulated.torch_backend.values import is_fake
 from harness.core.declarations.repeats import MicroBatch, Repeats, Result, StagePasses
 
 

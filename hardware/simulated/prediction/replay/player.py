@@ -8,6 +8,7 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
+from hardware.simulated.communication import values
 from hardware.simulated.devices.streams import Stream
 from hardware.simulated.prediction.replay.bursts import Burst, compiled
 from hardware.simulated.prediction.replay.device import TapedDevice
@@ -26,7 +27,6 @@ from hardware.simulated.prediction.replay.tape import (
     Wait,
 )
 from hardware.simulated.prediction.replay.tensors import Like
-from hardware.simulated.torch_backend import values
 from hardware.simulated.torch_backend.messages import Messages
 from hardware.simulated.torch_backend.process_group import SimulatedGroup
 from hardware.simulated.torch_backend.torch_world import RankWorld

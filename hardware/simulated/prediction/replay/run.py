@@ -20,8 +20,8 @@ from hardware.simulated.prediction.replay.passes import ReplayedPasses
 from hardware.simulated.prediction.replay.player import Player
 from hardware.simulated.torch_backend.messages import Messages
 from hardware.simulated.torch_backend.process_group import SimulatedGroup
-from hardware.simulated.torch_backend.replaced import replaced
 from hardware.simulated.torch_backend.torch_world import current_world
+from hardware.simulated.torch_tools.replaced import replaced
 from harness.core.declarations.repeats import decided_by
 from harness.core.program.program import Program
 from harness.environment.importing import rare_full_collections

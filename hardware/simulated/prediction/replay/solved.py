@@ -7,9 +7,9 @@ from typing_extensions import override
 
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.network.base import Network
-from hardware.simulated.network.collapsed import _Quiet
 from hardware.simulated.network.links import Links, _Alone
 from hardware.simulated.network.program import Program
+from hardware.simulated.prediction.collapse.links import _Quiet
 
 ROUNDING = 1e-12  # fraction of a time below which two times differ only by rounding
 

@@ -3,8 +3,8 @@
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from hardware.simulated.communication.values import Call
 from hardware.simulated.devices.streams import Stream
-from hardware.simulated.torch_backend.values import Call
 
 
 class NotRepeatable(Exception):

@@ -16,7 +16,7 @@ from omegaconf import OmegaConf
 from simulated_ranks import compute_for, execute, program, shared_memory
 from simulated_ranks import machine as simulated
 
-from hardware.simulated.account import Account
+from hardware.simulated.devices.account import Account
 from hardware.simulated.network.topologies import Switch
 from harness.errors import Diverged, UserError
 from harness.kernels.access import Access, lock_words

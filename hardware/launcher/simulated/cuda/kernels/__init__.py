@@ -6,7 +6,7 @@ A script sees each as one operator, which has one price. Its intermediate result
 import ctypes
 import warnings
 from collections.abc import Callable
-from typing import Any, NoReturn
+from typing import Any
 
 import torch
 
@@ -21,7 +21,6 @@ from hardware.launcher.simulated.cuda.kernels.norms import (
     rms_norm,
     rms_norm_backward,
 )
-from hardware.launcher.simulated.cuda.refusals import Refused
 
 _KERNELS: dict[str, Callable[..., Any]] = {
     "batch_norm_stats": batch_norm_stats,
@@ -49,8 +48,6 @@ def register(native: ctypes.CDLL) -> None:
         for library, kernels in ((aten, _KERNELS), (own, flex.KERNELS | flash.KERNELS)):
             for name, kernel in kernels.items():
                 library.impl(name, _fused(kernel, native), "CUDA")
-        for name in ("_sparse_coo_tensor_with_dims", "_sparse_coo_tensor_with_dims_and_tensors"):
-            aten.impl(name, _refuse_sparse, "SparseCUDA")
     _kept.extend((aten, own))
 
 
@@ -66,10 +63,6 @@ def _fused(kernel: Callable[..., Any], native: ctypes.CDLL) -> Callable[..., Any
         return results if "out" in options else _copied(results)
 
     return call
-
-
-def _refuse_sparse(*arguments: Any, **options: Any) -> NoReturn:
-    raise Refused("sparse tensors cannot lie on a simulated GPU: keep them dense, or on the CPU")
 
 
 def _copied(results: Any) -> Any:

@@ -7,7 +7,7 @@ from composed import checked, execution, setup
 
 from hardware.real.cores.segment import Segment
 from hardware.real.cores.shared_values import SharedValues
-from hardware.simulated.memory_place import MemoryPlace
+from hardware.simulated.execution.memory_place import MemoryPlace
 from harness.runner.identity import describe_run
 from harness.sampling.splits import IID
 

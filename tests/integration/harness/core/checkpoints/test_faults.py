@@ -10,7 +10,7 @@ from lasting import outcome_of, small, weights_of, with_seed
 
 from algorithms.all_reduce import AllReduce
 from experiments.benchmarks.goodput import CASES, STEPS, compared, overrides
-from hardware.real.stragglers import Straggler
+from hardware.real.control.stragglers import Straggler
 from hardware.real.timing.host_clock import HostClock
 from harness.core.checkpoints.faults import Faults
 from harness.core.checkpoints.spent import PARTS

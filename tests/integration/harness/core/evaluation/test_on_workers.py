@@ -13,7 +13,7 @@ from own_models import ADAMW, Architecture, Own, assert_equal, by_pytorch, check
 from safetensors.torch import load_file
 from split_models import NET_PLAN, PIPEDREAM, PLAN, SHARD, SPLITS, Net, Split, hard_chain, made, mesh, with_batch_norm
 
-from hardware.real.signals import deferred
+from hardware.real.control.signals import deferred
 from harness.errors import Diverged, UserError
 from harness.problems.evaluation.classes import measure
 from harness.runner.evaluation import live

@@ -11,8 +11,8 @@ from own_models import Architecture, Own, problem_of
 from worlds import world
 
 from algorithms.base import Algorithm
-from hardware.real.counters import LocalCounters
-from hardware.real.pauses import PauseFlag, Pauses
+from hardware.real.control.counters import LocalCounters
+from hardware.real.control.pauses import PauseFlag, Pauses
 from hardware.real.timing.host_clock import HostClock
 from harness.core.contract.monitor import Monitor
 from harness.core.contract.place import Observation

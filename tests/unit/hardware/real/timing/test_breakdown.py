@@ -11,8 +11,8 @@ import psutil
 import pytest
 import torch
 
+from hardware.real.control.counters import LocalCounters, SharedCounters
 from hardware.real.cores.segment import Segment
-from hardware.real.counters import LocalCounters, SharedCounters
 from hardware.real.timing.breakdown import Ledger, break_down, shares_of
 from hardware.real.timing.host_clock import HostClock, RunClock
 from hardware.real.timing.meter import ANYONE, ASIDE, NEVER, STALLS, Meter

@@ -26,8 +26,8 @@ from hardware.simulated.network.base import Network
 from hardware.simulated.network.links import Ended, Links, Traffic
 from hardware.simulated.network.plans import Plan, Step
 from hardware.simulated.network.program import Program
-from hardware.simulated.network.quotient import LinkKinds, quotient
-from hardware.simulated.prediction.symmetry import HINT, CannotCollapse, Symmetry, keeping
+from hardware.simulated.prediction.collapse.quotient import LinkKinds, quotient
+from hardware.simulated.prediction.collapse.symmetry import HINT, CannotCollapse, Symmetry, keeping
 from harness.errors import UserError
 
 _SAME = 1e-11  # fraction of an exchange's duration below which two ends differ only by rounding

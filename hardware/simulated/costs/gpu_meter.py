@@ -16,7 +16,7 @@ from hardware.simulated.costs.gpu.fusion import Fusion, is_fusible
 from hardware.simulated.costs.gpu.kernels import UNFUSED
 from hardware.simulated.costs.gpu.partial_fusion import PARTIAL, NamedKernels
 from hardware.simulated.costs.metering import Meter
-from hardware.simulated.torch_backend.operators import ALIAS, ALLOCATE, wraps_others
+from hardware.simulated.torch_tools.operators import ALIAS, ALLOCATE, wraps_others
 from harness.environment.torch_private import FakeTensor
 
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ import threading
 import time
 from collections.abc import Callable
 
+from hardware.real.control.counters import Counters
 from hardware.real.cores.segment import Segment
-from hardware.real.counters import Counters
 from harness.core.contract.monitor import Monitor
 
 LOOK_S = 0.25  # seconds between two calls of the monitor

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 import torch.distributed as dist
 
-from hardware.real.workers import gloo_threads
-from hardware.real.workers.gloo_threads import NAMES
+from hardware.real.backend import gloo_threads
+from hardware.real.backend.gloo_threads import NAMES
 from tests.support.toys import wait_until
 
 pytestmark = pytest.mark.linux("its scheduling policies")

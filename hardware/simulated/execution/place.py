@@ -17,8 +17,8 @@ from hardware.simulated.devices.streams import StreamDevice
 from hardware.simulated.engine.activity import Signal, TimedOut
 from hardware.simulated.engine.clock import VirtualClock
 from hardware.simulated.engine.engine import USUAL_S
+from hardware.simulated.execution.memory_place import MemoryPlace
 from hardware.simulated.execution.run_state import Machine
-from hardware.simulated.memory_place import MemoryPlace
 from hardware.simulated.prediction.steps import Report, Steps
 from hardware.simulated.shared_memory.landing import Landing
 from hardware.simulated.torch_backend import torch_world

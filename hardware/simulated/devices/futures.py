@@ -22,7 +22,7 @@ import torch.distributed as dist
 
 from hardware.simulated.engine.activity import Signal
 from hardware.simulated.engine.timekeeper import Timekeeper
-from hardware.simulated.torch_backend.replaced import replaced
+from hardware.simulated.torch_tools.replaced import replaced
 from harness.environment.torch_private import _distributed_c10d as native
 from harness.environment.torch_private import missing, require
 from harness.errors import UserError

@@ -3,9 +3,9 @@
 import os
 import signal
 
+from hardware.real.control.counters import SharedCounters
 from hardware.real.cores.mutex import open_mutex
 from hardware.real.cores.segment import Segment
-from hardware.real.counters import SharedCounters
 from hardware.real.workers.fork_server import start_fork_server
 from harness.core.contract.place import COUNTERS
 

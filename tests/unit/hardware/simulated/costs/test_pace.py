@@ -5,7 +5,7 @@ import pytest
 from simulated_ranks import compute_for, results
 
 from hardware.simulated.costs.compute import Fixed
-from hardware.simulated.devices.pace import Pace, drawn
+from hardware.simulated.costs.pace import Pace, drawn
 from harness.errors import UserError
 
 

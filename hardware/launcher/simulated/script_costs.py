@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from hardware.launcher.simulated.cuda.kernels import flex
-from hardware.launcher.simulated.cuda.opening import Opening, has_gpus
+from hardware.launcher.simulated.gpu_opening import Opening, has_gpus
 from hardware.launcher.simulated.ranks.device import RankHost
 from hardware.launcher.simulated.timing import inference, notes
 from hardware.launcher.simulated.timing.loading import Loading

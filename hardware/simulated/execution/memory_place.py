@@ -6,10 +6,10 @@ from dataclasses import replace
 import torch
 from typing_extensions import override
 
+from hardware.simulated.communication.values import described
 from hardware.simulated.devices.device import Device
 from hardware.simulated.devices.host_memory import SimulatedHostMemory
 from hardware.simulated.execution.run_state import Machine, SharedTensor
-from hardware.simulated.torch_backend.values import described
 from hardware.timeline import LOCK
 from harness.core.contract.place import Place
 from harness.core.contract.rows import Rows

@@ -2,8 +2,8 @@
 
 from contextlib import AbstractContextManager, nullcontext
 
+from hardware.simulated.execution.place import SimulatedPlace
 from hardware.simulated.execution.simulation import Simulation
-from hardware.simulated.place import SimulatedPlace
 
 
 class Follower:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import numpy as np
 
-from hardware.simulated.account import Account
+from hardware.simulated.devices.account import Account
 from hardware.timeline import WorkerTimeline, Written
 from hardware.timeline import write as write_workers
 

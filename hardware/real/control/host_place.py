@@ -4,7 +4,7 @@ import time
 
 from typing_extensions import override
 
-from hardware.real.stragglers import Straggler
+from hardware.real.control.stragglers import Straggler
 from hardware.real.timing.host_clock import HostClock
 from harness.core.contract.clock import SETUP_S
 from harness.core.contract.place import Place

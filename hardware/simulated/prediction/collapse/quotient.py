@@ -16,7 +16,7 @@ from hardware.simulated.network import arrays
 from hardware.simulated.network.base import Wires
 from hardware.simulated.network.plans import Plan, Step
 from hardware.simulated.network.program import Program
-from hardware.simulated.prediction.symmetry import Symmetry
+from hardware.simulated.prediction.collapse.symmetry import Symmetry
 
 
 @dataclass(frozen=True, eq=False)

@@ -8,7 +8,7 @@ from typing import Any
 import torch
 
 from hardware.simulated.costs.phases import BEGIN_PHASE
-from hardware.simulated.torch_backend.replaced import replaced
+from hardware.simulated.torch_tools.replaced import replaced
 from harness.environment.torch_private import tree_leaves
 
 MODULE = importlib.import_module("torch.optim.optimizer")  # torch.optim does not export it

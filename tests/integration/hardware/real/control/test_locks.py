@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from hardware.real import locks
+from hardware.real.control import locks
 from hardware.real.cores.segment import Segment
 
 # Holds the bytes of locks until its input ends.
