@@ -46,7 +46,7 @@ known.
 The first five make up the 97 dense steps. The worst have small matmuls, or many data parallel ranks. nanotron's other
 rows are mostly far slower than the best of their sweep, which nothing here predicts.
 
-The errors that runs print come from samples that are predicted as a user would type them:
+The errors that runs print come from subsets that are predicted as a user would type them:
 
     FSDP                  MPT, the first 11 of --every 8
     tensor and pipeline   vTrain, --every 14

@@ -27,7 +27,7 @@ class Interval:
     Args:
         value: the mean.
         low, high: the ends of the interval; 0 and infinity for a single run, which does not show how much runs vary.
-        size: the number of independent samples: seeds, or repetitions of the only seed.
+        size: the number of independent runs: seeds, or repetitions of the only seed.
     """
 
     value: float

@@ -1,11 +1,12 @@
 """What the console says of a run."""
 
 import pytest
+from pages import page
 from rich.console import Console
 
 from harness.runner.evaluation.warnings import _describe_rise
 from harness.terminal.doubts import describe_doubt
-from harness.terminal.summary import show
+from harness.terminal.summary import _list_details, _list_results, show
 
 TIMED = {"run/id": "1", "speedup/baseline_id": "0", "run/num_workers": 2, "time/clock": "wall"}
 
@@ -63,3 +64,9 @@ def test_the_summary_explains_an_mfu_above_one_and_shows_measured_and_closed_for
     text = capsys.readouterr().out
     assert "2,000 virtual s a step, 11,010 tokens/s a device" in text and said in text
     assert "bubble 20% (11.1% by the closed form of equal stages)" in text
+
+
+def test_the_manual_explains_every_line():
+    text = page("docs/reference/summary.md")
+    labels = [label for label, _ in _list_results({}) + _list_details({})]
+    assert [label for label in labels if f"`{label}`" not in text] == []
