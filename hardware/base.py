@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, ClassVar, Literal
 
 from harness.core.contract.interleaving import Interleaving
-from harness.core.contract.place import Observation
+from harness.core.contract.observation import Observation
 from harness.core.declarations.preflight import Axis
 from harness.core.measuring.measures import Measures, distributions
 from harness.core.program.program import Program

@@ -38,7 +38,7 @@ from torch.nn.utils import parameters_to_vector
 from hardware.base import Execution, Hardware
 from hardware.real.cores.topology import read_topology
 from harness.calibration import core, files, memory
-from harness.core.contract.place import Observation
+from harness.core.contract.observation import Observation
 from harness.core.program.program import Program
 from harness.core.worker import Worker
 from harness.problems.base import Problem

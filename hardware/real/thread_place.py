@@ -21,7 +21,7 @@ from hardware.real.workers.crew import Background
 from hardware.real.workers.messages import Arrived
 from hardware.timeline import IDLE, MEETING
 from harness.core.contract.kernel_job import KernelJob
-from harness.core.contract.place import MeasuredNote, Observation
+from harness.core.contract.observation import MeasuredNote, Observation
 from harness.core.contract.rows import Rows
 from harness.core.serialization.spool import hold_or_spool
 from harness.kernels.access import Access

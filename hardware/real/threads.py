@@ -32,7 +32,7 @@ from hardware.real.workers.crew import Crew, as_failure
 from hardware.real.workers.messages import Arrived, disagreement, waited_in_vain
 from harness.core.checkpoints.attempt import Killed
 from harness.core.contract.monitor import Monitor
-from harness.core.contract.place import Observation
+from harness.core.contract.observation import Observation
 from harness.core.measuring.measures import Measures, copied, so_far
 from harness.core.program.program import Program
 from harness.core.worker import Worker

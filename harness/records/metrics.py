@@ -23,7 +23,7 @@ from harness.target import KEYS, Target
 
 if TYPE_CHECKING:
     from hardware.base import Execution, WorkerReport
-    from harness.core.contract.place import Observation
+    from harness.core.contract.observation import Observation
 
 Row = dict[str, Any]
 Summary = dict[str, Any]

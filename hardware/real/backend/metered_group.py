@@ -37,7 +37,7 @@ from hardware.real.timing.meter import ANYONE, Log, Meter
 from hardware.real.timing.stopwatch import stopwatch_of
 from hardware.real.transport.group import SharedGroup
 from hardware.real.transport.progress import Progress
-from harness.core.contract.place import NO_UNTIMED_MESSAGES
+from harness.core.contract.timekeeping import NO_UNTIMED_MESSAGES
 from harness.errors import UserError
 
 LOOPBACK = "127.0.0.1"

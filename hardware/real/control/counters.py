@@ -1,4 +1,4 @@
-"""The counters of a run (`harness.core.contract.place.COUNTERS`), for threads and for processes."""
+"""The counters of a run (`harness.core.contract.counters.COUNTERS`), for threads and for processes."""
 
 from collections import defaultdict
 from contextlib import nullcontext
@@ -7,7 +7,7 @@ from typing import Protocol
 
 from hardware.real.cores.mutex import open_mutex
 from hardware.real.cores.segment import Segment
-from harness.core.contract.place import COUNTERS
+from harness.core.contract.counters import COUNTERS
 
 SAMPLES = COUNTERS.index("samples")
 UPDATES = COUNTERS.index("updates")

@@ -31,7 +31,7 @@ from hardware.real.timing.message_routes import MessageRoutes, find_partner_call
 from hardware.real.timing.meter import BLOCKED, COMPLETED, RELEASED, STALLS, STARTED, Call
 from hardware.real.timing.thinning import Thinned, list_windows
 from hardware.timeline import merged
-from harness.core.contract.place import Observation
+from harness.core.contract.observation import Observation
 from harness.core.program.program import Program
 
 

@@ -24,7 +24,7 @@ from hardware.real.workers.parcel import Parcel
 from hardware.real.workers.rank_place import RankPlace, say_failed
 from hardware.real.workers.rendezvous import Rendezvous
 from hardware.real.workers.snapshot_log import SnapshotLog
-from harness.core.contract.place import MeasuredNote, Observation, SentNote
+from harness.core.contract.observation import MeasuredNote, Observation, SentNote
 from harness.core.serialization.codec import Decoder, encode
 from harness.core.serialization.spool import Packer, TensorFile
 

@@ -35,8 +35,9 @@ from hardware.real.workers.process_place import SENT_STRIDE, Launch
 from hardware.real.workers.rendezvous import Rendezvous
 from hardware.real.workers.snapshot_log import SnapshotLog
 from harness.core.checkpoints.attempt import Killed
+from harness.core.contract.counters import COUNTERS
 from harness.core.contract.monitor import Monitor
-from harness.core.contract.place import COUNTERS, Note, Observation
+from harness.core.contract.observation import Note, Observation
 from harness.core.measuring.measures import Measures, so_far
 from harness.core.program.program import Program
 from harness.core.serialization.spool import Unpacker

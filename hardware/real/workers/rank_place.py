@@ -25,7 +25,7 @@ from hardware.real.workers.crew import Background, Crew, as_failure
 from hardware.real.workers.messages import Arrived, Failed, Line, Measured, waited_in_vain
 from hardware.timeline import IDLE, MEETING
 from harness.core.checkpoints.counts import SENT, THROUGH_HOST
-from harness.core.contract.place import turn_of
+from harness.core.contract.coordination import turn_of
 from harness.core.declarations.deferred import make_checks
 from harness.core.measuring.measures import copied
 from harness.environment.torch_private import tree_map_only

@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from hardware.real.cores.segment import Segment
 from hardware.real.workers.messages import Observed
-from harness.core.contract.place import Note
+from harness.core.contract.observation import Note
 
 _LENGTH = struct.Struct("q")
 

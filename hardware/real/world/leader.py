@@ -24,7 +24,7 @@ from hardware.real.world.snapshots import LeadingFlag, SnapshotReceiver
 from hardware.real.world.world import TORCHRUN, World
 from hardware.real.world.world_store import StoreCounters, WorldStore, store_of
 from harness.core.contract.monitor import Monitor
-from harness.core.contract.place import Observation
+from harness.core.contract.observation import Observation
 from harness.core.measuring.measures import so_far
 from harness.core.program.program import Program
 from harness.core.serialization.codec import NoData

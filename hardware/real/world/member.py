@@ -46,7 +46,7 @@ from hardware.real.world.shared_tensors import share
 from hardware.real.world.snapshots import send_note, wait_for_snapshots
 from hardware.real.world.world_clock import WorldClock
 from hardware.real.world.world_store import StoreCounters, StoreLocks, WorldStore
-from harness.core.contract.place import MeasuredNote, Observation, SentNote
+from harness.core.contract.observation import MeasuredNote, Observation, SentNote
 from harness.core.program.program import Program
 from harness.core.serialization.spool import MAPPED_BYTES
 from harness.environment.system import pin

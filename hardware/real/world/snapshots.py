@@ -20,7 +20,7 @@ from typing_extensions import override
 
 from hardware.real.control.pauses import PauseFlag
 from hardware.real.world.world_store import WorldStore
-from harness.core.contract.place import Note, Observation
+from harness.core.contract.observation import Note, Observation
 from harness.core.serialization.codec import bytes_of
 from harness.core.serialization.spool import Packer, TensorFile, Unpacker
 

@@ -23,7 +23,7 @@ from hardware.real.world.card import Card
 from hardware.real.world.job import Job
 from hardware.real.world.starts import agreed_start
 from hardware.real.world.world import LOOPBACK, World
-from harness.core.contract.place import MeasuredNote, SentNote
+from harness.core.contract.observation import MeasuredNote, SentNote
 from harness.core.measuring.measures import Conclusion
 from harness.core.measuring.tally import Tally
 from harness.core.serialization.codec import Decoder, NoData, encode

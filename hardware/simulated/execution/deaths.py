@@ -11,7 +11,7 @@ from hardware.averaging import evaluates_average
 from hardware.base import Execution
 from hardware.simulated.engine.activity import Died
 from hardware.simulated.execution.run_state import Machine
-from harness.core.contract.place import Observation
+from harness.core.contract.observation import Observation
 from harness.core.worker import Worker
 
 

@@ -25,7 +25,7 @@ from hardware.simulated.torch_backend import torch_world
 from hardware.simulated.torch_backend.process_group import BACKEND, SimulatedGroup
 from hardware.timeline import IDLE, LOCK, MEETING
 from harness.core.checkpoints.counts import SENT, THROUGH_HOST
-from harness.core.contract.place import MeasuredNote, Observation, SentNote
+from harness.core.contract.observation import MeasuredNote, Observation, SentNote
 from harness.core.serialization.spool import hold_or_spool
 from harness.environment.torch_private import _disable_current_modes
 from harness.kernels.minibatch import allowing_passes

@@ -20,8 +20,9 @@ from hardware.simulated.shared_memory.memory import SharedMemory
 from hardware.simulated.shared_memory.shared_models import SharedModels
 from hardware.simulated.torch_backend.store import SimulatedStore
 from hardware.simulated.torch_backend.untimed import UntimedCollectives
+from harness.core.contract.counters import COUNTERS
 from harness.core.contract.monitor import Monitor
-from harness.core.contract.place import COUNTERS, Observation
+from harness.core.contract.observation import Observation
 from harness.kernels.base import Kernel
 
 

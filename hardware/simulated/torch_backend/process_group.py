@@ -33,7 +33,7 @@ from hardware.simulated.torch_backend.messages import Messages, Rules
 from hardware.simulated.torch_backend.named_group import NamedGroup
 from hardware.simulated.torch_backend.torch_world import current_world
 from hardware.simulated.torch_backend.untimed import get_untimed_collectives
-from harness.core.contract.place import NO_UNTIMED_MESSAGES
+from harness.core.contract.timekeeping import NO_UNTIMED_MESSAGES
 from harness.errors import UserError
 
 BACKEND = python_groups.SIMULATED

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from harness.core.contract.place import Note, Observation, SentNote
+from harness.core.contract.observation import Note, Observation, SentNote
 from harness.core.contract.sent_notes import SentNotes
 
 

@@ -6,7 +6,7 @@ notes its own bytes when it ends that step, and the sum of these notes is the sa
 
 from dataclasses import replace
 
-from harness.core.contract.place import Observation, SentNote
+from harness.core.contract.observation import Observation, SentNote
 
 
 class SentNotes:

@@ -19,7 +19,7 @@ from typing import Any
 
 import torch
 
-from harness.core.contract.place import Observation
+from harness.core.contract.observation import Observation
 from harness.core.serialization.codec import Decoder, bytes_of, encode
 from harness.environment.limits import free_bytes
 from harness.errors import UserError, unwritable

@@ -8,8 +8,9 @@ from functools import partial
 import torch
 import torch.distributed as dist
 
+from harness.core.contract.coordination import turn_of
 from harness.core.contract.interleaving import Decisions
-from harness.core.contract.place import Place, turn_of
+from harness.core.contract.place import Place
 from harness.core.worker.synchronization import Synchronization
 
 

@@ -19,7 +19,7 @@ import torch
 from typing_extensions import override
 
 from harness.core.contract.monitor import Monitor
-from harness.core.contract.place import Observation
+from harness.core.contract.observation import Observation
 from harness.records.metrics import TIMING_FACTOR, Summary, baseline_entries, compare, retarget
 from harness.runner.baselines.references import Reference
 from harness.runner.baselines.setups import FOUND, lengthen_baseline, make_baseline

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 
-from harness.core.contract.place import Observation
+from harness.core.contract.observation import Observation
 from harness.runner.evaluation.snapshots import Point, join_snapshots
 
 Metrics = Mapping[str, float]

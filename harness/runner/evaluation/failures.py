@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from hardware.base import Execution
-from harness.core.contract.place import Observation
+from harness.core.contract.observation import Observation
 from harness.errors import Diverged, WorkerFailed
 from harness.records.metrics import Row, Summary
 from harness.runner.setup import Setup

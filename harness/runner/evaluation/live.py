@@ -22,7 +22,7 @@ from typing_extensions import override
 from hardware.real.control.signals import deferred
 from harness.core.checkpoints.attempt import Attempt
 from harness.core.contract.monitor import Monitor
-from harness.core.contract.place import MeasuredNote, Note, Observation
+from harness.core.contract.observation import MeasuredNote, Note, Observation
 from harness.core.program.feedback import Feedback
 from harness.errors import TwinclockError, Unexpected
 from harness.records.metrics import Row, SteadyRates, first_divergence, next_row

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 from typing import Any
 
-from harness.core.contract.place import MeasuredNote
+from harness.core.contract.observation import MeasuredNote
 from harness.records.metrics import Row, Summary, finite
 
 RENAMED = "measured/"  # prefixes a key that the harness or an evaluation uses too

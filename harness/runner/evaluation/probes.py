@@ -8,7 +8,7 @@ either. A simulation evaluates its probes at once, so that the time to the targe
 import math
 from collections.abc import Callable, Sequence
 
-from harness.core.contract.place import Observation
+from harness.core.contract.observation import Observation
 from harness.records.metrics import Row
 from harness.runner.evaluation.evaluated_points import EvaluatedPoints, Metrics
 from harness.runner.evaluation.snapshots import Point, stamp_point

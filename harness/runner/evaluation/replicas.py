@@ -5,7 +5,7 @@ from statistics import fmean
 
 from hardware.averaging import evaluates_average
 from hardware.base import Execution
-from harness.core.contract.place import Observation
+from harness.core.contract.observation import Observation
 from harness.core.program.program import Program
 from harness.core.user_logs.logged import catch_logs
 from harness.records.metrics import Row

@@ -10,7 +10,7 @@ from statistics import fmean
 import torch
 from torch import nn
 
-from harness.core.contract.place import Observation
+from harness.core.contract.observation import Observation
 from harness.core.serialization.spool import release_pages
 from harness.core.user_logs.logged import catch_logs
 from harness.environment.system import return_freed_memory

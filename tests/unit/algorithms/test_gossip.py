@@ -10,7 +10,7 @@ from simulated_ranks import results
 
 from algorithms.parts.mixing.graphs import Exponential, Star
 from algorithms.parts.mixing.matrices import Exchange
-from harness.core.contract.place import Observation
+from harness.core.contract.observation import Observation
 from harness.errors import UserError
 from harness.runner.evaluation.snapshots import average_snapshots
 from harness.runner.program.making import make_program

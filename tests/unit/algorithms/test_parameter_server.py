@@ -132,7 +132,7 @@ def test_error_feedback_with_backup_workers_is_refused():
 
 
 def test_evaluation_averages_the_local_models_of_the_workers():
-    from harness.core.contract.place import Observation
+    from harness.core.contract.observation import Observation
 
     own = [
         Observation(1.0 + rank, 0.0, 10 + rank, 5, torch.tensor([0.0, 2.0 * rank]), member=rank, milestone=0)

@@ -9,7 +9,8 @@ from bisect import bisect_right
 from typing import Any
 
 from harness.core.checkpoints.counts import ONCE
-from harness.core.contract.place import MeasuredNote, Place
+from harness.core.contract.observation import MeasuredNote
+from harness.core.contract.place import Place
 from harness.core.program.program import Program
 
 # The summary has the distributions of these built-in measures, and the history leaves them out. They are constant, or

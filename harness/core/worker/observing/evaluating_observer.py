@@ -17,7 +17,8 @@ import torch
 from torch.distributed import ReduceOp
 from typing_extensions import override
 
-from harness.core.contract.place import Observation, Place
+from harness.core.contract.observation import Observation
+from harness.core.contract.place import Place
 from harness.core.evaluation.gathering import Abandoned, Shards
 from harness.core.evaluation.on_workers import Metrics, WorkerEvaluator
 from harness.core.program.program import Program

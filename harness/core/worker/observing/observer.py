@@ -16,7 +16,8 @@ import torch
 from torch import nn
 
 from harness.core.contract.interleaving import Decisions
-from harness.core.contract.place import Observation, Place
+from harness.core.contract.observation import Observation
+from harness.core.contract.place import Place
 from harness.core.program.feedback import Feedback
 from harness.core.program.program import Program
 from harness.core.worker.observing.curves import MeasuredCurves

@@ -8,7 +8,8 @@ from bisect import bisect_right
 from collections.abc import Callable
 
 from harness.core.checkpoints.counts import SENT
-from harness.core.contract.place import Place, SentNote
+from harness.core.contract.observation import SentNote
+from harness.core.contract.place import Place
 from harness.core.program.program import Program
 
 

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from hardware.base import Execution, WorkerReport
-from harness.core.contract.place import Observation
+from harness.core.contract.observation import Observation
 from harness.core.measuring.measures import Conclusion, distributions
 from harness.errors import UserError
 from harness.records.metrics import compare, history, retarget, summarise, time_to_best, to_target

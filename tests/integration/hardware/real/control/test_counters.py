@@ -7,7 +7,7 @@ from hardware.real.control.counters import SharedCounters
 from hardware.real.cores.mutex import open_mutex
 from hardware.real.cores.segment import Segment
 from hardware.real.workers.fork_server import start_fork_server
-from harness.core.contract.place import COUNTERS
+from harness.core.contract.counters import COUNTERS
 
 
 def count(segment, times):

@@ -6,7 +6,7 @@ import pytest
 import torch
 from composed import unchecked
 
-from harness.core.contract.place import Observation
+from harness.core.contract.observation import Observation
 from harness.data_files import kept
 from harness.problems.built_in import generated, matrix_completion, sparse_linear
 from harness.runner.evaluation.snapshots import Evaluator, evaluate_snapshots, join_snapshots

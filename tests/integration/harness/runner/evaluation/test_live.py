@@ -15,7 +15,7 @@ from hardware.real.control.counters import LocalCounters
 from hardware.real.control.pauses import PauseFlag, Pauses
 from hardware.real.timing.host_clock import HostClock
 from harness.core.contract.monitor import Monitor
-from harness.core.contract.place import Observation
+from harness.core.contract.observation import Observation
 from harness.core.serialization.spool import MAPPED_BYTES, Packer, TensorFile, Unpacker, release_pages, spooled
 from harness.records.record import Record
 from harness.runner.evaluation import live

@@ -8,7 +8,7 @@ import torch
 from composed import setup
 from rich.console import Console
 
-from harness.core.contract.place import Observation
+from harness.core.contract.observation import Observation
 from harness.core.serialization import spool
 from harness.core.worker.observing.observer import Observer
 from harness.runner.evaluation.snapshots import Evaluator

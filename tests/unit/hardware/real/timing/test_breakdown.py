@@ -17,7 +17,8 @@ from hardware.real.timing.breakdown import Ledger, break_down, shares_of
 from hardware.real.timing.host_clock import HostClock, RunClock
 from hardware.real.timing.meter import ANYONE, ASIDE, NEVER, STALLS, Meter
 from hardware.real.workers.parcel import Parcel
-from harness.core.contract.place import COUNTERS, Observation
+from harness.core.contract.counters import COUNTERS
+from harness.core.contract.observation import Observation
 from harness.runner.program.making import make_program
 
 START_S = 1000.0

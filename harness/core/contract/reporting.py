@@ -1,0 +1,59 @@
+"""The part of `Place` that carries a worker's results to the harness."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from harness.core.contract.interleaving import Interleaving
+from harness.core.contract.observation import MeasuredNote, Observation, SentNote
+
+
+class PlaceReporting(ABC):
+    """Passes snapshots, measures and counts to the harness.
+
+    Attributes:
+        interleaving: the worker's timing-dependent decisions, recorded for replay.
+        measures: the values of `worker.measure` and `worker.conclude`; see `harness.core.measuring.measures`.
+    """
+
+    interleaving: Interleaving
+    measures: dict[str, Any]
+
+    @abstractmethod
+    def report(self, observation: Observation) -> None:
+        """Send an observation to the harness. Called while the clock is paused."""
+
+    def publish(self) -> None:  # noqa: B027 - the simulator reads its ranks directly
+        """Send the measures so far to the harness."""
+
+    def advance(self, samples: int) -> None:  # noqa: B027 - the progress bar is then less precise
+        """Advance the progress bar; a later observation counts these samples."""
+
+    @property
+    def probes_from(self) -> float:
+        """The last value of `Monitor.probes_from` that this worker knows. Reading it takes no run time."""
+        return 0.0
+
+    def write_rows(self) -> None:  # noqa: B027 - real workers would have to pause for it
+        """Evaluate and record the snapshots taken so far, since a resumed run cannot take them again."""
+
+    def evaluate_snapshots(self) -> Mapping[str, float]:
+        """Return `Monitor.evaluate_snapshots`. Real workers get no metrics here, since they evaluate by themselves."""
+        return {}
+
+    def totals(self) -> dict[str, Any]:
+        """Return what the hardware has counted for this rank so far, for `harness.core.checkpoints.counts`."""
+        return {}
+
+    def read_sent_bytes(self, ranks: Sequence[int]) -> int:
+        """Return the payload that these ranks have sent in this execution so far. Reading it takes no run time."""
+        return 0
+
+    def leave_out_bytes(self, size_bytes: int) -> None:  # noqa: B027 - not all workers send messages
+        """Take bytes that this rank has sent again after a restart off the results of `read_sent_bytes`."""
+
+    def note_sent(self, note: SentNote) -> None:  # noqa: B027 - not all workers send messages
+        """Pass a note to `Monitor.sent_notes`. This takes no run time."""
+
+    def note_measured(self, note: MeasuredNote) -> None:  # noqa: B027 - the history then has no such curves
+        """Pass a note to `Monitor.add_note`. This takes no run time."""
