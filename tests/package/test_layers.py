@@ -24,6 +24,12 @@ CORE = (
     "program",
     "worker",
 )
+SIMULATOR = (  # each part of hardware/simulated imports only from those before it
+    *("engine", "torch_tools", "watchdog", "network", "costs", "communication", "devices", "shared_memory"),
+    *("torch_backend", "execution", "prediction", "timed_as", "machine.py"),
+)
+REAL = ("cores", "timing", "transport", "backend", "control", "workers", "world")  # the folders of hardware/real
+OPTIONAL = ("hardware.simulated.prediction", "hardware.simulated.timed_as", "hardware.launcher")
 ABOVE_FLOOR = (*(f"harness.{folder}" for folder in (*BETWEEN, *ROOF)), "experiments", "tests")
 FORBIDDEN = {  # package -> what of this project it may not import
     "algorithms": (*ABOVE_FLOOR, "hardware"),
@@ -104,6 +110,17 @@ def test_folders_of_the_core_import_only_from_those_below_them():
             assert not [module for module in imports(path) if within(module, above)], path
 
 
+@pytest.mark.parametrize(("package", "layers"), [("simulated", SIMULATOR), ("real", REAL)], ids=["simulated", "real"])
+def test_layers_of_the_hardware_import_only_from_those_before_them(package, layers):
+    folder = ROOT / "hardware" / package
+    assert {path.parent.name for path in folder.glob("*/__init__.py")} <= set(layers)
+    assert re.findall(r"^(\w+(?:\.py)?)/?  ", (folder / "__init__.py").read_text(), re.MULTILINE) == list(layers)
+    for index, layer in enumerate(layers, 1):
+        later = [f"hardware.{package}.{name.removesuffix('.py')}" for name in layers[index:]]
+        for path in sources(f"hardware/{package}/{layer}"):
+            assert not [module for module in imports(path) if within(module, later)], path
+
+
 def test_the_steps_of_a_comparison_import_only_from_those_before_them():
     steps = ("reading", "grouping", "ranking", "verdict", "text", "plots", "reports")
     for index, step in enumerate(steps, 1):
@@ -132,6 +149,23 @@ def refuse_cycles_of_folders(package):
 
 def test_no_two_folders_of_the_harness_import_each_other():
     refuse_cycles_of_folders("harness")
+
+
+def test_no_two_folders_of_the_hardware_import_each_other():
+    refuse_cycles_of_folders("hardware")
+
+
+def test_an_ordinary_run_imports_no_optional_part_of_the_hardware():
+    """Only their own commands import them, and the functions of `Simulated` that choose the kind of run."""
+    commands = ["harness.commands.launch", "harness.commands.plan", "harness.commands.show"]
+    chooser = ROOT / "hardware/simulated/machine.py"
+    for package in ("algorithms", "hardware", "harness"):
+        for path in sources(package):
+            name = ".".join(path.relative_to(ROOT).with_suffix("").parts)
+            if path != chooser and not within(name, [*OPTIONAL, *commands, "harness.deprecated"]):
+                assert not [module for module in imports(path) if within(module, [*OPTIONAL, *commands])], path
+    at_import = [node.module for node in parsed(chooser).body if isinstance(node, ast.ImportFrom)]
+    assert not [module for module in at_import if within(module, OPTIONAL)]
 
 
 def test_no_two_folders_of_the_parts_import_each_other():

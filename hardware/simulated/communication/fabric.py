@@ -1,4 +1,4 @@
-"""Connects the ranks of a run: it matches their calls, moves values, and times exchanges over the network.
+"""Connects the ranks of a run: it gives each group a `Channel`, and times their exchanges over the network.
 
 Once an exchange begins it follows its plan over the network, and ends for a rank when all that this rank sends and
 receives has arrived.
@@ -6,36 +6,27 @@ receives has arrived.
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import cached_property
 from itertools import count
-from typing import NoReturn
 
 import numpy as np
-import torch
 
 from hardware.periods import SentLog
 from hardware.routes import Pairs
-from hardware.simulated.communication.exchange import OVER_NCCL, Carry, Exchange, Part, Post, Route
+from hardware.simulated.communication.channel import Channel, listed
+from hardware.simulated.communication.exchange import Carry, Exchange, Part
 from hardware.simulated.communication.gloo_threads import GlooThreads
 from hardware.simulated.communication.host_route import GLOO, HostRoute, after_both
-from hardware.simulated.communication.mailbox import Mailbox
 from hardware.simulated.communication.plan_cache import PlanCache, Targets
 from hardware.simulated.communication.sizing import Sizing
 from hardware.simulated.communication.slow_start import SlowStart
-from hardware.simulated.communication.values import MADE_UP, Call, described, nbytes, unwatched
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.network.base import Network, Wires
-from hardware.simulated.network.links import Links
+from hardware.simulated.network.links import AnyLinks, Links
 from hardware.simulated.network.plans import Plan
 from hardware.simulated.network.protocol import Nccl, Protocol
-from hardware.simulated.prediction.collapse.symmetry import HINT, CannotCollapse, Symmetry
-from hardware.simulated.prediction.replay.links import ReservedLinks
-from harness.core.declarations.headers import get_expected_senders, get_watched_senders
-from harness.errors import UserError, WorkerFailed, describe_error
+from harness.errors import UserError
 
-ROOTED = ("broadcast", "reduce", "gather", "scatter")  # collectives with a root rank
-_LISTED = 16  # the most ranks that an error message lists in full
 GroupKey = tuple[str, tuple[int, ...]]  # torch's name of a group, its global ranks
 
 
@@ -43,7 +34,7 @@ class Fabric:
     """The connection between the ranks of one run.
 
     Args:
-        symmetry: the symmetry of the ranks, if only the first rank of each class is simulated; None if all are.
+        links: the links that carry the plans; None for those of `network`.
 
     Attributes:
         links: the network links that carry the plans.
@@ -57,27 +48,26 @@ class Fabric:
     """
 
     def __init__(
-        self, engine: Engine, network: Network, protocol: Protocol, num_ranks: int, symmetry: Symmetry | None = None
+        self, engine: Engine, network: Network, protocol: Protocol, num_ranks: int, *, links: AnyLinks | None = None
     ) -> None:
-        self.engine, self.protocol, self.symmetry = engine, protocol, symmetry
-        self.sent_bytes, self.host_bytes = [0] * num_ranks, [0] * num_ranks
+        self.engine = engine
+        self.protocol = protocol
+        self.sent_bytes = [0] * num_ranks
+        self.host_bytes = [0] * num_ranks
         self.repeated_bytes = [0] * num_ranks
         self.sent = defaultdict[int, SentLog](SentLog)
         self.direct_pairs: Pairs | None = None
         self.has_timeouts = True  # False if ranks may wait for an absent worker, which takes any time
         self.sizing: Sizing | None = None
-        self.links: Links | ReservedLinks
-        if symmetry is None:
-            self.links = Links(network, engine, num_ranks)
-        else:
-            self.links = ReservedLinks(network, engine, symmetry)
-        self.hosts, self._network = network.hosts(num_ranks), network
+        self.links: AnyLinks = Links(network, engine, num_ranks) if links is None else links
+        self.hosts = network.hosts(num_ranks)
+        self._network = network
         self._channels: dict[GroupKey, list[Channel]] = defaultdict(list)
         self._plans = PlanCache(network, num_ranks)
         self._latencies_s: dict[tuple[int, int], float] = {}
         self._numbers = count()
 
-    def channel(self, key: GroupKey, rank: int) -> "Channel":
+    def channel(self, key: GroupKey, rank: int) -> Channel:
         """Return the channel of a group for `rank`.
 
         It is the first channel of this name that the rank does not have yet, so that exchanges of a destroyed group do
@@ -86,11 +76,14 @@ class Fabric:
         channels = self._channels[key]
         channel = next((one for one in channels if rank not in one.members), None)
         if channel is None:
-            channel = Channel(self, key[1])
+            channel = self._make_channel(key[1])
             channels.append(channel)
         number = self.protocol.collectives_at_once
         channel.members[rank] = None if number is None else GlooThreads(number)
         return channel
+
+    def _make_channel(self, ranks: Sequence[int]) -> Channel:
+        return Channel(self, ranks)
 
     def count_sent(self, rank: int, size_bytes: int, group: frozenset[int] | None) -> None:
         """Count the payload that a rank contributes; see `SentLog.add`."""
@@ -98,8 +91,8 @@ class Fabric:
         self.sent[rank].add(size_bytes, group)
 
     def simulated(self, ranks: np.ndarray) -> np.ndarray:
-        """Return the simulated ranks of a group, as ranks in the group."""
-        return np.arange(len(ranks)) if self.symmetry is None else np.flatnonzero(self.symmetry.classes[ranks] == ranks)
+        """Return the simulated ranks of a group, as ranks in the group. This class simulates all of them."""
+        return np.arange(len(ranks))
 
     def carry(
         self,
@@ -134,10 +127,6 @@ class Fabric:
             table = parts() if callable(parts) else parts
             if isinstance(table, np.ndarray) and (table == table[0, 0]).all():
                 table = None  # the parts turn out to have equal sizes
-            if isinstance(table, np.ndarray) and self.symmetry is not None:
-                self.engine.refuse(
-                    CannotCollapse(f"collapse: {kind} with parts of different sizes is not modelled: {HINT}")
-                )
             plan = self._plans.get(GLOO if through_host else self.protocol, kind, payload_bytes, root, table, devices)
 
             def begin(_: object = None) -> None:
@@ -234,180 +223,3 @@ class Fabric:
         """Return the ranks in `ranks` that have died by `by_s`."""
         deaths = self.engine.deaths
         return [rank for rank in ranks if rank in deaths and deaths[rank] <= by_s]
-
-
-@dataclass(slots=True, eq=False)
-class _Meeting:
-    description: str
-    exchange: Exchange
-    first: int
-    calls: dict[int, Call]
-
-
-def _parts(calls: dict[int, Call]) -> np.ndarray:
-    """Return the bytes between all ranks, shape (ranks, ranks); a rank with one tensor sends it to every rank."""
-    rows = [[nbytes(tensor) for tensor in calls[rank].inputs] for rank in sorted(calls)]
-    return np.broadcast_to(np.array(rows, np.float64), (len(calls), len(calls)))
-
-
-class Channel:
-    """Matches the calls of one group's ranks.
-
-    Args:
-        ranks: global ranks, by rank in the group.
-
-    Attributes:
-        members: the gloo threads of each group rank that uses this channel; None for a rank whose device orders its
-            collectives.
-    """
-
-    def __init__(self, fabric: Fabric, ranks: Sequence[int]) -> None:
-        self.ranks = ranks
-        self.members: dict[int, GlooThreads | None] = {}
-        self._fabric, self._devices, self.sizing = fabric, np.array(ranks), fabric.sizing
-        simulated = fabric.simulated(self._devices)
-        self._simulated = [ranks[index] for index in simulated]
-        self._places = {
-            rank: place for place, rank in enumerate(simulated.tolist())
-        }  # each rank's index among the simulated ranks
-        self._words = listed(ranks)
-        self._group = frozenset(ranks)
-        self._meetings: dict[int, _Meeting] = {}
-        self._mailbox = Mailbox(fabric, ranks)
-
-    @property
-    def library(self) -> str:
-        """Torch's name of the communication library."""
-        return self._fabric.protocol.library
-
-    def connect(self) -> None:
-        """Create the group's NCCL communicator now, and not at its first use."""
-        self._mailbox.connect()
-
-    def fail(self, message: str) -> NoReturn:
-        """End the run with an error; see `Engine.fail`."""
-        self._fabric.engine.fail(message)
-
-    def meet(
-        self,
-        number: int,
-        rank: int,
-        call: Call,
-        combine: Callable[[Sequence[Call]], None],
-        kind: str,
-        payload_bytes: float,
-        root: int,
-        unequal: bool,
-    ) -> Part:
-        """Call the group's collective `number` as group rank `rank`. The rank's device reaches it later.
-
-        If another rank has called something else at this number, the run ends.
-
-        Args:
-            unequal: whether the parts that a rank sends to the others differ in size.
-        """
-        engine, fabric, size_bytes = self._fabric.engine, self._fabric, call.sent_bytes
-        if fabric.sizing and (size := fabric.sizing(kind, self.ranks, (payload_bytes, size_bytes))):
-            (payload_bytes, size_bytes), unequal = size, False
-        if kind in ROOTED and len(self._simulated) < len(self.ranks):
-            if kind != "broadcast" or root not in self._places:  # in a broadcast all ranks hold equal tensors
-                engine.refuse(
-                    CannotCollapse(f"collapse: {call} has a root, which differs from the other ranks: {HINT}")
-                )
-            size_bytes = size_bytes * len(self._simulated) // len(self.ranks)  # the root's class counts it together
-        if number == 0:
-            engine.at(engine.env.now, self.ranks[rank], partial(self._mailbox.join, rank))
-        meeting = self._meetings.get(number)
-        if meeting is None or unequal:
-            call.place = engine.place()
-        if meeting is None:
-            calls: dict[int, Call] = {}
-            parts = partial(_parts, calls) if unequal else call.targets
-            carry = fabric.carry(kind, payload_bytes, root, parts, self._devices)
-            words = f"{call}, collective {number} of ranks {self._words}"
-            exchange = Exchange(self._simulated, carry, call.targets is not None)
-            meeting = self._meetings[number] = _Meeting(words, exchange, rank, calls)
-        elif not call.agrees(first := meeting.calls[meeting.first]):
-            one, other = self.ranks[meeting.first], self.ranks[rank]
-            engine.fail(
-                f"ranks disagree on collective {number} of ranks {self._words}: rank {one} calls {first}, rank {other} "
-                f"calls {call} (rank {one}{first.place}; rank {other}{engine.place()})",
-                placed=True,
-            )
-        meeting.calls[rank] = call
-        place = self._places[rank]
-        part = Part(kind, size_bytes, meeting.description, self, fabric.why, fabric.breaks, meeting.exchange)
-        meeting.exchange.parts[place] = part
-        if call.operation != "monitored_barrier":  # the calling thread executes a monitored barrier itself
-            part.threads = self.members[rank]
-        if len(self.ranks) > 1:
-            fabric.count_sent(self.ranks[rank], size_bytes, self._group)
-        if len(meeting.calls) == len(self._simulated):
-            del self._meetings[number]
-            meeting.exchange.has_values = not any(each.is_fake for each in meeting.calls.values())
-            if meeting.exchange.has_values:
-                self._combine(meeting, combine)
-            meeting.exchange.moved(engine.env.now)
-        return part
-
-    def _combine(self, meeting: _Meeting, combine: Callable[[Sequence[Call]], None]) -> None:
-        """Compute and copy the values of a collective."""
-        engine = self._fabric.engine
-        if self._fabric.symmetry is not None and any(call.inputs or call.outputs for call in meeting.calls.values()):
-            what = f"{meeting.description} needs values of ranks that are not simulated"
-            engine.refuse(CannotCollapse(f"collapse: {what}: {HINT}, or let its tensors be fake"))
-        calls = [meeting.calls[i] for i in sorted(meeting.calls)]
-        tensors = [tensor for call in calls for tensor in (*call.inputs, *call.outputs)]
-        sent = (tensor for call in calls if call.gives for tensor in call.inputs)
-        meeting.exchange.is_made_up = any(getattr(tensor, MADE_UP, False) for tensor in sent)
-        with torch.no_grad(), engine.uncharged(), unwatched(tensors):
-            try:
-                combine(calls)
-            except WorkerFailed as disagreement:
-                engine.fail(str(disagreement), placed=True)
-            except Exception as error:
-                engine.fail(f"{meeting.description} cannot be computed: {describe_error(error)}")
-
-    def post(
-        self,
-        sends: bool,
-        rank: int,
-        peer: int | None,
-        tag: int,
-        tensor: torch.Tensor,
-        route: Route = "plain",
-        joins: bool = False,
-        size_bytes: int | None = None,
-    ) -> Post:
-        """Post a send or a receive now. Its exchange is created once the other side has been posted too.
-
-        Args:
-            joins: whether it is in one batch with the message that this rank has posted before.
-            size_bytes: the size with which it is timed; None for the tensor's size.
-        """
-        fabric, engine, device = self._fabric, self._fabric.engine, None if peer is None else self.ranks[peer]
-        if fabric.symmetry is not None and peer not in self._places:
-            whom = "anyone" if peer is None else f"rank {device}, which is not simulated"
-            engine.refuse(CannotCollapse(f"collapse: rank {self.ranks[rank]} exchanges messages with {whom}: {HINT}"))
-        other = "anyone" if device is None else engine.named(device)
-        name = "send" if sends else "receive"
-        words = f"{name} {described(tensor)} {'to' if sends else 'from'} {other}, tag {tag}"
-        size_bytes = tensor.nbytes if size_bytes is None else size_bytes
-        if sends and device is not None:
-            fabric.count_sent(self.ranks[rank], size_bytes, frozenset((self.ranks[rank], device)))
-            fabric.host_bytes[self.ranks[rank]] += size_bytes if route == "host" else 0
-        lane = self if route == "group" else (self, peer) if route == "pair" else (self, sends, peer)
-        part = Part(name, size_bytes, words, lane, self._mailbox.why, fabric.breaks, gives=sends, peer=device)
-        part.route, part.joins = route, joins
-        if peer is None:
-            part.senders = get_expected_senders(tensor)
-            part.watched = get_watched_senders(tensor)
-        part.buffered = sends and route in OVER_NCCL and size_bytes <= getattr(fabric.protocol, "buffer_bytes", 0)
-        post = Post(sends, rank, peer, tag, tensor, part, engine.place())
-        engine.at(engine.current.now(), self.ranks[rank], partial(self._mailbox.put, post))
-        return post
-
-
-def listed(ranks: Sequence[int]) -> str:
-    """Format ranks for a message, and abbreviate a long list: "[0, 1, 2, ..., 1023]"."""
-    return str(list(ranks)) if len(ranks) <= _LISTED else f"[{', '.join(map(str, ranks[:3]))}, ..., {ranks[-1]}]"

@@ -4,13 +4,9 @@ Each rank has the rates and the memory of its kind, and the MFU is relative to t
 the links of `hardware.network`. `algorithm.balance` cuts pipeline stages without regard to the speed of their GPUs.
 """
 
-from collections.abc import Mapping, Sequence
-
-import numpy as np
+from collections.abc import Mapping
 
 from hardware.simulated.costs.compute import Compute
-from hardware.simulated.prediction.collapse.symmetry import Symmetry
-from harness.core.declarations.preflight import Axis
 from harness.errors import require
 
 
@@ -28,12 +24,3 @@ def check_kinds(first: Compute, from_rank: Mapping[int, Compute]) -> None:
         are_gpus = first.streams and each.streams and type(each) is type(first)
         rule = "must be a GPU, as hardware.compute must: use hardware.stragglers for CPUs of different speeds"
         require(are_gpus, f"hardware.compute_from_rank.{rank}", rule, type(each).__name__)
-
-
-def keeps_kinds(axes: Sequence[Axis], from_rank: Mapping[int, Compute]) -> bool:
-    """Return whether all symmetric ranks have the same kind of device."""
-    if not from_rank:
-        return True
-    classes = Symmetry(axes).classes
-    kinds = np.searchsorted(sorted(from_rank), np.arange(len(classes)), "right")
-    return bool((kinds == kinds[classes]).all())

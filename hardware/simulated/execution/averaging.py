@@ -1,22 +1,20 @@
 """Simulates the all-reduce of `hardware/averaging.py`, apart from the run."""
 
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 import torch
 import torch.distributed as dist
 
 from hardware.averaging import count_shard_bytes, join_shard_holders
+from hardware.simulated.execution.building import build_simulation
+from hardware.simulated.execution.description import Description
 from hardware.simulated.execution.place import SimulatedPlace
 from hardware.simulated.execution.restarts import since
 from harness.core.program.program import Program
 from harness.errors import TwinclockError
 
-if TYPE_CHECKING:
-    from hardware.simulated.machine import Simulated
 
-
-def simulate_averaging_s(hardware: "Simulated", program: Program, start_s: float) -> float:
+def simulate_averaging_s(hardware: Description, program: Program, start_s: float) -> float:
     """Return the virtual seconds of the all-reduce, on the network as it is from `start_s` on."""
     steady = hardware.even()
     try:
@@ -25,7 +23,7 @@ def simulate_averaging_s(hardware: "Simulated", program: Program, start_s: float
         return _simulate_s(steady, program)
 
 
-def _simulate_s(hardware: "Simulated", program: Program) -> float:
+def _simulate_s(hardware: Description, program: Program) -> float:
     num_ranks = hardware.workers_offered
     num_workers = program.workers(num_ranks)
     shard_bytes = count_shard_bytes(program)
@@ -35,7 +33,7 @@ def _simulate_s(hardware: "Simulated", program: Program) -> float:
         if place.rank < num_workers:
             dist.all_reduce(tensors[place.rank], group=join_shard_holders(program, place.rank, num_ranks))
 
-    simulation = hardware.simulation(program.seed, num_servers=program.servers())
+    simulation = build_simulation(hardware, program.seed, num_servers=program.servers())
     simulation.machine.fabric.sizing = lambda kind, ranks, size: (shard_bytes, shard_bytes)
     simulation.run(reduce_shard, lambda: None, num_workers)
     if simulation.failure is not None:

@@ -1,13 +1,14 @@
-"""The hooks through which `timed_as` follows a simulated run."""
+"""The hooks through which later layers take part in a simulated run. An ordinary run leaves them as they are."""
 
 from contextlib import AbstractContextManager, nullcontext
 
 from hardware.simulated.execution.place import SimulatedPlace
+from hardware.simulated.execution.run_state import Machine
 from hardware.simulated.execution.simulation import Simulation
 
 
 class Follower:
-    """Hooks that follow the ranks of a simulation. The hooks of this base class do nothing."""
+    """Hooks that follow the ranks of a simulation. The hooks of this base class change nothing."""
 
     def begin(self, simulation: Simulation) -> None:
         """Start following a simulation that is about to run, and forget any earlier simulation."""
@@ -15,3 +16,7 @@ class Follower:
     def of_rank(self, place: SimulatedPlace) -> AbstractContextManager[object]:
         """Return the context in which a rank runs its program."""
         return nullcontext()
+
+    def count_samples(self, machine: Machine) -> int:
+        """Return the samples that the progress bar shows. The main thread calls this while the ranks run."""
+        return machine.counters["samples"]

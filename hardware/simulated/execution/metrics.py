@@ -15,8 +15,7 @@ def collect_metrics(simulation: Simulation, run_s: float, host_s: float) -> dict
         metrics["perf/overlap_frac"] = overlap_frac
     fabric = machine.fabric
     if any(fabric.host_bytes):
-        ranks = range(machine.num_ranks) if fabric.symmetry is None else fabric.symmetry.classes.tolist()
-        metrics["comm/host_bytes_total"] = sum(fabric.host_bytes[rank] for rank in ranks)
+        metrics["comm/host_bytes_total"] = sum(fabric.host_bytes)
     if missing := fabric._plans.measured.list_missing_tests(getattr(fabric.protocol, "timings", ())):
         metrics[MISSING_TESTS] = missing
     if unpriced := machine.repeats.count_unpriced():

@@ -10,6 +10,7 @@ import torch
 import torch.distributed as dist
 from typing_extensions import override
 
+from hardware.simulated.costs.compute import Made
 from hardware.simulated.devices.device import Device
 from hardware.simulated.devices.host_memory import SimulatedHostMemory
 from hardware.simulated.devices.packing import Packer
@@ -19,7 +20,6 @@ from hardware.simulated.engine.clock import VirtualClock
 from hardware.simulated.engine.engine import USUAL_S
 from hardware.simulated.execution.memory_place import MemoryPlace
 from hardware.simulated.execution.run_state import Machine
-from hardware.simulated.prediction.steps import Report, Steps
 from hardware.simulated.shared_memory.landing import Landing
 from hardware.simulated.torch_backend import torch_world
 from hardware.simulated.torch_backend.process_group import BACKEND, SimulatedGroup
@@ -48,8 +48,8 @@ class SimulatedPlace(MemoryPlace):
         self._machine = machine
         self.finish_s = 0.0  # when the body of `live` ended, also after an error
         self._world = torch_world.RankWorld(machine.fabric, device)
-        self.timelines = device
-        self.steps = Steps(device, machine.fabric.sent[rank])
+        self.timelines = device  # the simulated device, whereas `self.device` is where its tensors really are
+        self._on_output: Made | None = None  # is called with the output of each operator that is not a view
         self._helpers: list[Signal] = []
         self._packer: Packer | None = None
         self.on_batch: Callable[[int], None] | None = None  # is called with the samples of each batch
@@ -162,11 +162,7 @@ class SimulatedPlace(MemoryPlace):
 
     @override
     def count(self, samples: int, updates: int, alone: bool) -> tuple[int, int]:
-        before = self.add("samples", samples), self.add("updates", updates)  # no time passes between the adds
-        if self._machine.has_rounds:
-            sent_bytes = sum(self._machine.fabric.sent_bytes)
-            self.steps.reports.append(Report(self.timelines.mark(), before[0] + samples, sent_bytes))
-        return before
+        return self.add("samples", samples), self.add("updates", updates)  # no time passes between the adds
 
     @override
     def background(self, activity: Callable[[], None]) -> None:
@@ -257,25 +253,11 @@ class SimulatedPlace(MemoryPlace):
         return self._machine.start.setup_s
 
     def dealt(self, num_samples: int) -> None:
-        """Charge the cost of a batch. With shared memory, first apply the earlier writes of other ranks.
-
-        With fake tensors this is the beginning of a step, and all ranks begin the first one together.
-        """
+        """Charge the cost of a batch. With shared memory, first apply the earlier writes of other ranks."""
         engine = self._machine.engine
         if self._machine.pause.is_wanted:
             with engine.uncharged():
                 self._machine.pause.wait()
-        if self._machine.fake:
-            if not (self.steps.begins or self._machine.has_rounds):
-                self._begin_together()
-            self.steps.begin()
-            if (
-                self._machine.is_asynchronous
-                and len(self.steps.begins) > 1
-                and isinstance(self.timelines, StreamDevice)
-            ):
-                # otherwise a host would claim all batches, far ahead of its GPU
-                self.timelines.block(self.steps.begins[-2])
         if self._machine.models is not None:
             engine.sync()
         if self._helpers:
@@ -294,11 +276,6 @@ class SimulatedPlace(MemoryPlace):
         """Let the account forget when old intervals were. Only the split of the whole run then stays valid."""
         self._packer = Packer(self.timelines, self._machine.engine)
         self.timelines.on_exchange = self._packer.watch_exchange
-
-    def _begin_together(self) -> None:
-        self.settle()
-        self._machine.fabric.links.begin_together()
-        self.meet(self.num_workers - self._machine.num_servers)
 
     @override
     def settle(self) -> None:
@@ -339,8 +316,7 @@ class SimulatedPlace(MemoryPlace):
         activity.measure = compute.meter()
         landing = nullcontext() if models is None else Landing(self._machine.engine, models, self.rank, spend)
         device = self.timelines
-        made = self.timelines.memory.seen if self._machine.fake else None
-        meter = compute.watch(charge, device.read, lambda: activity.uncharged > 0, made)
+        meter = compute.watch(charge, device.read, lambda: activity.uncharged > 0, self._on_output)
         can_time_passes = compute.kernel is not None or activity.measure is not None
         passes = allowing_passes(can_time_passes and not compute.streams)
         tally = device.make_tally(1.0 if factor is None else factor)

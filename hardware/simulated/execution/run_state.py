@@ -62,9 +62,7 @@ class Machine:
     compute_factor: float | None = field(default=None, kw_only=True)
     # the ranks on the CPUs of GPU hosts, which that factor leaves out
     servers_on_cores: range = field(default=range(0), kw_only=True)
-    fake: bool = False  # whether tensors are fake
-    is_asynchronous: bool = False  # whether workers claim their batches from a common counter
-    has_rounds: bool = False  # whether a server hands out the work, so that workers do not begin together
+    fake: bool = False  # whether `torch_world.isolated` adapts torch to fake tensors
     placement: dict[str, dict[str, object]] = field(default_factory=dict)  # NUMA placement, for the manifest
     observations: list[Observation] = field(default_factory=list)
     values: RealValues = field(default_factory=RealValues)

@@ -12,9 +12,8 @@ from hardware.simulated.devices.shared_core import SharedCore
 from hardware.simulated.devices.streams import StreamDevice
 from hardware.simulated.execution.place import SimulatedPlace
 from hardware.simulated.execution.run_state import Machine
-from hardware.simulated.network.links import Links, Traffic
+from hardware.simulated.network.links import Traffic
 from hardware.simulated.network.protocol import Nccl
-from hardware.simulated.prediction.collapse.symmetry import CannotCollapse
 from hardware.simulated.torch_backend import torch_world
 from hardware.simulated.watchdog.stuck_ranks import Watchdog
 from hardware.timeline import events_kept
@@ -29,6 +28,7 @@ class Simulation:
         paces: the paces of the simulated ranks, by rank.
         seed: seeds torch's global random numbers.
         accelerator: the class of devices with streams.
+        make_place: returns the `Place` of a rank with a device.
 
     Attributes:
         machine, paces: see above.
@@ -37,12 +37,17 @@ class Simulation:
     """
 
     def __init__(
-        self, machine: Machine, paces: Mapping[int, Pace], seed: int, accelerator: type[StreamDevice] = StreamDevice
+        self,
+        machine: Machine,
+        paces: Mapping[int, Pace],
+        seed: int,
+        accelerator: type[StreamDevice] = StreamDevice,
+        make_place: Callable[[Machine, int, Device], SimulatedPlace] = SimulatedPlace,
     ) -> None:
         self.machine = machine
         self.paces = paces
-        self.places = [
-            SimulatedPlace(machine, rank, _device(machine, rank, pace, accelerator)) for rank, pace in paces.items()
+        self.places: Sequence[SimulatedPlace] = [
+            make_place(machine, rank, _device(machine, rank, pace, accelerator)) for rank, pace in paces.items()
         ]
         for place in self.places:
             place.timelines.account.events_kept = events_kept(len(self.places))
@@ -50,8 +55,7 @@ class Simulation:
         self._seed = seed
         self._setup_traffic: dict[str, Traffic] = {}
         machine.start.schedules += [pace.schedule_slowdowns for pace in paces.values()]
-        if isinstance(machine.fabric.links, Links):  # collapsed links never change
-            machine.start.schedules.append(machine.fabric.links.schedule_changes)
+        machine.start.schedules.append(machine.fabric.links.schedule_changes)
         machine.start.started.then(self._leave_out_setup)
 
     def _leave_out_setup(self) -> None:
@@ -93,18 +97,9 @@ class Simulation:
             engine.run(look, stop)
         except (TwinclockError, KeyboardInterrupt) as failure:
             self.failure = failure
-        if self.failure is None and (doubt := self.machine.fabric.links.verdict()):
-            self.failure = CannotCollapse(doubt)
 
     def reports(self) -> list[WorkerReport]:
-        """Return how each rank spent its time. A collapsed rank gets the report of the rank that represents it."""
-        symmetry = self.machine.fabric.symmetry
-        simulated = {report.rank: report for report in self._simulated_reports()}
-        if symmetry is None:
-            return [*simulated.values()]
-        return [replace(simulated[first], rank=rank) for rank, first in enumerate(symmetry.classes.tolist())]
-
-    def _simulated_reports(self) -> list[WorkerReport]:
+        """Return how each rank spent its time."""
         sent_bytes = self.machine.fabric.sent_bytes
         return [
             WorkerReport(

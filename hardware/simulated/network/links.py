@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from heapq import heappop, heappush
+from typing import Protocol
 
 import numpy as np
 
@@ -46,6 +47,22 @@ class _Alone:
     ended: Ended
     begin_s: float
     end_s: float
+
+
+class AnyLinks(Protocol):
+    """The methods of `Links` that a run uses."""
+
+    def carry(self, plan: Plan, devices: np.ndarray, ended: Ended) -> None:
+        """Begin a plan now."""
+
+    def schedule_changes(self, origin_s: float) -> None:
+        """Let the times of the links' changes count from `origin_s`."""
+
+    def traffic(self) -> dict[str, Traffic]:
+        """Return what each link has carried so far, by name."""
+
+    def broken(self) -> list[str]:
+        """Return the links that have transfers in flight but no bandwidth."""
 
 
 class Links:
@@ -134,13 +151,6 @@ class Links:
         """Return the fields of `Traffic` for each link so far, shape (4, links)."""
         links = self._state.links
         return np.stack([links[name] for name in ("payload_bytes", "wire_bytes", "busy_s", "load_s")])
-
-    def begin_together(self) -> None:
-        """Do nothing. Only `CollapsedLinks` needs to know that all ranks are at the same virtual time now."""
-
-    def verdict(self) -> str:
-        """Return an empty string: all ranks are simulated, so no collapsing can have gone wrong."""
-        return ""
 
     def broken(self) -> list[str]:
         """Return the links that have transfers in flight but no bandwidth."""

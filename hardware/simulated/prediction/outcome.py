@@ -1,15 +1,15 @@
 """Turns a finished simulation with fake tensors into its prediction."""
 
 from hardware.base import Execution
-from hardware.simulated.execution.simulation import Simulation
 from hardware.simulated.network.base import Network
 from hardware.simulated.network.ethernet import NcclOverTcp
 from hardware.simulated.prediction.known_error import Cluster, is_slow
+from hardware.simulated.prediction.simulation import PredictedSimulation
 from hardware.simulated.prediction.steps import Predicted
 from harness.core.program.program import Program
 
 
-def add_prediction(simulation: Simulation, network: Network, program: Program, execution: Execution) -> None:
+def add_prediction(simulation: PredictedSimulation, network: Network, program: Program, execution: Execution) -> None:
     """Add the prediction to an execution with fake tensors, which fails if a worker lacks memory."""
     machine = simulation.machine
     num_workers = program.workers(simulation.machine.num_ranks)
@@ -28,7 +28,7 @@ def add_prediction(simulation: Simulation, network: Network, program: Program, e
         samples,
         machine.compute_of,
         {place.rank: place.steps for place in simulation.places if place.rank in servers},
-        machine.fabric.symmetry,
+        simulation.symmetry,
         is_slow(network.wires(machine.num_ranks), simulation.traffic()),
         Cluster(
             num_hosts=len({*machine.fabric.hosts.tolist()}),

@@ -47,7 +47,7 @@ class Window(NamedTuple):
 def ignore_statistics(steps: Sequence["Steps"], program: Program) -> None:
     """Leave small payloads out of these steps, so that they cannot hide a rarer exchange."""
     exchanges_in_every_step = program.algorithm.uses_standard_step and not program.algorithm.decentralised
-    if program.problem.is_fake and not exchanges_in_every_step:
+    if not exchanges_in_every_step:
         for each in steps:
             each.sent.scalars_bytes = max(SCALARS_BYTES, STATISTICS * whole_layout(program.problem)[-1].stop)
 

@@ -14,6 +14,8 @@ from hardware.simulated.engine.activity import Signal
 from hardware.simulated.execution.follower import Follower
 from hardware.simulated.execution.place import SimulatedPlace
 from hardware.simulated.execution.simulation import Simulation
+from hardware.simulated.prediction.place import PredictedPlace
+from hardware.simulated.prediction.simulation import PredictedSimulation
 from hardware.simulated.timed_as.profile import AFTER, PASSES, WHOLE_STEP, Cost, Profile, RankProfile
 from hardware.simulated.timed_as.sizes import CallSites, Site
 from harness.core.declarations.inner_work import watched_by
@@ -32,7 +34,7 @@ class _Call(NamedTuple):
 class _Rank:
     """The marked work of one rank, and the sizes of the rank's collectives and messages outside of that work."""
 
-    def __init__(self, place: SimulatedPlace, sent_bytes: Sequence[int]) -> None:
+    def __init__(self, place: PredictedPlace, sent_bytes: Sequence[int]) -> None:
         self.place = place
         self._sent_bytes = sent_bytes
         self.is_working = False
@@ -110,7 +112,9 @@ class Recorder(Follower):
 
     @override
     def begin(self, simulation: Simulation) -> None:
+        assert isinstance(simulation, PredictedSimulation)
         self._machine = simulation.machine
+        self._classes = simulation.classes
         fabric = simulation.machine.fabric
         self._ranks = {place.rank: _Rank(place, fabric.sent_bytes) for place in simulation.places}
         # the groups used inside (True) and outside (False) of marked work
@@ -148,10 +152,8 @@ class Recorder(Follower):
                 costs = {WHOLE_STEP: rank.whole_step(execution.metrics["predicted/step_s"])}
             peak_bytes = rank.place.timelines.memory.peak_bytes
             found[number] = RankProfile(costs, dict(rank.sizes), peak_bytes, dict(rank.steps))
-        symmetry = self._machine.fabric.symmetry
-        classes = range(self._machine.num_ranks) if symmetry is None else symmetry.classes.tolist()
         groups = self._groups[True] | (set() if is_marked else self._groups[False])
-        return Profile([found[first] for first in classes], frozenset(groups), execution.metrics)
+        return Profile([found[first] for first in self._classes], frozenset(groups), execution.metrics)
 
     def _refusal(self, execution: Execution, is_marked: bool) -> UserError | None:
         name = type(self._algorithm).__name__

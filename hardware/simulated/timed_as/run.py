@@ -2,14 +2,16 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 import numpy as np
 
 from hardware.base import Execution
 from hardware.simulated.costs.compute import Compute
+from hardware.simulated.execution.description import Description
+from hardware.simulated.execution.run import train
 from hardware.simulated.network.base import Network
 from hardware.simulated.network.measured import MISSING_TESTS
+from hardware.simulated.prediction.run import predict
 from hardware.simulated.timed_as.playing import Player
 from hardware.simulated.timed_as.profile import Profile
 from hardware.simulated.timed_as.recording import Recorder
@@ -19,15 +21,12 @@ from harness.errors import UserError
 from harness.problems.outline import shapes_of
 from harness.state.parameters import trainable
 
-if TYPE_CHECKING:
-    from hardware.simulated.machine import Simulated
-
 _MATMULS = 3  # matmuls per weight and pass: one forward, two backward
 _ERRORS = (*(f"predicted/step_error_frac{end}" for end in ("", "_max", "_low", "_high")), "predicted/error_basis")
 _profiles: dict[str, Profile] = {}  # this process's cache, since trials, seeds and restarts need the same profile again
 
 
-def execute(hardware: "Simulated", program: Program, progress: Callable[[int], None]) -> Execution:
+def execute(hardware: Description, program: Program, progress: Callable[[int], None]) -> Execution:
     """Run a program whose `timed_as` is set."""
     assert program.timed_as is not None
     profile = profile_of(hardware, program.timed_as)
@@ -47,9 +46,8 @@ def execute(hardware: "Simulated", program: Program, progress: Callable[[int], N
     player = Player(profile, batch_size, _MATMULS * len(large) * algorithm.known_settings.accumulate)
     if algorithm.synchronous:
         player.steps_before = attempt.start.updates if attempt.start else 0
-    execution = replace(hardware, compute=device(hardware.compute), compute_from_rank=others).followed(
-        replace(program, attempt=replace(attempt, settings=saving)), progress, player
-    )
+    rescaled = replace(hardware, compute=device(hardware.compute), compute_from_rank=others)
+    execution = train(rescaled, replace(program, attempt=replace(attempt, settings=saving)), progress, player)
     peaks = [rank.peak_bytes for rank in profile.ranks]
     execution.workers = [replace(each, device_peak_bytes=peaks[each.rank]) for each in execution.workers]
     execution.metrics = {key: value for key, value in execution.metrics.items() if not key.startswith("mem/")}
@@ -63,7 +61,7 @@ def execute(hardware: "Simulated", program: Program, progress: Callable[[int], N
     return execution
 
 
-def profile_of(hardware: "Simulated", large: Program) -> Profile:
+def profile_of(hardware: Description, large: Program) -> Profile:
     """Return the costs of a program with fake tensors, on devices without slowdowns."""
     network = hardware.network
     even = hardware.even()
@@ -81,11 +79,11 @@ def profile_of(hardware: "Simulated", large: Program) -> Profile:
     return _predicted(replace(even, network=slower, collapse="none"), large)
 
 
-def _predicted(hardware: "Simulated", program: Program) -> Profile:
+def _predicted(hardware: Description, program: Program) -> Profile:
     key = repr((hardware, replace(program.algorithm, learning_rate=1.0), program.problem))
     if key not in _profiles:
         recorder = Recorder(program)
-        profile = recorder.profile(hardware.followed(program, lambda samples: None, recorder))
+        profile = recorder.profile(predict(hardware, program, lambda samples: None, recorder))
         if isinstance(profile.failure, KeyboardInterrupt):
             return profile
         _profiles[key] = profile

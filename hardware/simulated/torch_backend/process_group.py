@@ -297,6 +297,7 @@ class SimulatedGroup(NamedGroup):
         dense: bool = True,
         blocks: bool = False,
     ) -> dist.Work:
+        """Take part in a collective: the channel matches it and calls `combine`, and the device times it."""
         if dense:
             for tensors in (call.inputs,) if call.inputs is call.outputs else (call.inputs, call.outputs):
                 for tensor in tensors[:1]:

@@ -2,14 +2,19 @@
 
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import replace
+from inspect import Parameter, Signature, signature
 from typing import Any, NoReturn
 
 import torch
 
 from hardware.simulated.communication.exchange import Exchange, Part
+from hardware.simulated.communication.fabric import Fabric
 from hardware.simulated.execution.run_state import Machine
 from hardware.simulated.network import solver
+from hardware.simulated.network.links import Links
 from hardware.simulated.prediction import known_error as errors
+from hardware.simulated.prediction.collapse.fabric import CollapsedFabric
+from hardware.simulated.prediction.replay.links import ReservedLinks
 from hardware.simulated.prediction.steps import Predicted, Steps
 from hardware.simulated.shared_memory.memory import SharedMemory
 from hardware.simulated.shared_memory.memory_records import Costs
@@ -21,13 +26,56 @@ from harness.errors import UserError
 
 _PARTS = ["engine", "fabric", "compute", "num_ranks", "memory", "models"]
 _STATE = ["counters", "tensors", "rows", "fake", "placement", "observations"]
+_FLAGS = ["is_asynchronous", "has_rounds"]
 _LATER = ["values", "monitor", "pause", "compute_from_rank"]
+
+
+def _adapt_machine_with_flags() -> Callable[..., None]:
+    """Return the adapter of a `Machine` with the two flags that a `PredictedPlace` has today."""
+    flags = [Parameter(name, Parameter.POSITIONAL_OR_KEYWORD, default=False) for name in _FLAGS]
+    parameters = [Parameter("self", Parameter.POSITIONAL_ONLY), *signature(Machine).parameters.values()]
+    position = [parameter.name for parameter in parameters].index("placement")
+    old = Signature([*parameters[:position], *flags, *parameters[position:]])
+
+    def initialize(self: Machine, *arguments: Any, **options: Any) -> None:
+        given = old.bind(self, *arguments, **options).arguments
+        vars(self).update({name: given.pop(name, False) for name in _FLAGS})
+        Machine.__init__(given.pop("self"), **given)
+
+    def recognizes(arguments: tuple, options: dict[str, Any]) -> bool:
+        return position < len(arguments) and isinstance(arguments[position], bool)
+
+    vars(initialize).update(__signature__=old, recognizes=recognizes)
+    return initialize
+
+
 init_machine = (
     adapt_field_order(Machine, [*_PARTS, *_STATE], moved="counters", kind=dict),
     adapt_field_order(Machine, [*_PARTS, "meeting_s", *_STATE, *_LATER], moved="counters", kind=dict),
+    _adapt_machine_with_flags(),
 )
+unset_flag = False
 exchange_number = property(lambda part: -1 if part.exchange is None else part.exchange.number)
 cores = property(lambda memory: memory.sockets * memory.cores_per_socket)
+
+
+def init_fabric(self: Any, engine: Any, network: Any, protocol: Any, num_ranks: int, symmetry: Any = None) -> None:
+    """Build a fabric, which becomes a `CollapsedFabric` if it gets a symmetry."""
+    if symmetry is None:
+        Fabric.__init__(self, engine, network, protocol, num_ranks)
+        return
+    self.__class__ = CollapsedFabric
+    links = ReservedLinks(network, engine, symmetry)
+    CollapsedFabric.__init__(self, engine, network, protocol, num_ranks, symmetry, links)
+
+
+def begin_together(self: Links) -> None:
+    """Do nothing. Only `CollapsedLinks` needs to know that all ranks are at the same virtual time now."""
+
+
+def verdict(self: Links) -> str:
+    """Return an empty string: all ranks are simulated, so no collapsing can have gone wrong."""
+    return ""
 
 
 def build_exchanged(cls: type[Exchanged], description: str, number: int, begin_s: float, end_s: float) -> Exchanged:

@@ -18,8 +18,8 @@ from hardware.launcher.simulated.ranks.gate import Gate
 from hardware.launcher.simulated.ranks.processes import RankProcess
 from hardware.launcher.simulated.ranks.wire import Ended
 from hardware.simulated.communication import values
+from hardware.simulated.communication.channel import Channel
 from hardware.simulated.communication.exchange import Part
-from hardware.simulated.communication.fabric import Channel
 from hardware.simulated.communication.values import Call
 from hardware.simulated.devices.packing import Packer
 from hardware.simulated.devices.shared_core import SharedCore

@@ -146,6 +146,9 @@ class CollapsedLinks:
             event = self._env.timeout(taken_s)
             event.callbacks.append(partial(gathered.over, indices))
 
+    def schedule_changes(self, origin_s: float) -> None:
+        """Do nothing: a network whose links change cannot be collapsed."""
+
     def traffic(self) -> dict[str, Traffic]:
         """Return what each link has carried so far, by name; of links that are symmetric, only the first."""
         first = self._kinds.first

@@ -1,0 +1,152 @@
+"""Runs a program on a simulated machine, and collects its `Execution`. Read `train` first."""
+
+import time
+from collections.abc import Callable
+from dataclasses import asdict
+from functools import cache, partial
+from typing import Any
+
+from hardware.base import Execution
+from hardware.simulated.costs.repeats.mode import Repeats
+from hardware.simulated.execution import timeline
+from hardware.simulated.execution.building import build_simulation
+from hardware.simulated.execution.deaths import death_metrics, look_at_the_end, reporting_death
+from hardware.simulated.execution.description import Description
+from hardware.simulated.execution.follower import Follower
+from hardware.simulated.execution.metrics import collect_metrics
+from hardware.simulated.execution.place import SimulatedPlace
+from hardware.simulated.execution.real_values import RealValues, release_threads
+from hardware.simulated.execution.restarts import kill_at, since
+from hardware.simulated.execution.run_state import Machine
+from hardware.simulated.execution.simulation import Simulation
+from hardware.simulated.network.protocol import Nccl
+from hardware.simulated.network.server_hosts import WithServers
+from harness.core.contract.monitor import Monitor
+from harness.core.measuring.measures import so_far
+from harness.core.program.program import Program
+from harness.core.worker import Worker
+from harness.environment.cuda_switches import switched
+from harness.environment.default_group import replace_default_group
+from harness.inspection.eager import eager
+
+
+def train(hardware: Description, program: Program, progress: Callable[[int], None], follower: Follower) -> Execution:
+    """Run a program that computes real values; see `Hardware.execute`."""
+    with switched(hardware.tf32):
+        repeats = Repeats(hardware.devices)
+        begin_s = time.perf_counter()
+        present = since(hardware, program.attempt.spent.total_s)
+        simulation = build_simulation(present, program.seed, name_ranks(hardware, program), count_servers(program))
+        simulation.machine.repeats = repeats
+        for place in simulation.places:
+            place.keep_only_totals()
+        _compute_values_on(RealValues(hardware.values_on), simulation.machine)
+        return run_program(hardware, program, simulation, progress, follower, begin_s)
+
+
+def name_ranks(hardware: Description, program: Program) -> Callable[[int], str]:
+    """Return the function that names a rank in messages."""
+    return cache(partial(program.name_of, num_ranks=hardware.workers_offered, worker="rank"))
+
+
+def count_servers(program: Program) -> int:
+    """Return how many of the last ranks serve the algorithm or the data."""
+    return program.algorithm.servers() + program.data.servers()
+
+
+def run_program(
+    hardware: Description,
+    program: Program,
+    simulation: Simulation,
+    progress: Callable[[int], None],
+    follower: Follower,
+    begin_s: float,
+) -> Execution:
+    """Run a `Worker` on each rank of a new simulation, and return the outcome.
+
+    Args:
+        begin_s: the value of `time.perf_counter()` before the simulation was built.
+    """
+    machine = simulation.machine
+    workers: list[Worker] = []
+
+    def run_rank(place: SimulatedPlace) -> None:
+        if place.rank == 0:  # warm up once, uncharged; otherwise rank 0 alone would be billed for one-time work
+            with machine.engine.uncharged(), replace_default_group(None):  # no other rank takes part
+                program.touch(place.device)
+        with follower.of_rank(place):
+            workers.append(Worker(place, program))
+            if hardware.start_s:
+                place.spend(hardware.start_s, idle=True)
+            with reporting_death(workers[-1], machine):
+                program.run(workers[-1])
+
+    def look() -> None:
+        progress(max(follower.count_samples(machine), machine.counters["advanced"]))
+        machine.pause.offer(machine.monitor)
+
+    follower.begin(simulation)
+    machine.monitor = Monitor.of(progress)
+    _configure_machine(hardware, program, machine)
+    with eager(), kill_at(simulation, program.attempt):
+        simulation.run(run_rank, look, num_peers=machine.num_ranks - program.data.servers())
+    return _collect_execution(program, simulation, workers, begin_s)
+
+
+def _compute_values_on(values: RealValues, machine: Machine) -> None:
+    machine.values = values
+    if values.num_threads > 1:
+        machine.engine.use_all_cores()
+        machine.engine.after_turn = release_threads
+        release_threads()
+
+
+def _configure_machine(hardware: Description, program: Program, machine: Machine) -> None:
+    """Apply the settings that concern programs, and not users' scripts."""
+    machine.compute_factor = hardware.compute_factor
+    if hardware.has_gpus and isinstance(hardware.network, WithServers):
+        machine.servers_on_cores = hardware.network.servers
+    machine.fabric.has_timeouts = program.timetable is None
+    machine.engine.before_turn = program.rank_streams().switch
+    if hardware.compute.streams and isinstance(hardware.protocol, Nccl):
+        machine.fabric.direct_pairs = program.preflight.direct_pairs
+
+
+def _collect_execution(program: Program, simulation: Simulation, workers: list[Worker], begin_s: float) -> Execution:
+    machine = simulation.machine
+    execution = Execution(failure=simulation.failure)
+    execution.may_hold_locks = any(not activity.finished for activity in machine.engine.stuck)
+    if execution.failure is None:
+        execution.workers = simulation.reports()
+    execution.observations = sorted(machine.observations, key=lambda seen: seen.samples)
+    host_s = time.perf_counter() - begin_s - machine.pause.total_s
+    execution.metrics = collect_metrics(simulation, execution.run_s, host_s)
+    if machine.models is not None and program.attempt.counted is not None:
+        execution.metrics |= machine.models.metrics(program.attempt.counted)
+    if machine.engine.died and execution.failure is None:
+        execution.metrics |= death_metrics(machine, program.budget_samples)
+        if program.algorithm.needs_shared_memory or (program.algorithm.servers() and not program.observes_own):
+            look_at_the_end(execution, machine, workers)
+    # a rank that failed early has no measures
+    measures = [getattr(place, "measures", {}) for place in simulation.places]
+    execution.add_measures(measures if execution.failure is None else so_far(measures))
+    if execution.failure is None:
+        execution.interleavings = [place.interleaving for place in simulation.places]
+    accounts = {place.rank: place.timelines.account for place in simulation.places}
+    name_of = partial(program.name_of, num_ranks=machine.num_ranks)
+    execution.timeline = partial(timeline.write, accounts=[*accounts.values()], ranks=[*accounts], name_of=name_of)
+    execution.facts |= _collect_facts(simulation)
+    return execution
+
+
+def _collect_facts(simulation: Simulation) -> dict[str, Any]:
+    """Return the placement of workers and shared tensors, and the traffic of shared link, for the manifest."""
+    machine = simulation.machine
+    facts = dict[str, Any]()
+    if machine.memory is not None:
+        facts["sockets"] = [machine.memory.socket(rank) for rank in range(machine.num_ranks)]
+    if placement := {name: machine.placed(shared.node) for name, shared in machine.tensors.items()} | machine.placement:
+        facts["placement"] = placement
+    if traffic := simulation.traffic():
+        facts["links"] = {name: asdict(carried) for name, carried in traffic.items()}
+    return facts

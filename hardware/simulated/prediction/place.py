@@ -1,0 +1,55 @@
+"""The `Place` of a rank with fake tensors, which also records its steps and counts its memory."""
+
+from typing_extensions import override
+
+from hardware.simulated.devices.device import Device
+from hardware.simulated.devices.streams import StreamDevice
+from hardware.simulated.execution.place import SimulatedPlace
+from hardware.simulated.execution.run_state import Machine
+from hardware.simulated.prediction.collapse.links import CollapsedLinks
+from hardware.simulated.prediction.steps import Report, Steps
+
+
+class PredictedPlace(SimulatedPlace):
+    """One rank of a prediction.
+
+    Args:
+        is_asynchronous: whether workers claim their batches from a common counter.
+        has_rounds: whether a server hands out the work, so that workers do not begin together.
+
+    Attributes:
+        steps: the steps that the rank has begun.
+    """
+
+    def __init__(self, machine: Machine, rank: int, device: Device, is_asynchronous: bool, has_rounds: bool) -> None:
+        super().__init__(machine, rank, device)
+        self.steps = Steps(device, machine.fabric.sent[rank])
+        self._on_output = device.memory.seen
+        self._is_asynchronous = is_asynchronous
+        self._has_rounds = has_rounds
+
+    @override
+    def count(self, samples: int, updates: int, alone: bool) -> tuple[int, int]:
+        before = super().count(samples, updates, alone)
+        if self._has_rounds:
+            sent_bytes = sum(self._machine.fabric.sent_bytes)
+            self.steps.reports.append(Report(self.timelines.mark(), before[0] + samples, sent_bytes))
+        return before
+
+    @override
+    def dealt(self, num_samples: int) -> None:
+        """Begin a step, and charge the cost of its batch. All ranks begin the first step together."""
+        if not (self.steps.begins or self._has_rounds):
+            self._begin_together()
+        self.steps.begin()
+        if self._is_asynchronous and len(self.steps.begins) > 1 and isinstance(self.timelines, StreamDevice):
+            # Otherwise a host would claim all batches, far ahead of its GPU.
+            self.timelines.block(self.steps.begins[-2])
+        super().dealt(num_samples)
+
+    def _begin_together(self) -> None:
+        self.settle()
+        links = self._machine.fabric.links
+        if isinstance(links, CollapsedLinks):
+            links.begin_together()
+        self.meet(self.num_workers - self._machine.num_servers)

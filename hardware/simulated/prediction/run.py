@@ -1,0 +1,105 @@
+"""Runs a program with fake tensors, as often as its prediction needs. Read `predict` first."""
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+
+from typing_extensions import override
+
+from hardware.base import Execution
+from hardware.simulated.execution.description import Description
+from hardware.simulated.execution.follower import Follower
+from hardware.simulated.execution.place import SimulatedPlace
+from hardware.simulated.execution.restarts import since
+from hardware.simulated.execution.run import count_servers, name_ranks, run_program
+from hardware.simulated.execution.run_state import Machine
+from hardware.simulated.execution.simulation import Simulation
+from hardware.simulated.prediction.collapse.choice import find_symmetry
+from hardware.simulated.prediction.collapse.symmetry import CannotCollapse
+from hardware.simulated.prediction.outcome import add_prediction
+from hardware.simulated.prediction.replay.run import Replay, can_replay
+from hardware.simulated.prediction.simulation import build_prediction
+from hardware.simulated.prediction.windows import ignore_statistics, longer
+from harness.core.program.program import Program
+from harness.environment.cuda_switches import switched
+from harness.problems.fake.tensors import FakeTensors
+
+
+def predict(hardware: Description, program: Program, progress: Callable[[int], None], follower: Follower) -> Execution:
+    """Run a program with fake tensors, and add its predicted step to the metrics; see `Hardware.execute`.
+
+    The run is repeated with all ranks if replicas turn out to differ, and with more steps if its steps show no period.
+    """
+    with switched(hardware.tf32):
+        execution = _run_until_replay_holds(hardware, program, progress, follower)
+    if program.has_replicas and isinstance(execution.failure, CannotCollapse) and hardware.collapse == "auto":
+        return predict(replace(hardware, collapse="none"), program, progress, follower)
+    more = None if execution.failure else longer(program, execution.metrics, hardware.workers_offered)
+    if more is None:
+        return execution
+    return predict(hardware, more, lambda done: progress(min(done, program.budget_samples)), follower)
+
+
+def _run_until_replay_holds(
+    hardware: Description, program: Program, progress: Callable[[int], None], follower: Follower
+) -> Execution:
+    """Run the program, and repeat the run without each assumption of the replay that turns out wrong."""
+    replay = Replay(all(map(can_replay, hardware.devices)), hardware.replay_equal_work)
+    while True:
+        execution = _run_once(hardware, program, progress, follower, replay)
+        more_careful = replay.more_careful(execution.failure)
+        if more_careful is None:
+            return execution
+        replay = more_careful
+
+
+def _run_once(
+    hardware: Description, program: Program, progress: Callable[[int], None], follower: Follower, replay: Replay
+) -> Execution:
+    begin_s = time.perf_counter()
+    faking = _WithFakeTensors(program, replay, follower)
+    simulation = build_prediction(
+        since(hardware, program.attempt.spent.total_s),
+        program.seed,
+        name_ranks(hardware, program),
+        count_servers(program),
+        find_symmetry(hardware, program),
+        replay.applies,
+        is_asynchronous=not program.algorithm.synchronous,
+        has_rounds=program.preflight.rounds is not None,
+    )
+    ignore_statistics([place.steps for place in simulation.places], program)
+    with replay.installed(simulation.machine):
+        execution = run_program(hardware, program, simulation, progress, faking, begin_s)
+    host_bytes = simulation.machine.fabric.host_bytes
+    if any(host_bytes):  # the ranks that are not simulated count too
+        execution.metrics["comm/host_bytes_total"] = sum(host_bytes[first] for first in simulation.classes)
+    if execution.failure is None and any(place.steps.begins for place in simulation.places):
+        add_prediction(simulation, hardware.network, program, execution)
+        execution.metrics |= replay.metrics()
+    return execution
+
+
+class _WithFakeTensors(Follower):
+    """Lets the ranks make fake tensors and replay equal work, and passes the hooks on to another follower."""
+
+    def __init__(self, program: Program, replay: Replay, follower: Follower) -> None:
+        self._program = program
+        self._replay = replay
+        self._follower = follower
+        self._fake_tensors = FakeTensors()
+
+    @override
+    def begin(self, simulation: Simulation) -> None:
+        self._follower.begin(simulation)
+
+    @contextmanager
+    @override
+    def of_rank(self, place: SimulatedPlace) -> Iterator[None]:
+        with self._fake_tensors, self._replay.of_rank(place.rank), self._follower.of_rank(place):
+            yield
+
+    @override
+    def count_samples(self, machine: Machine) -> int:
+        return self._replay.samples_done(self._program)
