@@ -7,13 +7,13 @@ downloaded unless the user asks for it.
 
 import hashlib
 import os
-import tempfile
 import unicodedata
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from harness.data_files.cache_folder import cache
 from harness.data_files.downloads import fetch_files
 from harness.data_files.published import SOURCES, Source
 from harness.data_files.unpacking import SUFFIXES
@@ -127,14 +127,6 @@ def _places(path: str) -> list[Path]:
     folders = [folder for folder in os.environ.get("TWINCLOCK_DATA", "").split(os.pathsep) if folder]
     given = Path(os.path.expanduser(path))
     return list(dict.fromkeys([given.absolute(), *(Path(folder) / given for folder in folders), cache() / given]))
-
-
-def cache() -> Path:
-    """Return the folder of the user's cache for this program, which need not exist."""
-    folder = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
-    if folder.startswith("~"):  # the user's home is unknown, as in some containers
-        folder = os.path.join(tempfile.gettempdir(), f"cache-{os.getuid()}")
-    return Path(folder) / "twinclock"
 
 
 def _plain(name: str) -> str:

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import numpy as np
 
-from harness.data_files.datasets import cache
+from harness.data_files.cache_folder import cache
 
 Arrays = dict[str, np.ndarray]
 

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from harness.data_files.datasets import cache
+from harness.data_files.cache_folder import cache
 from harness.data_files.resumed_file import complete_file
 from harness.environment.seals import has_seal, is_intact, seal_file
 from harness.errors import UserError, find_remedy

@@ -20,7 +20,7 @@ from omegaconf.errors import OmegaConfBaseException
 from yaml import YAMLError
 
 from hardware.real.transport.choice import TransportSetting, find_default_transport
-from harness.data_files import datasets
+from harness.data_files import cache_folder
 from harness.environment.core_speeds import find_slow_cpus
 from harness.environment.limits import cpu_quota
 from harness.environment.system import allowed_cpus, processor
@@ -40,7 +40,7 @@ def path() -> Path:
     """Return the path of this machine's calibration, whether or not it exists."""
     if VARIABLE in os.environ:
         return Path(os.environ[VARIABLE])
-    return datasets.cache() / "calibrated" / _name(frozenset(allowed_cpus()))
+    return cache_folder.cache() / "calibrated" / _name(frozenset(allowed_cpus()))
 
 
 def is_named() -> bool:

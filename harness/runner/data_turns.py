@@ -2,23 +2,29 @@
 
 Data with different settings may come from the same file, so all of them share one turn. Once a job has loaded some data
 without changing a file that it reads, the others with these settings load them at the same time.
-Built-in problems need no turns, since they give a file its name only when it is complete.
+Built-in problems need no turns, since they give a file its name only when it is complete. A run warns if it reads a
+file that a failed job has left half-written (`harness/data_files/writes.py`).
 """
 
 import re
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
+from pathlib import Path
 from typing import Any
 
 from omegaconf import DictConfig, OmegaConf
 from omegaconf.errors import OmegaConfBaseException
 
 from harness.data_files import reads
+from harness.data_files.writes import watch_writes
 from harness.environment.claims import are_claims_shared, claim, forbid_preemption, is_done, mark_done
+from harness.environment.hidden import scrubbed
 from harness.problems.base import Problem
 from harness.records.canonical import digest
 from harness.rules import given_settings
+from harness.runner.setup import Setup
+from harness.settings.folders import shown
 
 BUILT_IN = "harness.problems.built_in."
 NOT_OF_DATA = ("model", "learning_rate", "minibatch_size", "minibatch_learning_rate", "target_loss", "recipe")
@@ -27,8 +33,22 @@ TIME_STAMP_S = 0.02  # the clock of files' time stamps may lag by this much
 _first_turns_s: dict[str, float] = {}  # by key. A file that an import has written counts in all later turns too
 
 
-def take_turn_to_load(config: DictConfig) -> AbstractContextManager[None]:
-    """Return the context in which a run is built and checked, which imports the user's code and loads the data."""
+@contextmanager
+def take_turn_to_load(config: DictConfig) -> Iterator[None]:
+    """Run the block in which a run is built and checked, which imports the user's code and loads the data."""
+    with _wait_to_load(config), watch_writes():
+        yield
+
+
+def warn_about_unfinished_files(setup: Setup) -> list[str]:
+    """Return a warning for each file that the user's code has read, and that a failed run has left half-written."""
+    cause = "is probably incomplete, since an earlier run ended while it wrote that file"
+    fix = "delete it so that it is written again, or `touch` it if it is complete"
+    paths = reads.list_unfinished_files() if setup.problem.runs_user_code else []
+    return [f"{scrubbed(shown(Path(path)))} {cause}: {fix}" for path in paths]
+
+
+def _wait_to_load(config: DictConfig) -> AbstractContextManager[None]:
     if not are_claims_shared():
         return nullcontext()
     modules = _list_users_modules(config)

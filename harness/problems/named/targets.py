@@ -11,7 +11,7 @@ from hydra._internal.utils import _locate  # unlike `get_object`, `_locate` does
 from hydra.errors import InstantiationException
 from hydra.utils import instantiate
 
-from harness.data_files import reads
+from harness.data_files import reads, writes
 from harness.errors import TwinclockError, UserError, require
 from harness.libraries import LIBRARIES
 from twinclock_imports.users_modules import NameClash
@@ -60,6 +60,7 @@ def reported(what: str, fix: str) -> Iterator[None]:
     except TwinclockError:
         raise
     except Exception as error:
+        writes.note_failure(error)
         cause: BaseException = error
         while cause.__cause__ and (isinstance(cause, InstantiationException | ImportError) or not str(cause).strip()):
             cause = cause.__cause__

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 from harness.errors import UserError
 from harness.runner.checks import Findings
+from harness.runner.data_turns import warn_about_unfinished_files
 from harness.runner.program.stream_division import is_divided
 from harness.runner.setup import Setup
 from harness.runner.shard_sizes import (
@@ -97,5 +98,5 @@ def list_partition_notes(setup: Setup) -> list[str]:
 
 
 def list_problem_notes(setup: Setup) -> list[str]:
-    """Return the problem's own warnings about its data."""
-    return setup.problem.notices()
+    """Return the problem's own warnings about its data, and those about half-written files among them."""
+    return [*setup.problem.notices(), *warn_about_unfinished_files(setup)]

@@ -21,7 +21,7 @@ import torch
 
 from algorithms.base import Algorithm
 from algorithms.parts.federation.clients import WithClients
-from harness.data_files.datasets import cache
+from harness.data_files.cache_folder import cache
 from harness.data_files.phases import report_phase
 from harness.data_files.stamps import stamp
 from harness.environment.whole_files import add_files

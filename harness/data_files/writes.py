@@ -1,0 +1,189 @@
+"""Remembers the files that a user's code has not finished writing, so that a later run that reads one can warn.
+
+A file is unfinished if an error passes through the `with` block that writes it, or through a function that still has it
+open. A killed process can report nothing. So while it loads its data, it keeps a list of the files that it is writing,
+which the next command finds. A file counts as unfinished only until it changes, and is never touched here.
+
+The audit hook of `reads` calls this module; hence the global state.
+"""
+
+import ast
+import json
+import linecache
+import os
+import traceback
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from types import CodeType, FrameType
+
+from harness.data_files.cache_folder import cache
+from harness.data_files.stamps import file_stamp
+from harness.environment.json_lines import append_line, read_lines
+from harness.environment.processes import find_open_files, has_ended
+
+Calls = tuple[tuple[CodeType, int], ...]  # functions and their current lines, from the user's code inwards
+
+_UNFINISHED = "files.jsonl"  # each line has a path and a stamp
+_LIST = "writing"  # the name of a process's list has this word, its host and its id
+
+_last_opened: dict[Calls, tuple[str, str]] = {}  # a path, and its stamp before it was opened
+_open_files: "_OpenFiles | None" = None
+
+
+class _OpenFiles:
+    """The files that this process may be writing, with a copy on disk that outlasts a kill."""
+
+    def __init__(self) -> None:
+        self.pid = os.getpid()
+        self._file = _locate_folder() / f"{_LIST} {os.uname().nodename} {self.pid}"
+        self._descriptor: int | None = None
+        self._paths: dict[str, int | None] = {}  # with the descriptor that each had when it was last seen open
+
+    def update(self, opening: str | None = None) -> None:
+        """Drop the files that have been closed, and add one that is about to be opened."""
+        paths = {path: _find_descriptor(path, descriptor) for path, descriptor in self._paths.items()}
+        paths = {path: descriptor for path, descriptor in paths.items() if descriptor is not None}
+        if opening is not None:
+            paths[opening] = None
+        has_changed = paths.keys() != self._paths.keys()
+        self._paths = paths
+        if not has_changed:
+            return
+        if self._descriptor is None:
+            self._file.parent.mkdir(parents=True, exist_ok=True)
+            self._descriptor = os.open(self._file, os.O_WRONLY | os.O_CREAT, 0o600)
+        os.pwrite(self._descriptor, f"{json.dumps([*paths])}\n".encode(), 0)  # only the first line counts
+
+    def close(self, unfinished: Collection[str]) -> None:
+        """Leave only unfinished files in the list. One that is still open changes again when Python flushes it."""
+        self._paths = {path: None for path in unfinished if _find_descriptor(path) is not None}
+        if self._descriptor is None:
+            return
+        os.pwrite(self._descriptor, f"{json.dumps([*self._paths])}\n".encode(), 0)
+        os.close(self._descriptor)
+        if not self._paths:
+            self._file.unlink()
+
+
+@contextmanager
+def watch_writes() -> Iterator[None]:
+    """Run a block that loads a user's data, and remember the files that an error or a kill leaves unfinished."""
+    global _open_files
+    with suppress(OSError):
+        _adopt_lists()
+    open_files = _open_files = _OpenFiles()
+    unfinished: Collection[str] = ()
+    try:
+        yield
+    except BaseException as error:
+        unfinished = note_failure(error)
+        raise
+    finally:
+        _open_files = None
+        with suppress(OSError):
+            open_files.close(unfinished)
+
+
+def note_writing(path: str, frames: Iterable[FrameType]) -> None:
+    """Note that the user's code is about to open a file to write it anew, in these frames from the outermost on."""
+    _last_opened[tuple((frame.f_code, frame.f_lineno) for frame in frames)] = path, file_stamp(path)
+    if _open_files is not None and _open_files.pid == os.getpid():
+        _open_files.update(path)
+
+
+def note_reading() -> None:
+    """Note that some file is about to be read, which is an occasion to see whether those being written are closed."""
+    if _open_files is not None and _open_files.pid == os.getpid():
+        _open_files.update()
+
+
+def note_failure(error: BaseException) -> set[str]:
+    """Remember and return the files whose writing an error or its causes have interrupted."""
+    paths = set()
+    causes = [error]
+    for cause in causes if _last_opened else ():
+        failed = [(frame.f_code, line) for frame, line in traceback.walk_tb(cause.__traceback__)]
+        for calls, (path, stamp) in [*_last_opened.items()]:
+            if _is_interrupted(path, calls, failed) and file_stamp(path) != stamp:  # `open` itself may have failed
+                paths.add(path)
+        if cause.__cause__ is not None and cause.__cause__ not in causes:
+            causes.append(cause.__cause__)
+    with suppress(OSError):
+        _remember(paths)
+    return paths
+
+
+def select_unfinished(paths: Collection[str]) -> list[str]:
+    """Return those of some absolute paths that were left unfinished, and have not changed since."""
+    with suppress(OSError):
+        entries = read_lines(_locate_folder() / _UNFINISHED).entries if paths else []
+        return sorted({path for path, stamp in entries if path in paths and file_stamp(path) == stamp})
+    return []
+
+
+def _locate_folder() -> Path:
+    return cache() / "unfinished"
+
+
+def _remember(paths: Iterable[str]) -> None:
+    for path in filter(os.path.isfile, paths):
+        _locate_folder().mkdir(parents=True, exist_ok=True)
+        append_line(_locate_folder() / _UNFINISHED, json.dumps([path, file_stamp(path)]))
+
+
+def _adopt_lists() -> None:
+    """Remember the files in the lists that ended processes of this host, or earlier runs of this process, have left."""
+    for file in _locate_folder().glob(f"{_LIST} {os.uname().nodename} *"):
+        pid = int(file.name.rpartition(" ")[2])
+        if pid == os.getpid() or has_ended(pid):
+            with suppress(ValueError):
+                _remember(json.loads(file.read_bytes().partition(b"\n")[0]))
+            file.unlink()
+
+
+def _find_descriptor(path: str, likely: int | None = None) -> int | None:
+    """Return a descriptor by which this process has a file open; None if it has none."""
+    if likely is not None and _refers_to(likely, path):
+        return likely
+    return next((descriptor for descriptor in find_open_files() if _refers_to(descriptor, path)), None)
+
+
+def _refers_to(descriptor: int, path: str) -> bool:
+    try:
+        return os.path.samestat(os.fstat(descriptor), os.stat(path))
+    except OSError:
+        return False
+
+
+def _is_interrupted(path: str, opened: Calls, failed: list[tuple[CodeType, int]]) -> bool:
+    """Return whether an error was raised after a file was opened and before it was closed, given the calls of both."""
+    for start in range(len(failed)):
+        for (code, opened_line), (failed_code, failed_line) in zip(opened, failed[start:], strict=False):
+            if code is not failed_code:
+                break
+            if _closes_on_error(code, opened_line, failed_line):
+                return True
+            if opened_line != failed_line:
+                if _find_descriptor(path) is not None:
+                    return True
+                break
+    return False
+
+
+def _closes_on_error(code: CodeType, opened_line: int, failed_line: int) -> bool:
+    """Return whether a line lies in a `with` or a `try` whose end closes the file that another line has opened."""
+    try:
+        nodes = [*ast.walk(ast.parse("".join(linecache.getlines(code.co_filename))))]
+    except SyntaxError:
+        return False
+    names = [node.targets[0] for node in nodes if isinstance(node, ast.Assign) and node.lineno == opened_line]
+    for node in nodes:
+        if not isinstance(node, ast.With | ast.Try) or not node.lineno <= failed_line <= (node.end_lineno or 0):
+            continue
+        if isinstance(node, ast.With):
+            if node.lineno <= opened_line <= (node.items[-1].context_expr.end_lineno or 0):
+                return True
+        elif any(f"{ast.unparse(name)}.close()" in ast.unparse(end) for name in names for end in node.finalbody):
+            return True
+    return False

@@ -1,0 +1,110 @@
+"""A run warns if it reads a file that an earlier run has left half-written, but not about a complete one."""
+
+import gzip
+import os
+from pathlib import Path
+
+import numpy as np
+import pytest
+from commands import command
+
+from harness.data_files import reads
+from harness.data_files.writes import select_unfinished, watch_writes
+
+CODE = """
+import os, torch
+
+def rows():
+    if not os.path.exists("cache.txt"):
+        with open("first.txt", "w") as file:
+            file.write("complete")
+        with open("cache.txt", "w") as file:
+            print(*range(8), file=file, flush=True)
+            FAIL
+    open("first.txt").close()
+    with open("cache.txt") as file:
+        table = torch.tensor([[float(word)] for word in file.read().split()])
+    return torch.utils.data.TensorDataset(table, table)
+"""
+RUN = ["--config-dir", ".", "problem=custom", "problem.dataset=cached_rows.rows", "problem.loss=torch.nn.MSELoss"]
+RUN += ["++problem.model={_target_:torch.nn.Linear,in_features:1,out_features:1}", "algorithm=sgd", "budget.steps=1"]
+RUN += ["algorithm.learning_rate=0.001", "hardware=sim_ethernet", "baseline=none", "tracking=none"]
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+
+
+@pytest.mark.slow(except_for=["killed"])
+@pytest.mark.parametrize("failure", ["os.kill(os.getpid(), 9)", "raise ConnectionError"], ids=["killed", "error"])
+def test_a_later_command_names_the_half_written_file_and_leaves_it(failure):
+    Path("cached_rows.py").write_text(CODE.replace("FAIL", failure))
+    assert command(*RUN, cwd=Path.cwd()).returncode != 0
+    later = command(*RUN, cwd=Path.cwd())
+    assert "note: cache.txt is probably incomplete" in later.stdout, later.stderr
+    assert "first.txt" not in later.stdout
+    assert Path("cache.txt").read_text() == "0 1 2 3 4 5 6 7\n"
+
+
+def fail():
+    raise KeyboardInterrupt
+
+
+def in_with_block(path):
+    with gzip.open(path, "wt") as file:
+        file.write(fail())
+
+
+def in_library(path):
+    class Unprintable:
+        def __str__(self):
+            fail()
+
+    np.savetxt(path, np.array([1, Unprintable()]), "%s")
+
+
+def while_open(path):
+    file = os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC), "w")
+    try:
+        fail()
+    except KeyboardInterrupt as error:
+        error.file = file
+        raise
+
+
+def after_with_block(path):
+    with open(path, "w") as file:
+        file.write("complete")
+    with open(path) as file:
+        fail()
+
+
+def with_temporary_name(path):
+    with open(f"{path}.part", "w") as file:
+        file.write("complete")
+    os.rename(f"{path}.part", path)
+    fail()
+
+
+def in_next_file(path):
+    for name in (path, "next"):
+        with open(name, "w") as file:
+            file.write("complete" if name == path else fail())
+
+
+INTERRUPTED = [in_with_block, in_library, while_open]
+
+
+@pytest.mark.parametrize("write", [*INTERRUPTED, after_with_block, with_temporary_name, in_next_file])
+def test_a_file_is_unfinished_if_an_error_interrupts_its_writing_and_until_it_changes(write):
+    reads.watch(__name__)
+    path = os.path.abspath("data")
+    with pytest.raises(KeyboardInterrupt) as failure, watch_writes():
+        write(path)
+    assert select_unfinished([path]) == [path] * (write in INTERRUPTED)
+    if write is while_open:
+        failure.value.file.close()
+    Path(path).write_text("written again")
+    assert select_unfinished([path]) == []
