@@ -27,6 +27,7 @@ from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.declarations.deferred import check_later
 from harness.errors import UserError
 from harness.inspection.losses.counts import agree
+from harness.inspection.losses.graph import ReductionWatch, find_reductions
 from harness.inspection.losses.reductions import Reduction, Reductions
 from harness.inspection.losses.sites import Site
 from harness.problems.base import Problem
@@ -54,6 +55,7 @@ class Weighing:
         self._sizes: Sequence[int] = ()
         self._counts: Sequence[Counts] | None = None  # None for a single forward pass, which counts its own labels
         self._totals: Counts = {}
+        self._watch = None if self.terms.unweighted is None else ReductionWatch(self.terms.unweighted)
 
     @property
     def affects_single_pass(self) -> bool:
@@ -125,14 +127,14 @@ class Weighing:
         """
         if not self.terms.is_weighted:
             loss = compute()
-            if self._ranks * len(self._sizes) > 1:
-                self._refuse_ignored_labels(loss)
+            self._check_graph(number, loss, {})
             return loss
         with Reductions(self.terms.in_model, leaves_on_gpu=True).watching() as watcher:
             loss = compute()
         if self._counts is None:
             self.add_up([self._counts_in(watcher.found)] * len(self._sizes), loss.device)
         self._check(number, watcher.found, loss)
+        self._check_graph(number, loss, watcher.found)
         self._weigh_(number, watcher.found, is_scaled)
         return loss * (self._ranks * sum(self._sizes) / self._sizes[number]) if self.terms.is_sum else loss
 
@@ -171,15 +173,17 @@ class Weighing:
             fix = self._setting("forward") if self.terms.has_rules else "use no micro-batches"
             raise UserError(f"the loss in {_at(site)} divides by {count:g}, where {expected:g} was counted: {fix}")
 
-    def _refuse_ignored_labels(self, loss: torch.Tensor) -> None:
-        """Refuse a mean that ignores labels. Inspecting the autograd graph is cheaper than watching the loss."""
-        nodes: list[Any] = [loss.grad_fn]
-        for node in nodes:
-            if hasattr(node, "_saved_total_weight") and node._saved_reduction == 1:  # the reduction is a mean
+    def _check_graph(self, number: int, loss: torch.Tensor, found: Mapping[Site, Reduction]) -> None:
+        """Check the reductions that get no factor. Inspecting the autograd graph is cheaper than watching the loss."""
+        if self._ranks * len(self._sizes) == 1:
+            return
+        reductions = find_reductions(loss, self.terms.list_weighted_nodes(found))
+        for node, kind, *_ in reductions if self.terms.may_ignore and not self.terms.is_weighted else ():
+            if kind == "mean" and hasattr(node, "_saved_total_weight"):
                 total = node._saved_total_weight
                 check_later(partial(self._refuse_fewer, total.dtype), total, node._saved_target.numel())
-            elif node is not None and len(nodes) < 64 and not any(each.shape for each in node._input_metadata):
-                nodes += [each for each, _ in node.next_functions]
+        if self._watch is not None:
+            self._watch.check(reductions, self._sizes[number])
 
     def _refuse_fewer(self, dtype: torch.dtype, counted: float, labels: float) -> None:
         if not agree(counted, labels, dtype):
@@ -192,10 +196,10 @@ class Weighing:
 
 
 def weighing_of(problem: Problem, model: nn.Module, mesh: WorkerMesh | None = None) -> Weighing | None:
-    """Return the `Weighing` of a worker; None if the loss is treated as a mean over samples."""
+    """Return the `Weighing` of a worker; None if the loss is neither weighted nor checked."""
     terms = problem.loss_terms
-    needs_it = (terms.is_weighted or terms.may_ignore) and problem.counting != "never"
-    return Weighing(problem, model, mesh) if needs_it else None
+    needs_it = terms.is_weighted or terms.may_ignore or terms.unweighted is not None
+    return Weighing(problem, model, mesh) if needs_it and problem.counting != "never" else None
 
 
 def _needs_weight(reduction: Reduction, samples: int) -> bool:

@@ -8,7 +8,7 @@ denominator from a batch's tensors, and each step checks that rule. Without a ru
 a loss is counted its code is not compiled. For `loss: model` that is the whole model.
 
 A run stops at an ignored label, a counted mean or one of torch's summing losses that the dry run has not seen, such as
-one behind an `if`. An unseen `.sum()`, or a mask that no inspected sample shows, may go unnoticed.
+one behind an `if`. An unseen `.sum()`, or a mask that no inspected sample shows, gets a warning (`graph`).
 """
 
 from collections import Counter
@@ -21,6 +21,7 @@ from torch import nn
 
 from harness.inspection.losses.counts import Rule, agree, candidates, fitting
 from harness.inspection.losses.dry_runs import DryRuns, Inspected, Pass
+from harness.inspection.losses.graph import Size, collect_sizes, find_reductions
 from harness.inspection.losses.reductions import Reduction
 from harness.inspection.losses.samples import InspectedSamples
 from harness.inspection.losses.sites import Site
@@ -32,7 +33,9 @@ _BATCHES, _ROUNDS = 8, 5  # the most batches tried to get a gradient; the most r
 def find_terms(problem: Inspected, model: nn.Module, has_values: bool = True) -> LossTerms:
     """Return the terms of a problem's loss, given a new model. Without `has_values`, gradients are not compared."""
     passes = DryRuns(problem, model)
-    return replace(_DryRun(problem, passes, has_values).result(), takes_rows=passes.takes_rows)
+    dry_run = _DryRun(problem, passes, has_values)
+    terms = dry_run.result()
+    return replace(terms, takes_rows=passes.takes_rows, unweighted=dry_run.find_unweighted(terms))
 
 
 class _DryRun:
@@ -75,6 +78,14 @@ class _DryRun:
         nearest = replace(terms, terms=means, is_weighted=any(term.is_counted for term in means.values()))
         nearest = replace(nearest, difference=self._difference(nearest) or least, needs_pairs=self._needs_pairs())
         return replace(nearest, communicates=self._passes.communicates(self._batches[2]))
+
+    def find_unweighted(self, terms: LossTerms) -> frozenset[Size] | None:
+        """Return the sizes of the reductions without a factor; None if factors are not how the loss is put right."""
+        if terms.difference or terms.is_sum or (_has_free_sums(terms) and not terms.is_weighted):
+            return None
+        return collect_sizes(
+            (find_reductions(seen.loss, terms.list_weighted_nodes(seen.found)), seen.samples) for seen in self._seen
+        )
 
     def _readings(self, terms: LossTerms) -> Iterator[LossTerms]:
         """Yield candidates for the loss's terms, likeliest first. A term may be too small to detect at first."""

@@ -15,6 +15,7 @@ from typing import Any
 import torch
 
 from harness.inspection.losses.counts import Rule
+from harness.inspection.losses.graph import Size
 from harness.inspection.losses.reductions import Kind, Reduction
 from harness.inspection.losses.sites import Site
 
@@ -59,6 +60,7 @@ class LossTerms:
         communicates: whether a loss with a `difference` exchanges tensors with other ranks, which its dry runs lack.
         labelled: some samples that have labels, for other dry runs; empty if all inspected samples have labels.
         takes_rows: whether the loss accepts the rows that were read for counting, so that they are not read again.
+        unweighted: the sizes of the reductions that get no factor; None if training is not to look for others.
     """
 
     terms: Mapping[Site, Term] = field(default_factory=dict)
@@ -74,6 +76,7 @@ class LossTerms:
     labelled: tuple[int, ...] = ()
     takes_rows: bool = False
     communicates: bool = False
+    unweighted: frozenset[Size] | None = None
 
     @cached_property
     def counted(self) -> dict[Site, Term]:
@@ -94,6 +97,15 @@ class LossTerms:
         return next(
             (own for own, term in reversed([*self.terms.items()]) if term.kind == "sum" and own[:3] == site[:3]), None
         )
+
+    def list_weighted_nodes(self, found: Mapping[Site, Reduction]) -> set[Any]:
+        """Return the autograd nodes of the sums and the counted means among the reductions of a part."""
+        nodes = set()
+        for site, reduction in found.items() if self.is_weighted else ():
+            term = self.terms.get(self.site_of(site) or site)
+            if term and (term.kind == "sum" or (term.kind == "mean" and term.is_counted)):
+                nodes.add(reduction.node)
+        return nodes
 
     def weigh_(
         self,
