@@ -150,6 +150,23 @@ class Gap(Samples):
         return [] if dist.get_rank() == 1 else super().choose_files()
 
 
+class ShuffledByRank(IterableDataset):
+    """It takes another seed on each rank for a division."""
+
+    def __iter__(self):
+        return map(sample, random.Random(dist.get_rank()).sample(range(400), 400))
+
+
+class EachTwice(IterableDataset):
+    def __iter__(self):
+        return map(sample, of_rank([(number + 1) // 2 for number in range(400)]))
+
+
+class UnseededLater(IterableDataset):
+    def __iter__(self):
+        return map(sample, [*range(40), *random.Random().sample(range(40, 400), 360)])
+
+
 def open_share(stream, index, shares=2, loaders=0, batch_size=3):
     division = stream.divide(shares, shares, loaders)
     parts = [Part(stream.source, division, index, loader) for loader in range(max(1, division.loaders))]

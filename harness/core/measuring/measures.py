@@ -9,11 +9,17 @@ import numpy as np
 from harness.core.measuring import tally
 from harness.core.measuring.tally import Tally, count_values, has_histogram
 from harness.errors import UserError
+from harness.problems.streams.overlap import WHOLE, Hashes, estimate_overlap, find_first_difference
 
 Measures = Mapping[str, Any]  # maps a key of docs/reference/metrics.md to a `Tally`, a list or a `Conclusion`
 MOST_BINS = tally.MOST_BINS
 CHECKSUMS = "checksums of rank "  # with a rank, the key of its parameters' checksums, which all ranks should share
 USERS_SUMMARY = "wandb.summary of rank "  # with a rank, the key of the values that it has put there
+SKETCHES = "sketches of rank "  # with a rank, the key of the hashes of the samples that it has read from a stream
+LOSS_WARNING = "loss warning of rank "  # with a rank, the key of its warning about a term that lacks a weight
+OVERLAP = "data/overlap"
+DIFFERS_AT = "data/differs_at"
+UNWEIGHTED = "run/unweighted_loss"
 UNEQUAL = "run/unequal_parameters"
 LOST_STATE = "run/lost_state"
 SHARED_STATE = "run/shared_state"
@@ -67,7 +73,8 @@ def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
 
     Integer measures also get a histogram of 0, 1, 2, ... if all values are in [0, `MOST_BINS`). Conclusions are
     returned unchanged, except that `CHECKSUMS` become the names of the parameters that differ between ranks.
-    Of the ranks that have set a key of `wandb.summary`, the first one counts.
+    `SKETCHES` are compared too. Of the ranks that have a `LOSS_WARNING` or have set a key of `wandb.summary`, the first
+    one counts.
 
     Args:
         measures: one mapping per rank.
@@ -99,4 +106,16 @@ def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
     unequal = [name for each in replicas for name in each if each[name] != replicas[0].get(name)]
     if unequal:
         found[UNEQUAL] = [*dict.fromkeys(unequal)]
-    return found
+    for key in [key for key in found if key.startswith(LOSS_WARNING)]:
+        found.setdefault(UNWEIGHTED, found.pop(key))
+    sketches = [sketch for key in [*found] if key.startswith(SKETCHES) for sketch in found.pop(key).items()]
+    return found | _compare_sketches(sketches)
+
+
+def _compare_sketches(sketches: list[tuple[str, Hashes]]) -> dict[str, Any]:
+    """Return the keys that say how the readers of a stream have got wrong samples; {} if they seem right."""
+    position = find_first_difference(sketches)
+    if position is not None:
+        return {DIFFERS_AT: position}
+    overlap = estimate_overlap({reader: hashes for reader, hashes in sketches if reader != WHOLE})
+    return {OVERLAP: overlap} if overlap else {}

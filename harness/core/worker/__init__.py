@@ -23,7 +23,7 @@ import torch
 from harness.core.contract.clock import Clock
 from harness.core.contract.interleaving import Decisions, Interleaving
 from harness.core.contract.place import Place
-from harness.core.measuring.measures import Conclusion, check_kind
+from harness.core.measuring.measures import LOSS_WARNING, Conclusion, check_kind
 from harness.core.measuring.tally import Tally
 from harness.core.program.program import Program
 from harness.core.worker.asynchronous import Asynchronous
@@ -39,6 +39,7 @@ from harness.core.worker.progress import Progress
 from harness.core.worker.rank_receiver import RankReceiver
 from harness.core.worker.samples.presence import Presence
 from harness.core.worker.samples.sampler import Sampler
+from harness.core.worker.samples.stream_share import report_sketches
 from harness.core.worker.saving.state import State
 from harness.core.worker.synchronization import Synchronization
 from harness.core.worker.timing import Timing
@@ -47,6 +48,7 @@ from harness.core.worker.untimed.start import ClockWithSetup
 from harness.environment.torch_private import _disable_current_modes
 from harness.environment.wandb_routing import send_calls_to
 from harness.errors import UserError, require
+from harness.inspection.losses.graph import collect_warnings
 from harness.problems.base import Problem
 from harness.problems.batch import Samples, read_by
 from harness.state.building import BuiltModels, keep_built_models
@@ -294,6 +296,7 @@ class Worker:
             self.watch.parameters.watching(),
             read_by(self.sampler._reader),
             send_calls_to(RankReceiver(self), is_rank=True),
+            collect_warnings() as loss_warnings,
         ):
             if self.rank < self.num_workers:
                 algorithm.train(self, self.sampler._weigh(program.problem))
@@ -305,14 +308,19 @@ class Worker:
                 self._serve_rows(program.problem)
         self._observer.curves.finish()
         self._measure_stream()
+        if loss_warnings:
+            self.conclude(f"{LOSS_WARNING}{self.rank}", loss_warnings[0])
 
     def _measure_stream(self) -> None:
-        """Record the length of a stream, or of the worker's share of it, that has ended."""
+        """Record what the worker has read of a stream, and the length of the stream or its share if that has ended."""
         stream = self.program.problem.training_stream if self.sees_values else None
         if stream is None:
             return
         read = stream if self.program.division is None else stream.shares.pop(self.rank, None)
-        if read is not None and read.pass_samples:
+        if read is None:
+            return
+        report_sketches(self._place, read.sketches)
+        if read.pass_samples:
             self.measure("data/stream_samples", float(read.pass_samples))
 
     def _serve_rows(self, problem: Problem) -> None:

@@ -7,5 +7,6 @@
               dataset divides itself, and `libraries` knows the streams of `datasets` and WebDataset.
 
 `alone` decides which rank the dataset's code sees. `cuts` keeps held-out rows of `datasets` out of the training set.
-`samples` copies and compares the samples.
+`samples` copies and compares the samples. `sketch` hashes some of them during a run, and `overlap` compares
+those hashes.
 """

@@ -11,7 +11,9 @@ from harness.errors import UserError
 from harness.problems.named.targets import reported
 from harness.problems.streams.alone import OneRank, alone, as_reader
 from harness.problems.streams.libraries import correct_datasets
+from harness.problems.streams.overlap import WHOLE
 from harness.problems.streams.samples import Fingerprint
+from harness.problems.streams.sketch import Sketch
 from harness.state.random_streams import GeneratorStates, forked_generators
 
 _END = object()
@@ -33,6 +35,7 @@ class Cursor:
         group: the default process group that the dataset sees.
         pass_samples: the number of samples of the first pass; None until it has ended.
         differs_at: the first position whose sample did not match `first`; None if all did.
+        sketch: the hashes of some of the samples.
     """
 
     def __init__(
@@ -55,6 +58,7 @@ class Cursor:
         self.group = OneRank()
         self.pass_samples: int | None = None
         self.differs_at: int | None = None
+        self.sketch = Sketch(WHOLE)
         self._failure: UserError | None = None
         with forked_generators(seed):
             self._generators = GeneratorStates.now()
@@ -138,6 +142,7 @@ class Cursor:
         is_compared = self.differs_at is None and self.position < len(self._first)
         if is_compared and not self._first[self.position].matches(Fingerprint.of(sample)):
             self.differs_at = self.position
+        self.sketch.add((sample,))
         self.position += 1
         return sample
 

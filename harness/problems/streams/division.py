@@ -1,7 +1,7 @@
 """Finds out how a stream divides itself, by reading its first samples as different ranks and loaders.
 
 Two readers that get the same first samples are taken to get the same stream. A stream that differs at every reading
-cannot be compared, so it is trusted if it asks which reader it is.
+cannot be compared, so it is trusted if it asks which reader it is. After the run, `overlap` checks both assumptions.
 """
 
 import os

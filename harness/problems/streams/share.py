@@ -5,12 +5,14 @@ do. When all have ended, the share begins its next pass. It does not wait for ot
 batches while the others are in a collective.
 """
 
+import math
 from collections import deque
 from collections.abc import Mapping, Sequence
 from typing import Any, Protocol
 
 from harness.errors import UserError
 from harness.problems.streams.part import Chunk, Division
+from harness.problems.streams.sketch import Sketch
 
 
 class PartReader(Protocol):
@@ -32,9 +34,11 @@ class StreamShare:
         batch_size: the number of samples in a chunk.
         kept: the number of samples to keep, if that is more than a few batches.
         saves: whether the run has checkpoints.
+        epoch_samples: the number of samples in an epoch of all shares together; None if it is unknown.
 
     Attributes:
         pass_samples: the number of samples in the first pass; None until the second one has begun.
+        sketches: the hashes of each part's samples in the first pass and epoch, in which none should come twice.
     """
 
     def __init__(
@@ -46,6 +50,7 @@ class StreamShare:
         batch_size: int,
         kept: int,
         saves: bool,
+        epoch_samples: int | None = None,
     ) -> None:
         self._parts = parts
         self._field = field
@@ -61,6 +66,8 @@ class StreamShare:
         self._turns = deque(range(len(parts)))  # the parts that have not ended this pass
         self._states: list[dict[str, Any] | None] = [None] * len(parts)
         self.pass_samples: int | None = None
+        self._sketched_samples = epoch_samples / division.shares if epoch_samples else math.inf
+        self.sketches = [Sketch(f"{index} {loader}", self._kept // len(parts)) for loader in range(len(parts))]
         self._before_chunk = self._describe_position()
 
     def read(self, positions: Sequence[int]) -> list[Any]:
@@ -111,6 +118,8 @@ class StreamShare:
             self._turns.append(turn)
         self._states[turn] = chunk.state
         self._position += len(chunk.samples)
+        if self.pass_samples is None and self._position <= self._sketched_samples:
+            self.sketches[turn].add(chunk.samples)
         self._window.extend(chunk.samples)
         while len(self._window) > self._kept:
             self._window.popleft()

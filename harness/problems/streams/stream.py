@@ -1,7 +1,7 @@
 """Presents a stream as a sequence: sample i is the i-th sample that the stream yields, counted over all passes.
 
 Every process reads the whole stream and takes its own positions, so that ranks need no messages to divide it. All
-copies must then yield the same samples. Only the first ones are compared.
+copies must then yield the same samples. The first ones are compared at once, and some later ones after the run.
 
 In a run that divides the stream, the indices from `(rank + 1) * SHARE_INDICES` on are the positions in that rank's
 share. Lower ones still mean the whole stream, whose first samples serve dry runs and evaluation.
@@ -25,6 +25,7 @@ from harness.problems.streams.libraries import SeededWebDataset, is_of_datasets,
 from harness.problems.streams.part import Division, Source
 from harness.problems.streams.samples import Fingerprint
 from harness.problems.streams.share import StreamShare
+from harness.problems.streams.sketch import Sketch
 
 SHARE_INDICES = 2**42  # the number of sample indices that are reserved for each rank's share
 USUAL_EPOCH = 10_000  # the number of samples in an epoch of a stream without a length
@@ -137,6 +138,11 @@ class Stream:
     def window_samples(self) -> int:
         """The number of last samples that a reader of the whole stream keeps."""
         return self._kept
+
+    @property
+    def sketches(self) -> list[Sketch]:
+        """The sketch of the cursor that has read furthest in this process, if there is one."""
+        return [cursor.sketch for cursor in sorted(self._cursors, key=lambda cursor: cursor.position)[-1:]]
 
     @cached_property
     def is_repeatable(self) -> bool:

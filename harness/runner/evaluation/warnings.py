@@ -2,9 +2,12 @@
 
 from collections.abc import Sequence
 
-from harness.core.measuring.measures import LOST_STATE, SHARED_STATE, UNEQUAL
+from harness.core.measuring.measures import DIFFERS_AT, LOST_STATE, OVERLAP, SHARED_STATE, UNEQUAL, UNWEIGHTED
+from harness.problems.streams.division import GIVE_A_SEED
+from harness.problems.streams.sketch import measure_copies
 from harness.problems.streams.stream import Stream
 from harness.records.metrics import Row, Summary
+from harness.runner.data_turns import warn_about_unfinished_files
 from harness.runner.evaluation.vanished_rate import describe_vanished_rate
 from harness.runner.program.stream_division import divide_stream, get_stream, is_divided
 from harness.runner.setup import Setup
@@ -27,7 +30,8 @@ def find_warning(
     repeats = warn_about_repeats(setup, summary)
     met = _warn_about_met_target(setup.settings.target, summary, rows)
     of_workers = [summary.get("run/uncompiled"), summary.get(LOST_STATE), _describe_shared_state(summary)]
-    return "; ".join(filter(None, [*of_workers, _describe_drift(summary), met, result, repeats]))
+    of_inputs = [*warn_about_unfinished_files(setup), _warn_about_readers(setup, summary), summary.get(UNWEIGHTED)]
+    return "; ".join(filter(None, [*of_inputs, *of_workers, _describe_drift(summary), met, result, repeats]))
 
 
 def _warn_about_met_target(target: Target, summary: Summary, rows: Sequence[Row]) -> str:
@@ -112,6 +116,21 @@ def _warn_about_miscount(setup: Setup, summary: Summary, budget_samples: int) ->
         return ""
     observed = f"`train` observed {seen:,} of {budget_samples:,} samples, so that times are wrong"
     return f"{observed}: call worker.observe(model, samples=len(batch)) after each update"
+
+
+def _warn_about_readers(setup: Setup, summary: Summary) -> str:
+    """Return a warning if readers of a stream got different samples that should be equal, or the other way round."""
+    stream = get_stream(setup)
+    if stream is None:
+        return ""
+    if DIFFERS_AT in summary:
+        cause = f"{stream.field} differs each time that it is made, at the latest from sample {summary[DIFFERS_AT]:,}"
+        return f"{cause}, so workers that must agree on their samples did not: {GIVE_A_SEED}"
+    if OVERLAP not in summary or summary[OVERLAP] < 2 * measure_copies([stream[at] for at in range(len(stream))]):
+        return ""
+    what = f"about {summary[OVERLAP]:.0%} of the samples went to several workers or loaders in one pass"
+    fix = "shuffle with the same seed on all ranks, and then divide the samples or files among them"
+    return f"{what}, so the shares of {stream.field} probably overlap: {fix}"
 
 
 def warn_about_repeats(setup: Setup, summary: Summary) -> str:

@@ -1,11 +1,15 @@
-"""Opens a worker's share of a divided stream (harness/problems/streams/share.py)."""
+"""Opens a worker's share of a divided stream (harness/problems/streams/share.py), and reports what it has read."""
 
 from collections.abc import Sequence
 
 from harness.core.contract.place import Place
+from harness.core.measuring.measures import SKETCHES, Conclusion
 from harness.core.program.program import Program
 from harness.problems.streams.part import Part
 from harness.problems.streams.share import PartReader, StreamShare
+from harness.problems.streams.sketch import Sketch
+
+_COMPARED_RANKS = 64  # a mistake in a stream shows among these, and all ranks of a large run would take long
 
 
 def open_share(place: Place, program: Program) -> StreamShare:
@@ -24,6 +28,15 @@ def open_share(place: Place, program: Program) -> StreamShare:
         parts = [Part(stream.source, division, index, loader) for loader in range(max(1, division.loaders))]
     batch_size = max(1, program.algorithm.batch_size)
     kept = stream.window_samples // division.shares
-    share = StreamShare(parts, stream.field, division, index, batch_size, kept, program.attempt.folder is not None)
+    saves = program.attempt.folder is not None
+    share = StreamShare(parts, stream.field, division, index, batch_size, kept, saves, stream.length)
     stream.shares[place.rank] = share
     return share
+
+
+def report_sketches(place: Place, sketches: Sequence[Sketch]) -> None:
+    """Add the hashes of the samples that a rank has read to its measures, so that the run can compare its ranks."""
+    if sketches and place.rank < _COMPARED_RANKS:
+        with place.clock.paused():
+            hashes = {sketch.reader: sketch.finish() for sketch in sketches}
+        place.measures[f"{SKETCHES}{place.rank}"] = Conclusion(hashes)
