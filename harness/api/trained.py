@@ -15,7 +15,7 @@ from harness.api.pickling import protect_classes
 from harness.core.checkpoints.export import checkpoint_at, export, is_of_format_1
 from harness.errors import UserError
 from harness.problems.base import Problem
-from harness.runner.building.checkpoint_weights import load_format_1
+from harness.runner.checkpoint_weights import load_format_1
 from harness.settings.build import build
 from harness.settings.from_environment import read_again
 from harness.state.random_streams import forked_generators

@@ -30,7 +30,7 @@ def written(source: Path, file: Path, config_dir: str | None = None) -> tuple[Pa
         UserError: if there is no checkpoint, or the file exists.
     """
     from harness.core.checkpoints.export import checkpoint_at, export, is_of_format_1  # noqa: PLC0415 - imports torch
-    from harness.runner.building.checkpoint_weights import export_format_1  # noqa: PLC0415
+    from harness.runner.checkpoint_weights import export_format_1  # noqa: PLC0415
     from harness.state.tensor_files import FILE  # noqa: PLC0415
 
     file = file / FILE if file.is_dir() or file.suffix != ".safetensors" else file

@@ -2,9 +2,9 @@
 
 from collections.abc import Callable
 
-from harness.runner.check import check_timed_as
 from harness.runner.checks import apply_checks
 from harness.runner.checks.schedule import check_scheduler
+from harness.runner.kinds import LARGE_MODEL_CHECKS
 from harness.runner.program import evaluation_place
 from harness.runner.program.sparse_tables import find_sparse_tables
 from harness.runner.setup import Setup
@@ -17,7 +17,7 @@ sparse_tables = property(find_sparse_tables)
 
 def check_large_model(setup: Setup, check: Check) -> tuple[Setup, list[str]]:
     """Refuse a run that cannot be timed as its large model. Return the setup to run, and notes."""
-    return apply_checks(setup, [check_timed_as])
+    return apply_checks(setup, [] if setup.timed_as is None else LARGE_MODEL_CHECKS)
 
 
 def try_scheduler(setup: Setup) -> tuple[Setup, list[str]]:

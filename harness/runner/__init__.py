@@ -7,6 +7,7 @@
     5. evaluate   evaluate.py   evaluation/   turns snapshots into rows and a summary; advice/ adds what to try next
     6. record     record.py                   writes the files and the W&B run
 
+`kinds.py` decides whether a run is an ordinary one. `prediction/` has what differs with fake tensors or `timed_as`.
 `twin/` times a run's own step before `hardware=sim_here` simulates it.
 `resume/` continues a run that a fault or a signal has ended.
 """

@@ -31,9 +31,7 @@ from harness.runner.evaluation.replicas import add_exchanges_
 from harness.runner.evaluation.snapshots import Evaluator, Point, join_snapshots
 from harness.runner.evaluation.stalling import describe_lost_patience
 from harness.runner.evaluation.warnings import find_warning
-from harness.runner.program.eager_figures import predict_eagerly
-from harness.runner.program.prediction import add_predicted_rates
-from harness.runner.program.timed_as import summarize_timed_as
+from harness.runner.kinds import choose_kind
 from harness.runner.resume.attempts import Attempts
 from harness.runner.resume.counts import count_worker_batches
 from harness.runner.resume.rules import explain_rollback
@@ -125,7 +123,7 @@ def _summarize_execution(
         summary = retarget(summary, live.rows, None)  # the last losses are missing, so the target may have been reached
     if setup.num_servers:
         summary["run/num_servers"] = setup.num_servers
-    summary |= {**setup.preflight.metrics, **summarize_timed_as(setup, summary), **setup.scaling.summarize()}
+    summary |= {**setup.preflight.metrics, **setup.scaling.summarize()}
     is_whole = live.trains and execution.failure is None
     due_samples = program.budget_samples if program.ending is None else 0
     stall = live.probes.describe_stall() if is_whole and not summary.get("target/reached") else ""
@@ -139,11 +137,7 @@ def _summarize_execution(
         summary[BLEW_UP] = True
     if found := find_warning(setup, summary, live.rows, due_samples if is_whole else None, stall):
         summary["run/warning"] = found
-    if setup.problem.is_fake:
-        summary = add_predicted_rates(summary, num_samples) | setup.presumed()
-    if "predicted/step_s" in summary and execution.failure is None:
-        summary |= predict_eagerly(setup)
-    return summary
+    return choose_kind(setup.problem, setup.timed_as).complete_summary(setup, execution, summary)
 
 
 def _find_failure(

@@ -13,6 +13,7 @@ from harness.records.outcome import Outcome
 from harness.runner.evaluate import Executed, evaluate_run, make_failed_outcome
 from harness.runner.evaluation.curves import Curves
 from harness.runner.evaluation.live import Live
+from harness.runner.kinds import choose_kind
 from harness.runner.program.making import make_program
 from harness.runner.program.timed_as import why_untimed
 from harness.runner.resume.attempts import Attempts
@@ -45,7 +46,8 @@ def execute_run(
     total = program.budget_samples if program.ending is None else None
     with announced(progress.say), progress.phase(label, total, rate=rate) as show:
         update = show if watch is None else partial(_call_both, show, watch)
-        live = Live(setup, program.budget_samples, curves, progress, update, program.probes)
+        plan = choose_kind(setup.problem, setup.timed_as).plan_evaluation(setup)
+        live = Live(setup, program.budget_samples, curves, progress, update, program.probes, plan)
         live.evaluator.folder = curves.folder
         parts = find_users_parts(setup.algorithm)
         initial = fingerprint_classes(parts)

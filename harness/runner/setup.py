@@ -17,8 +17,6 @@ from harness.core.worker.samples.index_sampler import chunk_size
 from harness.environment.limits import cpu_quota
 from harness.environment.system import allowed_cpus
 from harness.problems.base import Problem
-from harness.problems.experts.modules import experts_in
-from harness.problems.outline import model_to_look_at
 from harness.problems.recipe import Recipe
 from harness.records.canonical import digest
 from harness.records.own_steps import OwnStep, Work, find_nearest_step
@@ -116,12 +114,16 @@ class Setup:
         return self._count_epochs(self.preflight if budget.steps or budget.rounds else Preflight())
 
     @property
+    def allowed_samples(self) -> int:
+        """The samples that the budget allows, even if the last step would have very few."""
+        return max(1, round(self.epochs * self.problem.num_samples))
+
+    @property
     def budget_samples(self) -> int:
         """The most samples that the run can take. An algorithm that chooses its own samples decides how it ends."""
-        samples = max(1, round(self.epochs * self.problem.num_samples))
-        if self.algorithm.takes == "own" or self.problem.is_fake:
-            return samples
-        return drop_tiny_last_step(samples, self.step_samples)
+        if self.algorithm.takes == "own":
+            return self.allowed_samples
+        return drop_tiny_last_step(self.allowed_samples, self.step_samples)
 
     @property
     def round_limit(self) -> RoundLimit | None:
@@ -148,7 +150,7 @@ class Setup:
     @property
     def stride(self) -> int:
         """The number of samples between two possible snapshots: one step, or one chunk of a native kernel."""
-        is_native = not self.problem.is_fake and self.algorithm.releases_gil(self.problem)
+        is_native = self.algorithm.releases_gil(self.problem)
         return find_usual_chunk(self.problem.num_samples, self.num_workers) if is_native else self.step_samples
 
     def _step_samples(self, preflight: Preflight) -> int:
@@ -224,22 +226,6 @@ class Setup:
         choices = self.choices | {"problem": self.choices["timed_as"]}
         parts = self.algorithm, self.hardware.even(), self.timed_as, Partitioned("index"), self.tracking
         return Setup(*parts, settings, choices, self.invocation)
-
-    def presumed(self) -> dict[str, Any]:
-        """Return summary entries for a prediction's assumptions, such as its dtypes (docs/reference/metrics.md)."""
-        dtype = self.problem.dtype
-        parts = self.invocation.choices
-        precision = getattr(self.hardware.known_settings.compute, "matmul_precision", None)
-        computes_in = precision or self.preflight.compute_dtype or dtype
-        rates = getattr(self.hardware.known_settings.compute, "flops_per_s", ())
-        if computes_in == "float32" and not precision and self.hardware.known_settings.tf32 and "tf32" in rates:
-            computes_in = "tf32"
-        found: dict[str, Any] = {"predicted/parameter_dtype": dtype, "predicted/compute_dtype": computes_in}
-        if self.problem.is_fake and experts_in(model_to_look_at(self.problem)):
-            found["predicted/expert_skew"] = self.preflight.metrics.get("predicted/expert_skew", 1.0)
-        found |= {"predicted/float8": self.preflight.float8} if self.preflight.float8 else {}
-        optimizer = parts.get("algorithm/optimizer")
-        return found | ({"predicted/optimizer": optimizer} if optimizer else {})
 
 
 def describe_component(component: Any) -> list[Any]:

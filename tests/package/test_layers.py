@@ -46,6 +46,14 @@ INTO_DEPRECATED = {  # the three places at which live code enters harness/deprec
     "harness/rules.py": "harness.deprecated.subclasses",  # a subclass defines an old hook
     "harness/records/canonical.py": "harness.deprecated.manifests",  # a stored run is compared
 }
+ASK_FOR_FAKE_TENSORS = (
+    "harness/runner/building/measured_step.py",  # it times a step with or without values
+    "harness/runner/checks/algorithm.py",  # it suggests only problems that the hardware can run
+    "harness/runner/kinds.py",
+    "harness/runner/program/making.py",
+    "harness/runner/program/stream_division.py",  # a prediction reads no stream
+    "harness/runner/twin/measuring.py",  # a prediction times no step on real cores
+)
 ONLY_IN = {
     "wandb": ("harness/records/wandb_runs.py", "harness/core/user_logs/wandb_media.py"),
     "wandb_workspaces": "harness/records/wandb_workspace.py",
@@ -227,6 +235,16 @@ def test_the_runner_never_probes_algorithms_or_hardware_with_getattr():
     for path in sources("harness/runner"):
         probes = re.findall(r'(?:get|has)attr\((?:\w+\.)?(?:algorithm|own|hardware), "\w+"', path.read_text())
         assert not probes, path
+
+
+def test_few_files_ask_whether_a_run_is_a_prediction():
+    """Predictions have their own parts, which `harness/runner/kinds.py` chooses. Add a part there, not a test here."""
+    asking = set()
+    for path in sources("harness/runner"):
+        if re.search(r"\b(is_fake|sees_values)\b", path.read_text()):
+            asking.add(path.relative_to(ROOT).as_posix())
+    assert asking == set(ASK_FOR_FAKE_TENSORS)
+    assert len(asking) <= 10
 
 
 def test_no_module_of_the_runner_imports_another_for_types_only():

@@ -11,8 +11,8 @@ from algorithms.base import Algorithm
 from algorithms.flat import flatten_
 from algorithms.local_sgd import LocalSGD
 from harness.errors import UserError
+from harness.runner.prediction.evaluation import add_predicted_rates
 from harness.runner.program.making import make_program
-from harness.runner.program.prediction import add_predicted_rates
 from harness.terminal import predicted as lines
 
 BYTES_PER_S = 1e7

@@ -14,6 +14,7 @@ from harness.commands.plan.weights import experts_of
 from harness.compare.text.sentences import counted
 from harness.core.declarations.memory_use import GIB
 from harness.problems.outline import shapes_of
+from harness.runner.prediction.evaluation import describe_assumptions
 from harness.terminal.guesses import describe_missing_tests
 from harness.terminal.numbers import choose_unit, round_to_digits
 from harness.terminal.predicted import error_range
@@ -37,7 +38,7 @@ def title(question: Question) -> str:
     names = [getattr(each.gpu, "name", "GPU") for each in hardware.devices]
     gpus = " + ".join(f"{end - begin} x {name}" for name, begin, end in zip(names, begins, begins[1:], strict=False))
     tokens = f" of {problem.tokens_per_sample:,} tokens" if problem.tokens_per_sample else ""
-    presumed = setup.presumed()
+    presumed = describe_assumptions(setup)
     preset = [setup.choices["algorithm"], presumed["predicted/optimizer"], presumed["predicted/compute_dtype"]]
     if float8 := presumed.get("predicted/float8"):
         preset[-1] += f" and {float8} float8; MFU of the {preset[-1]} peak"

@@ -29,7 +29,7 @@ from harness.problems.users.custom.supervised import Supervised
 from harness.records import stored_calibration
 from harness.runner.build import build_setup
 from harness.runner.building.folder_name import name_folder_
-from harness.runner.defaults.batch import find_layout
+from harness.runner.defaults.batch import find_num_workers
 from harness.runner.settings import WORKERS
 from harness.runner.setup import Setup
 from harness.settings.default_problem import USUAL_PROBLEM
@@ -302,7 +302,7 @@ def _check_job(checks: JobChecks, overrides: tuple[str, ...], number: int) -> Ma
             checks.runs_alone[overrides] = _must_run_alone(setup)
             if checks.is_resumed:
                 options = {group: config.hydra.runtime.choices.get(group) for group in GROUPS}
-                checks.settings[overrides] = options | read_settings(config) | {WORKERS: find_layout(setup)[0]}
+                checks.settings[overrides] = options | read_settings(config) | {WORKERS: find_num_workers(setup)}
             if isinstance(setup.problem, Supervised):
                 with suppress(UserError):  # the job reports that
                     setup.problem.import_code()  # `find_overwritten_file` looks at the files that this opens

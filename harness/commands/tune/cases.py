@@ -20,6 +20,7 @@ from harness.runner.check import check_setup
 from harness.runner.checks.budget import why_length_matters
 from harness.runner.data_turns import take_turn_to_load
 from harness.runner.identity import describe_run
+from harness.runner.prediction.checks import describe_lack_of_losses
 from harness.runner.setup import Setup
 from harness.settings.composing import composed, quoted
 from harness.settings.mistakes import MISTAKES, sentence
@@ -181,7 +182,8 @@ def _combinations(settings: Sequence[str]) -> list[list[str]]:
 
 def _row(case: Case, own: Sequence[str], keys: Sequence[str]) -> Row:
     setup, _ = set_up_trial(case.config())
-    if reason := why_not_tunable(setup):
+    reason = describe_lack_of_losses(setup) if setup.problem.is_fake else why_not_tunable(setup)
+    if reason:
         raise UserError(f"nothing can be tuned, since {reason}")
     case = replace(case, is_real=setup.hardware.kind == "real")
     algorithm = setup.algorithm

@@ -77,7 +77,7 @@ def find_references(
     """
     asked = setup.settings.baseline
     kept = kept or KeptBaselines(setup)
-    if asked == "none" or setup.algorithm.compared_with == "nothing" or setup.problem.is_fake:
+    if asked == "none" or setup.algorithm.compared_with == "nothing":
         return None
     if reason := kept.why_incomparable:
         return References(Reference.left_out(reason), Reference([], {}))

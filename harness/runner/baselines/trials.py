@@ -14,7 +14,6 @@ from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
 from harness.runner.setup import Setup
 from harness.target import GIVEN_UP
-from harness.terminal.commands import typed
 from harness.terminal.progress import Progress
 from harness.tuning.settings import Tuned
 from harness.tuning.trials import Result
@@ -28,7 +27,6 @@ def why_not_tunable(setup: Setup) -> str:
     name = f"algorithm={setup.choices['algorithm']}"
     target = setup.settings.target
     reasons = {
-        f"problem={setup.choices['problem']} has fake tensors: use `{typed('plan')}`": setup.problem.is_fake,
         f"{name} trains no model, or several: choose another algorithm": setup.algorithm.compared_with != "sgd",
         "there is no target: set target.loss, or target.metric and target.value": target.level is None,
         "target.resolution is null: leave it out": target.resolution is None,

@@ -22,9 +22,9 @@ from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.records.tracking import Tracking
 from harness.records.users_tracker import as_tracking
-from harness.runner.building.checkpoint_weights import copy_weights
 from harness.runner.defaults import apply_rules_
-from harness.runner.defaults.batch import find_layout
+from harness.runner.defaults.batch import find_num_workers
+from harness.runner.kinds import choose_kind
 from harness.runner.scaling import Measurements
 from harness.runner.settings import WORKERS, Settings, Weights
 from harness.runner.setup import Setup
@@ -47,7 +47,8 @@ SECTIONS |= {"loader": Loader, "measured": Measurements}
 def build_unscaled_setup(config: DictConfig, kept: Collection[str] = ()) -> Setup:
     """Return the setup of a configuration without the effect of `measured.*`; see `build_setup`."""
     defaults = Defaults(config, Invocation.current(), kept)
-    setup = apply_rules_(defaults, build_components(config))
+    setup = build_components(config)
+    setup = apply_rules_(defaults, setup, choose_kind(setup.problem, setup.timed_as).rules)
     check_job_folder(setup.invocation, defaults.notes)
     has_named_workers = _name_workers_(config, setup)
     if not (has_named_workers or any(defaults.notes.values())):
@@ -74,7 +75,7 @@ def _name_workers_(config: DictConfig, setup: Setup) -> bool:
     keys = [f"tracking.{name!s}" for name in config.tracking]
     keys = [key for key in keys if isinstance(written(config, key), str) and reference in written(config, key)]
     for key in keys:
-        OmegaConf.update(config, key, written(config, key).replace(reference, str(find_layout(setup)[0])))
+        OmegaConf.update(config, key, written(config, key).replace(reference, str(find_num_workers(setup))))
     return bool(keys)
 
 
@@ -100,9 +101,9 @@ def build_components(config: DictConfig, problem: Problem | None = None) -> Setu
     if "faults" in top and top["faults"].availability is not None:
         top["faults"] = replace(top["faults"], availability=_build_availability(config.faults.availability))
     settings = instantiate(Settings, top, "")
-    if settings.weights.load is not None and not components["problem"].is_fake:
+    if settings.weights.load is not None:
         given = Path(settings.weights.load).expanduser().absolute(), components["problem"], Path(settings.runs_dir)
-        copy = copy_weights(*given)
+        copy = choose_kind(components["problem"]).copy_weights(*given)
         if copy is not None:
             settings = replace(settings, weights=replace(settings.weights, load=str(copy)))
     if settings.weights.file is not None:

@@ -6,7 +6,7 @@ from typing import Any
 from omegaconf import DictConfig, OmegaConf
 
 from harness.runner.building.components import build_unscaled_setup
-from harness.runner.defaults.batch import find_layout
+from harness.runner.defaults.batch import find_num_workers
 from harness.runner.settings import WORKERS
 from harness.settings.folder_names import fill_in_settings_, list_named_settings
 from harness.settings.invocation import make_current, restored
@@ -31,7 +31,7 @@ def name_folder_(config: DictConfig, folder: str) -> None:
 
         def find_value(key: str) -> Any:
             if key == WORKERS:
-                return find_layout(setup)[0]
+                return find_num_workers(setup)
             return OmegaConf.select(built, key, default=f"${{{key}}}")  # Hydra reports a setting that does not exist
 
         fill_in_settings_(config, folder, find_value)

@@ -1,4 +1,4 @@
-"""Step 2: the checks of a run, by their subject. `harness/runner/check.py` lists them in their order.
+"""Step 2: the checks of a run, by their subject. `order.py` lists them in their order.
 
 A check is a function of a `Setup`. It refuses the run by raising a `UserError` whose sentence names a fix. Otherwise it
 returns its findings: notes of one line each and, if it adapts the run, the setup that the later checks get.

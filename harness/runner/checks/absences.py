@@ -18,8 +18,6 @@ def check_absences(setup: Setup) -> list[str]:
     averages_groups = algorithm.decentralised and not algorithm.synchronous and setup.preflight.replica_size > 1
     leave_out = "leave out one of them"
     refusals = (
-        (setup.problem.is_fake, f"problem={setup.choices['problem']} has only a few steps predicted", leave_out),
-        (setup.timed_as is not None, "timed_as has no times for a worker's return", leave_out),
         (algorithm.compared_with == "nothing", f"{name} trains no model", leave_out),
         (setup.preflight.rounds is not None, f"the workers of {name} play clients", "use algorithm/availability"),
         (algorithm.takes == "own", f"the workers of {name} do not ask for batches", leave_out),
@@ -30,7 +28,7 @@ def check_absences(setup: Setup) -> list[str]:
     )
     for applies, reason, fix in refusals:
         if applies:
-            raise UserError(f"faults.availability cannot be set, since {reason}: {fix}")
+            refuse_absences(setup, reason, fix)
     missing = sorted(set(range(setup.num_workers)) - set(timetable.clients.tolist()))
     if not missing:
         return []
@@ -41,3 +39,9 @@ def check_absences(setup: Setup) -> list[str]:
     if algorithm.synchronous or known.consistency == "bounded_staleness" or lacks_backups:
         raise UserError(f"{never}, for which {name} would wait for ever: add one, or lower hardware.num_workers")
     return [f"{never}, so it never trains ({len(missing)} of {setup.num_workers} workers have none)"]
+
+
+def refuse_absences(setup: Setup, reason: str, fix: str = "leave out one of them") -> None:
+    """Refuse a run for this reason if it has absences."""
+    if setup.timetable is not None:
+        raise UserError(f"faults.availability cannot be set, since {reason}: {fix}")

@@ -46,8 +46,6 @@ def check_weights(setup: Setup) -> list[str]:
     path = setup.settings.weights.load
     if path is None:
         return []
-    rule = f"must be null with problem={setup.choices['problem']}, which has fake tensors"
-    require(not setup.problem.is_fake, "weights.load", rule, path)
     rule = f"must be null with algorithm={setup.choices['algorithm']}, which starts from zeros"
     require(not setup.algorithm.starts_from_zeros, "weights.load", rule, path)
     _ = setup.problem.model_facts  # this loads the weights

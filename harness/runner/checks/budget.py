@@ -21,29 +21,47 @@ def check_budget(setup: Setup) -> list[str]:
         UserError: naming the setting.
     """
     budget = setup.settings.budget
-    target = setup.settings.target
-    _ = setup.epochs  # this refuses a budget of tokens if the samples have none
-    if budget.rounds is not None and setup.preflight.rounds is None:
-        lacks = f"counts the rounds of a federated server, and algorithm={setup.choices['algorithm']} has none"
-        raise UserError(f"budget.rounds={budget.rounds} {lacks}: set budget.rounds=null, and use budget.steps")
-    check_metric(setup, "target.metric", target.metric)
+    check_units(setup)
+    check_metric(setup, "target.metric", setup.settings.target.metric)
     if not budget.may_end_early:
         return []
-    asked = f"budget.patience={budget.patience}" if budget.seconds is None else f"budget.seconds={budget.seconds:g}"
-    asked = "budget.until_target=true" if budget.until_target else asked
-    if budget.until_target and (target.level is None or target.resolution is None):
-        lacking = "target.loss" if target.level is None else "target.resolution"
-        raise UserError(f"{asked} needs {lacking}, which is null: set it, or use budget.epochs")
-    if reason := why_no_early_end(setup):
-        raise UserError(f"{asked} cannot be set, since {reason}: use budget.epochs or budget.steps")
+    check_early_end(setup, why_no_early_end(setup))
     if not budget.limits_samples and (reason := why_length_matters(setup)):
+        asked = _name_early_end(setup)
         raise UserError(f"{asked} leaves the number of samples open, and {reason}: set budget.epochs as well")
     return _note_late_stop(setup)
 
 
+def check_units(setup: Setup) -> None:
+    """Refuse a budget of tokens or rounds in a run that has none."""
+    budget = setup.settings.budget
+    _ = setup.epochs  # this refuses a budget of tokens if the samples have none
+    if budget.rounds is not None and setup.preflight.rounds is None:
+        lacks = f"counts the rounds of a federated server, and algorithm={setup.choices['algorithm']} has none"
+        raise UserError(f"budget.rounds={budget.rounds} {lacks}: set budget.rounds=null, and use budget.steps")
+
+
+def check_early_end(setup: Setup, obstacle: str) -> None:
+    """Refuse a budget that may end a run early, if it lacks its target or if there is an obstacle."""
+    target = setup.settings.target
+    asked = _name_early_end(setup)
+    if setup.settings.budget.until_target and (target.level is None or target.resolution is None):
+        lacking = "target.loss" if target.level is None else "target.resolution"
+        raise UserError(f"{asked} needs {lacking}, which is null: set it, or use budget.epochs")
+    if obstacle:
+        raise UserError(f"{asked} cannot be set, since {obstacle}: use budget.epochs or budget.steps")
+
+
+def _name_early_end(setup: Setup) -> str:
+    budget = setup.settings.budget
+    if budget.until_target:
+        return "budget.until_target=true"
+    return f"budget.patience={budget.patience}" if budget.seconds is None else f"budget.seconds={budget.seconds:g}"
+
+
 def check_metric(setup: Setup, field: str, metric: str) -> None:
     """Refuse a setting that names a metric which the problem lacks."""
-    if metric == LOSS or setup.problem.is_fake:
+    if metric == LOSS:
         return
     seed = setup.settings.seed
     known = Evaluator(setup.problem, seed).initial_metrics(setup.algorithm.seeds(seed))
@@ -63,7 +81,6 @@ def why_no_early_end(setup: Setup) -> str:
     own = setup.algorithm
     name = f"algorithm={setup.choices['algorithm']}"
     reasons = {
-        f"problem={setup.choices['problem']} has fake tensors, and takes a few steps only": setup.problem.is_fake,
         f"{name} trains no model": own.compared_with == "nothing",
         f"{name} divides its budget among its models in advance": own.compared_with == "itself",
         f"{name} chooses its own samples, and does not set tracks_state (docs/guides/algorithms.md)": (

@@ -12,21 +12,17 @@ def check_checkpoint_settings(setup: Setup) -> list[str]:
     """
     checkpoint = setup.settings.checkpoint
     faults = setup.settings.faults
-    asked = [f"checkpoint.{key}" for key in ("every_epochs", "every_s") if getattr(checkpoint, key) is not None]
-    if checkpoint.keep:
-        asked.append("checkpoint.keep")
-    asked += [f"faults.{key}" for key in ("times_s", "mtbf_s") if getattr(faults, key)]
+    asked = _list_asked_settings(setup)
     if not asked:
         return []
-    algorithm, hardware, problem = (f"{group}={setup.choices[group]}" for group in ("algorithm", "hardware", "problem"))
+    algorithm, hardware = (f"{group}={setup.choices[group]}" for group in ("algorithm", "hardware"))
     reasons = {
-        f"{problem} has fake tensors, and only a few of its steps are predicted": setup.problem.is_fake,
         f"{algorithm} trains no model": setup.algorithm.compared_with == "nothing",
         "replay= repeats a run without checkpoints or faults": setup.settings.replay is not None,
         "hardware.deaths lets the other ranks go on without a restart": setup.hardware.known_settings.deaths,
     }
     for reason in (reason for reason, holds in reasons.items() if holds):
-        raise UserError(f"{asked[0]} cannot be set, since {reason}: leave out one of them")
+        refuse_checkpoints(setup, reason)
     if faults.is_on and setup.hardware.joins_world:
         raise UserError(f"{asked[-1]} cannot be set with {hardware}, whose launcher starts the ranks: use hardware=cpu")
     if not checkpoint.is_on:
@@ -34,6 +30,20 @@ def check_checkpoint_settings(setup: Setup) -> list[str]:
     if reason := _why_no_checkpoints(setup):
         raise UserError(f"{asked[0]} cannot be set, since {reason}")
     return []
+
+
+def refuse_checkpoints(setup: Setup, reason: str) -> None:
+    """Refuse a run for this reason if it has checkpoints or faults."""
+    if asked := _list_asked_settings(setup):
+        raise UserError(f"{asked[0]} cannot be set, since {reason}: leave out one of them")
+
+
+def _list_asked_settings(setup: Setup) -> list[str]:
+    checkpoint = setup.settings.checkpoint
+    asked = [f"checkpoint.{key}" for key in ("every_epochs", "every_s") if getattr(checkpoint, key) is not None]
+    if checkpoint.keep:
+        asked.append("checkpoint.keep")
+    return asked + [f"faults.{key}" for key in ("times_s", "mtbf_s") if getattr(setup.settings.faults, key)]
 
 
 def _why_no_checkpoints(setup: Setup) -> str:

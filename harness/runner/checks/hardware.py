@@ -3,7 +3,6 @@
 import os
 from dataclasses import replace
 
-from algorithms.base import Algorithm
 from algorithms.hogwild import Hogwild
 from algorithms.parts.shared_memory.shared_optimizer import NOT_ON_GPUS
 from hardware.real.machine import RealMachine
@@ -11,7 +10,6 @@ from hardware.real.transport.choice import find_default_transport
 from hardware.real.world.world import TORCHRUN, find_world
 from harness.calibration.parts import MESSAGES, find_needed_parts
 from harness.errors import UserError
-from harness.runner.program.making import make_program
 from harness.runner.setup import Setup
 from harness.settings.folders import CONF
 from harness.settings.options import names_of
@@ -28,29 +26,6 @@ def check_launcher(setup: Setup) -> list[str]:
             "torchrun"
         )
     return []
-
-
-def check_fake_tensors(setup: Setup) -> list[str]:
-    """Refuse a problem with fake tensors if the hardware or the algorithm needs values."""
-    if not setup.problem.is_fake:
-        return []
-    algorithm, hardware, problem = (f"{group}={setup.choices[group]}" for group in ("algorithm", "hardware", "problem"))
-    reason = setup.hardware.why_no_fake_tensors
-    if reason:
-        raise UserError(f"{problem} has fake tensors, and {hardware} {reason}: use hardware=sim_dgx")
-    if not setup.algorithm.supports_fake_tensors:
-        able = names_of("algorithm", lambda each: each.supports_fake_tensors)
-        rule = f"and {algorithm} is not predicted, as {_why_not_predicted(setup.algorithm)}"
-        raise UserError(f"{problem} has fake tensors, {rule}: use algorithm={able}")
-    return []
-
-
-def _why_not_predicted(algorithm: Algorithm) -> str:
-    if algorithm.needs_shared_memory:
-        return "its workers share memory, whose cost depends on values"
-    if algorithm.compared_with == "nothing":
-        return "it trains no model"
-    return algorithm.why_no_fake_tensors
 
 
 def check_shared_memory(setup: Setup) -> list[str]:
@@ -124,14 +99,6 @@ def warn_about_named_servers(setup: Setup) -> list[str]:
 def check_devices_exist(setup: Setup) -> list[str]:
     """Refuse real hardware that this machine does not have."""
     setup.hardware.check_there()
-    return []
-
-
-def check_symmetry(setup: Setup) -> list[str]:
-    """Refuse ranks that differ in a prediction which would simulate them as one."""
-    # With replicas or servers, ranks need not be symmetric: those that differ are all simulated.
-    if setup.problem.is_fake and not (make_program(setup).has_replicas or setup.num_servers):
-        setup.machine.check_alike(setup.preflight.axes)
     return []
 
 

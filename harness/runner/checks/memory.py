@@ -65,10 +65,3 @@ def _count_model_copies(setup: Setup) -> int:
 
 def _is_on_gpus(setup: Setup) -> bool:
     return setup.hardware.kind == "real" and setup.hardware.device_per_rank
-
-
-def warn_about_memory(setup: Setup) -> list[str]:
-    """Return a warning if a prediction cannot tell whether the model fits."""
-    if not setup.problem.is_fake or getattr(setup.hardware.known_settings.compute, "memory_bytes", None) is not None:
-        return []
-    return ["hardware.compute.memory_bytes=null: predictions are not checked for running out of memory"]

@@ -30,17 +30,15 @@ def check_model(setup: Setup) -> list[str]:
     problem = setup.problem
     if not isinstance(algorithm, GradientAlgorithm):
         return [] if problem.kernel or algorithm.compared_with == "nothing" else check_loss(setup)
-    rule = "must be null with problem.dtype=float64, which torch.autocast leaves as it is"
-    require(algorithm.autocast is None or problem.dtype != "float64", "algorithm.autocast", rule, algorithm.autocast)
-    batch_size = algorithm.count_batch_samples(problem)
-    notes = notes_of_passes(algorithm.accumulate, batch_size)
-    if problem.is_fake or algorithm.releases_gil(problem):
+    notes = check_passes(algorithm, problem)
+    if algorithm.releases_gil(problem):
         return notes + check_sparse_tables(setup)
     traits = problem.traits
     notes += [*_check_parameters(traits), *_warn_about_generators(problem)]
     _check_sync_batch_norm(setup)
     notes += check_loss(setup)
     if traits.batch_norm is not None:
+        batch_size = algorithm.count_batch_samples(problem)
         least = traits.min_batch_size * algorithm.accumulate
         rule = f"must be at least {least}, as the BatchNorm layer {traits.batch_norm} needs 2 samples in a forward pass"
         require(batch_size >= least, "algorithm.batch_size", rule, batch_size)
@@ -49,6 +47,13 @@ def check_model(setup: Setup) -> list[str]:
             notes += _check_optimizer(f"algorithm.{name}", optimizer, traits.shapes, traits.sparse)
             _check_modes(setup, name, optimizer)
     return notes + check_sparse_tables(setup)
+
+
+def check_passes(algorithm: GradientAlgorithm, problem: Problem) -> list[str]:
+    """Refuse an autocast that has no effect, and return the notes on the micro-batches. The model is not run."""
+    rule = "must be null with problem.dtype=float64, which torch.autocast leaves as it is"
+    require(algorithm.autocast is None or problem.dtype != "float64", "algorithm.autocast", rule, algorithm.autocast)
+    return notes_of_passes(algorithm.accumulate, algorithm.count_batch_samples(problem))
 
 
 def _check_modes(setup: Setup, name: str, optimizer: Optimizer) -> None:

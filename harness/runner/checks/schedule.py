@@ -12,7 +12,7 @@ from harness.errors import UserError, require
 from harness.runner.checks import Findings
 from harness.runner.checks.budget import check_metric
 from harness.runner.evaluation.vanished_rate import TRIED_STEPS, describe_vanished_rate
-from harness.runner.program.evaluation_place import get_metric_schedule, list_steering_metrics
+from harness.runner.program.evaluation_place import list_steering_metrics
 from harness.runner.setup import Setup
 
 _FEW = 100  # a chunk of fewer samples takes less time than the Python code between two kernel calls
@@ -26,16 +26,20 @@ def check_scheduler(setup: Setup) -> Findings:
     Raises:
         UserError: if the scheduler cannot be made or stepped, or sets an option that the algorithm does not have.
     """
-    algorithm = setup.algorithm
-    problem = setup.problem
-    schedule = algorithm.known_settings.schedule
-    optimizer = algorithm.known_settings.optimizer
+    schedule = setup.algorithm.known_settings.schedule
     if not isinstance(schedule, TorchSchedule):
         return []
-    scheduler = Scheduler(schedule, algorithm, problem, setup.update_samples, setup.budget_samples)
-    if get_metric_schedule(setup):
+    scheduler = Scheduler(schedule, setup.algorithm, setup.problem, setup.update_samples, setup.budget_samples)
+    if schedule.metric:
         return _check_evaluations(setup, schedule, scheduler)
-    steps = 0 if problem.is_fake else TRIED_STEPS  # a prediction never steps the scheduler
+    return try_steps(setup, schedule, scheduler, TRIED_STEPS)
+
+
+def try_steps(setup: Setup, schedule: TorchSchedule, scheduler: Scheduler, steps: int) -> Findings:
+    """Step a scheduler, and return the setup whose optimizer has the options that it sets, and warnings."""
+    algorithm = setup.algorithm
+    problem = setup.problem
+    optimizer = algorithm.known_settings.optimizer
     rate = scheduler.rate(steps * scheduler.interval)  # a later failure ends the run with the same message
     changed = sorted({key for group in rate.groups for key in group.options})
     if changed and optimizer is None:

@@ -50,9 +50,9 @@ def _find_adams_rate(setup: Setup) -> float | None:
 
 
 def note_compiling(setup: Setup) -> list[str]:
-    """Return a notice for a run with values whose algorithm asks for fused kernels."""
+    """Return a notice for a run whose algorithm asks for fused kernels."""
     parts = setup.preflight.eager_parts
-    if parts is None or setup.problem.is_fake:
+    if parts is None:
         return []
     is_inner = any(axis.name == "replica" for axis in setup.preflight.axes)
     setting = "algorithm.inner.fused" if is_inner else "algorithm.fused"

@@ -8,15 +8,11 @@ from harness.runner.setup import Setup
 
 
 def check_ranks(setup: Setup) -> list[str]:
-    """Refuse more workers and servers than can be started or simulated, before anything is computed for each."""
+    """Refuse more workers and servers than the hardware can have, before anything is computed for each."""
     hardware = setup.hardware
     ranks = setup.num_workers + setup.num_servers
-    cause = f"hardware.num_workers={setup.num_workers}"
-    if setup.num_servers > 0:
-        cause += f" with {setup.num_servers:,} servers"
+    cause = _describe_ranks(setup)
     sizes.RANKS.check(ranks, cause)
-    if hardware.kind == "simulated" and not setup.problem.is_fake:
-        sizes.SIMULATED_RANKS.check(ranks, cause, "lower it, or predict its steps with fake tensors")
     if hardware.kind == "simulated" and setup.num_servers:
         _check_room_for_servers(setup)
     if hardware.kind == "real" and (loaders := setup.settings.loader.num_workers):
@@ -31,6 +27,19 @@ def check_ranks(setup: Setup) -> list[str]:
             cause += f" with hardware.intra_op_threads={threads}"
         sizes.check_on_cores(sizes.THREADS, ranks * threads, cause, fix)
     return []
+
+
+def check_simulated_ranks(setup: Setup) -> list[str]:
+    """Refuse more ranks than can be simulated one by one."""
+    if setup.hardware.kind == "simulated":
+        fix = "lower it, or predict its steps with fake tensors"
+        sizes.SIMULATED_RANKS.check(setup.num_workers + setup.num_servers, _describe_ranks(setup), fix)
+    return []
+
+
+def _describe_ranks(setup: Setup) -> str:
+    servers = f" with {setup.num_servers:,} servers" if setup.num_servers > 0 else ""
+    return f"hardware.num_workers={setup.num_workers}{servers}"
 
 
 def _check_room_for_servers(setup: Setup) -> None:
@@ -55,12 +64,9 @@ def _has_room(setup: Setup, num_workers: int) -> bool:
 
 
 def check_steps(setup: Setup) -> list[str]:
-    """Refuse too many observations, and too many micro-batches in a predicted step."""
+    """Refuse too many observations."""
     budget = setup.settings.budget
-    if setup.problem.is_fake:
-        known = setup.algorithm.known_settings
-        sizes.MICRO_BATCHES.check(known.accumulate * known.micro_batches, "algorithm.accumulate")
-    elif budget.has_even_rows:
+    if budget.has_even_rows:
         samples = round(setup.epochs * setup.problem.num_samples)
         sizes.OBSERVATIONS.check(min(budget.observations, samples), "budget.observations")
     return []

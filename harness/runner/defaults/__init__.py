@@ -7,19 +7,22 @@ Rules go by what the problem's file says and by what the algorithm declares. So 
 name gets the same values, and so do algorithms that compute the same steps.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from harness.runner.defaults import baseline, batch, epochs, optimizer, options, rate, workers
 from harness.runner.setup import Setup
 from harness.settings.defaults import Defaults
 
-RULES: tuple[Callable[[Defaults, Setup], Setup], ...] = (
+Rule = Callable[[Defaults, Setup], Setup]
+
+RULES: tuple[Rule, ...] = (
     options.follow_suggestions_,
     options.follow_hints_,
     workers.choose_clients_,
     workers.name_users_in_trace_,
     workers.choose_workers_,
+    workers.check_sampled_clients,
     workers.add_workers_for_clients_,
     batch.choose_minibatch_,
     batch.choose_layout_,
@@ -29,11 +32,13 @@ RULES: tuple[Callable[[Defaults, Setup], Setup], ...] = (
     epochs.choose_epochs_,
     baseline.choose_baseline_settings,
 )
+# If the user's choices are not known, every setting counts as chosen. Clients get their workers all the same.
+_ALWAYS = (workers.check_sampled_clients, workers.add_workers_for_clients_)
 
 
-def apply_rules_(defaults: Defaults, setup: Setup) -> Setup:
+def apply_rules_(defaults: Defaults, setup: Setup, rules: Sequence[Rule]) -> Setup:
     """Apply the rules in their order, and return the setup that has their values and notes."""
-    # If the user's choices are not known, every setting counts as chosen. Clients get their workers all the same.
-    for rule in RULES if defaults.may_change else [workers.add_workers_for_clients_]:
-        setup = rule(defaults, setup)
+    for rule in rules:
+        if defaults.may_change or rule in _ALWAYS:
+            setup = rule(defaults, setup)
     return replace(setup, suited=defaults.notes)

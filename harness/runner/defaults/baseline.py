@@ -19,7 +19,7 @@ CONSTANT = Constant(warmup_epochs=0.0, warmup_start=0.1)  # the constant schedul
 
 def choose_baseline_settings(defaults: Defaults, setup: Setup) -> Setup:
     """Return the setup with the defaults of its baseline. The run's own defaults must have given way before."""
-    if setup.algorithm.compared_with != "sgd" or setup.problem.is_fake:
+    if setup.algorithm.compared_with != "sgd":
         return replace(setup, budget_recipe=None)
     return replace(setup, baseline_settings=_choose_settings(defaults, setup))
 

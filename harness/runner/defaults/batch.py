@@ -1,5 +1,6 @@
 """Chooses the batch size and its micro-batches, and counts the global batch that the rate and the epochs follow."""
 
+from collections.abc import Callable
 from contextlib import suppress
 
 from algorithms.base import Algorithm, Preflight
@@ -23,6 +24,7 @@ LOCAL_EPOCHS = "algorithm.local_epochs"
 SMALLEST_BLOCK = "algorithm.min_block_parameters"
 _MICRO_BATCHES_PER_WORKER = 2  # smaller micro-batches cost more than their shorter bubble saves
 _SMALLEST_BLOCK = 100_000  # FSDP's hooks take milliseconds for each block, and gathering such a one saves 0.4 MB
+_SETTLING_WORKERS = (check_ranks, check_devices_exist, fit_workers_to_layers)
 
 
 def choose_minibatch_(defaults: Defaults, setup: Setup) -> Setup:
@@ -63,36 +65,45 @@ def choose_layout_(defaults: Defaults, setup: Setup) -> Setup:
     return setup
 
 
-def limit_global_batch_(defaults: Defaults, setup: Setup) -> Setup:
-    """Give many workers smaller batches, if the recipe has a `largest_batch`."""
+def _find_least_batch(setup: Setup) -> int:
+    """Return the smallest batch that the algorithm and the model's BatchNorm layers can take."""
+    algorithm = setup.algorithm
+    if not isinstance(algorithm, GradientAlgorithm):
+        return algorithm.least_batch
+    return max(algorithm.least_batch, setup.problem.traits.min_batch_size * algorithm.accumulate)
+
+
+def limit_global_batch_(
+    defaults: Defaults, setup: Setup, find_least: Callable[[Setup], int] = _find_least_batch
+) -> Setup:
+    """Give many workers smaller batches, if the recipe has a `largest_batch`. `find_least` gives the smallest one."""
     recipe = find_batch_recipe(defaults, setup)
     if recipe is None or recipe.largest_batch is None or not (_has_default_batch(defaults) or BATCH in defaults.notes):
         return setup
     global_batch = count_global_batch(setup)
     if global_batch <= recipe.largest_batch:
         return setup
-    size = max(_find_least_batch(setup), setup.algorithm.batch_size * recipe.largest_batch // global_batch)
+    size = max(find_least(setup), setup.algorithm.batch_size * recipe.largest_batch // global_batch)
     reason = f"the problem's recipe limits the global batch to {recipe.largest_batch}"
     return replace_setting_(defaults, setup, BATCH, size, reason)
-
-
-def _find_least_batch(setup: Setup) -> int:
-    """Return the smallest batch that the algorithm and the model's BatchNorm layers can take."""
-    algorithm = setup.algorithm
-    if setup.problem.is_fake or not isinstance(algorithm, GradientAlgorithm):
-        return algorithm.least_batch
-    return max(algorithm.least_batch, setup.problem.traits.min_batch_size * algorithm.accumulate)
 
 
 def _has_default_batch(defaults: Defaults) -> bool:
     return defaults.has(BATCH) or written(defaults.config, BATCH) == PROBLEMS_BATCH
 
 
+def find_num_workers(setup: Setup) -> int:
+    """Return the number of workers that the checks will leave. The checks report a failure."""
+    with suppress(UserError):
+        setup, _ = apply_checks(setup, _SETTLING_WORKERS)
+    return setup.num_workers
+
+
 def find_layout(setup: Setup) -> tuple[int, Preflight]:
     """Return the number of workers that the checks will leave, and their axes. The checks report a failure."""
     preflight = Preflight()
     with suppress(UserError):
-        setup, _ = apply_checks(setup, [check_ranks, check_devices_exist, fit_workers_to_layers])
+        setup, _ = apply_checks(setup, _SETTLING_WORKERS)
         preflight = setup.preflight
     return setup.num_workers, preflight
 

@@ -12,11 +12,13 @@ that the user has written goes before the recipe and the problem's rates. Our ow
 
 import inspect
 import math
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 
 import torch
 
+from algorithms.base import Algorithm
 from algorithms.parts.optimizers.built_in import Optimizer, PlainSGD
 from algorithms.parts.optimizers.torch_optimizers import TorchOptimizer, optimizer_class
 from harness.errors import UserError
@@ -33,9 +35,11 @@ from harness.settings.defaults import Defaults, written
 # The highest default rates of optimizers that normalise their steps. A class of torch.optim has its own default.
 USUAL_RATES = {"Adam": 4e-3, "Muon": 1e-2, "SignSGD": 1e-3}
 
+Doubt = Callable[[Setup, Algorithm], bool]
 
-def choose_rate_(defaults: Defaults, setup: Setup) -> Setup:
-    """Replace the default of `algorithm.learning_rate`."""
+
+def choose_rate_(defaults: Defaults, setup: Setup, doubts_rate: Doubt = is_unmeasured) -> Setup:
+    """Replace the default of `algorithm.learning_rate`. `doubts_rate` decides whether plain SGD needs trial steps."""
     if setup.algorithm.compared_with == "nothing":
         return setup
     hinted = _find_users_hint(defaults, setup)
@@ -49,7 +53,7 @@ def choose_rate_(defaults: Defaults, setup: Setup) -> Setup:
     is_problems_rate = written(defaults.config, RATE) == BATCH_RATE
     has_recipes_optimizer = recipe is not None and is_same_kind(optimizer, build_recipe_optimizer(setup))
     if is_problems_rate and (has_recipes_optimizer or type(optimizer) is PlainSGD):
-        return _scale_rate_(defaults, setup, recipe, has_recipes_optimizer)
+        return _scale_rate_(defaults, setup, recipe, has_recipes_optimizer, doubts_rate)
     if (is_problems_rate or defaults.has(RATE)) and not defaults.is_chosen(SGD_RATE):
         rate = _find_optimizers_rate(defaults, setup, optimizer)
         if rate is not None:
@@ -105,7 +109,9 @@ def _needs_batch_rate(defaults: Defaults, setup: Setup, recipe: Recipe) -> bool:
     return setup.algorithm.takes == "rows" and not is_per_sample_sgd and written(defaults.config, RATE) == SAMPLE_RATE
 
 
-def _scale_rate_(defaults: Defaults, setup: Setup, recipe: Recipe | None, has_recipes_optimizer: bool) -> Setup:
+def _scale_rate_(
+    defaults: Defaults, setup: Setup, recipe: Recipe | None, has_recipes_optimizer: bool, doubts_rate: Doubt
+) -> Setup:
     """Scale the problem's rate to the batch, limit it by trials, and divide it among stale updates."""
     algorithm = setup.algorithm
     problem = setup.problem
@@ -115,7 +121,7 @@ def _scale_rate_(defaults: Defaults, setup: Setup, recipe: Recipe | None, has_re
         rate = recipe.learning_rate
         exponent = recipe.exponent
     is_sgd = type(algorithm.known_settings.optimizer or PlainSGD(0.0)) is PlainSGD
-    needs_trial = is_sgd and is_unmeasured(setup, algorithm)
+    needs_trial = is_sgd and doubts_rate(setup, algorithm)
     if not needs_trial and recipe is None:
         return setup
     if not needs_trial and exponent == 0:  # this spares the dry run that counts the global batch of a split model

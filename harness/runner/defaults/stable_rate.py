@@ -31,7 +31,7 @@ from harness.problems.dry_runs import dry_run_model, on_dry_run_device
 from harness.problems.hints import get_hints
 from harness.records.canonical import digest
 from harness.runner.checks.memory import check_room
-from harness.runner.checks.sizes import check_ranks
+from harness.runner.checks.sizes import check_ranks, check_simulated_ranks
 from harness.runner.defaults.keys import SGD_RATE
 from harness.runner.defaults.recipe import find_any_recipe, get_recipe
 from harness.runner.setup import Setup, describe_component
@@ -49,7 +49,7 @@ def is_unmeasured(setup: Setup, algorithm: Algorithm | None = None) -> bool:
     """Return whether the problem's rates were measured on other data, or on other batches than clients have."""
     problem = setup.problem
     hints = get_hints(problem)
-    if not hints.measured_on or problem.is_fake:
+    if not hints.measured_on:
         return False
     if isinstance(algorithm, WithClients):
         has_small_clients = algorithm.count_client_samples(problem) < problem.minibatch_size
@@ -74,6 +74,7 @@ def find_stable_rate(
         return highest
     try:
         check_ranks(setup)
+        check_simulated_ranks(setup)
         check_room(setup)
         if problem.is_large or problem.training_stream is not None:
             return highest

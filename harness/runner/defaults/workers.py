@@ -85,26 +85,22 @@ def choose_workers_(defaults: Defaults, setup: Setup) -> Setup:
     return setup
 
 
-def add_workers_for_clients_(defaults: Defaults, setup: Setup) -> Setup:
-    """Give each sampled client a worker of a simulated cluster, even if the user has chosen fewer.
-
-    A single worker is a sequential run, and a replay keeps its recorded ranks.
-
-    Raises:
-        UserError: if that many workers cannot be simulated.
-    """
+def check_sampled_clients(defaults: Defaults, setup: Setup) -> Setup:
+    """Refuse a run whose sampled clients would get more workers than can be simulated one by one."""
     algorithm = setup.algorithm
-    hardware = setup.hardware
-    if not (isinstance(algorithm, WithClients) and algorithm.wanted_workers and _is_simulated_cluster(hardware)):
-        return setup
-    sampled = algorithm.wanted_workers
-    offered = hardware.workers_offered
-    replay = setup.settings.replay
-    if not 1 < offered < sampled or (replay and len(interleaving.read(Path(replay, interleaving.FILE))) <= sampled):
-        return setup
-    if not setup.problem.is_fake:
+    if isinstance(algorithm, WithClients) and (sampled := _count_wanted_workers(setup)):
         cause = f"{PARTICIPATION} of {algorithm.num_clients:,} clients, with a worker for each sampled one,"
         SIMULATED_RANKS.check(sampled + 1, cause, "lower it, or set algorithm.queue_clients=true")
+    return setup
+
+
+def add_workers_for_clients_(defaults: Defaults, setup: Setup) -> Setup:
+    """Give each sampled client a worker of a simulated cluster, even if the user has chosen fewer."""
+    sampled = _count_wanted_workers(setup)
+    if sampled is None:
+        return setup
+    hardware = setup.hardware
+    offered = hardware.workers_offered
     try:
         replace(hardware, num_workers=sampled + 1).check(num_servers=1)
     except UserError:
@@ -114,6 +110,24 @@ def add_workers_for_clients_(defaults: Defaults, setup: Setup) -> Setup:
     choice = f"with algorithm.queue_clients=true they queue for {offered}"
     defaults.notes[WORKERS] = f"{WORKERS}={sampled}, so that the sampled clients work side by side; {choice}"
     return setup
+
+
+def _count_wanted_workers(setup: Setup) -> int | None:
+    """Return the number of sampled clients, if a simulated cluster is to grow to that many workers; else None.
+
+    A single worker is a sequential run, and a replay keeps its recorded ranks.
+    """
+    algorithm = setup.algorithm
+    hardware = setup.hardware
+    if not (isinstance(algorithm, WithClients) and algorithm.wanted_workers and _is_simulated_cluster(hardware)):
+        return None
+    sampled = algorithm.wanted_workers
+    if not 1 < hardware.workers_offered < sampled:
+        return None
+    replay = setup.settings.replay
+    if replay and len(interleaving.read(Path(replay, interleaving.FILE))) <= sampled:
+        return None
+    return sampled
 
 
 def _replace_workers_(defaults: Defaults, setup: Setup, num_workers: int, reason: str) -> Setup:

@@ -33,7 +33,7 @@ from harness.runner.evaluation.measured import MeasuredColumns
 from harness.runner.evaluation.probes import Probes
 from harness.runner.evaluation.replicas import evaluate_replicas
 from harness.runner.evaluation.snapshots import CPU, Evaluator, Point, group_by_point, stamp_point
-from harness.runner.program.evaluation_place import evaluates_on_workers, list_steering_metrics
+from harness.runner.program.evaluation_place import EvaluationPlan, plan_evaluation
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
 
@@ -52,6 +52,7 @@ class Live(Monitor):
         curves: receives new rows during the run. Their wall times come from single workers, and are corrected later.
         update: a callback for the number of samples processed so far.
         grid: the sample counts of the run's probes.
+        plan: how the models are evaluated; None for the result of `plan_evaluation`.
 
     Attributes:
         rows: the rows of executions that have ended.
@@ -70,6 +71,7 @@ class Live(Monitor):
         console: Progress,
         update: Callable[[int], None],
         grid: Sequence[int] = (),
+        plan: EvaluationPlan | None = None,
     ) -> None:
         super().__init__(lambda samples: update(max(samples, self._first_samples)), curves.folder)
         self._console = console
@@ -77,10 +79,9 @@ class Live(Monitor):
         self._setup = setup
         self._budget = budget_samples
         self._curves = curves
-        self.trains = setup.algorithm.compared_with != "nothing" and not setup.problem.is_fake
+        self.trains, self._is_on_workers, self._steers = plan or plan_evaluation(setup)
         self._cancelling = Cancelling()
         self._is_stopping = False
-        self._is_on_workers = evaluates_on_workers(setup)
         device = setup.problem.dry_run_device if self.trains and not self._is_on_workers else CPU
         self.evaluator = Evaluator(setup.problem, setup.settings.seed, device, self._cancelling.possible)
         self._can_evaluate = True
@@ -109,7 +110,6 @@ class Live(Monitor):
             evaluated=self._points,
         )
         self._probing: ThreadPoolExecutor | None = None
-        self._steers = bool(list_steering_metrics(setup))
         # Workers that wait for each evaluation see by themselves when the patience has run out.
         self._patience = None if self._steers else setup.settings.patience
         self._feedback = Feedback([], None)

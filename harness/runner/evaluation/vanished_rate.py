@@ -10,7 +10,7 @@ VANISHED = 0.01  # a rate has vanished if it stays at this fraction of its peak,
 def describe_vanished_rate(setup: Setup, samples: int) -> str:
     """Return a sentence, with its fix, if the learning rate vanishes in the first half of these samples; else ""."""
     schedule = setup.algorithm.known_settings.schedule
-    if not isinstance(schedule, TorchSchedule) or schedule.metric or setup.problem.is_fake:
+    if not isinstance(schedule, TorchSchedule) or schedule.metric:
         return ""
     scheduler = Scheduler(schedule, setup.algorithm, setup.problem, setup.update_samples, setup.budget_samples)
     factors = []

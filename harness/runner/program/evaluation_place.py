@@ -8,6 +8,7 @@ Evaluations can steer the very next step only where real workers could evaluate,
 """
 
 from collections.abc import Mapping
+from typing import NamedTuple
 
 import torch
 from torch import nn
@@ -24,6 +25,26 @@ from harness.runner.setup import Setup
 from harness.sampling.policies import DataPolicy
 
 
+class EvaluationPlan(NamedTuple):
+    """How the models of a run are evaluated.
+
+    Args:
+        has_model: whether there is a model to evaluate at all.
+        is_on_workers: whether the workers evaluate it, and not this process.
+        steers: whether the workers wait for each evaluation.
+    """
+
+    has_model: bool
+    is_on_workers: bool
+    steers: bool
+
+
+def plan_evaluation(setup: Setup) -> EvaluationPlan:
+    """Return how the models of a checked run are evaluated."""
+    has_model = setup.algorithm.compared_with != "nothing"
+    return EvaluationPlan(has_model, evaluates_on_workers(setup), bool(list_steering_metrics(setup)))
+
+
 def evaluates_on_workers(setup: Setup) -> bool:
     """Return whether the workers evaluate and save the model, so that this process needs no copy of it.
 
@@ -34,15 +55,15 @@ def evaluates_on_workers(setup: Setup) -> bool:
         return setup.hardware.clock_kind == "wall"
     wanted = setup.settings.evaluate_on
     if setup.settings.evaluate_replicas and setup.algorithm.decentralised:
-        _check_own_models(wanted, setup.algorithm)
+        check_own_models(wanted, setup.algorithm)
         return False
     return is_on_workers(wanted, setup.algorithm, setup.problem, setup.data, setup.hardware, setup.choices)
 
 
 def get_metric_schedule(setup: Setup) -> TorchSchedule | None:
-    """Return the run's schedule if it follows a metric. That of a prediction follows none."""
+    """Return the run's schedule if it follows a metric."""
     schedule = setup.algorithm.known_settings.schedule
-    return schedule if isinstance(schedule, TorchSchedule) and schedule.metric and not setup.problem.is_fake else None
+    return schedule if isinstance(schedule, TorchSchedule) and schedule.metric else None
 
 
 def list_steering_metrics(setup: Setup) -> tuple[str, ...]:
@@ -94,7 +115,7 @@ def is_on_workers(
     Raises:
         UserError: if `evaluate_on=workers` is set, and the workers cannot evaluate.
     """
-    if wanted == "main" or not hardware.evaluates_on_workers or algorithm.compared_with == "nothing" or problem.is_fake:
+    if wanted == "main" or not hardware.evaluates_on_workers or algorithm.compared_with == "nothing":
         return False
     gains = algorithm.splits_model or problem.evaluates_on_device  # otherwise one CPU evaluates the whole model anyway
     if wanted == "auto" and not ((gains and problem.is_large) or problem.dry_run_device.type != "cpu"):
@@ -105,7 +126,7 @@ def is_on_workers(
     return not reason
 
 
-def _check_own_models(wanted: EvaluateOn, algorithm: Algorithm) -> None:
+def check_own_models(wanted: EvaluateOn, algorithm: Algorithm) -> None:
     """Refuse `evaluate_replicas=true` if the main process would get no snapshots of the replicas' own models."""
     needs = "evaluate_replicas=true needs a snapshot of each replica's own model"
     if wanted == "workers":

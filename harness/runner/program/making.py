@@ -2,15 +2,12 @@
 
 import math
 from dataclasses import replace
-from functools import partial
-from pathlib import Path
 
-from harness.core.contract.interleaving import FILE, Interleaving, read
 from harness.core.program.program import Ending, Program
-from harness.errors import require
 from harness.runner.program.evaluation_place import evaluates_on_workers, get_metric_schedule, list_steering_metrics
-from harness.runner.program.prediction import estimate_needed_samples, find_sample_limit
+from harness.runner.program.prediction import make_predicted_program
 from harness.runner.program.probe_points import plan_probes
+from harness.runner.program.replay import read_replay
 from harness.runner.program.sparse_tables import find_sparse_tables
 from harness.runner.program.stream_division import divide_stream
 from harness.runner.setup import Setup
@@ -22,19 +19,16 @@ def make_program(setup: Setup, probes: bool = False) -> Program:
     Args:
         probes: whether workers take probes, if the run has a target.
     """
+    if setup.problem.is_fake:
+        return make_predicted_program(setup)
     settings = setup.settings
     budget = settings.budget
     target = settings.target
     samples = setup.budget_samples
-    if setup.problem.is_fake:
-        most = find_sample_limit(setup, samples)
-        samples = min(most, estimate_needed_samples(setup))
     milestones = _choose_milestones(setup, samples)
-    replay = _read_replay(setup) if settings.replay else ()
+    replay = read_replay(setup)
     parts = setup.algorithm, setup.problem, setup.data
     program = Program(*parts, settings.seed, samples, milestones, replay, setup.preflight, loader=settings.loader)
-    if setup.problem.is_fake:
-        return replace(program, savings=partial(setup.algorithm.suggest_savings, setup.problem), most_samples=most)
     if program.observes_own and setup.algorithm.synchronous:
         milestones = _keep_last_of_each_step(milestones, setup.step_samples)
     program = replace(
@@ -74,16 +68,3 @@ def _keep_last_of_each_step(milestones: list[int], step_samples: int) -> list[in
     [8, 20, 24]
     """
     return [*{-(-samples // step_samples): samples for samples in milestones}.values()]
-
-
-def _read_replay(setup: Setup) -> list[Interleaving]:
-    """Return the timing decisions of the run to replay, by rank.
-
-    Raises:
-        UserError: if there is no such run, or it had another number of ranks.
-    """
-    field = f"replay={setup.settings.replay}"
-    decided = read(Path(str(setup.settings.replay), FILE))
-    rule = f"must name a run of {setup.num_workers} workers and {setup.num_servers} servers, as this one has"
-    require(len(decided) == setup.num_workers + setup.num_servers, field, rule, f"{len(decided)} ranks")
-    return decided

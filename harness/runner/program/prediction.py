@@ -1,15 +1,30 @@
-"""Decides how many steps a run with fake tensors takes, and removes misleading rates from its summary."""
+"""Makes the program of a prediction: a run with fake tensors, which takes only as many steps as its timing needs."""
 
 import math
+from dataclasses import replace
+from functools import partial
 
 from harness.budget import MOST_SAMPLES, USUAL_EPOCHS
-from harness.records.metrics import Summary
+from harness.core.program.program import Program
+from harness.runner.program.replay import read_replay
 from harness.runner.setup import Setup
 
 FAKE_STEPS = 3  # steps to simulate with fake tensors; the first is not measured, and DDP rebuilds buckets in the second
 FAKE_STEPS_IF_SPLIT = 2  # the steps to simulate for a sharded or split model, whose later steps all equal the second
 ASYNCHRONOUS_STEPS = 4  # the fewest steps of an asynchronous worker to measure, since their waiting times differ
 FEDERATED_PERIODS = 6  # periods of a server's rounds to simulate; the first and the last are not measured
+
+
+def make_predicted_program(setup: Setup) -> Program:
+    """Return the program of a prediction. It has no probes, and nothing that steers or ends it."""
+    settings = setup.settings
+    most = find_sample_limit(setup, setup.allowed_samples)
+    samples = min(most, estimate_needed_samples(setup))
+    milestones = settings.budget.milestones(samples, setup.step_samples)
+    replay = read_replay(setup)
+    parts = setup.algorithm, setup.problem, setup.data
+    program = Program(*parts, settings.seed, samples, milestones, replay, setup.preflight, loader=settings.loader)
+    return replace(program, savings=partial(setup.algorithm.suggest_savings, setup.problem), most_samples=most)
 
 
 def find_sample_limit(setup: Setup, budget_samples: int) -> int:
@@ -34,20 +49,3 @@ def estimate_needed_samples(setup: Setup) -> int:
     else:  # a worker may claim batches of its next period before the others have finished this one
         steps = startup + period * (math.ceil(ASYNCHRONOUS_STEPS / period) + 1) + 1
     return steps * algorithm.batch_size * preflight.batch_of(0, setup.num_workers)[1]
-
-
-def add_predicted_rates(summary: Summary, num_samples: int) -> Summary:
-    """Return a prediction's summary with rates over whole periods, or with no rates if the prediction failed.
-
-    Args:
-        num_samples: the number of samples in an epoch.
-    """
-    if reason := summary.get("predicted/unknown"):
-        misleading = ("perf/", "comm/bytes_per_update")
-        return {key: value for key, value in summary.items() if not key.startswith(misleading)} | {
-            "run/warning": reason
-        }
-    if "predicted/period" not in summary or "perf/samples_per_s" not in summary:
-        return summary
-    rate = summary["predicted/step_samples"] / summary["predicted/step_s"]
-    return summary | {"perf/samples_per_s": rate, "perf/time_per_epoch_s": num_samples / rate}

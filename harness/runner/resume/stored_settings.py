@@ -18,7 +18,7 @@ from harness.errors import UserError
 from harness.records.canonical import differences, plain
 from harness.records.record import Record
 from harness.runner.build import rebuild_setup
-from harness.runner.building.checkpoint_weights import COPIES
+from harness.runner.checkpoint_weights import COPIES
 from harness.runner.checks import apply_checks
 from harness.runner.checks.workers import fit_workers_to_layers
 from harness.runner.identity import identify_problem

@@ -12,6 +12,7 @@ from algorithms.parts.experts.load import Load
 from harness.problems.experts.grouped import through_experts
 from harness.problems.experts.modules import RoutedExperts, sizes_of_experts
 from harness.problems.outline import shapes_of
+from harness.runner.prediction.evaluation import describe_assumptions
 from harness.runner.program.making import make_program
 from harness.terminal.predicted import predicted
 
@@ -124,7 +125,7 @@ def test_the_bytes_of_dispatch_and_combine_follow_from_the_load(setup_of):
             for keys in [("batch_size", "micro_batches")]
         ]
         one, two = map(executed, runs)
-        return two.workers[0].sent_bytes - one.workers[0].sent_bytes, two.metrics | runs[1].presumed()
+        return two.workers[0].sent_bytes - one.workers[0].sent_bytes, two.metrics | describe_assumptions(runs[1])
 
     copy_bytes = 2 * LAYERS * 4 * TOKENS * WIDTH * 2  # there and back, forward and backward
     even, skewed = (sent("algorithm.expert_dispatch=per_expert", f"algorithm.expert_skew={each}") for each in (1, 1.5))

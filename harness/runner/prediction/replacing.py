@@ -1,0 +1,19 @@
+"""Derives a list of rules or checks from an ordinary one, so that a new entry there applies to all kinds of runs."""
+
+from collections.abc import Mapping, Sequence
+from typing import TypeVar
+
+Entry = TypeVar("Entry")
+
+
+def replace_entries(entries: Sequence[Entry], replacements: Mapping[Entry, Sequence[Entry]]) -> tuple[Entry, ...]:
+    """Return the entries with the replacements in their places.
+
+    >>> replace_entries("abc", {"a": [], "c": ["c", "d"]})
+    ('b', 'c', 'd')
+    """
+    assert set(replacements) <= set(entries)
+    replaced: list[Entry] = []
+    for entry in entries:
+        replaced += replacements.get(entry, [entry])
+    return tuple(replaced)
