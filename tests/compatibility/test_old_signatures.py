@@ -69,6 +69,18 @@ def test_old_positions_reach_the_fields_that_they_meant():
     assert look_up("hardware.simulated.fake.shapes:Effect")(None, {}, False, True).is_view
 
 
+def test_the_parts_of_a_simulation_take_what_only_predictions_need():
+    state = (MagicMock(), None, None, 2, None, None, 0.0, 0, {}, {}, {})
+    machine = look_up("hardware.simulated.execution.run_state:Machine")(*state, True, False, True, {"mine": {}})
+    assert machine.fake and machine.has_rounds and not machine.is_asynchronous and machine.placement == {"mine": {}}
+    hardware = composed.unchecked(*SMALL).hardware
+    symmetry = look_up("hardware.simulated.symmetry:Symmetry")([look_up("twinclock:Axis")(4, alike=True)])
+    for given, simulated in ((None, [0, 1, 2, 3]), (symmetry, [0])):
+        engine = hardware.simulation(0).machine.engine
+        fabric = look_up("hardware.simulated.fabric:Fabric")(engine, hardware.network, hardware.protocol, 4, given)
+        assert fabric.simulated(np.arange(4)).tolist() == simulated and fabric.links.verdict() == ""
+
+
 def test_parts_of_a_worker_deal_the_whole_budget(monkeypatch):
     setup = composed.setup(*SMALL, "budget.epochs=2")
     program = make_program(setup)

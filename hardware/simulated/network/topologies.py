@@ -5,7 +5,6 @@ Links are directed and named after a host and a port, or after their two ends: `
 
 from collections import Counter
 from dataclasses import dataclass
-from heapq import heappop, heappush
 from itertools import pairwise
 from math import prod
 from operator import itemgetter
@@ -15,6 +14,7 @@ import numpy as np
 from typing_extensions import override
 
 from hardware.simulated.network.base import GroupedNetwork, Network, Wires
+from hardware.simulated.network.graphs import find_shortest_paths, is_edge
 from harness.errors import UserError, require
 from harness.rules import Count, NonNegative, Positive, Within, optional
 
@@ -326,7 +326,7 @@ class Edges(Network):
         super().__post_init__()
         for edge in self.edges:
             rule = "must be lists [one end, other end, latency in s >= 0, bytes/s > 0]"
-            require(_is_edge(edge), "hardware.network.edges", rule, edge)
+            require(is_edge(edge), "hardware.network.edges", rule, edge)
             twins = [other for other in self.edges if {*other[:2]} == {*edge[:2]}]
             require(len(twins) == 1, "hardware.network.edges", "must name each pair of ends once", twins)
         names = Counter(f"{a}-{b}" for one, other, *_ in self.edges for a, b in ((one, other), (other, one)))
@@ -361,7 +361,7 @@ class Edges(Network):
         latency_s = [*inside.values()] + [edge[2] for edge in directed]
         bandwidth = [self.inside_bandwidth_bytes_per_s] * len(inside) + [edge[3] for edge in directed]
         index = {(a, b): len(inside) + i for i, (a, b, _, _) in enumerate(directed)}
-        paths = {f"host{host}": self._shortest_paths(f"host{host}", directed) for host in range(num_hosts)}
+        paths = {f"host{host}": find_shortest_paths(f"host{host}", directed) for host in range(num_hosts)}
 
         def links(source: int, destination: int) -> list[int]:
             a, b = (f"host{device // self.devices_per_host}" for device in (source, destination))
@@ -384,32 +384,6 @@ class Edges(Network):
             return table
 
         return Wires(names, np.array(latency_s), np.array(bandwidth), route)
-
-    def _shortest_paths(self, source: str, directed: list[tuple]) -> dict[str, tuple[str, ...]]:
-        """Return the nodes of the shortest path to each node. Ties are broken by fewest hops, then by name."""
-        near: dict[str, list[tuple[str, float]]] = {}
-        for a, b, latency_s, _ in directed:
-            near.setdefault(a, []).append((b, latency_s))
-        paths: dict[str, tuple[str, ...]] = {}
-        heap: list[tuple[float, int, tuple[str, ...]]] = [(0.0, 1, (source,))]
-        while heap:
-            length_s, hops, path = heappop(heap)
-            if path[-1] not in paths:
-                paths[path[-1]] = path
-                for node, latency_s in near.get(path[-1], []):
-                    heappush(heap, (length_s + latency_s, hops + 1, (*path, node)))
-        return paths
-
-
-def _is_edge(edge: Any) -> bool:
-    return (
-        isinstance(edge, list)
-        and len(edge) == 4
-        and all(isinstance(end, str) for end in edge[:2])
-        and all(isinstance(number, (int, float)) for number in edge[2:])
-        and edge[2] >= 0
-        and edge[3] > 0
-    )
 
 
 def _ports(kind: str, count: int) -> list[str]:

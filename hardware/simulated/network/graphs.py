@@ -1,0 +1,36 @@
+"""Checks the edges of any graph of links, and finds the routes through it by Dijkstra's algorithm."""
+
+from heapq import heappop, heappush
+from typing import Any
+
+
+def is_edge(edge: Any) -> bool:
+    """Return whether a setting is a list [one end, other end, latency in s, bytes/s] with valid numbers."""
+    return (
+        isinstance(edge, list)
+        and len(edge) == 4
+        and all(isinstance(end, str) for end in edge[:2])
+        and all(isinstance(number, (int, float)) for number in edge[2:])
+        and edge[2] >= 0
+        and edge[3] > 0
+    )
+
+
+def find_shortest_paths(source: str, directed: list[tuple]) -> dict[str, tuple[str, ...]]:
+    """Return the nodes of the shortest path to each node. Ties are broken by fewest hops, then by name.
+
+    Args:
+        directed: a tuple (from, to, latency in s, bytes/s) for each link.
+    """
+    near: dict[str, list[tuple[str, float]]] = {}
+    for a, b, latency_s, _ in directed:
+        near.setdefault(a, []).append((b, latency_s))
+    paths: dict[str, tuple[str, ...]] = {}
+    heap: list[tuple[float, int, tuple[str, ...]]] = [(0.0, 1, (source,))]
+    while heap:
+        length_s, hops, path = heappop(heap)
+        if path[-1] not in paths:
+            paths[path[-1]] = path
+            for node, latency_s in near.get(path[-1], []):
+                heappush(heap, (length_s + latency_s, hops + 1, (*path, node)))
+    return paths
