@@ -9,7 +9,7 @@ import math
 import threading
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import torch
 from torch import nn
@@ -149,7 +149,7 @@ def _read_operand(node: Any) -> float | None:
         return abs(operand)
     if operand.dim():
         return None
-    return abs(operand.tolist()) if operand.is_cpu and type(operand) is torch.Tensor else math.nan
+    return abs(cast(float, operand.tolist())) if operand.is_cpu and type(operand) is torch.Tensor else math.nan
 
 
 def _is_penalty(reduced: Reduced) -> bool:
