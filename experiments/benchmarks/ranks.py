@@ -33,7 +33,7 @@ from unittest.mock import patch
 from typing_extensions import override
 
 from hardware.real.transport import progress
-from harness.core.program.program import Program
+from harness.core.program.program import Program, Rank
 from harness.core.worker import Worker
 from harness.environment.system import allowed_cpus, pin
 from harness.runner.build import build_setup
@@ -66,7 +66,8 @@ class CountedProgram(Program):
     profiles: bool
 
     @override
-    def run(self, worker: Worker) -> None:
+    def run(self, worker: Rank) -> None:
+        assert isinstance(worker, Worker)
         profile = cProfile.Profile()
         before: Counts = {}
         start_clock = worker._place.start_clock

@@ -39,8 +39,7 @@ from hardware.base import Execution, Hardware
 from hardware.real.cores.topology import read_topology
 from harness.calibration import core, files, memory
 from harness.core.contract.observation import Observation
-from harness.core.program.program import Program
-from harness.core.worker import Worker
+from harness.core.program.program import Program, Rank
 from harness.problems.base import Problem
 from harness.records.metrics import history, to_target
 from harness.runner.evaluation.snapshots import evaluate_snapshots
@@ -86,7 +85,7 @@ class Watched(Program):
 
     stolen_s: list[float] = field(default_factory=list)
 
-    def run(self, worker: Worker) -> None:
+    def run(self, worker: Rank) -> None:
         """Do one worker's whole training."""
         before_s = kept_waiting_s()
         super().run(worker)

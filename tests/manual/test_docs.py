@@ -60,6 +60,15 @@ def test_named_files_exist(page):
         assert (ROOT / name).exists(), name
 
 
+def test_the_path_of_a_gradient_names_functions_of_its_files():
+    steps = re.findall(
+        r"^\| \w+ \| `(\S+\.py)` \| `(\w+)` \|", (ROOT / "docs/concepts/architecture.md").read_text(), re.M
+    )
+    assert len(steps) > 20
+    for file, function in steps:
+        assert f"def {function}(" in (ROOT / file).read_text(), (file, function)
+
+
 @pytest.mark.parametrize("module", MODULES)
 def test_doctests(module):
     linecache.clearcache()  # otherwise every doctest checks the files of all earlier tracebacks for changes

@@ -1,1 +1,15 @@
-"""Runs workers as processes of this machine."""
+"""Runs workers as processes of this machine.
+
+processes.py       the parent's side: starts the workers, and collects their results
+worker_process.py  the child's side: joins `torch.distributed`, and trains
+messages.py        what the two sides send over their pipe
+rank_place.py      the `Place` of any rank that is a process; process_place.py completes it for this machine
+crew.py            describes the workers of a run
+fork_server.py     forks workers from a process that has imported what fork_server_preload.py lists
+parcel.py          sends the program to all workers at once
+rendezvous.py      the file through which the workers find each other
+loaders.py         the processes that read a worker's batches ahead
+snapshot_log.py    carries snapshots to the parent
+output.py          redirects what workers print in a job of a sweep
+conclusion.py      completes the run's `Execution`
+"""
