@@ -51,7 +51,7 @@ def look_at_the_end(execution: Execution, machine: Machine, workers: Sequence[Wo
     updates = machine.counters["updates"]
     has_servers = workers[0].program.algorithm.servers() > 0
     if has_servers:  # the rank that has counted last has the newest weights; a later one is a server with a shard
-        workers = sorted(workers, key=lambda worker: (-worker._observer._seen[0], worker.rank))
+        workers = sorted(workers, key=lambda worker: (-worker._observer.samples, worker.rank))
     models = (worker._last_observed() for worker in workers)
     model = next((each for each in models if each is not None), None)
     evaluated = max((seen.samples for seen in execution.observations if not seen.is_probe), default=0)

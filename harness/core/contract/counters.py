@@ -33,7 +33,7 @@ class PlaceCounters(ABC):
         """Atomically add to a counter of the run, and return its previous value.
 
         Args:
-            counter: one of `COUNTERS`; if threads or simulated ranks share memory, also `sampling.counter` of any pool.
+            counter: one of `COUNTERS`; if threads or simulated ranks share memory, also `pool.counter` of any pool.
         """
 
     @abstractmethod

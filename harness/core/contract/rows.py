@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 import torch
@@ -143,17 +143,22 @@ class PermutedRows:
         return self._order.rows(epoch * self._epoch_rows, (epoch + 1) * self._epoch_rows)
 
 
-def within_epochs(positions: Iterator[tuple[int, int]], rows: int, epochs: int) -> Iterator[tuple[int, int, int]]:
+class RowRange(NamedTuple):
+    """The positions start .. stop - 1 of one epoch."""
+
+    epoch: int
+    start: int
+    stop: int
+
+
+def within_epochs(positions: Iterator[tuple[int, int]], rows: int, epochs: int) -> Iterator[RowRange]:
     """Cut batches at the ends of epochs. Every epoch is yielded, with an empty batch if necessary.
 
     Args:
         positions: for each batch the position at which it starts, and its size.
         rows: the number of rows in an epoch.
 
-    Yields:
-        the epoch, and the positions in it at which the batch starts and stops.
-
-    >>> list(within_epochs(iter([(0, 3), (3, 4)]), rows=5, epochs=3))
+    >>> [tuple(batch) for batch in within_epochs(iter([(0, 3), (3, 4)]), rows=5, epochs=3)]
     [(0, 0, 3), (0, 3, 5), (1, 0, 2), (2, 0, 0)]
     """
     reached = 0
@@ -161,12 +166,14 @@ def within_epochs(positions: Iterator[tuple[int, int]], rows: int, epochs: int) 
         stop = position + size
         while position < stop:
             epoch, start = divmod(position, rows)
-            yield from ((passed, 0, 0) for passed in range(reached, epoch))
+            for passed in range(reached, epoch):
+                yield RowRange(passed, 0, 0)
             end = min(stop, (epoch + 1) * rows)
-            yield epoch, start, end - epoch * rows
+            yield RowRange(epoch, start, end - epoch * rows)
             reached = epoch + 1
             position = end
-    yield from ((passed, 0, 0) for passed in range(reached, epochs))
+    for passed in range(reached, epochs):
+        yield RowRange(passed, 0, 0)
 
 
 def _own_part(rows: int, nodes: Sequence[int], node: int | None, rank: int) -> tuple[int, int]:

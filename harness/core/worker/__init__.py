@@ -8,6 +8,8 @@ saving/     what it saves in a checkpoint, and when
 observing/  its counts, its measures and the snapshots of its model
 untimed/    keeps its set-up and its compilations off the clock
 
+`parts.py` builds the parts in the first three folders. `prediction.py` has their variants for a run with fake tensors.
+
 `Worker` is final and holds the rules that are the same everywhere (budget, order of samples, snapshots).
 What differs between a pinned thread, a process and a simulated rank is behind `Place`.
 """
@@ -29,17 +31,15 @@ from harness.core.program.program import Program
 from harness.core.worker.asynchronous import Asynchronous
 from harness.core.worker.kernels import Kernels
 from harness.core.worker.memory import SharedMemory
-from harness.core.worker.observing.chunk_observer import ChunkObserver
-from harness.core.worker.observing.evaluating_observer import EvaluatingObserver
 from harness.core.worker.observing.model_watch import ModelWatch
-from harness.core.worker.observing.observer import Observed, Observer
-from harness.core.worker.observing.shards import Part
-from harness.core.worker.observing.waiting_observer import WaitingObserver
+from harness.core.worker.observing.shards import Observed, Part
+from harness.core.worker.parts import build_parts
+from harness.core.worker.prediction import build_prediction_parts
 from harness.core.worker.progress import Progress
 from harness.core.worker.rank_receiver import RankReceiver
 from harness.core.worker.samples.presence import Presence
 from harness.core.worker.samples.sampler import Sampler
-from harness.core.worker.samples.stream_share import report_sketches
+from harness.core.worker.saving.names import COUNTS, GENERATORS, MODELS, OWN_GENERATOR, SALT
 from harness.core.worker.saving.state import State
 from harness.core.worker.synchronization import Synchronization
 from harness.core.worker.timing import Timing
@@ -79,6 +79,11 @@ class Worker:
         progress: reports progress between calls of `observe`.
     """
 
+    sampler: Sampler
+    presence: Presence
+    state: State
+    watch: ModelWatch
+
     def __init__(self, place: Place, program: Program) -> None:
         self.rank = place.rank
         self.num_workers = program.workers(place.num_workers)
@@ -86,51 +91,34 @@ class Worker:
         self.seed = program.seed
         self.sees_values = not program.problem.is_fake
         self.generator = torch.Generator().manual_seed(program.seed * 1_000_003 + place.rank)
-        self._synchronization = Synchronization(place, self.num_workers)
-        can_replay = program.attempt.folder is None and not program.algorithm.needs_shared_memory
-        can_replay = can_replay and program.timetable is None
-        place.interleaving = Interleaving(unrecorded=None if can_replay else {})
+        self._place = place
+        self._is_off_the_clock = False
+        place.interleaving = _begin_interleaving(program)
         place.measures = {}
+        with _disable_current_modes():  # copying a part's tensors is no work of the simulated device
+            self.program = replace(program, algorithm=copy_algorithm(program.algorithm))
+
+        parts = build_parts(place, program) if self.sees_values else build_prediction_parts(place, program)
+        self.watch = parts.watch
+        self._observer = parts.observer
+        self.state = parts.state
+        self.presence = parts.presence
+        self.sampler = parts.sampler
+        if self.sampler._stream is not None:
+            self._observer.sent.include_stream(self.sampler._stream)
+
         recording = self.rank, place.interleaving, program.replay
         sources = Decisions("sources", "receives", *recording)
         turns = Decisions("turns", "takes turns", *recording)
-        self._place = place
-        with _disable_current_modes():  # copying a part's tensors is no work of the simulated device
-            self.program = replace(program, algorithm=copy_algorithm(program.algorithm))
-        self.watch = ModelWatch(place, program)
-        self._observer = Observer(place, program)
-        if program.chunk_growth is not None and not program.observes_own:
-            self._observer = ChunkObserver(place, program)
-        if program.steering_metrics:
-            self._observer = WaitingObserver(place, program)
-        if program.evaluates_on_workers:
-            self._observer = EvaluatingObserver(place, program, self.watch.finish)
-        self.state = State(place, program, self._observer)
-        self.presence = Presence(place, program, self.state, self._observer)
-        self.sampler = Sampler(place, program, self.state, self.watch, self.presence)
-        counting = self.state._tracked.counting
-        self._observer.sent.served_bytes = lambda: counting.served_bytes()
-        counting.list_curves = self._observer.curves.list_sums
-        self._is_off_the_clock = False
-        self.memory = SharedMemory(place)
+        times = Decisions("times", "reads the clock", *recording)
+        self._synchronization = Synchronization(place, self.num_workers)
         self._compile_pauses = CompilePauses(place)
+        self.memory = SharedMemory(place)
         self.progress = Progress(place)
         self.kernels = Kernels(place, program, self.sampler, self._synchronization, self._observer)
         self.asynchronous = Asynchronous(place, sources, turns, self._synchronization)
-        self.timing = Timing(
-            place,
-            Decisions("times", "reads the clock", *recording),
-            self._synchronization,
-            self.state.start_s,
-            self.state._start.end_setup,
-        )
-        runtime = self.state._runtime
-        runtime |= {"worker.generator": self.generator, "the counts": self._observer, "the kernels' salt": self.kernels}
-        # Workers that are threads share the global generators, so only processes save them.
-        if program.attempt.folder and not program.algorithm.releases_gil(program.problem):
-            runtime["the global generators"] = GlobalGenerators()
-        if program.attempt.folder:
-            self.state._tracked.add_parts(find_users_parts(self.program.algorithm))
+        self.timing = Timing(place, times, self._synchronization, self.state.start_s, self.state._start.end_setup)
+        self._track_runtime(program)
 
     @property
     def clock(self) -> Clock:
@@ -175,8 +163,9 @@ class Worker:
         Raises:
             Diverged: if a parameter is not finite, at an evaluation point or at one of up to 1,000 checks in a run.
         """
-        self._require_clock("worker.observe")
-        if samples:
+        if self._is_off_the_clock:
+            self._refuse_off_the_clock("worker.observe")
+        if samples and self.state._start.is_pending:
             self.state._start.skip_setup()
         self._observer.observe(model, samples, updates, part)
 
@@ -253,7 +242,8 @@ class Worker:
         Raises:
             UserError: if called in a background activity, or if another worker exits without reaching the barrier.
         """
-        self._require_clock("worker.barrier")
+        if self._is_off_the_clock:
+            self._refuse_off_the_clock("worker.barrier")
         self._synchronization.barrier()
 
     def lock(self, name: str) -> AbstractContextManager[None]:
@@ -264,8 +254,22 @@ class Worker:
         """
         return self._synchronization.lock(name)
 
-    def _require_clock(self, name: str) -> None:
-        if self._is_off_the_clock and not self._synchronization.in_background():
+    def _track_runtime(self, program: Program) -> None:
+        """Put the state that the harness keeps for this worker into its checkpoints."""
+        runtime = self.state._runtime
+        runtime[OWN_GENERATOR] = self.generator
+        runtime[COUNTS] = self._observer
+        runtime[SALT] = self.kernels
+        if program.attempt.folder is None:
+            return
+        # Workers that are threads share the global generators, so only processes save them.
+        if not program.algorithm.releases_gil(program.problem):
+            runtime[GENERATORS] = GlobalGenerators()
+        self.state._tracked.add_parts(find_users_parts(self.program.algorithm))
+
+    def _refuse_off_the_clock(self, name: str) -> None:
+        """Refuse a call inside `off_the_clock`, unless a background activity makes it, which goes on training."""
+        if not self._synchronization.in_background():
             raise UserError(f"{name} is part of training, but is called in worker.off_the_clock(): call it outside")
 
     def _read_numbers(self, value: Any) -> list[float] | None:
@@ -289,7 +293,7 @@ class Worker:
         self.state._start.begin_setup()
         saves = program.attempt.folder is not None
         models = BuiltModels(self.clock.paused, frozen_too=not algorithm.splits_model, attributes_too=saves)
-        self.state._runtime["the models' buffers"] = models
+        self.state._runtime[MODELS] = models
         with (
             models.watching(),
             self._observer.point.collecting(),
@@ -307,21 +311,11 @@ class Worker:
             else:
                 self._serve_rows(program.problem)
         self._observer.curves.finish()
-        self._measure_stream()
+        stream_samples = self.sampler._finish_stream()
+        if stream_samples:
+            self.measure("data/stream_samples", float(stream_samples))
         if loss_warnings:
             self.conclude(f"{LOSS_WARNING}{self.rank}", loss_warnings[0])
-
-    def _measure_stream(self) -> None:
-        """Record what the worker has read of a stream, and the length of the stream or its share if that has ended."""
-        stream = self.program.problem.training_stream if self.sees_values else None
-        if stream is None:
-            return
-        read = stream if self.program.division is None else stream.shares.pop(self.rank, None)
-        if read is None:
-            return
-        report_sketches(self._place, read.sketches)
-        if read.pass_samples:
-            self.measure("data/stream_samples", float(read.pass_samples))
 
     def _serve_rows(self, problem: Problem) -> None:
         """Send rows to the workers, as a data server, until all of them have finished. The harness calls this."""
@@ -334,7 +328,7 @@ class Worker:
         self._compile_pauses.catch_up()
         self.state._finish()
         self.sampler._close()
-        self._observer.sent.finish()
+        self._observer.send_last_note()
         if not self.state.has_ended:
             self._observer.finish()
         elif self.presence._is_left_out():
@@ -346,9 +340,18 @@ class Worker:
     def _finish_serving(self) -> None:
         """Take the final snapshot of an observing server, if the run has ended early or with a whole round."""
         self.state._finish()
-        if self.state.has_ended or (self.program.preflight.rounds is not None and self.sees_values):
+        if self.state.has_ended:
             self._observer.finish_early()
+        elif self.program.preflight.rounds is not None:
+            self._observer.finish_rounds()
 
     def _last_observed(self) -> Any:
         """Return a current copy of the model last passed to `observe`, or None. The harness calls this."""
         return self._observer.last()
+
+
+def _begin_interleaving(program: Program) -> Interleaving:
+    """Return an empty record of a rank's decisions. In a run that cannot be replayed, it only counts them."""
+    can_replay = program.attempt.folder is None and not program.algorithm.needs_shared_memory
+    can_replay = can_replay and program.timetable is None
+    return Interleaving(unrecorded=None if can_replay else {})

@@ -4,13 +4,14 @@ from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from functools import cached_property, partial
 from itertools import groupby
-from operator import itemgetter
+from operator import attrgetter
 
 import numpy as np
 import torch
 
 from harness.core.contract.kernel_job import Chunk, Horizon, KernelJob, Merge
 from harness.core.contract.place import Place
+from harness.core.contract.rows import RowRange
 from harness.core.program.program import Program
 from harness.core.worker.observing.observer import Observed, Observer
 from harness.core.worker.samples.chunks import Chunking, ChunkSize
@@ -65,11 +66,11 @@ class Kernels(Stateful):
         indices.check_at_hand()
         with self._place.clock.paused():
             rows = indices.rows(kernel, num_samples)
-        for epoch, start, stop in indices.within_epochs(self._sampler._positions(num_samples, batch_size), num_samples):
-            if rows.turn(epoch):
+        for batch in indices.within_epochs(self._sampler._positions(num_samples, batch_size), num_samples):
+            if rows.turn(batch.epoch):
                 self._barrier()
-            if start < stop:  # other workers may have claimed a whole epoch
-                yield rows.kernel, rows.samples(epoch, start, stop)
+            if batch.start < batch.stop:  # other workers may have claimed a whole epoch
+                yield rows.kernel, rows.samples(batch.epoch, batch.start, batch.stop)
 
     def run(
         self,
@@ -135,22 +136,22 @@ class Kernels(Stateful):
         with self._place.clock.paused():
             rows = indices.rows(kernel, num_samples)
 
-        def read_batches(spans: Iterable[tuple[int, int, int]]) -> Iterator[torch.Tensor]:
-            for epoch, start, stop in spans:
-                if start < stop:
-                    yield rows.samples(epoch, start, stop)
+        def read_batches(batches: Iterable[RowRange]) -> Iterator[torch.Tensor]:
+            for batch in batches:
+                if batch.start < batch.stop:
+                    yield rows.samples(batch.epoch, batch.start, batch.stop)
 
-        def read_epoch(epochs: Iterator[tuple[int, Iterator[tuple[int, int, int]]]]) -> Iterator[torch.Tensor]:
-            _, spans = next(epochs)
-            yield from read_batches(spans)
+        def read_epoch(epochs: Iterator[tuple[int, Iterator[RowRange]]]) -> Iterator[torch.Tensor]:
+            _, batches = next(epochs)
+            yield from read_batches(batches)
 
         for _ in self._sampler._state.intervals():
-            spans = indices.within_epochs(self._sampler._positions(num_samples, batch_size), num_samples)
+            batches = indices.within_epochs(self._sampler._positions(num_samples, batch_size), num_samples)
             if self._program.data.order != "permuted":
-                yield rows.kernel, read_batches(spans)
+                yield rows.kernel, read_batches(batches)
                 continue
-            epochs = groupby(spans, itemgetter(0))
-            for epoch in range(indices._epochs(num_samples)):
+            epochs = groupby(batches, attrgetter("epoch"))
+            for epoch in range(indices.shares.count_epochs(num_samples)):
                 self._barrier()  # the run's clock has its full speed only while no worker is paused
                 rows.turn(epoch)
                 self._barrier()

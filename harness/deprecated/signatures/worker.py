@@ -13,7 +13,9 @@ from harness.core.program.program import Program
 from harness.core.worker import Worker
 from harness.core.worker.observing.model_watch import ModelWatch
 from harness.core.worker.observing.observer import Observer
+from harness.core.worker.samples.dealing import Span
 from harness.core.worker.samples.index_sampler import IndexSampler
+from harness.core.worker.samples.lockstep import Lockstep
 from harness.core.worker.samples.sampler import Sampler
 from harness.core.worker.saving.state import State
 from harness.deprecated.old_calls import only_if
@@ -30,7 +32,16 @@ def init_sampler(self: Sampler, place: Place, program: Program, state: State) ->
     Sampler.__init__(self, place, program, state, ModelWatch(place, program))
 
 
-def yield_positions(self: IndexSampler, num_samples: int, batch_size: int) -> Iterator[tuple[float, int, int]]:
+def init_lockstep(self: Lockstep, ranks: Sequence[int], batches: int, device: torch.device, sees_values: bool) -> None:
+    """Keep `sees_values` only for those who read it, since a message now shows whether it has values."""
+    Lockstep.__init__(self, ranks, batches, device)
+    vars(self)["_sees_values"] = sees_values
+
+
+sees_values = property(lambda lockstep: vars(lockstep).get("_sees_values", True))
+
+
+def yield_positions(self: IndexSampler, num_samples: int, batch_size: int) -> Iterator[Span]:
     """Yield the positions of all batches of the budget, without a stop for checkpoints."""
     return IndexSampler.positions(self, num_samples, batch_size, _is_never_due)
 

@@ -1,6 +1,5 @@
 """Takes the probes of a native kernel only where a chunk ends, however the evaluation points cut it into pieces."""
 
-from bisect import bisect_right
 from collections.abc import Sequence
 
 from typing_extensions import override
@@ -13,8 +12,8 @@ class ChunkObserver(Observer):
 
     @override
     def _pass_probes(self, before: int) -> Sequence[int]:
-        finished = self._program.in_flight.count_finished(self._place.rank, before, self._seen[0])
-        first, passed = (bisect_right(self._probes, samples) for samples in finished)
-        if first < passed and self._probes[passed - 1] >= self._place.probes_from:
+        began, ended = self._program.in_flight.count_finished(self._place.rank, before, self.samples)
+        passed = self._probes.count_until(ended)
+        if self._probes.count_until(began) < passed and self._probes.samples[passed - 1] >= self._place.probes_from:
             return [passed - 1]
         return ()

@@ -2,11 +2,17 @@
 
 A value belongs to the step that the rank's next `observe` reports. Some ranks observe no samples, such as federated
 clients and most servers. Their values belong to the step that the run counts next.
+
+Every value is in exactly one sum, and every sum is sent once. Background activities measure too, so locks guard the
+sums. No lock is held during a call of `Place`, in which a simulated rank may give way to another.
 """
 
 import threading
 from bisect import bisect_right
+from collections.abc import Sequence
 from typing import Any
+
+from typing_extensions import override
 
 from harness.core.checkpoints.counts import ONCE
 from harness.core.contract.observation import MeasuredNote
@@ -25,54 +31,38 @@ WITHOUT_CURVE = (
 )
 
 Sums = dict[str, tuple[float, int]]  # by key, the sum of the values and their number
+StampedSums = list[tuple[int, Sums]]  # sums, each with a sample count that lies in their row
 
 
 class MeasuredCurves:
-    """The sums of one rank's measures, which it sends to the runner as notes."""
+    """The sums of one rank's measures, which it sends to the runner as notes.
+
+    A rank begins with `_SumsByRun`, and has `_SumsByStep` from the first step that it counts.
+
+    Attributes:
+        samples: the run's samples after the last step that this rank has counted.
+    """
 
     def __init__(self, place: Place, program: Program) -> None:
         self._place = place
-        self._milestones = program.milestones
-        self._is_on = not program.problem.is_fake and program.algorithm.compared_with != "nothing"
-        self._saves = program.attempt.folder is not None
-        is_worker = place.rank < program.workers(place.num_workers)
-        self._will_count = is_worker and (program.algorithm.synchronous or not program.algorithm.servers())
-        self._has_counted = False
+        self._outbox = _Outbox(place, keeps_copies=program.attempt.folder is not None)
         self.samples = 0 if program.attempt.start is None else program.attempt.start.samples
-        self._lock = threading.Lock()  # background activities measure too
-        self._in_step: Sums = {}  # the values since the last step that this rank has counted
-        self._unsent: dict[int, Sums] = {}  # by a sample count that lies in their row
-        self._sent: dict[int, Sums] = {}  # the same, for checkpoints
-        self._stamp = 0  # the sample count under which a rank that counts nothing has put its last value
+        is_worker = place.rank < program.workers(place.num_workers)
+        will_count = is_worker and (program.algorithm.synchronous or not program.algorithm.servers())
+        self._sums: _SumsByRun | _SumsByStep
+        self._sums = _SumsByRun(place, program.milestones, self._outbox, self.samples, will_count)
         self._notices: set[str] = set()
 
     def add_value(self, key: str, value: float) -> None:
         """Add a value of `worker.measure`."""
-        if not self._is_on or key.startswith(WITHOUT_CURVE):
-            return
-        sums = {key: (float(value), 1)}
-        if self._has_counted:
-            with self._lock:
-                _add_sums_(self._in_step, sums)
-            return
-        stamp = self._stamp_next_step()
-        with self._lock:
-            _add_sums_(self._unsent.setdefault(stamp, {}), sums)
-        if not self._will_count:
-            self._send_notes()
+        if not key.startswith(WITHOUT_CURVE):
+            self._sums.add({key: (float(value), 1)})
 
     def count_step(self, before: int, after: int) -> None:
         """Assign the values since the last step to one that has raised the run's samples from `before` to `after`."""
-        if after == before:
-            return
-        if self._has_counted and self._unsent and self._find_point(before) > self._find_point(self.samples):
-            self._send_notes()  # another worker has reached an evaluation point
-        self.samples = after
-        self._has_counted = True
-        if self._in_step or self._unsent:
-            self._join_unsent(after)
-            if self._find_point(after) > self._find_point(before):
-                self._send_notes()
+        if after != before:
+            self.samples = after
+            self._sums = self._sums.end_step(before, after)
 
     def send_notice(self, sentence: str) -> None:
         """Tell the user a sentence, once."""
@@ -82,46 +72,172 @@ class MeasuredCurves:
 
     def finish(self) -> None:
         """Send the remaining values. Those after the last step count for that step."""
-        if self._has_counted and self._in_step:
-            self._join_unsent(self.samples)
-        self._send_notes()
+        self._sums.finish()
 
     def list_sums(self) -> list[list[Any]]:
         """Return the sample count, key, sum and number of all values of this execution, for a checkpoint."""
         entries = []
-        with self._lock:
-            for samples, sums in (*self._sent.items(), *self._unsent.items(), (self.samples + 1, self._in_step)):
-                entries += [[samples, key, total, count] for key, (total, count) in sums.items()]
+        for samples, sums in self._outbox.list_sent() + self._sums.list_unsent():
+            for key, (total, count) in sums.items():
+                entries.append([samples, key, total, count])
         return entries
 
-    def _find_point(self, samples: int) -> int:
-        return bisect_right(self._milestones, samples)
+
+class NoCurves(MeasuredCurves):
+    """Drops the values of a run whose history has no curves. It still sends notices."""
+
+    @override
+    def add_value(self, key: str, value: float) -> None:
+        pass
+
+
+def build_curves(place: Place, program: Program) -> MeasuredCurves:
+    """Return the curves of a rank. A benchmark, which trains nothing, has none."""
+    if program.algorithm.compared_with == "nothing":
+        return NoCurves(place, program)
+    return MeasuredCurves(place, program)
+
+
+class _Outbox:
+    """Sends sums to the runner. In a run with checkpoints it keeps a copy of all that it has sent."""
+
+    def __init__(self, place: Place, keeps_copies: bool) -> None:
+        self._place = place
+        self._keeps_copies = keeps_copies
+        self._lock = threading.Lock()
+        self._sent: dict[int, Sums] = {}
+
+    def send(self, samples: int, sums: Sums) -> None:
+        """Send sums for the row that has this sample count, unless they are empty."""
+        if not sums:
+            return
+        if self._keeps_copies:
+            with self._lock:
+                _add_sums_(self._sent.setdefault(samples, {}), sums)
+        self._place.note_measured(MeasuredNote(samples, sums))
+
+    def list_sent(self) -> StampedSums:
+        """Return the copies."""
+        with self._lock:
+            return [(samples, dict(sums)) for samples, sums in self._sent.items()]
+
+
+class _SumsByStep:
+    """The sums of a rank that counts its steps.
+
+    `_step` has the values since the last step. `_row` has the unsent values of earlier steps, which all belong to the
+    row of `_samples`, the sample count after the last step.
+    """
+
+    def __init__(self, milestones: Sequence[int], outbox: _Outbox, step: Sums) -> None:
+        self._milestones = milestones
+        self._outbox = outbox
+        self._lock = threading.Lock()
+        self._step = step
+        self._row: Sums = {}
+        self._samples = 0
+
+    def add(self, sums: Sums) -> None:
+        """Add values to the current step."""
+        with self._lock:
+            _add_sums_(self._step, sums)
+
+    def end_step(self, before: int, after: int) -> "_SumsByStep":
+        """Move the step's values to its row, send the row if that is complete, and return these sums."""
+        if self._row and self._has_point_between(self._samples, before):
+            self._send_row()  # another worker has reached an evaluation point
+        self._samples = after
+        if self._step:
+            self._move_step_to_row()
+        if self._row and self._has_point_between(before, after):
+            self._send_row()
+        return self
+
+    def finish(self) -> None:
+        """Send all values, in the row of the last step."""
+        self._move_step_to_row()
+        self._send_row()
+
+    def list_unsent(self) -> StampedSums:
+        """Return copies of the sums that have not been sent."""
+        with self._lock:
+            return [(self._samples, dict(self._row)), (self._samples + 1, dict(self._step))]
+
+    def _has_point_between(self, before: int, after: int) -> bool:
+        return bisect_right(self._milestones, before) < bisect_right(self._milestones, after)
+
+    def _move_step_to_row(self) -> None:
+        with self._lock:
+            _add_sums_(self._row, self._step)
+            self._step = {}
+
+    def _send_row(self) -> None:
+        with self._lock:
+            row = self._row
+            self._row = {}
+        self._outbox.send(self._samples, row)
+
+
+class _SumsByRun:
+    """The sums of a rank that has counted no step. The samples that the whole run has counted decide their row.
+
+    Args:
+        first_samples: the sample count at which this execution has begun.
+        will_count: whether the rank is expected to count a step. It then holds its values back for that step, and
+            otherwise it sends each at once.
+    """
+
+    def __init__(
+        self, place: Place, milestones: Sequence[int], outbox: _Outbox, first_samples: int, will_count: bool
+    ) -> None:
+        self._place = place
+        self._milestones = milestones
+        self._outbox = outbox
+        self._first_samples = first_samples
+        self._lock = threading.Lock()
+        self._held: dict[int, Sums] | None = {} if will_count else None
+        self._stamp = 0  # the sample count of the last value; it changes only with the row, so that sums join
+
+    def add(self, sums: Sums) -> None:
+        """Add values to the step that the run counts next."""
+        stamp = self._stamp_next_step()
+        with self._lock:
+            if self._held is not None:
+                _add_sums_(self._held.setdefault(stamp, {}), sums)
+                return
+        self._outbox.send(stamp, sums)
+
+    def end_step(self, before: int, after: int) -> _SumsByStep:
+        """Return the sums that the rank has from now on. Its first step gets all values that were held back."""
+        step: Sums = {}
+        for sums in self._release().values():
+            _add_sums_(step, sums)
+        return _SumsByStep(self._milestones, self._outbox, step).end_step(before, after)
+
+    def finish(self) -> None:
+        """Send the values that were held back for a step that never came."""
+        for stamp, sums in self._release().items():
+            self._outbox.send(stamp, sums)
+
+    def list_unsent(self) -> StampedSums:
+        """Return copies of the sums that are held back."""
+        with self._lock:
+            return [(stamp, dict(sums)) for stamp, sums in (self._held or {}).items()]
+
+    def _release(self) -> dict[int, Sums]:
+        """Return the sums that were held back. A value that a background activity adds later is sent at once."""
+        with self._lock:
+            held = self._held or {}
+            self._held = None
+        return held
 
     def _stamp_next_step(self) -> int:
-        """Return a sample count in the row of the run's next step. It stays the same for a row, so that sums join."""
-        counted = min(max(self.samples, self._place.peek_samples()), self._milestones[-1] - 1)
-        if not self._stamp or self._find_point(counted) > self._find_point(self._stamp - 1):
+        """Return a sample count in the row of the run's next step."""
+        milestones = self._milestones
+        counted = min(max(self._first_samples, self._place.peek_samples()), milestones[-1] - 1)
+        if not self._stamp or bisect_right(milestones, counted) > bisect_right(milestones, self._stamp - 1):
             self._stamp = counted + 1
         return self._stamp
-
-    def _join_unsent(self, samples: int) -> None:
-        """Put all values that have not been sent under one sample count."""
-        with self._lock:
-            joined: Sums = {}
-            for sums in (*self._unsent.values(), self._in_step):
-                _add_sums_(joined, sums)
-            self._unsent = {samples: joined}
-            self._in_step = {}
-
-    def _send_notes(self) -> None:
-        with self._lock:
-            unsent = self._unsent
-            self._unsent = {}
-            if self._saves:
-                for samples, sums in unsent.items():
-                    _add_sums_(self._sent.setdefault(samples, {}), sums)
-        for samples, sums in unsent.items():
-            self._place.note_measured(MeasuredNote(samples, sums))
 
 
 def _add_sums_(sums: Sums, more: Sums) -> None:

@@ -7,7 +7,6 @@ Rank 0 reports for all workers. The wait at the barrier counts as run time, sinc
 
 import math
 import time
-from bisect import bisect_right
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -50,7 +49,7 @@ class EvaluatingObserver(Observer):
     @override
     def finish(self) -> None:
         if self._model is not None and not self._has_ended:
-            self._meet(None if self._reported == self._seen[0] else len(self._milestones), None, is_last=True)
+            self._meet(None if self._reported == self.samples else self._early_end, None, is_last=True)
 
     @override
     def finish_early(self) -> None:
@@ -58,11 +57,13 @@ class EvaluatingObserver(Observer):
 
     @override
     def _take_due(self, before: int) -> None:
-        reached, passed = (bisect_right(each, self._seen[0]) for each in (self._milestones, self._probes))
-        milestone = reached - 1 if bisect_right(self._milestones, before) < reached else None
-        probe, self._probed = passed - 1 if self._probed < passed else None, max(self._probed, passed)
+        reached = self._milestones.count_until(self.samples)
+        milestone = reached - 1 if self._milestones.count_until(before) < reached else None
+        probe = None
+        if self.samples >= self._probes.next_samples:
+            probe = self._probes.pass_until(self.samples)[-1]
         if milestone is not None or probe is not None:
-            self._meet(milestone, probe, is_last=reached == len(self._milestones))
+            self._meet(milestone, probe, is_last=reached == len(self._milestones.samples))
 
     @override
     def _report(self, milestone: int) -> None:
@@ -78,7 +79,7 @@ class EvaluatingObserver(Observer):
             self._check_model()
         place.settle_model()
         place.barrier(place.num_workers)
-        stamp = Observation(place.clock.now(), time.perf_counter(), *self._seen, torch.empty(0))
+        stamp = Observation(place.clock.now(), time.perf_counter(), self.samples, self.updates, torch.empty(0))
         with place.clock.paused(), torch.no_grad(), suppress(Abandoned):
             if place.rank == 0:
                 stamp = replace(stamp, sent_bytes=self.sent.read_bytes(None))
@@ -91,7 +92,7 @@ class EvaluatingObserver(Observer):
             for number, is_probe in numbers if place.rank == 0 else ():
                 place.report(replace(stamp, milestone=number, is_probe=is_probe))
             if milestone is not None:
-                self._reported = self._seen[0]
+                self._reported = self.samples
                 self._share_metrics(stamp.metrics or {})
 
     def _share_metrics(self, metrics: Mapping[str, float]) -> None:
@@ -102,7 +103,7 @@ class EvaluatingObserver(Observer):
         own = [metrics.get(name, math.nan) if self._place.rank == 0 else 0.0 for name in names]
         values = torch.tensor(own, dtype=torch.float64)
         self._place.all_reduce_aside(values, ReduceOp.SUM)
-        self.feedback.add_evaluation(self._seen[0], dict(zip(names, values.tolist(), strict=True)))
+        self.feedback.add_evaluation(self.samples, dict(zip(names, values.tolist(), strict=True)))
 
     def _if_needed(self, probe: int) -> int | None:
         """Return the probe, or None if the runner does not need it.
@@ -112,8 +113,8 @@ class EvaluatingObserver(Observer):
         needed_from = torch.tensor([self._place.probes_from], dtype=torch.float64)
         self._place.all_reduce_aside(needed_from, ReduceOp.MAX)
         if float(needed_from) == math.inf:
-            self._probed = len(self._probes)
-        return probe if self._probes[probe] >= float(needed_from) else None
+            self._probes.pass_until(math.inf)
+        return probe if self._probes.samples[probe] >= float(needed_from) else None
 
     def _evaluated(self, stamp: Observation, needs_metrics: bool, is_last: bool) -> Observation:
         with self.point.entered():

@@ -31,7 +31,7 @@ class ModelWatch:
         self._program = program
         algorithm = program.algorithm
         problem = program.problem
-        is_users = problem.runs_user_code and not problem.is_fake and not algorithm.releases_gil(problem)
+        is_users = self._has_users_model()
         self._is_users_model = is_users
         self.is_on = is_users and algorithm.uses_standard_step
         rewritten = (lambda: problem.traits.rewritten) if is_users else tuple
@@ -85,6 +85,11 @@ class ModelWatch:
         if self._replica:
             self._record_checksums()
         self._compare_paths()
+
+    def _has_users_model(self) -> bool:
+        """Return whether a user's code computes the steps, and not only built-in code or a native kernel."""
+        problem = self._program.problem
+        return problem.runs_user_code and not self._program.algorithm.releases_gil(problem)
 
     def _record_checksums(self) -> None:
         self._place.settle_model()  # the last step must not end inside the pause

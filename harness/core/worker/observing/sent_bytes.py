@@ -5,60 +5,82 @@ that worker's bytes, and the runner adds them up. Synchronous workers also send 
 """
 
 from bisect import bisect_right
-from collections.abc import Callable
 
 from harness.core.checkpoints.counts import SENT
 from harness.core.contract.observation import SentNote
 from harness.core.contract.place import Place
 from harness.core.program.program import Program
+from harness.sampling.streaming import Stream
 
 
 class SentBytes:
-    """Reads the ranks' counts of bytes for one rank's snapshots and notes.
+    """Reads the counts of bytes that the hardware and a data server's stream keep. It counts nothing itself.
 
     Attributes:
-        served_bytes: returns the bytes that this rank has requested from data servers.
+        is_known: False after a resume from a checkpoint of an earlier version, which has no counts.
     """
 
     def __init__(self, place: Place, program: Program) -> None:
         self._place = place
-        self._program = program
-        self.served_bytes: Callable[[], int] = lambda: 0
         num_workers = program.workers(place.num_workers)
         self._servers = range(num_workers, num_workers + program.algorithm.servers())
-        start = program.attempt.start
         counted = program.attempt.counted
-        self._is_known = start is None or counted is not None  # checkpoints of earlier versions have no counts
+        self.is_known = program.attempt.start is None or counted is not None
         self._earlier_bytes = 0 if counted is None else counted.totals.get(SENT, 0)
-        has_one_reporter = program.evaluates_on_workers or not program.observes_own
-        is_in_step = program.algorithm.synchronous and place.num_workers > 1 and place.rank < num_workers
-        self._takes_notes = self._is_known and is_in_step and has_one_reporter and not program.problem.is_fake
-        _, self._shares = program.share(place)
-        self._samples = 0 if start is None else start.samples
-        self._noted_samples = self._samples
-        self._next_point = 0  # the sample count at which a note may be due
+        self._stream: Stream | None = None  # set once, before the first batch
+
+    def include_stream(self, stream: Stream) -> None:
+        """Count the rows that this worker requests from its data server as its own bytes."""
+        self._stream = stream
 
     def read_bytes(self, member: int | None) -> int | None:
         """Return the bytes for a snapshot of the run's model, or of this worker's if it is the `member`."""
-        if not self._is_known:
+        if not self.is_known:
             return None
         if member is None:
             return self._earlier_bytes + self._place.read_sent_bytes(range(self._place.num_workers))
-        server_bytes = self._place.read_sent_bytes(self._servers) if member == 0 else 0
-        return self._read_worker_bytes() + server_bytes
+        server_bytes = self.read_server_bytes() if member == 0 else 0
+        return self.read_worker_bytes() + server_bytes
+
+    def read_worker_bytes(self) -> int:
+        """Return what this worker has sent and has requested from data servers. Rank 0 adds earlier executions."""
+        rank = self._place.rank
+        earlier_bytes = self._earlier_bytes if rank == 0 else 0
+        return earlier_bytes + self._place.read_sent_bytes([rank]) + self.read_served_bytes()
+
+    def read_server_bytes(self) -> int:
+        """Return what the algorithm's servers have sent."""
+        return self._place.read_sent_bytes(self._servers)
+
+    def read_served_bytes(self) -> int:
+        """Return what this rank has requested from data servers."""
+        return 0 if self._stream is None else self._stream.asked_bytes
+
+
+class SentNoteSender:
+    """Sends a note of a synchronous worker's bytes after each step at which rank 0 takes a snapshot.
+
+    The last note was sent at `_noted_samples` <= `_samples`, and no evaluation point lies before `_next_point`.
+    """
+
+    def __init__(self, place: Place, program: Program, sent: SentBytes) -> None:
+        self._place = place
+        self._program = program
+        self._sent = sent
+        self._samples = 0 if program.attempt.start is None else program.attempt.start.samples
+        self._noted_samples = self._samples
+        self._next_point = 0
 
     def count_step(self, samples: int) -> None:
-        """Count this worker's samples of a step, and send a note if the step has reached an evaluation point."""
-        if not self._takes_notes:
-            return
+        """Count the samples of all workers in a step, and send a note if the step has reached an evaluation point."""
         before = self._samples
-        self._samples += samples * self._shares
+        self._samples += samples
         if self._samples >= self._next_point:
             self._pass_points(before)
 
     def finish(self) -> None:
         """Send a note of the last step, at which a run that ends early takes a further snapshot."""
-        if self._takes_notes and self._noted_samples < self._samples:
+        if self._noted_samples < self._samples:
             self._send_note()
 
     def _pass_points(self, before: int) -> None:
@@ -76,11 +98,15 @@ class SentBytes:
 
     def _send_note(self) -> None:
         self._noted_samples = self._samples
-        server_bytes = self._place.read_sent_bytes(self._servers)
-        self._place.note_sent(SentNote(self._place.rank, self._samples, self._read_worker_bytes(), server_bytes))
+        server_bytes = self._sent.read_server_bytes()
+        self._place.note_sent(SentNote(self._place.rank, self._samples, self._sent.read_worker_bytes(), server_bytes))
 
-    def _read_worker_bytes(self) -> int:
-        """Return what this worker has sent and has requested from data servers. Rank 0 adds earlier executions."""
-        rank = self._place.rank
-        earlier_bytes = self._earlier_bytes if rank == 0 else 0
-        return earlier_bytes + self._place.read_sent_bytes([rank]) + self.served_bytes()
+
+def build_note_sender(place: Place, program: Program, sent: SentBytes) -> SentNoteSender | None:
+    """Return the sender of a worker whose bytes are part of another rank's snapshots; None for any other rank."""
+    is_worker = place.rank < program.workers(place.num_workers)
+    is_in_step = program.algorithm.synchronous and place.num_workers > 1 and is_worker
+    has_one_reporter = program.evaluates_on_workers or not program.observes_own
+    if sent.is_known and is_in_step and has_one_reporter:
+        return SentNoteSender(place, program, sent)
+    return None

@@ -1,6 +1,5 @@
 """The observer for simulated workers whose next step depends on an evaluation; see `feedback.py`."""
 
-from bisect import bisect_right
 from collections.abc import Sequence
 
 from typing_extensions import override
@@ -14,13 +13,13 @@ class WaitingObserver(Observer):
     @override
     def _take_due(self, before: int) -> None:
         super()._take_due(before)
-        if bisect_right(self._milestones, before) == bisect_right(self._milestones, self._seen[0]):
+        if self._milestones.count_until(before) == self._milestones.count_until(self.samples):
             return
         place = self._place
         place.settle_model()
         place.barrier(place.num_workers)
         with place.clock.paused():
-            self.feedback.add_evaluation(self._seen[0], place.evaluate_snapshots())
+            self.feedback.add_evaluation(self.samples, place.evaluate_snapshots())
 
     @override
     def _snapshot(self, milestones: Sequence[int], probes: Sequence[int]) -> None:

@@ -18,13 +18,11 @@ class Lockstep:
     Args:
         ranks: the ranks of the workers.
         batches: the number of different batches in one step of these workers.
-        sees_values: False with fake tensors.
     """
 
     ranks: Sequence[int]
     batches: int
     device: torch.device
-    sees_values: bool
 
     def send(self, start: int | None) -> None:
         """Send the other workers the position of the next step's first sample; None if there is no further step."""
@@ -38,5 +36,6 @@ class Lockstep:
         """Return the position that the first worker has sent, or None if there is no further step."""
         message = torch.empty(1, dtype=torch.int64, device=self.device)
         dist.recv(message, self.ranks[0], tag=TAG)
-        start = int(message if self.sees_values else announced(message)[0])
+        header = announced(message)  # only a message without values has one
+        start = int(header[0] if header else message)
         return None if start < 0 else start

@@ -10,11 +10,16 @@ A batch that has begun is finished. Before its next batch an absent worker waits
 
 import math
 from collections.abc import Callable, Sequence
+from functools import partial
+
+from typing_extensions import override
 
 from harness.core.contract.place import Place
+from harness.core.program.attendance import Attendance
 from harness.core.program.program import Program
 from harness.core.worker.observing.observer import Observer
 from harness.core.worker.samples.lockstep import Lockstep
+from harness.core.worker.samples.pool import Pool
 from harness.core.worker.saving.state import State
 from harness.errors import UserError
 
@@ -29,80 +34,117 @@ class Presence:
             its weights are old. It is equal on all workers of a replica, and true at the first batch after a resume.
     """
 
-    def __init__(self, place: Place, program: Program, state: State, observer: Observer) -> None:
+    def __init__(self) -> None:
+        self.has_returned = False
+
+    def is_present(self, rank: int) -> bool:
+        """Return whether the timetable has a worker present now."""
+        return True
+
+    def must_leave(self) -> bool:
+        """Return whether this worker's replica is to be absent now. All workers of a replica call this together."""
+        return False
+
+    def _keep_in_lockstep(self, lockstep: Lockstep) -> None:
+        """Let the workers of a replica be absent whenever one of them is."""
+
+    def _wait_for_step(self) -> None:
+        """Wait until this worker is present or the run ends, in a loop that no checkpoint can interrupt."""
+
+    def _wait_for_claim(self, pool: Pool, end: int, saves: bool) -> bool:
+        """Wait until this worker's replica is present, or no batch is left. Return False if the interval ends first.
+
+        Args:
+            pool: the workers that can take this one's batches.
+            end: no batch is left once the pool has dealt this many samples.
+            saves: whether a checkpoint can be taken here.
+        """
+        return True
+
+    def _begin_batch(self) -> None:
+        """Set `has_returned` for the batch that an asynchronous worker has claimed."""
+
+    def _wake_others(self) -> None:
+        """Let absent workers look whether they are needed."""
+
+    def _is_left_out(self) -> bool:
+        """Return whether the last model of a run that has ended early is averaged without this worker's."""
+        return False
+
+
+class PresenceByTimetable(Presence):
+    """The presence of a worker in a run with a timetable.
+
+    An asynchronous worker is away from the moment it begins to wait until it is present and has work again. The run's
+    counter "absent" has the number of workers that are away.
+    """
+
+    def __init__(self, place: Place, program: Program, timetable: Attendance, state: State, observer: Observer) -> None:
+        super().__init__()
         self._place = place
-        self._timetable = program.timetable
+        self._timetable = timetable
         self._state = state
         self._observer = observer
         self._num_workers = program.workers(place.num_workers)
         self._synchronous = program.algorithm.synchronous
         self._skips_points = program.algorithm.decentralised and not self._synchronous
-        self.has_returned = False
-        self._has_missed = state.is_resumed  # whether the next batch follows an absence
-        self._is_away = False  # whether the worker has begun to wait, and has not returned
-        self._left_s = 0.0  # the worker's clock when it began to wait
-        self._present_until_s: dict[int, float] = {}
-        self._points = (0, 0)  # the evaluation points of which absent workers have been told
         self._lockstep: Lockstep | None = None
+        self._away_since_s: float | None = None  # the worker's clock when it began to wait; None unless it is away
+        self._has_missed = state.is_resumed  # whether the next batch follows an absence
+        self._present_until_s: dict[int, float] = {}  # the timetable's last answer for each rank
+        self._announced_points = (0, 0)  # the evaluation points of which absent workers have been told
 
+    @override
     def is_present(self, rank: int) -> bool:
-        """Return whether the timetable has a worker present now."""
-        if self._timetable is None:
-            return True
         now_s = self._read_run_s()
         if now_s >= self._present_until_s.get(rank, 0.0):
             self._present_until_s[rank] = self._timetable.find_leaving_s(rank, now_s)
         return now_s < self._present_until_s[rank]
 
+    @override
     def must_leave(self) -> bool:
-        """Return whether this worker's replica is to be absent now. All workers of a replica call this together."""
-        if self._timetable is None:
-            return False
         return self._share_with_replica(not all(map(self.is_present, self._list_members())))
 
+    @override
+    def _keep_in_lockstep(self, lockstep: Lockstep) -> None:
+        self._lockstep = lockstep
+
+    @override
     def _wait_for_step(self) -> None:
-        """Wait until this worker is present or the run ends, in a loop that no checkpoint can interrupt."""
-        if self._timetable is not None:
-            self._wait(self._place.rank, [self._place.rank], lambda: True, saves=False)
+        self._wait(self._place.rank, [self._place.rank], lambda: True, saves=False)
 
-    def _wait_for_claim(self, pool: Callable[[], Sequence[int]], has_work: Callable[[], bool], saves: bool) -> bool:
-        """Wait until this worker's replica is present, or no batch is left. Return False if the interval ends first.
-
-        Args:
-            pool: returns the workers that can take this one's batches.
-            has_work: returns whether some of those batches are left.
-            saves: whether a checkpoint can be taken here.
-        """
-        if self._timetable is None:
-            return True
-        if self._skips_points and self._points != self._observer.count_points():
-            self._points = self._observer.count_points()
+    @override
+    def _wait_for_claim(self, pool: Pool, end: int, saves: bool) -> bool:
+        has_work = partial(pool.has_samples_before, end)
+        if self._skips_points and self._announced_points != self._observer.count_points():
+            self._announced_points = self._observer.count_points()
             self._wake_others()  # an evaluation must not wait for their return
         for rank in self._list_members():
-            if not (self.is_present(rank) or self._wait(rank, pool(), has_work, saves)):
+            if not (self.is_present(rank) or self._wait(rank, pool.list_ranks(), has_work, saves)):
                 return False
-        if self._is_away and has_work():
-            self._skip_points(is_done=False)
-            self._is_away = False
+        if self._away_since_s is None:
+            return True
+        if has_work():
+            self._skip_points(self._away_since_s, is_done=False)
+            self._away_since_s = None
             self._place.add("absent", -1)
-        elif self._is_away:
-            self._skip_points(is_done=saves)  # a loop over epochs has more work in the next one
+        else:
+            self._skip_points(self._away_since_s, is_done=saves)  # a loop over epochs has more work in the next one
         return True
 
+    @override
     def _begin_batch(self) -> None:
-        """Set `has_returned` for the batch that an asynchronous worker has claimed."""
-        if self._timetable is not None:
-            self.has_returned = self._share_with_replica(self._has_missed)
-            self._has_missed = False
+        self.has_returned = self._share_with_replica(self._has_missed)
+        self._has_missed = False
 
+    @override
     def _wake_others(self) -> None:
-        """Let absent workers look whether they are needed."""
-        if self._timetable is not None:
-            self._place.wake_resting()
+        self._place.wake_resting()
 
+    @override
     def _is_left_out(self) -> bool:
-        """Return whether the last model of a run that has ended early is averaged without this worker's."""
-        return self._skips_points and self._is_away and self._place.add("absent", 0) < self._num_workers
+        is_away = self._away_since_s is not None
+        return self._skips_points and is_away and self._place.add("absent", 0) < self._num_workers
 
     def _wait(self, rank: int, pool: Sequence[int], has_work: Callable[[], bool], saves: bool) -> bool:
         """Wait until a worker is present or has no work left. Return False if the interval ends first.
@@ -110,7 +152,6 @@ class Presence:
         Raises:
             UserError: if no worker of the pool ever returns, and no time limit ends the run.
         """
-        assert self._timetable is not None
         while not self.is_present(rank) and has_work():
             self._leave()
             left_s = self._state._find_rest_s(saves)
@@ -132,16 +173,16 @@ class Presence:
         """Record that an asynchronous worker is absent."""
         if self._synchronous:
             return
-        if not self._is_away:
-            self._is_away = self._has_missed = True
-            self._left_s = self._place.clock.now()
+        if self._away_since_s is None:
+            self._has_missed = True
+            self._away_since_s = self._place.clock.now()
             self._place.add("absent", 1)
-        self._skip_points(is_done=False)
+        self._skip_points(self._away_since_s, is_done=False)
 
-    def _skip_points(self, is_done: bool) -> None:
+    def _skip_points(self, away_since_s: float, is_done: bool) -> None:
         """Leave this worker's model out of the evaluation points so far or, if it is done, out of all."""
         if self._skips_points:
-            self._observer.skip_points(self._left_s, math.inf if is_done else self._place.add("samples", 0))
+            self._observer.skip_points(away_since_s, math.inf if is_done else self._place.add("samples", 0))
 
     def _list_members(self) -> Sequence[int]:
         return [self._place.rank] if self._lockstep is None else self._lockstep.ranks
@@ -157,3 +198,10 @@ class Presence:
 
     def _read_run_s(self) -> float:
         return self._state.start_s + self._place.clock.now()
+
+
+def build_presence(place: Place, program: Program, state: State, observer: Observer) -> Presence:
+    """Return the presence of a worker, by the run's timetable if it has one."""
+    if program.timetable is None:
+        return Presence()
+    return PresenceByTimetable(place, program, program.timetable, state, observer)

@@ -15,7 +15,7 @@ chosen or copied itself have no position, so their augmentation draws from the r
 """
 
 from collections import Counter, deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 
 import torch
 
-from harness.core.contract.loading import Request
+from harness.core.contract.loading import Loaders, Request
 from harness.core.contract.place import Place
 from harness.core.program.program import Program
 from harness.core.worker.samples.index_sampler import IndexSampler
@@ -60,8 +60,52 @@ class _Batch:
     read: list[Part] = field(default_factory=list)
 
 
+class _Prefetcher:
+    """Asks a worker's loader processes for rows before they are read. Every request is taken or cancelled once.
+
+    Args:
+        find_indices: returns the sample indices on the host, given a position in the order and a size.
+        find_stream: returns the random stream that augments a read.
+    """
+
+    def __init__(
+        self,
+        loaders: Loaders,
+        find_indices: Callable[[int, int], torch.Tensor],
+        find_stream: Callable[[Part], RandomStream | None],
+    ) -> None:
+        self._loaders = loaders
+        self._find_indices = find_indices
+        self._find_stream = find_stream
+        self._requested: dict[Part, Request] = {}
+        self._counts: Counter[bool] = Counter()  # the number of reads, keyed by whether they were prefetched
+
+    def request(self, batches: list[tuple[int, int]], last: _Batch) -> None:
+        """Request the same slices of these batches as were read of the last batch, and cancel other requests."""
+        alike = [position for position, size in batches if size == len(last.samples)]
+        wanted = [part._replace(first=position + part.first) for position in alike for part in last.read]
+        for part in self._requested.keys() - wanted:
+            self._requested.pop(part).cancel()
+        for part in wanted:
+            if part not in self._requested:
+                indices = self._find_indices(part.first, part.size)
+                self._requested[part] = self._loaders.request(indices, self._find_stream(part))
+
+    def take_rows(self, part: Part, indices: torch.Tensor, stream: RandomStream | None) -> tuple[torch.Tensor, ...]:
+        """Wait for the rows of a read, and request them first if they were not prefetched."""
+        self._counts[part in self._requested] += 1
+        request = self._requested.pop(part, None) or self._loaders.request(indices, stream)
+        return request.rows()
+
+    def close(self) -> float:
+        """Cancel the unused requests, and return the fraction of reads that were prefetched."""
+        while self._requested:
+            self._requested.popitem()[1].cancel()
+        return self._counts[True] / max(1, self._counts.total())
+
+
 class Reader:
-    """Reads and prefetches the rows of one worker's batches.
+    """Reads the rows of one worker's batches. All that it remembers is its recent batches, and the reads of each.
 
     Attributes:
         is_on: False if no reader is needed, since the problem just indexes tensors on the worker's device.
@@ -74,16 +118,15 @@ class Reader:
         self._seed = program.seed
         problem = self._problem = program.problem
         is_whole = program.division is None  # the loaders of a divided stream give their samples to its share
-        self._loaders = place.loaders if is_whole else None
         has_loaders = is_whole and bool(self._settings.num_workers) and not program.why_no_loaders(place.num_workers)
-        self._is_hidden = has_loaders and self._loaders is None  # simulated loaders are assumed to keep up
-        has_rows = not problem.is_fake and problem.has_rows
-        self._on_host = has_rows and (has_loaders or not problem.loss_reads)
-        self._may_augment = has_rows and problem.may_augment
+        self._prefetcher: _Prefetcher | None = None
+        if is_whole and place.loaders is not None:
+            self._prefetcher = _Prefetcher(place.loaders, self._host_indices, self._stream)
+        self._is_hidden = has_loaders and self._prefetcher is None  # simulated loaders are assumed to keep up
+        self._on_host = problem.has_rows and (has_loaders or not problem.loss_reads)
+        self._may_augment = problem.has_rows and problem.may_augment
         self.is_on = self._on_host or self._may_augment
         self._recent: deque[_Batch] = deque(maxlen=REMEMBERED)  # the newest comes first
-        self._requested: dict[Part, Request] = {}
-        self._counts: Counter[bool] = Counter()  # the number of reads, keyed by whether they were prefetched
 
     def note(self, samples: torch.Tensor, position: int, following: Iterable[tuple[int, int]]) -> None:
         """Register a batch of the worker's sample order, and start to prefetch the following batches.
@@ -91,8 +134,9 @@ class Reader:
         Args:
             following: the positions and sizes of the next batches, as far as they are known.
         """
-        if self._loaders is not None and self._recent:
-            self._request([(position, len(samples)), *islice(following, self._batches_ahead)], self._recent[0])
+        if self._prefetcher is not None and self._recent:
+            ahead = islice(following, self._settings.num_workers * self._settings.prefetch_factor)
+            self._prefetcher.request([(position, len(samples)), *ahead], self._recent[0])
         on_host = None if samples.device.type == "cpu" else self._host_indices(position, len(samples))
         self._recent.appendleft(_Batch(samples, on_host, position))
 
@@ -118,9 +162,8 @@ class Reader:
         indices = samples if batch.on_host is None else batch.on_host[first : first + part.size]
         is_hidden = self._is_hidden and self._place.clock.kind == "virtual"
         with self._place.clock.paused() if is_hidden else self._place.waiting_for_data():
-            if self._loaders is not None and batch.position is not None:
-                self._counts[part in self._requested] += 1
-                rows = (self._requested.pop(part, None) or self._loaders.request(indices, stream)).rows()
+            if self._prefetcher is not None and batch.position is not None:
+                rows = self._prefetcher.take_rows(part, indices, stream)
             else:
                 rows = problem.read(samples if problem.loss_reads else indices, stream)
         if samples.device.type == "cpu":
@@ -138,14 +181,8 @@ class Reader:
 
     def close(self) -> None:
         """Cancel unused prefetch requests, and record the fraction of reads that were prefetched."""
-        while self._requested:
-            self._requested.popitem()[1].cancel()
-        if self._loaders is not None:
-            self._place.measures[AHEAD] = [self._counts[True] / max(1, self._counts.total())]
-
-    @property
-    def _batches_ahead(self) -> int:
-        return self._settings.num_workers * self._settings.prefetch_factor
+        if self._prefetcher is not None:
+            self._place.measures[AHEAD] = [self._prefetcher.close()]
 
     def _find(self, samples: Any) -> tuple[_Batch, int] | None:
         """Return the batch of which `samples` is a view, and the view's offset in it."""
@@ -158,18 +195,6 @@ class Reader:
                 if 0 <= first <= len(batch.samples) - len(samples) and samples.dtype == batch.samples.dtype:
                     return batch, first
         return None
-
-    def _request(self, batches: list[tuple[int, int]], last: _Batch) -> None:
-        """Request the same slices of these batches as were read of the last batch, and cancel other requests."""
-        assert self._loaders is not None
-        alike = [position for position, size in batches if size == len(last.samples)]
-        wanted = [part._replace(first=position + part.first) for position in alike for part in last.read]
-        for part in self._requested.keys() - wanted:
-            self._requested.pop(part).cancel()
-        for part in wanted:
-            if part not in self._requested:
-                indices = self._host_indices(part.first, part.size)
-                self._requested[part] = self._loaders.request(indices, self._stream(part))
 
     def _host_indices(self, position: int, size: int) -> torch.Tensor:
         return self._indices.order(self._problem.num_samples).on_host.rows(position, position + size)

@@ -8,12 +8,13 @@ import torch
 from harness.core.contract.place import Place
 from harness.core.program.program import Program
 from harness.core.worker.observing.model_watch import ModelWatch
+from harness.core.worker.samples.chunks import ChunkSize
 from harness.core.worker.samples.index_sampler import IndexSampler
 from harness.core.worker.samples.lockstep import Lockstep
-from harness.core.worker.samples.presence import Presence
 from harness.core.worker.samples.reader import Reader
 from harness.core.worker.samples.size_weights import weigh_gradients
-from harness.core.worker.samples.stream_share import open_share
+from harness.core.worker.samples.stream_share import open_share, report_sketches
+from harness.core.worker.saving.names import ORDER, STREAM_SHARE
 from harness.core.worker.saving.state import State
 from harness.errors import UserError
 from harness.problems.base import Problem
@@ -25,6 +26,10 @@ from harness.sampling.streaming import Stream, Streamed, serve
 class Sampler:
     """Draws the samples of one worker.
 
+    Args:
+        indices: chooses the samples; by default for a worker that is always present.
+        reader: reads their rows; by default a `Reader`.
+
     Attributes:
         budget: the number of samples that all workers process together.
         step_samples: the number of samples in one optimizer step; see `Preflight.batches_of_update`.
@@ -35,35 +40,43 @@ class Sampler:
     """
 
     def __init__(
-        self, place: Place, program: Program, state: State, watch: ModelWatch, presence: Presence | None = None
+        self,
+        place: Place,
+        program: Program,
+        state: State,
+        watch: ModelWatch,
+        indices: IndexSampler | None = None,
+        reader: Reader | None = None,
     ) -> None:
-        self._watch = watch
         self._place = place
-        self._indices = IndexSampler(place, program, presence)
+        self._program = program
+        self._state = state
+        self._watch = watch
+        self._indices = indices or IndexSampler(place, program)
+        self._reader = reader or Reader(place, program, self._indices)
+        num_workers = program.workers(place.num_workers)
+        synchronous = program.algorithm.synchronous
         self.budget = program.budget_samples
         self.total_epochs = program.budget_samples / program.problem.num_samples
-        self.elapsed_epochs = 0.0
-        self.epoch = self.position = 0
-        self._reader = Reader(place, program, self._indices)
-        batches = program.preflight.batches_of_update(program.workers(place.num_workers), program.algorithm.synchronous)
         self._batch_size = program.algorithm.count_batch_samples(program.problem)
-        self.step_samples = self._batch_size * batches
-        self._data = program.data
-        self._stream = None
-        self._sees_values = not program.problem.is_fake
-        is_worker = place.rank < program.workers(place.num_workers)
-        self._state = state
-        self._has_replicas = program.preflight.replica_size > 1
-        self._is_due = state._is_due_for_all if program.algorithm.synchronous else lambda epochs: state.is_due()
+        self.step_samples = self._batch_size * program.preflight.batches_of_update(num_workers, synchronous)
+        self._is_due = state._is_due_for_all if synchronous else lambda epochs: state.is_due()
+
+        self.elapsed_epochs = 0.0
+        self.epoch = 0
+        self.position = 0
+        self._awaits_replica = program.preflight.replica_size > 1  # until `claim_together` is called
+
+        is_worker = place.rank < num_workers
         if is_worker:
-            state._runtime["the order of samples"] = self._indices
+            state._runtime[ORDER] = self._indices
         if is_worker and program.division is not None:
-            state._runtime["the share of the stream"] = open_share(place, program)
+            state._runtime[STREAM_SHARE] = open_share(place, program)
         if is_worker or program.data.servers():
             self._indices.order(program.problem.num_samples)  # draw the order before the clock starts
-        if isinstance(program.data, Streamed) and is_worker:
-            self._stream = stream = Stream(program.data, place.all_ranks())
-            state._tracked.counting.served_bytes = lambda: stream.asked_bytes
+        self._stream: Stream | None = None  # the connection to this worker's data server
+        if is_worker and isinstance(program.data, Streamed):
+            self._stream = Stream(program.data, place.all_ranks())
 
     def epochs(self, problem: Problem, batch_size: int) -> Iterator[tuple[int, Iterator[torch.Tensor]]]:
         """Yield this worker's batches as `worker.batches` does, grouped by epoch: no batch reaches into the next epoch.
@@ -82,11 +95,11 @@ class Sampler:
         order = self._indices.order(problem.num_samples)
 
         def of_epoch(epoch: int) -> Iterator[torch.Tensor]:
-            for first, own, size in self._indices.of_epoch(epoch, problem.num_samples, batch_size):
-                self.elapsed_epochs = epoch + first / problem.num_samples
+            for span in self._indices.of_epoch(epoch, problem.num_samples, batch_size):
+                self.elapsed_epochs = epoch + span.offset / problem.num_samples
                 self.epoch = epoch
-                self.position = first
-                yield self._batch(order, problem.num_samples, batch_size, own, size)
+                self.position = span.offset
+                yield self._batch(order, problem.num_samples, batch_size, span.position, span.size)
 
         is_due = partial(self._state._is_due_for_all, step_samples=problem.num_samples)
         for _ in self._state._intervals_of_batches():
@@ -122,20 +135,20 @@ class Sampler:
             ranks: consecutive ranks, all of which call this before their first batch.
             batches: the number of different batches in one step of the replica, as declared in `Preflight.axes`.
         """
-        self._indices.lockstep = Lockstep(ranks, batches, self._place.device, self._sees_values)
-        if self._indices.presence is not None:
-            self._indices.presence._lockstep = self._indices.lockstep
+        self._indices.keep_in_lockstep(Lockstep(ranks, batches, self._place.device))
+        self._awaits_replica = False
 
     def _weigh(self, problem: Problem) -> Problem:
         """Return the problem that this worker trains on, whose gradients have the weight of the data policy."""
-        if not self._indices.needs_size_weight:
+        shares = self._indices.shares
+        if not shares.policy.weighs_by_size or shares.parts is None or shares.num_workers == 1:
             return problem
         batch_size = self._batch_size
         return weigh_gradients(problem, lambda: self._indices.find_size_weight(self.elapsed_epochs, batch_size))
 
     def _batches(self, problem: Problem, batch_size: int) -> Iterator[Samples]:
         self._indices.check_unmoved()
-        if self._has_replicas and self._indices.lockstep is None:
+        if self._awaits_replica:
             fix = "call self.replica(worker, problem) in `train`, or set algorithm/inner=none"
             raise UserError(f"algorithm/inner would be ignored, since the algorithm builds no replica: {fix}")
         order = self._indices.order(problem.num_samples)
@@ -156,8 +169,20 @@ class Sampler:
         return samples
 
     def _serve(self, problem: Problem, num_workers: int, seed: int) -> None:
-        assert isinstance(self._data, Streamed)
-        serve(self._data, self._place.all_ranks(), problem, self._indices.order(problem.num_samples), num_workers, seed)
+        policy = self._program.data
+        assert isinstance(policy, Streamed)
+        serve(policy, self._place.all_ranks(), problem, self._indices.order(problem.num_samples), num_workers, seed)
+
+    def _finish_stream(self) -> int:
+        """Record what the worker has read of a stream. Return the length of the stream or its share; 0 if unknown."""
+        stream = self._program.problem.training_stream
+        if stream is None:
+            return 0
+        read = stream if self._program.division is None else stream.shares.pop(self._place.rank, None)
+        if read is None:
+            return 0
+        report_sketches(self._place, read.sketches)
+        return read.pass_samples or 0
 
     def _close(self) -> None:
         self._reader.close()
@@ -165,10 +190,15 @@ class Sampler:
             self._stream.close()
 
     def _positions(self, num_samples: int, batch_size: int) -> Iterator[tuple[int, int]]:
+        """Yield the position and the size of each batch, or of each piece of a chunk, through all intervals."""
+        has_pieces = isinstance(batch_size, ChunkSize)
         for _ in self._state._intervals_of_batches():
-            for elapsed, position, size in self._indices.positions(num_samples, batch_size, self._is_due):
-                self._begin_batch(elapsed, size)
-                yield from self._indices.cut_pieces(batch_size, position, size)
+            for span in self._indices.positions(num_samples, batch_size, self._is_due):
+                self._begin_batch(span.elapsed_epochs, span.size)
+                if has_pieces:
+                    yield from self._indices.cut_pieces(batch_size, span.position, span.size)
+                else:
+                    yield span.position, span.size
 
     def _begin_batch(self, elapsed_epochs: float, size: int) -> None:
         self.elapsed_epochs = elapsed_epochs

@@ -15,17 +15,23 @@ from harness.core.program.program import Program
 class Counting:
     """The counts of one rank in one execution.
 
-    Attributes:
+    Args:
         served_bytes: returns the bytes that data servers have sent to this rank; they save no counts themselves.
         list_curves: returns this rank's part of `Counts.curves`.
     """
 
-    def __init__(self, place: Place, program: Program) -> None:
+    def __init__(
+        self,
+        place: Place,
+        program: Program,
+        served_bytes: Callable[[], int] = lambda: 0,
+        list_curves: Callable[[], list[list[Any]]] = list,
+    ) -> None:
         self._place = place
         self._attempt = program.attempt
-        self._repeated = Counter[str]()
-        self.served_bytes: Callable[[], int] = lambda: 0
-        self.list_curves: Callable[[], list[list[Any]]] = list
+        self._served_bytes = served_bytes
+        self._list_curves = list_curves
+        self._repeated = Counter[str]()  # the bytes that an earlier execution has counted too
 
     def resume(self) -> None:
         """Exclude the bytes that a resumed rank sent during setup, since the first execution has counted them."""
@@ -45,11 +51,11 @@ class Counting:
         if self._attempt.start is not None and self._attempt.counted is None:
             return
         sent = self._sent()
-        sent[SENT] += self.served_bytes()
+        sent[SENT] += self._served_bytes()
         sent.subtract(self._repeated)
         claims = place.interleaving.num_claims
         measures = earlier.new_of(place.measures)
-        own = Counts.of_rank(place.rank, place.totals() | sent, claims, measures) + Counts(curves=self.list_curves())
+        own = Counts.of_rank(place.rank, place.totals() | sent, claims, measures) + Counts(curves=self._list_curves())
         (own if place.rank else earlier + own).write(folder, place.rank)
 
     def _sent(self) -> Counter[str]:

@@ -1,6 +1,6 @@
 """`worker.state`: what a rank saves in a checkpoint, and when.
 
-    all ranks   end an interval, barrier, write their files (`checkpoints/writing.py`), rank 0 commits, barrier, go on
+    all ranks   end an interval, barrier, write their files (`checkpointer.py`), rank 0 commits, barrier, go on
 
 Workers in lockstep must end an interval before the same step, although they may be many steps apart. So the first
 worker to reach a step decides for all whether it is taken. Other ranks end their interval as soon as they see that
@@ -10,28 +10,46 @@ A run that ends before its samples are spent uses the same mechanism: its last i
 """
 
 import math
-import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from typing import Any
 
-from harness.core.checkpoints.attempt import LOAD_S, SAVE_S, Stopped
-from harness.core.checkpoints.folder import Checkpoint
 from harness.core.checkpoints.named import NamedState
 from harness.core.contract.place import Place
-from harness.core.measuring.measures import Conclusion
 from harness.core.program.program import Program
 from harness.core.worker.observing.observer import Observer
+from harness.core.worker.saving.checkpointer import Checkpointer
+from harness.core.worker.saving.limits import Limits
 from harness.core.worker.saving.tracked import Tracked
 from harness.core.worker.untimed.start import Start
 from harness.errors import UserError
 from harness.state.stateful import is_in_place
 
-POLL_S = 0.1  # host seconds between checks for a request to stop the run
+
+class _StepVote:
+    """Lets the first worker that reaches a step decide for all workers in lockstep whether the interval ends before it.
+
+    The run's counter "step" is twice the number of the last decided step, plus 1 if the interval ends before that
+    step. `_last` is its value for the last step of this worker.
+    """
+
+    def __init__(self, place: Place) -> None:
+        self._place = place
+        self._last = 0
+
+    def decide_next(self, wish: bool) -> bool:
+        """Return whether the interval ends before this worker's next step. Its wish counts if it comes first."""
+        step = self._last // 2 + 1
+        ends = self._place.swap("step", self._last, 2 * step + wish) == 2 * step + 1
+        self._last = 2 * step + ends
+        return ends
 
 
 class State:
     """Saves and restores one rank's state. It does nothing if the run has no checkpoints and cannot end early.
+
+    This class cuts the run into intervals. A rank that ends one early raises the run's counter "cuts". All ranks read
+    that counter behind the barrier at the interval's end, so they agree on whether another interval follows.
 
     Attributes:
         is_resumed: whether this rank starts from a checkpoint.
@@ -42,27 +60,28 @@ class State:
     def __init__(self, place: Place, program: Program, observer: Observer) -> None:
         self._place = place
         self._program = program
-        self._attempt = program.attempt
-        self._folder = self._attempt.folder
-        self._settings = self._attempt.settings
-        start = self._attempt.start
+        attempt = program.attempt
         self._num_ranks = place.num_workers - program.data.servers()
-        self.is_resumed = start is not None
-        self.start_s = self._attempt.spent.total_s
-        self._ending = program.ending
-        self._feedback = observer.feedback
-        self.has_ended = False
-        self._has_intervals = self._folder is not None or self._ending is not None
-        self._number = start.number if start else 0
+        self.is_resumed = attempt.start is not None
+        self.start_s = attempt.spent.total_s
         self._start = Start(place, program)
         self._tracked = Tracked(place, program, observer)
         self._runtime = self._tracked.runtime
-        self._is_at_last_step = False  # whether the end of the budget may change the current step
-        self._has_begun = self._is_in_interval = self._has_stepped = self._is_stopping = False
-        self._epochs = self._due_epochs = self._due_s = self._poll_host_s = 0.0
-        self._cuts = self._step = 0  # the intervals cut short so far; the last decision of the ranks in lockstep
-        self._load_s = self._save_s = 0.0
-        self._saved_samples = 0  # the run's samples at the last checkpoint
+        self._limits = Limits(place, program, observer.feedback)
+        self._vote = _StepVote(place)
+        self._checkpointer: Checkpointer | None = None
+        if attempt.folder is not None:
+            self._checkpointer = Checkpointer(place, program, attempt.folder, self._tracked)
+        self._keeps_last = attempt.folder is not None and bool(attempt.settings.keep)
+        self._has_intervals = attempt.folder is not None or program.ending is not None
+
+        self._has_begun = False  # whether the first interval has begun
+        self.has_ended = False
+        self._is_in_interval = False
+        self._has_stepped = False  # whether this interval has had a step; none ends without one
+        self._cuts = 0  # the counter "cuts" when this interval began
+        self._epochs = 0.0  # the epochs before the current step of workers in lockstep; 0 on other ranks
+        self._is_at_last_step = False  # whether the end of the budget may change that step
 
     def track(self, **objects: Any) -> None:
         """Save these objects in every checkpoint. If the run resumes, restore them in place now.
@@ -78,7 +97,7 @@ class State:
         Raises:
             UserError: if an object has another type, the first batch was taken already, or the checkpoint does not fit.
         """
-        for name, value in objects.items() if self._folder else ():
+        for name, value in objects.items() if self._checkpointer else ():
             call = f"worker.state.track({name}=...)"
             if self._has_begun or name in self._tracked.objects:
                 raise UserError(f"{call} must be called once, and before the first batch")
@@ -98,7 +117,7 @@ class State:
         """
         if self._program.algorithm.decentralised:
             self.track(**objects)
-        elif self._folder is not None:
+        elif self._checkpointer is not None:
             self._tracked.add_model(named, objects)
 
     def track_streams(self, **streams: Any) -> None:
@@ -116,7 +135,7 @@ class State:
 
     def has_saved(self, name: str) -> bool:
         """Return whether the checkpoint being resumed has an object of this name that is not tracked yet."""
-        return self.is_resumed and self._tracked.has_saved(name)
+        return self._tracked.has_saved(name)
 
     def intervals(self) -> Iterator[None]:
         """Yield once for each interval of training, and save a checkpoint between intervals.
@@ -131,12 +150,12 @@ class State:
             return
         if self.has_ended:
             return
-        if self._has_begun and self._folder is not None:
+        if self._has_begun and self._checkpointer is not None:
             rule = "call worker.batches once, or inside one loop over worker.state.intervals()"
             raise UserError(f"a checkpoint cannot record the position of a second loop over the batches: {rule}")
         self._has_begun = True
-        if self._folder is not None:
-            self._begin()
+        if self._checkpointer is not None:
+            self._epochs = self._checkpointer.begin()
         while True:
             self._is_in_interval = True
             self._has_stepped = False
@@ -144,13 +163,7 @@ class State:
                 yield
             finally:
                 self._is_in_interval = False
-            self._place.settle()
-            self._place.barrier(self._num_ranks)
-            before, self._cuts = self._cuts, self._place.add("cuts", 0)
-            self.has_ended = self._cuts > before and self._ending is not None and self._place.add("ends", 0) > 0
-            is_last = self._cuts == before or self.has_ended
-            if not is_last or (self._folder is not None and self._settings.keep):
-                self._save(is_last)
+            is_last = self._end_interval()
             if is_last:
                 return
 
@@ -170,21 +183,34 @@ class State:
             self._place.add("cuts", 1)
         return is_due
 
+    def _end_interval(self) -> bool:
+        """Wait for all ranks, save a checkpoint if one is due, and return whether the interval was the last."""
+        self._place.settle()
+        self._place.barrier(self._num_ranks)
+        cuts = self._place.add("cuts", 0)
+        is_cut = cuts > self._cuts
+        self._cuts = cuts
+        self.has_ended = is_cut and self._program.ending is not None and self._place.add("ends", 0) > 0
+        is_last = not is_cut or self.has_ended
+        if self._checkpointer is not None and (not is_last or self._keeps_last):
+            self._checkpointer.save(
+                self._epochs, is_last=is_last, has_ended=self.has_ended, is_at_last_step=self._is_at_last_step
+            )
+        return is_last
+
     def _find_interval_left(self) -> tuple[float, float]:
         """Return the samples and the run time after which the interval ends at the latest; both may be infinite."""
-        epochs = end_s = math.inf
-        if self._ending is not None:
-            epochs = self._ending.epochs
-            end_s = self._ending.seconds - self.start_s
-        if self._folder is not None:
-            epochs = min(epochs, self._due_epochs or math.inf)
-            end_s = min(end_s, self._due_s)
+        epochs = self._limits.epochs
+        end_s = self._limits.end_s
+        if self._checkpointer is not None:
+            epochs = min(epochs, self._checkpointer.due.epochs)
+            end_s = min(end_s, self._checkpointer.due.time_s)
         samples = epochs * self._program.problem.num_samples - self._place.add("samples", 0)
         return samples, end_s - self._place.clock.now()
 
     @property
     def _has_time_limit(self) -> bool:
-        return self._ending is not None and self._ending.seconds < math.inf
+        return self._limits.end_s < math.inf
 
     def _find_rest_s(self, saves: bool) -> float:
         """Return how long an absent worker may wait; 0 if the interval ends, so that `is_due` returns True.
@@ -195,11 +221,15 @@ class State:
         if not self._has_intervals:
             return math.inf
         is_cut = saves and self._place.add("cuts", 0) > self._cuts
-        if is_cut or self._is_over(self._counted_epochs) or (self._folder is not None and self._is_told_to_stop()):
+        if is_cut or self._limits.is_reached(self._counted_epochs):
             return 0.0
-        end_s = math.inf if self._ending is None else self._ending.seconds - self.start_s
-        if saves and self._folder is not None and self._place.add("samples", 0) > self._saved_samples:
-            end_s = min(end_s, self._due_s)
+        end_s = self._limits.end_s
+        if self._checkpointer is not None:
+            if self._checkpointer.stop_request.is_made():
+                return 0.0
+            due = self._checkpointer.due
+            if saves and self._place.add("samples", 0) > due.saved_samples:
+                end_s = min(end_s, due.time_s)
         return max(0.0, end_s - self._place.clock.now())
 
     def _intervals_of_batches(self) -> Iterator[None]:
@@ -210,7 +240,7 @@ class State:
         """
         if self._is_in_interval or not self._program.algorithm.servers():
             return self.intervals()
-        if self._folder is not None:
+        if self._checkpointer is not None:
             raise UserError("with servers, `train` and `serve` must loop over worker.state.intervals() for checkpoints")
         self._start.end_setup()
         return iter([None])
@@ -225,13 +255,11 @@ class State:
         if not self._has_intervals:
             return False
         self._epochs = epochs
-        step = self._step // 2 + 1
-        if self._folder is not None and self._settings.keep:
+        if self._keeps_last:
             self._is_at_last_step = self._is_last_step(epochs, step_samples or self._tracked.step_samples)
-        wish = 2 * step + (self._has_stepped and (self._wants(lambda: epochs) or self._is_at_last_step))
+        wish = self._has_stepped and (self._wants(lambda: epochs) or self._is_at_last_step)
         self._has_stepped = True
-        is_due = self._place.swap("step", self._step, wish) == 2 * step + 1
-        self._step = 2 * step + is_due
+        is_due = self._vote.decide_next(wish)
         if is_due:
             self._place.add("cuts", 1)
         return is_due
@@ -241,93 +269,12 @@ class State:
         left = self._program.budget_samples - round(epochs * self._program.problem.num_samples)
         return left < step_samples or (left == step_samples and not self._program.algorithm.reshards)
 
-    def _wants(self, epochs: Callable[[], float]) -> bool:
-        if self._is_over(epochs):
+    def _wants(self, count_epochs: Callable[[], float]) -> bool:
+        """Return whether this rank wants the interval to end, for the end of the run or for a checkpoint."""
+        if self._limits.is_reached(count_epochs):
             self._place.add("ends", 1)
             return True
-        if self._folder is None:
-            return False
-        is_stopping = self._is_told_to_stop()
-        by_epochs = self._settings.every_epochs is not None and epochs() >= self._due_epochs
-        return is_stopping or by_epochs or self._place.clock.now() >= self._due_s
-
-    def _is_told_to_stop(self) -> bool:
-        assert self._folder is not None
-        if time.perf_counter() >= self._poll_host_s:
-            self._poll_host_s = time.perf_counter() + POLL_S
-            self._is_stopping = self._place.add("stops", self._folder.stop_file.exists()) > 0
-        return self._is_stopping
-
-    def _is_over(self, epochs: Callable[[], float]) -> bool:
-        if self._ending is None:
-            return False
-        if self._feedback.is_out_of_patience:
-            return True
-        is_there = self._ending.at_target and self._place.probes_from == math.inf
-        is_late = self._ending.seconds < math.inf and self.start_s + self._place.clock.now() >= self._ending.seconds
-        return is_there or is_late or (self._ending.epochs < math.inf and epochs() >= self._ending.epochs)
+        return self._checkpointer is not None and self._checkpointer.is_wanted(count_epochs)
 
     def _counted_epochs(self) -> float:
         return self._place.add("samples", 0) / self._program.problem.num_samples
-
-    def _begin(self) -> None:
-        """Restore the harness's own state, and wait until all ranks have restored theirs."""
-        assert self._folder is not None
-        start = self._attempt.start
-        if not self._folder.path.is_dir():
-            shared = "checkpoints need a runs_dir on a file system that all hosts share"
-            raise UserError(f"rank {self._place.rank} has no folder {self._folder.path}: {shared}")
-        if start is not None:
-            if self._place.rank == 0:
-                self._place.count(start.samples, start.updates, alone=False)
-            self._place.barrier(self._num_ranks)
-            self._epochs = self._tracked.restore_runtime()
-            self._place.barrier(self._num_ranks)
-            self._load_s = self._place.clock.now()
-        self._schedule(start.samples if start else 0)
-        if self._place.rank == 0:
-            self._place.measures[LOAD_S] = Conclusion(self._load_s)
-            self._place.publish()
-
-    def _save(self, is_last: bool) -> None:
-        """Save a checkpoint on all ranks. Once the budget is spent, only the run's final checkpoint is saved."""
-        place = self._place
-        begin_s = self._place.clock.now()
-        samples = place.add("samples", 0)
-        updates = place.add("updates", 0)
-        if not self._program.count_samples_left(samples, updates) and not is_last:
-            place.barrier(self._num_ranks)
-            return
-        self._number += 1
-        epochs = samples / self._program.problem.num_samples if is_last and not self.has_ended else self._epochs
-        self._tracked.save(self._number, epochs, lambda: place.barrier(self._num_ranks))
-        if place.rank == 0:
-            self._commit(begin_s, samples, updates, is_last)
-        place.barrier(self._num_ranks)
-        self._schedule(samples)
-
-    def _commit(self, begin_s: float, samples: int, updates: int, is_last: bool) -> None:
-        assert self._folder is not None
-        described = self._tracked.finish(self._number)
-        now_s = self._place.clock.now()
-        before = self._attempt.before(getattr(self._place.clock, "start_s", None))
-        self._save_s += now_s - begin_s
-        spent = before.plus(restart_s=self._load_s, save_s=self._save_s).until(before.total_s + now_s, "productive_s")
-        described |= {"is_last": is_last, "follows_last_step": is_last and self._is_at_last_step and not self.has_ended}
-        with self._tracked.uncharged():
-            self._place.write_rows()
-            self._folder.commit(Checkpoint(self._number, samples, updates, spent, **described), self._settings.keep)
-        if not is_last and (self._folder.stop_file.exists() or self._place.add("stops", 0)):
-            raise Stopped
-        self._save_s += self._place.clock.now() - now_s
-        self._place.measures[SAVE_S] = Conclusion(self._save_s)
-
-    def _schedule(self, samples: int) -> None:
-        """Set when the next checkpoint is due."""
-        self._saved_samples = samples
-        every_epochs = self._settings.every_epochs
-        every_s = self._settings.every_s
-        if every_epochs is not None:
-            epochs = self._epochs or samples / self._program.problem.num_samples
-            self._due_epochs = (math.floor(epochs / every_epochs + 1e-9) + 1 - 1e-9) * every_epochs
-        self._due_s = self._place.clock.now() + (every_s or math.inf) * (1 - 1e-9)  # allow for rounding errors

@@ -26,35 +26,39 @@ PATIENCE_SETUPS = 3
 
 
 class Start:
-    """Ends the set-up of one rank. A resumed or restarted run has none: all that it does again stays on the clock."""
+    """Ends the set-up of one rank. A resumed or restarted run has none: all that it does again stays on the clock.
+
+    Attributes:
+        is_pending: whether the set-up has yet to end. It becomes False once, in `end_setup` or `skip_setup`.
+    """
 
     def __init__(self, place: Place, program: Program) -> None:
         self._place = place
         self._algorithm = program.algorithm
-        self._is_pending = program.attempt.start is None and not program.attempt.spent.faults
+        self.is_pending = program.attempt.start is None and not program.attempt.spent.faults
         # Only the servers of an algorithm that tracks its state are known to call `state.intervals`.
         servers = self._algorithm.servers() if self._algorithm.tracks_state else 0
         self._num_ranks = program.workers(place.num_workers) + servers
 
     def begin_setup(self) -> None:
         """Hold back the hardware's timed events, unless the algorithm is a benchmark, which may never take a batch."""
-        if self._is_pending and self._place.rank < self._num_ranks and self._algorithm.compared_with != "nothing":
+        if self.is_pending and self._place.rank < self._num_ranks and self._algorithm.compared_with != "nothing":
             self._place.hold_events()
 
     def end_setup(self) -> None:
         """Wait for the set-up of the other ranks, and start the run's clock. Later calls do nothing."""
-        if self._is_pending:
+        if self.is_pending:
             self._place.settle()
             patience_s = PATIENCE_S + PATIENCE_SETUPS * self._place.clock.now()
             self._record_setup(self._place.start_clock(self._num_ranks, patience_s))
 
     def skip_setup(self) -> None:
         """Leave all time on the clock, unless that has started: this rank has worked without asking for a batch."""
-        if self._is_pending:
+        if self.is_pending:
             self._record_setup(self._place.keep_clock())
 
     def _record_setup(self, setup_s: float | None) -> None:
-        self._is_pending = False
+        self.is_pending = False
         if setup_s is not None and self._place.rank == 0:
             self._place.measures[SETUP_S] = Conclusion(setup_s)
 

@@ -39,12 +39,12 @@ def test_a_sample_order_drawn_in_blocks_equals_one_drawn_at_once(data, nodes, al
 
     whole = dealt()
     for block in (1, 2 * SAMPLES):
-        monkeypatch.setattr("harness.core.worker.samples.index_sampler.BLOCK", block)
+        monkeypatch.setattr("harness.core.worker.samples.orders.BLOCK", block)
         assert dealt() == whole
 
 
 def test_one_worker_gets_one_permutation_per_epoch(monkeypatch):
-    monkeypatch.setattr("harness.core.worker.samples.index_sampler.BLOCK", 1)
+    monkeypatch.setattr("harness.core.worker.samples.orders.BLOCK", 1)
     dealt = torch.cat(sampled(Partitioned("index"), 1, 5, EPOCHS * SAMPLES, Claiming, seed=3)).tolist()
     permutations = [np.random.default_rng([3, epoch]).permutation(SAMPLES) for epoch in range(EPOCHS)]
     assert dealt == np.concatenate(permutations).tolist()
@@ -59,7 +59,7 @@ def test_drawing_the_order_in_blocks_does_not_change_training_on_permuted_rows(d
         return execution(*chosen, "data.order=permuted").observations[-1].parameters
 
     whole = trained()
-    monkeypatch.setattr("harness.core.worker.samples.index_sampler.BLOCK", 1)
+    monkeypatch.setattr("harness.core.worker.samples.orders.BLOCK", 1)
     assert torch.equal(trained(), whole)
 
 

@@ -1,0 +1,57 @@
+"""What the ways to deal samples have in common. `rounds.py` and `claims.py` have the ways themselves."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from harness.core.worker.samples.lockstep import Lockstep
+
+IsDue = Callable[[float], bool]  # takes the epochs elapsed before a step; returns whether a checkpoint is due
+
+
+class Span(NamedTuple):
+    """One batch, as a range of positions in the worker's sample order.
+
+    Args:
+        elapsed_epochs: the epochs that all workers had sampled before the batch.
+        position: the position of the batch's first sample.
+    """
+
+    elapsed_epochs: float
+    position: int
+    size: int
+
+
+@dataclass
+class Cursor:
+    """How far a worker has come in its samples. A `Dealing` changes nothing else of its own.
+
+    Args:
+        samples: where the next call of `deal` continues. Rounds count the samples of all workers, and leave 0 here
+            unless a checkpoint has stopped them. Claims count the samples that this worker has claimed.
+        last_round_end: the samples of all workers after the last finished round. An extended run continues there.
+    """
+
+    samples: int = 0
+    last_round_end: int = 0
+
+
+class Dealing(ABC):
+    """One way to deal the samples of a run to its workers."""
+
+    @abstractmethod
+    def deal(self, num_samples: int, batch_size: int, is_due: IsDue) -> Iterator[Span]:
+        """Yield this worker's batches until the budget is spent or `is_due`. The next call continues from there."""
+
+    @abstractmethod
+    def foresee(self, num_samples: int, batch_size: int, position: int, size: int) -> Iterator[tuple[int, int]]:
+        """Yield the positions and sizes of the batches after the given one; nothing if they depend on timing."""
+
+    @abstractmethod
+    def find_size_weight(self, elapsed_epochs: float, batch_size: int) -> float:
+        """Return the factor of the latest batch's gradient with `data.weights=size`; see `size_weights.py`."""
+
+    @abstractmethod
+    def keep_in_lockstep(self, lockstep: Lockstep) -> "Dealing":
+        """Return the way to deal the same samples to workers that must step together."""

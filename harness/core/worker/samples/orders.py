@@ -1,0 +1,86 @@
+"""Draws the order in which a worker visits the rows of its share."""
+
+from functools import partial
+
+import torch
+from typing_extensions import override
+
+from harness.core.contract.place import Place
+from harness.core.contract.rows import Rows
+from harness.core.program.program import Program
+from harness.core.worker.samples.shares import Shares
+from harness.problems.streams.stream import SHARE_INDICES
+from harness.sampling.order import BLOCK, Order, StreamOrder
+from harness.sampling.policies import Share
+
+LIKELY = 2**15  # how many samples to draw at a time if the run may end long before its budget
+
+
+class Orders:
+    """The sample orders of one worker. An order depends on the seed and the share, and never on timing."""
+
+    def __init__(self, place: Place, program: Program, shares: Shares) -> None:
+        self._place = place
+        self._program = program
+        self._shares = shares
+        self._drawn: dict[int, Order] = {}  # by the size of the data set
+
+    def find_order(self, num_samples: int) -> Order:
+        """Return the order of this worker's rows, counted from its share's first row. It is drawn only once."""
+        if num_samples not in self._drawn:
+            self._drawn[num_samples] = self.draw_order(self._shares.find_mine(num_samples))
+        return self._drawn[num_samples]
+
+    def draw_order(self, share: Share, placed: Rows | None = None, epochs: int | None = None) -> Order:
+        """Return the order in which a share's rows are visited, as row indices of `placed`.
+
+        The order covers `epochs` epochs, or else the most samples that the worker can need.
+        """
+        if epochs is None:
+            length, usual = self._estimate_lengths(share)
+        else:
+            length = usual = epochs * share.rows
+        draw = partial(self._draw_rows, share, placed)
+        block = self._choose_block(share, length)
+        place = self._place
+        # Real workers get their clock only after they are built.
+        return Order(draw, share.rows, length, usual, block, place.device, lambda: place.clock.paused())
+
+    def _estimate_lengths(self, share: Share) -> tuple[int, int]:
+        """Return the most positions that the worker can need, and how many it is likely to need.
+
+        A worker with its own order gets as far as its speed allows, which is rarely beyond an equal part of the budget.
+        """
+        program = self._program
+        num_workers = self._shares.num_workers
+        # The budget is rounded up to a multiple of the number of workers.
+        equal = -(-program.budget_samples // num_workers) * share.workers + num_workers
+        most = equal if program.algorithm.synchronous else share.budget + num_workers
+        likely = most if share.workers > 1 else equal
+        if program.ending is not None:
+            likely = min(likely, LIKELY)
+        return most, likely
+
+    def _choose_block(self, share: Share, length: int) -> int:
+        """Return how many of an order's `length` positions are drawn at a time."""
+        return BLOCK * share.workers // self._shares.num_workers
+
+    def _draw_rows(self, share: Share, placed: Rows | None, epoch: int, length: int) -> torch.Tensor:
+        visits = self._shares.policy.sequence(share, length, self._program.seed, epoch)
+        return visits if placed is None else placed.numbered(visits)
+
+
+class StreamOrders(Orders):
+    """The orders of a worker that reads a stream, in which a sample's index is its position."""
+
+    @override
+    def draw_order(self, share: Share, placed: Rows | None = None, epochs: int | None = None) -> Order:
+        first = 0 if self._program.division is None else (self._place.rank + 1) * SHARE_INDICES
+        return StreamOrder(self._place.device, first=first)
+
+
+def build_orders(place: Place, program: Program, shares: Shares) -> Orders:
+    """Return the orders of a worker, for a stream or for a data set with indices."""
+    if program.problem.training_stream is None:
+        return Orders(place, program, shares)
+    return StreamOrders(place, program, shares)

@@ -1,0 +1,10 @@
+"""The names under which a checkpoint has the objects that the harness tracks itself. Stored checkpoints fix them."""
+
+ORDER = "the order of samples"
+STREAM_SHARE = "the share of the stream"
+OWN_GENERATOR = "worker.generator"
+COUNTS = "the counts"
+SALT = "the kernels' salt"
+GENERATORS = "the global generators"
+PARTS = "the algorithm's parts"
+MODELS = "the models' buffers"
