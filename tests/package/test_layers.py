@@ -47,6 +47,8 @@ INTO_DEPRECATED = {  # the three places at which live code enters harness/deprec
     "harness/records/canonical.py": "harness.deprecated.manifests",  # a stored run is compared
 }
 ASK_FOR_FAKE_TENSORS = (
+    "harness/core/program/program.py",  # a prediction needs no warm-up and no loaders
+    "harness/core/worker/__init__.py",  # it chooses the worker's parts
     "harness/runner/building/measured_step.py",  # it times a step with or without values
     "harness/runner/checks/algorithm.py",  # it suggests only problems that the hardware can run
     "harness/runner/kinds.py",
@@ -240,7 +242,7 @@ def test_the_runner_never_probes_algorithms_or_hardware_with_getattr():
 def test_few_files_ask_whether_a_run_is_a_prediction():
     """Predictions have their own parts, which `harness/runner/kinds.py` chooses. Add a part there, not a test here."""
     asking = set()
-    for path in sources("harness/runner"):
+    for path in [*sources("harness/runner"), *sources("harness/core")]:
         if re.search(r"\b(is_fake|sees_values)\b", path.read_text()):
             asking.add(path.relative_to(ROOT).as_posix())
     assert asking == set(ASK_FOR_FAKE_TENSORS)
