@@ -140,6 +140,8 @@ def _read_operand(node: Any) -> float | None:
 
     Reading a GPU's tensor would wait for the device, and one under activation checkpointing would be computed again.
     """
+    if not hasattr(type(node), "_saved_other"):  # a user's autograd function may have the name of one of torch's
+        return None
     if node.next_functions[0][0] is None or len(_list_sources(node)) > 1:
         return None
     if getattr(getattr(node, "_raw_saved_other", None), "unpack_hook", None) is not None:

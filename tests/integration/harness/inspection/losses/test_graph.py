@@ -72,6 +72,18 @@ def test_a_harmless_branch_trains_as_a_whole_batch_without_a_warning():
     assert_equal(models[0].state_dict(), by_pytorch(network(), DATA, loss))
 
 
+class Mul(torch.autograd.Function):
+    """Its node is named like that of torch's product, but has no operand."""
+
+    @staticmethod
+    def forward(context, values):
+        return 2 * values
+
+    @staticmethod
+    def backward(context, gradient):
+        return 2 * gradient
+
+
 TERMS = {
     "mean": (lambda outputs, model: outputs.abs().mean(), False),
     "samples second": (lambda outputs, model: outputs.T.abs().mean(), False),
@@ -82,6 +94,7 @@ TERMS = {
     "empty": (lambda outputs, model: outputs[:0].sum(), False),
     "penalty": (lambda outputs, model: 0.1 * (model[0].weight @ model[0].weight.T).square().sum(), False),
     "scaled sum": (lambda outputs, model: 0.01 * outputs.abs().sum(), True),
+    "user's function": (lambda outputs, model: Mul.apply(outputs).sum(), True),
     "summing loss": (lambda outputs, model: F.smooth_l1_loss(outputs, TARGETS[:5], reduction="sum"), True),
     "some rows": (lambda outputs, model: outputs[:3].abs().mean(), True),
 }
