@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import numpy as np
+import torch
 
 from harness.environment.torch_private import _disable_current_modes
 from harness.problems.streams.overlap import Hashes
@@ -77,7 +78,10 @@ def measure_copies(samples: Sequence[Any]) -> float:
 
 
 def _join_numbers(value: Any) -> Any:
-    """Turn the lists of numbers in a sample into arrays, which are hashed a hundred times as fast."""
+    """Turn a sample's lists of numbers into arrays, and its sparse tensors into their entries, to hash them quickly."""
+    if isinstance(value, torch.Tensor) and value.layout is not torch.strided:
+        entries = value.detach().to_sparse_coo().coalesce()
+        return [entries.indices(), entries.values()]
     if isinstance(value, Mapping):
         return [*map(_join_numbers, value.values())]
     if not isinstance(value, list | tuple):

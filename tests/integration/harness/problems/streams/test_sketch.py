@@ -3,13 +3,14 @@
 import random
 
 import pytest
+import torch
 from lasting import outcome_of
 from stream_runs import composed
 
 from harness.core.measuring.measures import DIFFERS_AT, OVERLAP, SKETCHES, Conclusion, distributions
 from harness.problems.streams import sketch
 from harness.problems.streams.overlap import WHOLE
-from harness.problems.streams.sketch import Sketch
+from harness.problems.streams.sketch import Sketch, hash_samples
 
 
 def compare(*readings, readers="abcd", kept=256):
@@ -74,3 +75,9 @@ def test_a_sketch_does_not_grow_with_the_run(monkeypatch):
     of_reader = Sketch("a", kept=10)
     of_reader.add(range(10**6))
     assert 32 <= len(of_reader.finish()) <= 64 + 10
+
+
+def test_a_sparse_sample_is_hashed_without_making_it_dense():
+    samples = [torch.sparse_coo_tensor([[at]], [1.0], (2**60,), check_invariants=True) for at in (1, 1, 2)]
+    first, same, other = hash_samples(samples)
+    assert first == same != other
