@@ -37,7 +37,6 @@ class _OpenFiles:
     def __init__(self) -> None:
         self.pid = os.getpid()
         self._file = _locate_folder() / f"{_LIST} {os.uname().nodename} {self.pid}"
-        self._descriptor: int | None = None
         self._paths: dict[str, int | None] = {}  # with the descriptor that each had when it was last seen open
 
     def update(self, opening: str | None = None) -> None:
@@ -48,22 +47,25 @@ class _OpenFiles:
             paths[opening] = None
         has_changed = paths.keys() != self._paths.keys()
         self._paths = paths
-        if not has_changed:
-            return
-        if self._descriptor is None:
-            self._file.parent.mkdir(parents=True, exist_ok=True)
-            self._descriptor = os.open(self._file, os.O_WRONLY | os.O_CREAT, 0o600)
-        os.pwrite(self._descriptor, f"{json.dumps([*paths])}\n".encode(), 0)  # only the first line counts
+        if has_changed:
+            self._save(paths)
 
     def close(self, unfinished: Collection[str]) -> None:
         """Leave only unfinished files in the list. One that is still open changes again when Python flushes it."""
-        self._paths = {path: None for path in unfinished if _find_descriptor(path) is not None}
-        if self._descriptor is None:
-            return
-        os.pwrite(self._descriptor, f"{json.dumps([*self._paths])}\n".encode(), 0)
-        os.close(self._descriptor)
-        if not self._paths:
-            self._file.unlink()
+        if still_open := [path for path in unfinished if _find_descriptor(path) is not None]:
+            self._save(still_open)
+        else:
+            self._file.unlink(missing_ok=True)
+
+    def _save(self, paths: Iterable[str]) -> None:
+        """Write the list. A descriptor is not kept, since a user's thread may still use it when the block has ended."""
+        if not self._file.exists():
+            self._file.parent.mkdir(parents=True, exist_ok=True)
+        descriptor = os.open(self._file, os.O_WRONLY | os.O_CREAT, 0o600)
+        try:
+            os.write(descriptor, f"{json.dumps([*paths])}\n".encode())  # only the first line counts
+        finally:
+            os.close(descriptor)
 
 
 @contextmanager
@@ -88,14 +90,12 @@ def watch_writes() -> Iterator[None]:
 def note_writing(path: str, frames: Iterable[FrameType]) -> None:
     """Note that the user's code is about to open a file to write it anew, in these frames from the outermost on."""
     _last_opened[tuple((frame.f_code, frame.f_lineno) for frame in frames)] = path, file_stamp(path)
-    if _open_files is not None and _open_files.pid == os.getpid():
-        _open_files.update(path)
+    _update_open_files(path)
 
 
 def note_reading() -> None:
     """Note that some file is about to be read, which is an occasion to see whether those being written are closed."""
-    if _open_files is not None and _open_files.pid == os.getpid():
-        _open_files.update()
+    _update_open_files()
 
 
 def note_failure(error: BaseException) -> set[str]:
@@ -122,6 +122,12 @@ def select_unfinished(paths: Collection[str]) -> list[str]:
     return []
 
 
+def _update_open_files(opening: str | None = None) -> None:
+    open_files = _open_files  # another thread may end the block meanwhile
+    if open_files is not None and open_files.pid == os.getpid():
+        open_files.update(opening)
+
+
 def _locate_folder() -> Path:
     return cache() / "unfinished"
 
@@ -135,23 +141,26 @@ def _remember(paths: Iterable[str]) -> None:
 def _adopt_lists() -> None:
     """Remember the files in the lists that ended processes of this host, or earlier runs of this process, have left."""
     for file in _locate_folder().glob(f"{_LIST} {os.uname().nodename} *"):
-        pid = int(file.name.rpartition(" ")[2])
-        if pid == os.getpid() or has_ended(pid):
+        pid = file.name.rpartition(" ")[2]
+        if pid.isdecimal() and (int(pid) == os.getpid() or has_ended(int(pid))):
             with suppress(ValueError):
                 _remember(json.loads(file.read_bytes().partition(b"\n")[0]))
             file.unlink()
 
 
 def _find_descriptor(path: str, likely: int | None = None) -> int | None:
-    """Return a descriptor by which this process has a file open; None if it has none."""
-    if likely is not None and _refers_to(likely, path):
-        return likely
-    return next((descriptor for descriptor in find_open_files() if _refers_to(descriptor, path)), None)
+    """Return a descriptor by which this process has a file open; None if it has none, or cannot list them."""
+    with suppress(OSError):  # the file may be gone, or the process may have run out of descriptors
+        status = os.stat(path)
+        if likely is not None and _refers_to(likely, status):
+            return likely
+        return next((descriptor for descriptor in find_open_files() if _refers_to(descriptor, status)), None)
+    return None
 
 
-def _refers_to(descriptor: int, path: str) -> bool:
+def _refers_to(descriptor: int, status: os.stat_result) -> bool:
     try:
-        return os.path.samestat(os.fstat(descriptor), os.stat(path))
+        return os.path.samestat(os.fstat(descriptor), status)
     except OSError:
         return False
 

@@ -1,5 +1,6 @@
 """A run warns if it reads a file that an earlier run has left half-written, but not about a complete one."""
 
+import errno
 import gzip
 import os
 from pathlib import Path
@@ -8,7 +9,7 @@ import numpy as np
 import pytest
 from commands import command
 
-from harness.data_files import reads
+from harness.data_files import reads, writes
 from harness.data_files.writes import select_unfinished, watch_writes
 
 CODE = """
@@ -108,3 +109,22 @@ def test_a_file_is_unfinished_if_an_error_interrupts_its_writing_and_until_it_ch
         failure.value.file.close()
     Path(path).write_text("written again")
     assert select_unfinished([path]) == []
+
+
+def test_a_process_without_free_descriptors_keeps_its_own_error(monkeypatch):
+    def list_nothing():
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    reads.watch(__name__)
+    monkeypatch.setattr(writes, "find_open_files", list_nothing)
+    with pytest.raises(KeyboardInterrupt) as failure, watch_writes():
+        while_open("data")
+    failure.value.file.close()
+
+
+def test_a_stray_file_among_the_lists_is_left_alone():
+    stray = Path("cache/twinclock/unfinished", f"writing {os.uname().nodename} 12 (copy)")
+    stray.parent.mkdir(parents=True)
+    stray.touch()
+    with watch_writes():
+        assert stray.exists()
