@@ -8,13 +8,13 @@ from traceback import walk_tb
 from types import FrameType
 
 from hardware.simulated.engine.activity import Activity, TimedOut
-from harness.core import worker as harness_worker
+from harness.core import program, worker
 from harness.errors import TwinclockError, WorkerFailed, describe_error, wrap_failure
 from harness.libraries import LIBRARIES
 from harness.problems.fake import tensors as fake_tensors
 from harness.tracebacks import CodePlace
 
-_OURS = (Path(__file__).parents[2], Path(harness_worker.__file__).parent, fake_tensors.__file__)
+_OURS = (Path(__file__).parents[2], *worker.__path__, *program.__path__, fake_tensors.__file__)
 _NOT_THE_USERS = (*map(str, _OURS), *LIBRARIES)
 
 

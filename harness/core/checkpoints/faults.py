@@ -28,7 +28,7 @@ class Faults(Component):
             takes.
         restart_s: the time from detection until new ranks start. Real hardware adds it to the real start-up time.
         max_restarts: the number of faults that the run survives; the next fault ends it.
-        availability: the `Availability` that says when workers are present (`worker/presence.py`); None for always.
+        availability: the `Availability` that says when workers are present; None for always.
     """
 
     times_s: list[Positive] = field(default_factory=list)

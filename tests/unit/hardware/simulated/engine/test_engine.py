@@ -15,7 +15,9 @@ from torch.distributed import distributed_c10d as c10d
 
 from hardware.simulated.engine import engine as engine_module
 from hardware.simulated.engine.activity import Signal, TimedOut
+from hardware.simulated.engine.code_place import is_the_users
 from hardware.simulated.engine.engine import Engine
+from harness.core.program.program import Program
 from harness.errors import UserError, WorkerFailed
 
 
@@ -69,6 +71,11 @@ def test_deadlock_says_what_every_rank_waits_for():
     assert lacks(first, "deadlock", "rank 0", "all_reduce(SUM) of float32[3]", "ranks [1, 2]", f"{here}:{line}") == []
     assert lacks(second, "rank 1", "int64[2] from rank 0, tag 7", f"{here}:{line + 2}") == []
     assert lacks(third, "rank 2", "finished") == []
+
+
+def test_the_code_that_runs_a_program_is_not_taken_for_the_users():
+    assert is_the_users(__file__)
+    assert not is_the_users(Program.run.__code__.co_filename)
 
 
 def test_error_of_one_rank_stops_all_and_unwinds_them():
