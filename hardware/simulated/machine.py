@@ -46,14 +46,15 @@ class Simulated(Description):
             return execute(self, program, progress)
         return self.followed(program, progress, Follower())
 
+    @override
     def followed(self, program: Program, progress: Callable[[int], None], follower: Follower) -> Execution:
-        """Train a program, or predict it if its tensors are fake, and let `follower` watch the ranks."""
         if program.problem.is_fake:
             from hardware.simulated.prediction.run import predict
 
             return predict(self, program, progress, follower)
         return train(self, program, progress, follower)
 
+    @override
     def simulation(
         self,
         seed: int,

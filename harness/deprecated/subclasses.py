@@ -29,6 +29,7 @@ DATA_PARALLEL = [
     "algorithms.all_reduce.AllReduce",
     "algorithms.ddp.DDP",
 ]
+SIMULATED = ["hardware.simulated.machine.Simulated", "hardware.simulated.execution.description.Description"]
 FLAGS = ["has_kernel", "visits_rows", "deals_samples", "trains", "own_baseline", "takes_all"]
 PREFLIGHT_HOOKS = ["check", "check_workers", "constants", "computes_in", "alike", "notices", "without_effect", "share"]
 AVERAGED = Adapter("averaged:adapt_train", DATA_PARALLEL, ["averaged", "average_of", "model_and_optimizer"])
@@ -46,6 +47,7 @@ ADAPTERS = [
     ),
     Adapter("split_hooks:refuse_overrides", ["algorithms.model_parallel.ModelParallel"], ["pipeline"]),
     Adapter("split_hooks:refuse_overrides", ["algorithms.inner.Group"], ["algorithm", "_algorithm"]),
+    Adapter("simulation:warn_in_predictions", SIMULATED, ["simulation"]),
 ]
 
 

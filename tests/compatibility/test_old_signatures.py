@@ -5,7 +5,7 @@ import os
 import pickle
 import sys
 from contextlib import nullcontext
-from dataclasses import replace
+from dataclasses import fields, replace
 from importlib import import_module
 from pkgutil import resolve_name as look_up
 from types import SimpleNamespace
@@ -79,6 +79,22 @@ def test_the_parts_of_a_simulation_take_what_only_predictions_need():
         engine = hardware.simulation(0).machine.engine
         fabric = look_up("hardware.simulated.fabric:Fabric")(engine, hardware.network, hardware.protocol, 4, given)
         assert fabric.simulated(np.arange(4)).tolist() == simulated and fabric.links.verdict() == ""
+
+
+def test_a_run_uses_the_simulation_of_a_subclass_and_a_prediction_warns():
+    setup = composed.setup(*SMALL, "budget.epochs=0.1")
+
+    class Slower(type(setup.hardware)):
+        def simulation(self, *arguments, **options):
+            return super(Slower, replace(self, stragglers={0: 2.0})).simulation(*arguments, **options)
+
+    slower = Slower(**{field.name: getattr(setup.hardware, field.name) for field in fields(Slower)})
+    program = make_program(setup)
+    usual_s = setup.hardware.execute(program, lambda samples: None).run_s
+    assert slower.execute(program, lambda samples: None).run_s > 1.5 * usual_s
+    prediction = make_program(composed.setup(*SMALL, "++problem.fake=true"))
+    with pytest.warns(UserWarning, match="Slower.simulation has no effect on a prediction"):
+        assert slower.execute(prediction, lambda samples: None).failure is None
 
 
 def test_parts_of_a_worker_deal_the_whole_budget(monkeypatch):

@@ -6,7 +6,6 @@ import torch
 import torch.distributed as dist
 
 from hardware.averaging import count_shard_bytes, join_shard_holders
-from hardware.simulated.execution.building import build_simulation
 from hardware.simulated.execution.description import Description
 from hardware.simulated.execution.place import SimulatedPlace
 from hardware.simulated.execution.restarts import since
@@ -33,7 +32,7 @@ def _simulate_s(hardware: Description, program: Program) -> float:
         if place.rank < num_workers:
             dist.all_reduce(tensors[place.rank], group=join_shard_holders(program, place.rank, num_ranks))
 
-    simulation = build_simulation(hardware, program.seed, num_servers=program.servers())
+    simulation = hardware.simulation(program.seed, num_servers=program.servers())
     simulation.machine.fabric.sizing = lambda kind, ranks, size: (shard_bytes, shard_bytes)
     simulation.run(reduce_shard, lambda: None, num_workers)
     if simulation.failure is not None:

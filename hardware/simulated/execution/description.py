@@ -1,19 +1,23 @@
 """The description of a simulated machine: its settings, their checks, and what follows from them without a run."""
 
-from collections.abc import Sequence
+from abc import abstractmethod
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import ClassVar, Literal, Self
 
 from typing_extensions import override
 
-from hardware.base import Hardware, crowd
+from hardware.base import Execution, Hardware, crowd
 from hardware.real.transport.choice import TransportSetting
 from hardware.simulated.costs.compute import Compute, Roofline
 from hardware.simulated.devices.mixed import check_kinds
+from hardware.simulated.execution.follower import Follower
 from hardware.simulated.execution.real_values import RealValues
+from hardware.simulated.execution.simulation import Simulation
 from hardware.simulated.network.base import Network
 from hardware.simulated.network.protocol import Protocol
 from hardware.simulated.shared_memory.memory import SharedMemory
+from harness.core.program.program import Program
 from harness.errors import require
 from harness.rules import Count, NonNegative, Positive, optional
 
@@ -158,6 +162,14 @@ class Description(Hardware):
         steady = replace(self, compute=replace(self.compute, jitter="none"), compute_from_rank=others)
         network = replace(self.network, background={}, changes={})
         return replace(steady, network=network, stragglers={}, slowdowns={}, deaths={})
+
+    @abstractmethod
+    def followed(self, program: Program, progress: Callable[[int], None], follower: Follower) -> Execution:
+        """Train a program, or predict it if its tensors are fake, and let `follower` watch the ranks."""
+
+    @abstractmethod
+    def simulation(self, seed: int, named: Callable[[int], str] = ..., *, num_servers: int = 0) -> Simulation:
+        """Return a new simulation of the machine at virtual time 0, which `building.py` puts together."""
 
     @property
     def workers_per_core(self) -> int:

@@ -9,7 +9,6 @@ from typing import Any
 from hardware.base import Execution
 from hardware.simulated.costs.repeats.mode import Repeats
 from hardware.simulated.execution import timeline
-from hardware.simulated.execution.building import build_simulation
 from hardware.simulated.execution.deaths import death_metrics, look_at_the_end, reporting_death
 from hardware.simulated.execution.description import Description
 from hardware.simulated.execution.follower import Follower
@@ -36,7 +35,7 @@ def train(hardware: Description, program: Program, progress: Callable[[int], Non
         repeats = Repeats(hardware.devices)
         begin_s = time.perf_counter()
         present = since(hardware, program.attempt.spent.total_s)
-        simulation = build_simulation(present, program.seed, name_ranks(hardware, program), count_servers(program))
+        simulation = present.simulation(program.seed, name_ranks(hardware, program), num_servers=count_servers(program))
         simulation.machine.repeats = repeats
         for place in simulation.places:
             place.keep_only_totals()
@@ -140,7 +139,7 @@ def _collect_execution(program: Program, simulation: Simulation, workers: list[W
 
 
 def _collect_facts(simulation: Simulation) -> dict[str, Any]:
-    """Return the placement of workers and shared tensors, and the traffic of shared link, for the manifest."""
+    """Return the placement of workers and shared tensors, and the traffic of each link, for the manifest."""
     machine = simulation.machine
     facts = dict[str, Any]()
     if machine.memory is not None:

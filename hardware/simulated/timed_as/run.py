@@ -8,10 +8,8 @@ import numpy as np
 from hardware.base import Execution
 from hardware.simulated.costs.compute import Compute
 from hardware.simulated.execution.description import Description
-from hardware.simulated.execution.run import train
 from hardware.simulated.network.base import Network
 from hardware.simulated.network.measured import MISSING_TESTS
-from hardware.simulated.prediction.run import predict
 from hardware.simulated.timed_as.playing import Player
 from hardware.simulated.timed_as.profile import Profile
 from hardware.simulated.timed_as.recording import Recorder
@@ -47,7 +45,7 @@ def execute(hardware: Description, program: Program, progress: Callable[[int], N
     if algorithm.synchronous:
         player.steps_before = attempt.start.updates if attempt.start else 0
     rescaled = replace(hardware, compute=device(hardware.compute), compute_from_rank=others)
-    execution = train(rescaled, replace(program, attempt=replace(attempt, settings=saving)), progress, player)
+    execution = rescaled.followed(replace(program, attempt=replace(attempt, settings=saving)), progress, player)
     peaks = [rank.peak_bytes for rank in profile.ranks]
     execution.workers = [replace(each, device_peak_bytes=peaks[each.rank]) for each in execution.workers]
     execution.metrics = {key: value for key, value in execution.metrics.items() if not key.startswith("mem/")}
@@ -83,7 +81,7 @@ def _predicted(hardware: Description, program: Program) -> Profile:
     key = repr((hardware, replace(program.algorithm, learning_rate=1.0), program.problem))
     if key not in _profiles:
         recorder = Recorder(program)
-        profile = recorder.profile(predict(hardware, program, lambda samples: None, recorder))
+        profile = recorder.profile(hardware.followed(program, lambda samples: None, recorder))
         if isinstance(profile.failure, KeyboardInterrupt):
             return profile
         _profiles[key] = profile
