@@ -13,7 +13,7 @@ from contextlib import redirect_stderr, suppress
 
 from harness.commands.dispatch import COMMANDS, COMPLETION_FLAGS
 from harness.settings.folders import folders
-from harness.terminal.commands import IS_TWINCLOCK
+from harness.terminal import commands
 
 
 def asks_for_completion(arguments: Sequence[str]) -> bool:
@@ -23,13 +23,13 @@ def asks_for_completion(arguments: Sequence[str]) -> bool:
 
 def complete(main: Callable[[], None]) -> None:
     """Let Hydra's `main` print a shell's script, or the words that may follow in COMP_LINE."""
-    if IS_TWINCLOCK:
+    if commands.IS_TWINCLOCK:
         sys.argv[0] = "twinclock"  # Hydra installs the completion for this name
     if not any(each.startswith("query=") for each in sys.argv):
         main()
         return
     line = os.environ.get("COMP_LINE", "")
-    if IS_TWINCLOCK:
+    if commands.IS_TWINCLOCK:
         command, space, rest = re.sub(r"^\s*\S+\s*", "", line).partition(" ")
         if not space:
             print(*(each for each in COMMANDS if each.startswith(command)))
