@@ -27,7 +27,8 @@ from harness.terminal.console import status_of
 
 ROOT = Path(__file__).parents[2]
 GUIDES = sorted(ROOT.glob("docs/guides/*.md"))
-PAGES = (ROOT / "docs/tutorial.md", ROOT / "docs/concepts/two_clocks.md", ROOT / "README.md", *GUIDES)
+OTHER_PAGES = ("docs/tutorial.md", "docs/concepts/two_clocks.md", "docs/reference/measurements.md", "README.md")
+PAGES = (*(ROOT / name for name in OTHER_PAGES), *GUIDES)
 KINDS = ("real", "virtual", "plan")
 HEADINGS = {  # by the name of a picture: how the heading of its figure begins in a report
     "speedup_over_period": "Speedup over period",

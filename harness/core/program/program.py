@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 
 class Rank(Protocol):
-    """What a program needs of the `Worker` that runs it."""
+    """The interface of `Worker` that a program uses to run one rank."""
 
     def _run(self) -> None: ...
 
