@@ -12,6 +12,8 @@ from harness.compare.text.grids import lay_out_grid
 from harness.compare.text.partners import name_hardware
 from harness.records.accuracy import signed
 
+LINE_LABEL = " "  # the header of the column that says what a line of the table of errors holds
+KEYS = ("algorithm", "workers", "hardware", LINE_LABEL)  # the first columns of that table, which name its lines
 CAUSES = {
     "compute": "= computing",
     "comm": "+ exposed communication",
@@ -65,7 +67,7 @@ def _format_error_lines(row: Row) -> Iterator[dict[str, str]]:
             header = SPEEDUP_NAMES.get(name, name.replace("_", " "))
             texts[header] = format_error(row.errors[name]) if name in row.errors else ""
         if any(texts.values()):
-            yield names | {" ": label} | texts
+            yield names | {LINE_LABEL: label} | texts
             names = dict.fromkeys(names, "")  # only the first line of a pair has its names
 
 

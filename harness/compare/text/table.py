@@ -4,9 +4,12 @@ This module decides what is printed, and in which order. `columns.py` and `error
 """
 
 from collections.abc import Iterable, Iterator, Sequence
+from copy import copy
+from dataclasses import replace
 
 from rich.cells import cell_len
 from rich.console import Console
+from rich.table import Column
 from rich.table import Table as Grid
 from rich.text import Text
 
@@ -20,7 +23,7 @@ from harness.compare.reading.runs import Skipped
 from harness.compare.text.answer import headlines
 from harness.compare.text.caveats import COMMANDS, caveats
 from harness.compare.text.columns import HEADERS, LOSS, SPEEDUP_ERRORS, lay_out_ranking
-from harness.compare.text.error_tables import lay_out_causes, lay_out_errors
+from harness.compare.text.error_tables import KEYS, LINE_LABEL, lay_out_causes, lay_out_errors
 from harness.compare.text.partners import alone, versions
 from harness.compare.text.sentences import choice_sentence, coverage_sentence, deciding_sentence
 from harness.compare.text.winners import describe_outcome, map_winners
@@ -146,7 +149,11 @@ def _show_table(table: Table, console: Console) -> None:
     for number, (heading, grid) in enumerate(parts(table)):
         _print_heading(console, heading)
         left_out = _drop_spare_columns(grid, console)
-        console.print(grid)
+        first, *further = _split_errors(grid, console.width) if number else [grid]
+        console.print(first)
+        for piece in further:
+            console.print()
+            console.print(piece)
         if left_out:
             console.print(f"a wider terminal also shows {', '.join(left_out)}", style="dim", highlight=False)
         if number == 0:
@@ -167,6 +174,26 @@ def _drop_spare_columns(grid: Grid, console: Console) -> list[str]:
     for index, column in enumerate(grid.columns):
         column._index = index  # by its old index, Rich could take a column for the last one, and cut off a character
     return left_out
+
+
+def _split_errors(grid: Grid, width: int) -> list[Grid]:
+    """Cut a table of errors that is too wide into pieces, each of which repeats the columns that name the rows."""
+    if not any(column.header == LINE_LABEL for column in grid.columns):
+        return [grid]
+    keys = [column for column in grid.columns if column.header in KEYS]
+    pieces: list[list[Column]] = []
+    for column in grid.columns[len(keys) :]:
+        if pieces and _measure_width(_select_columns(grid, [*pieces[-1], column])) <= width:
+            pieces[-1].append(column)
+        else:
+            pieces.append([*keys, column])
+    return [_select_columns(grid, columns) for columns in pieces]
+
+
+def _select_columns(grid: Grid, columns: Sequence[Column]) -> Grid:
+    selection = copy(grid)
+    selection.columns = [replace(column, _index=index) for index, column in enumerate(columns)]
+    return selection
 
 
 def _measure_width(grid: Grid) -> int:

@@ -62,6 +62,19 @@ def test_a_table_fits_the_terminal(tmp_path, width):
     assert "1.00 = 1.00 x 1.00" in console.file.getvalue() and "500 virtual ms" in console.file.getvalue()
 
 
+def test_a_table_of_errors_that_is_too_wide_is_split_and_keeps_its_names(tmp_path):
+    speedups = {"speedup__time_to_target": 1.0, "speedup__throughput": 1.0, "stat__efficiency_ratio": 1.0}
+    for seed, real_s in enumerate((0.9, 1.0, 1.1)):
+        write_timed(tmp_path, "real", "parameter_server", real_s, seed, **speedups)
+        write_timed(tmp_path, "simulated", "parameter_server", 1.01, seed, **speedups)
+    console = Console(file=io.StringIO(), width=100, force_terminal=True, color_system=None)
+    show(*read_runs([tmp_path]), console)
+    errors = console.file.getvalue().partition("simulated against real")[2]
+    lines = re.findall(r"^parameter_server .* error .*", errors, re.M)
+    assert len(lines) > 1
+    assert "".join(lines).count("agrees within the noise") == 2  # of the time per epoch, and the time to the target
+
+
 def write_timed(folder, kind, algorithm, time_s, seed=0, **more):
     found = {"target__value": 0.3, "target__time_s": time_s, "perf__time_per_epoch_s": time_s, "comm__bytes_total": 8}
     write_run(folder / f"{kind} {algorithm} {seed} {time_s}", kind, algorithm, seed=seed, **found, **more)
