@@ -38,7 +38,7 @@ HEADINGS = {  # by the name of a picture: how the heading of its figure begins i
     "time_shares": "Where the time goes",
     "client_drift": "Loss over epochs",
 }
-OVER_WORKERS = ("both_clocks", "scaling")  # these pictures have two panels: speedup and throughput over the workers
+OVER_WORKERS = ("both_clocks", "scaling")  # these pictures have two panels: the speedup and the throughput
 PICTURES = (*OVER_WORKERS, *HEADINGS)  # the manual's other pictures come from experiments, or are drawings
 
 
