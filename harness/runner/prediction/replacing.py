@@ -12,7 +12,8 @@ def replace_entries(entries: Sequence[Entry], replacements: Mapping[Entry, Seque
     >>> replace_entries("abc", {"a": [], "c": ["c", "d"]})
     ('b', 'c', 'd')
     """
-    assert set(replacements) <= set(entries)
+    unknown = set(replacements) - set(entries)
+    assert not unknown, unknown
     replaced: list[Entry] = []
     for entry in entries:
         replaced += replacements.get(entry, [entry])
