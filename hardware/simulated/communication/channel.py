@@ -132,7 +132,7 @@ class Channel:
             fabric.count_sent(self.ranks[rank], size_bytes, self._group)
         if len(collective.calls) == len(self._simulated):
             del self._collectives[number]
-            collective.exchange.has_values = not any(each.is_fake for each in collective.calls.values())
+            collective.exchange.has_values = not any(rank_call.is_fake for rank_call in collective.calls.values())
             if collective.exchange.has_values:
                 self._combine(collective, combine)
             collective.exchange.moved(engine.env.now)

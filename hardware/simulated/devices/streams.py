@@ -130,7 +130,8 @@ class Stream(StreamCalls):
 
     @override
     def mark(self) -> Signal:
-        signal, issued_s = Mark(), self.device.host_s()
+        signal = Mark()
+        issued_s = self.device.host_s()
 
         def reach(stream: Stream) -> None:
             signal.behind_s = stream.behind_s

@@ -146,7 +146,7 @@ class Description(Hardware):
             for rank in getattr(self, name):
                 rule = f"must name ranks below hardware.num_workers = {self.workers_offered}"
                 require(0 <= rank < self.workers_offered, f"hardware.{name}", rule, rank)
-        lacks_tf32 = self.tf32 and not all("tf32" in getattr(each, "flops_per_s", ()) for each in self.devices)
+        lacks_tf32 = self.tf32 and not all("tf32" in getattr(device, "flops_per_s", ()) for device in self.devices)
         if self.memory is None or self.workers_offered <= (cores := self.memory.places):
             return ["hardware.tf32=true has no effect on a device without tf32 in flops_per_s"] if lacks_tf32 else []
         shared = f"{crowd(self.workers_offered, num_servers)} share {cores} core{'s' if cores > 1 else ''}"

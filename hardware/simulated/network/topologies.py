@@ -76,7 +76,8 @@ class Torus(Network):
         require(size >= num_devices, "hardware.network.shape", rule, self.shape)
         directions = [f"{dimension}{sign}" for dimension in range(len(self.shape)) for sign in "+-"]
         names = [f"host{host}.{direction}" for direction in directions for host in range(size)]
-        latency_s, bandwidth = np.full(len(names), self.latency_s), np.full(len(names), self.bandwidth_bytes_per_s)
+        latency_s = np.full(len(names), self.latency_s)
+        bandwidth = np.full(len(names), self.bandwidth_bytes_per_s)
         return Wires(names, latency_s, bandwidth, self._route)
 
     def _route(self, sources: np.ndarray, destinations: np.ndarray) -> np.ndarray:

@@ -84,7 +84,8 @@ class RankChannel:
     ) -> "RankPost":
         """Post one side of a message."""
         parcel = Parcel(self._arena, [tensor], [] if sends else [tensor], [])  # a message may fill a part of it
-        peer, tag = None if peer is None else int(peer), int(tag)  # the wire takes no enums or numbers of NumPy
+        peer = None if peer is None else int(peer)  # the wire takes no enums or numbers of NumPy
+        tag = int(tag)
         part = self._begun(parcel, is_message=True, peer=peer)
         self._engine.tell(
             "post", part.ended.number, self._number, parcel.specs[0], sends, rank, peer, tag, route, joins
