@@ -1,0 +1,47 @@
+"""Gives a recorded run the times that it would have had at another speed of its machine.
+
+A baseline's curve lasts, and its speed does not. So a run records the factor by which the recorded times of its
+baseline must be multiplied to hold at the run's moment. Only this module reads that factor.
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+ID = "speedup/baseline_id"
+OWN_ID = "speedup/own_baseline_id"  # the key of a run's original baseline, if another one has replaced it
+TIMING_FACTOR = "speedup/timing_factor"  # the factor of the run's original baseline
+BEST_FACTOR = "speedup/best_timing_factor"  # the factor of the baseline that has replaced it
+
+_TIMES: tuple[str, ...] = ("time/run_s", "time/exchange_s", "target/time_s", "target/exchange_s")
+_TIMES += ("perf/time_per_epoch_s", "speedup/baseline_s")
+_RATES = ("target/samples_per_s", "perf/samples_per_s", "perf/updates_per_s")
+
+
+def get_factor(summary: Mapping[str, Any], baseline_id: str | None) -> float | None:
+    """Return the factor that a run has for a baseline's recorded times; None if it knows no other speed of it."""
+    if baseline_id == summary.get(OWN_ID, summary.get(ID)):
+        return summary.get(TIMING_FACTOR)
+    return summary.get(BEST_FACTOR) if baseline_id == summary.get(ID) else None
+
+
+def scale_times(values: Mapping[str, Any], factor: float) -> dict[str, Any]:
+    """Return a row or the summary of a run as if its training had taken `factor` times as long.
+
+    >>> scale_times({"time/run_s": 3.0, "perf/samples_per_s": 10.0, "train/loss": 0.5}, 2)
+    {'time/run_s': 6.0, 'perf/samples_per_s': 5.0, 'train/loss': 0.5}
+    """
+    scaled = dict(values)
+    for key in _TIMES:
+        if key in scaled:
+            scaled[key] *= factor
+    for key in _RATES:
+        if key in scaled:
+            scaled[key] /= factor
+    return scaled
+
+
+def scale_rows(rows: Iterable[dict[str, Any]], factor: float) -> list[dict[str, Any]]:
+    """Return the rows of a run as if its training had taken `factor` times as long."""
+    if factor == 1:
+        return list(rows)
+    return [scale_times(row, factor) for row in rows]
