@@ -23,6 +23,8 @@ from harness.errors import UserError, require
 from harness.terminal.commands import typed
 from harness.terminal.console import Terminal, status_of
 
+WITH_HISTORY = ("html", "figures", "tables", "wandb")  # the outputs that read the curves
+OUTPUTS = (*WITH_HISTORY, "csv", "json", "timeline")
 DESCRIPTION = "Lay runs side by side: which is faster, and why, and was the simulator right? (docs/guides/compare.md)"
 EXAMPLES = """examples:
   {command} runs/sweeps/2026-01-31_12-00-00-000000
@@ -128,22 +130,49 @@ def compare(arguments: Namespace) -> int:
     if arguments.assert_equal:
         rule = "must be left out with --assert-equal, which compares runs as they were recorded"
         require(arguments.target is None, "--target", rule, arguments.target)
-        return _assert_equal(*arguments.assert_equal)
-    runs, skipped = read_runs(arguments.runs or ["runs"])
+        status = _assert_equal(*arguments.assert_equal)
+        if _list_outputs(arguments):
+            _write_outputs(arguments, *_select_readable(arguments, *_read(arguments, arguments.assert_equal)))
+        return status
+    runs, skipped = _read(arguments, arguments.runs or ["runs"])
+    if arguments.assert_within:
+        status = _assert_within(runs, *arguments.assert_within)
+        if _list_outputs(arguments):
+            _write_outputs(arguments, *_select_readable(arguments, runs, skipped))
+        return status
+    runs, skipped = _select_readable(arguments, runs, skipped)
+    show(runs, skipped, Terminal(), arguments.metric)
+    _write_outputs(arguments, runs, skipped)
+    return 0 if runs else 1
+
+
+def _read(arguments: Namespace, paths: Sequence[str]) -> tuple[list[Run], list[Skipped]]:
+    """Return the runs in some folders with the roles and the target of the command, and the skipped folders."""
+    runs, skipped = read_runs(paths)
     roles = getattr(arguments, "role", None)  # a caller's own Namespace may lack the newer options
     if roles:
         runs = distinguished(change_roles(runs, dict(text.partition("=")[::2] for text in roles), "--role "))
     if arguments.target is not None:
         runs, lacking = with_target(runs, arguments.target, "--target ")
         skipped += lacking
-    if arguments.assert_within:
-        return _assert_within(runs, *arguments.assert_within)
+    return runs, skipped
+
+
+def _list_outputs(arguments: Namespace) -> set[str]:
+    return {option for option in OUTPUTS if getattr(arguments, option, None)}
+
+
+def _select_readable(arguments: Namespace, runs: list[Run], skipped: list[Skipped]) -> tuple[list[Run], list[Skipped]]:
+    """Refuse unknown metrics, and skip the runs whose history is damaged if an output needs it."""
     require_known(arguments.metric, runs, "--metric ")
-    needs_rows = arguments.html or arguments.figures or arguments.wandb or getattr(arguments, "tables", None)
-    if needs_rows:  # the printed table does not
-        runs, broken = with_readable_rows(runs)
-        skipped += broken
-    show(runs, skipped, Terminal(), arguments.metric)
+    if _list_outputs(arguments).isdisjoint(WITH_HISTORY):
+        return runs, skipped
+    runs, broken = with_readable_rows(runs)
+    return runs, skipped + broken
+
+
+def _write_outputs(arguments: Namespace, runs: Sequence[Run], skipped: Sequence[Skipped]) -> None:
+    """Write the files that the command names, but never the table against which it asserts."""
     outputs: dict[str, Write] = {
         "html": partial(write_html, metrics=arguments.metric, skipped=skipped),
         "csv": partial(write_csv, metrics=arguments.metric),
@@ -153,16 +182,20 @@ def compare(arguments: Namespace) -> int:
         "timeline": write_timeline,
     }
     for option, write in outputs.items():
-        if runs and (path := getattr(arguments, option, None)) is not None:
-            with explain_unwritable(path):
-                write(runs, path)
-            if option != "timeline":  # `write_timeline` prints a longer line itself
-                print(f"wrote {path}")
+        path = getattr(arguments, option, None)
+        if not runs or path is None:
+            continue
+        if arguments.assert_within and Path(path).resolve() == Path(arguments.assert_within[1]).resolve():
+            print(f"note: --{option} {path} is the table of --assert-within, and stays as it is: name another file")
+            continue
+        with explain_unwritable(path):
+            write(runs, path)
+        if option != "timeline":  # `write_timeline` prints a longer line itself
+            print(f"wrote {path}")
     if runs and arguments.wandb:
         from harness.compare.reports.upload import upload  # noqa: PLC0415 - imports Plotly and wandb, as above
 
         print(f"W&B: {upload(runs)}")
-    return 0 if runs else 1
 
 
 def _assert_equal(*paths: str) -> int:

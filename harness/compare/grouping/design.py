@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from harness.compare.grouping.cells import Cell
 from harness.compare.reading.frames import CLOCK, RUN, SEED, group_rows, tabulate_settings
-from harness.compare.reading.labels import drop_unit, format_value, labelled, shorten_setting
+from harness.compare.reading.labels import drop_unit, format_value, labelled, shorten_setting, split_settings
 from harness.compare.reading.roles import get_default_role
 from harness.compare.reading.run import CHANGES, METHOD, REPETITION
 from harness.compare.reading.settings import COLUMNS, UNSET, VERSIONS, WORKERS, list_swept_settings
@@ -129,12 +129,31 @@ class Design:
 
     def name_method(self, cell: Cell, without: Collection[str] = ()) -> str:
         """Return a cell's algorithm with the factors that tell it from its variants, such as "local_sgd(period=4)"."""
+        values = self._find_variant(cell)
+        return self._label(cell, [self.name_value(name, values[name]) for name in values if name not in without])
+
+    def name_method_in_files(self, cell: Cell) -> str:
+        """Return the same name with switches, lists and options spelt as in the column `algorithm` of files."""
+        recorded = {}
+        for setting in split_settings(cell.algorithm.partition("(")[2][:-1]):
+            name, _, text = setting.partition("=")
+            recorded[name] = text
         shown = []
+        for factor, value in self._find_variant(cell).items():
+            name = self.name_factor(factor)
+            text = recorded.get(factor.removeprefix("algorithm."), recorded.get(name, value))
+            shown.append(self.name_value(factor, value) if is_number(value) else f"{name}={text}")
+        return self._label(cell, shown)
+
+    def _find_variant(self, cell: Cell) -> dict[str, Any]:
+        """Return the values of the factors that tell a cell from the other variants of its algorithm."""
+        values = {}
         for factor in self.method_factors:
-            value = self.get_value(cell, factor)
-            is_hidden = factor == "algorithm" or factor in without or not self.has_setting(cell, factor)
-            if not is_hidden and (cell.option, factor) in self._varied_within_option:
-                shown.append(self.name_value(factor, value))
+            if (cell.option, factor) in self._varied_within_option and self.has_setting(cell, factor):
+                values[factor] = self.get_value(cell, factor)
+        return values
+
+    def _label(self, cell: Cell, shown: Sequence[str]) -> str:
         if "algorithm" in self.condition_factors:
             return ", ".join(shown) or cell.option
         return labelled(cell.option, *shown)

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from harness.compare.grouping.cells import Cell
 from harness.compare.ranking.rows import Table, tables
 from harness.compare.reading.frames import CLOCK, make_frame, tabulate_evaluations, tabulate_runs
 from harness.compare.reading.run import Run
@@ -19,6 +20,8 @@ from harness.environment.whole_files import replace_whole
 
 if TYPE_CHECKING:
     import pandas as pd
+
+METHOD_COLUMNS = ("winner", "leader", "runner_up", "tied", "stopped_early", "won_by")
 
 
 def list_ranked_runs(ranked: Sequence[Table]) -> list[Run]:
@@ -42,6 +45,9 @@ def tabulate_winners(ranked: Sequence[Table]) -> pd.DataFrame:
         leader, runner_up             the fastest method, and the fastest one that is no variant of the winner
         lead, lead_low, lead_high     the runner-up's time / the leader's, and the ends of its interval
         tied, stopped_early           the methods that the leader does not beat, separated by "; "
+
+    Methods are spelt as in the ranking's column `algorithm`, such as `linear_scaling=True`. Each column of methods has
+    a copy such as `winner_as_typed`, with the spelling of a command: `linear_scaling=true`.
     """
     rows = []
     for table in ranked:
@@ -76,8 +82,19 @@ def list_rows(frame: pd.DataFrame) -> list[Record]:
 
 
 def _describe(contest: Contest) -> Record:
-    name = contest.design.name_method
+    record = _describe_result(contest, contest.design.name_method_in_files)
+    record["seeds_needed"] = contest.result.seeds_needed or None
+    record["seeds_command"] = write_seeds_command([contest]) or None
+    typed = _describe_result(contest, contest.design.name_method)
+    for column in METHOD_COLUMNS:
+        record[f"{column}_as_typed"] = typed[column]
+    return record
+
+
+def _describe_result(contest: Contest, name: Callable[[Cell], str]) -> Record:
     record: Record = {"decided_by": contest.key, "winner": contest.winner or None}
+    if contest.winner and not contest.tied:  # otherwise the winner is a whole algorithm
+        record["winner"] = name(contest.finishers[0].cell)
     record["leader"] = name(contest.leader.cell) if contest.leader else None
     record["runner_up"] = name(contest.runner_up.cell) if contest.runner_up else None
     record |= dict.fromkeys(("lead", "lead_low", "lead_high"))
@@ -92,7 +109,5 @@ def _describe(contest: Contest) -> Record:
     record["outcome"] = result.outcome or None
     record["won_by"] = None
     if result.outcome == WON:
-        record["won_by"] = "sequential baseline" if result.is_led_by_baseline else contest.winner
-    record["seeds_needed"] = result.seeds_needed or None
-    record["seeds_command"] = write_seeds_command([contest]) or None
+        record["won_by"] = "sequential baseline" if result.is_led_by_baseline else record["winner"]
     return record

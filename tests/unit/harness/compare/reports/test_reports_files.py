@@ -6,6 +6,7 @@ import signal
 from contextlib import contextmanager
 
 import pytest
+from planted_sweeps import Study
 from trained_runs import curve, write_trained
 
 import twinclock
@@ -70,3 +71,29 @@ def test_the_name_of_a_curve_is_neither_markup_nor_an_emoji(runs, capsys, name):
     write(runs, "--metric", f"stat/{name}")
     assert name in capsys.readouterr().out
     assert name in repr(twinclock.compare(runs, metrics=[f"stat/{name}"]))
+
+
+@pytest.mark.parametrize(("value", "typed"), [(True, "true"), (None, "null")])
+def test_the_winners_join_the_ranking_and_have_the_typed_spelling_too(tmp_path, value, typed):
+    study = Study(tmp_path)
+    study.add("ddp", 0.25, typed={"scaling": value})
+    study.add("ddp", 0.5, typed={"scaling": False})
+    comparison = study.compare()
+    for column in ("winner", "leader", "runner_up", "won_by"):
+        assert len(comparison.winners.merge(comparison.to_dataframe(), left_on=column, right_on="algorithm")) == 1
+    assert comparison.winners["winner_as_typed"].tolist() == [f"ddp(scaling={typed})"]
+
+
+def test_an_assertion_writes_the_named_files_and_keeps_its_own_table(tmp_path, monkeypatch):
+    def type_in(line):
+        return compare(parser().parse_args(line.split()))
+
+    monkeypatch.chdir(tmp_path)
+    Study(tmp_path / "before").add("ddp", 0.25)
+    Study(tmp_path / "after").add("ddp", 0.5)
+    assert type_in("before --json table.json") == 0
+    assert type_in("after --assert-within 0.1 table.json --csv failed.csv --json table.json") == 1
+    assert type_in("before --assert-within 0.1 table.json --tables paper") == 0
+    assert type_in("--assert-equal before after --csv equal.csv") == 0
+    for name in ("failed.csv", "paper/table.tex", "equal.csv"):
+        assert "ddp" in (tmp_path / name).read_text()
