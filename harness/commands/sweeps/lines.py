@@ -10,7 +10,7 @@ from pathlib import Path
 from harness.commands.sweeps.journal import Ended
 from harness.compare.reading.run import Run
 from harness.compare.text.sentences import blank_details
-from harness.compare.text.tuning import widen_tune_command
+from harness.compare.text.tuning import COMMAND, widen_tune_command
 from harness.terminal.console import Terminal
 
 WARNINGS = ("run/warning", "data/advice")  # the keys of a summary that cast doubt on the run's results
@@ -43,10 +43,11 @@ def list_warnings(directory: Path, jobs: Sequence[Ended], runs: Sequence[Run]) -
     by_folder = {run.directory.resolve(): run for run in runs}
     finished = sorted((job for job in jobs if job.status == "finished"), key=lambda job: job.number)
     found: dict[tuple[str, str], dict[Ended, str]] = {}
+    command = widen_tune_command(next((run.summary[COMMAND] for run in runs if COMMAND in run.summary), ""), runs)
     for job in finished:
         run = by_folder.get((directory / job.folder).resolve())
         for kind, recorded in _read_warnings(run) if run else ():
-            text = widen_tune_command(recorded, runs)
+            text = recorded.replace(run.summary[COMMAND], command) if run and COMMAND in run.summary else recorded
             found.setdefault((kind, blank_details(text)), {}).setdefault(job, text)
     for wanted in ("note", "advice", "warning"):  # the gravest come last, next to the table
         yield from (_describe_warning(kind, texts, finished) for (kind, _), texts in found.items() if kind == wanted)

@@ -70,13 +70,16 @@ class Sweep:
     @cached_property
     def series(self) -> list[Series]:
         """The series in the order of their fastest cells."""
-        has_both_clocks = len({line.cell.kind for line in self.lines}) > 1
+        machines_by_clock: dict[str, set[str]] = {}
+        for line in self.lines:
+            machines_by_clock.setdefault(line.cell.kind, set()).add(line.cell.machine)
+        has_both_clocks = len(machines_by_clock) > 1
         series = []
         for lines in self._groups:
             best = min(lines, key=lambda line: line.rank)
             method, machine, conditions = self._name_parts(best)
             pair = ", ".join([method + machine, *conditions])
-            has_machines = len({line.cell.machine for line in self.lines if line.cell.kind == best.cell.kind}) > 1
+            has_machines = len(machines_by_clock[best.cell.kind]) > 1
             subject = method + machine if has_machines else method
             if conditions:
                 subject += f" with {' and '.join(conditions)}"

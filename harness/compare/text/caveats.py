@@ -73,14 +73,14 @@ def list_warnings(table: Table) -> Iterator[tuple[str, str]]:
     for line in table.lines:
         recorded = line.cell.values("run/warning")
         if recorded:
-            text = widen_tune_command(str(recorded[0]), list_jobs(line.cell.first_run, table.runs))
+            text = str(recorded[0])
             warnings_by_pattern.setdefault(blank_details(text), []).append((line, text))
     for warnings in warnings_by_pattern.values():
         line, text = warnings[0]
         rows = described(line.cell)
         if len(warnings) > 1:
             rows += f" and {counted(len(warnings) - 1, 'other row')}"
-        yield "warning", f"{rows}: {text}"
+        yield "warning", f"{rows}: {widen_tune_command(text, list_jobs(line.cell.first_run, table.runs))}"
 
 
 def _ask_for_seeds(table: Table, contests: Sequence[Contest]) -> str:

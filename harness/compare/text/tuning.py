@@ -49,12 +49,10 @@ def join_commands(commands: Sequence[str]) -> str:
     >>> join_commands(["twinclock tune algorithm=ddp seed=0", "twinclock tune algorithm=diloco algorithm.period=4 seed=1"])
     'twinclock tune algorithm=ddp,diloco algorithm.period=4'
     """  # noqa: E501
-    values_by_key: dict[str, list[str]] = {}
+    values_by_key: dict[str, dict[str, None]] = {}  # the values are ordered sets
     for command in commands:
         for key, value in _read_settings(command).items():
-            values = values_by_key.setdefault(key, [])
-            if value not in values:
-                values.append(value)
+            values_by_key.setdefault(key, {})[value] = None
     words = []
     for key, values in values_by_key.items():
         if len(values) == 1 or key.strip("+=") not in CHOSEN_BY_TUNING:
