@@ -4,7 +4,7 @@ import sys
 from argparse import ArgumentParser
 from pathlib import Path
 
-from harness.commands.show.run_state import describe_state, list_progress
+from harness.commands.show.run_state import MAYBE_RUNNING, RUNNING, describe_state, list_progress
 from harness.errors import UserError
 from harness.records.latest import find_latest_run
 from harness.records.record import Record
@@ -14,8 +14,11 @@ from harness.terminal.console import Terminal, status_of
 from harness.terminal.summary import show, show_lines
 
 
-def show_run(folder: Path) -> None:
+def show_run(folder: Path) -> int:
     """Print the notes of the run in a folder, and all lines of its summary or, if it has none, how far it is.
+
+    Returns:
+        the exit status, which is 1 if the run has ended without finishing.
 
     Raises:
         UserError: if the folder holds no run.
@@ -40,6 +43,7 @@ def show_run(folder: Path) -> None:
         show_script(console, summary, "", shown(folder), "")
     else:
         show(console, summary.get("run/name", folder.name), summary, shown(folder), "")
+    return 0 if state in ("finished", RUNNING, MAYBE_RUNNING) else 1
 
 
 def main() -> int:
@@ -54,9 +58,8 @@ def main() -> int:
         from harness.commands.show.sweep import show_sweep  # noqa: PLC0415 - imports Hydra and the comparison
 
         show_sweep(folder)
-    else:
-        show_run(folder)
-    return 0
+        return 0
+    return show_run(folder)
 
 
 if __name__ == "__main__":

@@ -5,6 +5,7 @@ from harness.runner.resume.lock import has_live_holder
 from harness.terminal.unfinished import describe_last_metrics, describe_progress, describe_time_left
 
 RUNNING = "running"
+MAYBE_RUNNING = "running, or killed"
 
 
 def describe_state(record: Record) -> str:
@@ -13,7 +14,7 @@ def describe_state(record: Record) -> str:
     status = str(record.summary().get("run/status"))
     if status != RUNNING or is_alive:
         return status
-    return "running, or killed" if is_alive is None else "killed"
+    return MAYBE_RUNNING if is_alive is None else "killed"
 
 
 def list_progress(record: Record) -> list[tuple[str, str]]:

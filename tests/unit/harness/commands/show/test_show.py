@@ -30,9 +30,9 @@ def write_unfinished_run(folder, rows=(ROW,)):
 
 @pytest.fixture
 def printed(monkeypatch, capsys):
-    def run_show(folder):
+    def run_show(folder, status=0):
         monkeypatch.setattr(sys, "argv", ["show", str(folder)])
-        assert main() == 0
+        assert main() == status
         return capsys.readouterr().out
 
     return run_show
@@ -62,14 +62,15 @@ def test_the_lock_tells_a_killed_run_from_a_running_one(tmp_path, printed, holde
     write_unfinished_run(tmp_path)
     (tmp_path / lock.FILE).write_text(holder)
     os.utime(tmp_path / lock.FILE, (time.time() - silent_s,) * 2)
-    text = printed(tmp_path)
+    text = printed(tmp_path, status=int(state == "killed"))
     assert f"status      {state}\n" in text and (" s left" in text) == (state == "running")
 
 
-def test_a_failed_run_without_rows_shows_its_error(tmp_path, printed):
-    write_unfinished_run(tmp_path, rows=()).finish({}, "failed", "the disk is full")
-    text = printed(tmp_path)
-    assert "failed: the disk is full" in text and "no evaluation" in text
+@pytest.mark.parametrize("state", ["failed", "interrupted", "diverged"])
+def test_a_run_that_has_ended_early_shows_its_error_and_fails_the_command(tmp_path, printed, state):
+    write_unfinished_run(tmp_path, rows=()).finish({}, state, "the disk is full")
+    text = printed(tmp_path, status=1)
+    assert f"{state}: the disk is full" in text and "no evaluation" in text
 
 
 def test_a_sweep_shows_its_jobs_and_compares_those_that_have_finished(tmp_path, printed):
