@@ -124,13 +124,20 @@ class Trace(Availability):
         return self._make_timetable(clients[has_samples], self._file.times_s[has_samples])
 
     def may_name_users(self, users: Sequence[str]) -> bool:
-        """Return whether the file may name users with these ids. It does not if it has numbers, and they are words.
+        """Return whether the file may name users with these ids. Otherwise it numbers the clients.
+
+        Numbers of which none is a user are clients, unless the header calls them users and the ids are numbers too.
 
         Raises:
             UserError: if the file cannot be read.
         """
-        has_words = any(parse_whole_number(row.cells[0]) is None for row in self._file.table.rows)
-        return has_words or any(parse_whole_number(user) is not None for user in users)
+        table = self._file.table
+        known_users = dict.fromkeys(users, NO_CLIENT)
+        for row in table.rows:
+            if parse_whole_number(row.cells[0]) is None or find_part_of_user(row.cells[0], known_users) is not None:
+                return True
+        has_header_of_users = bool(table.names) and "user" in table.names[0].lower()
+        return has_header_of_users and any(parse_whole_number(user) is not None for user in users)
 
     @cached_property
     def intervals(self) -> np.ndarray:

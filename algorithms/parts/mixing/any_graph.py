@@ -199,18 +199,30 @@ class EdgeFile(DrawnGraphs):
 
     @override
     def notices(self, num_workers: int) -> list[str]:
+        notes = []
+        source = f"{_PATH}={self.path}"
         if self._edges.has_weights:
-            return [f"only two columns of {_PATH}={self.path} are read: algorithm.mixing.weighting gives the weights"]
-        return []
+            notes.append(f"only two columns of {source} are read: algorithm.mixing.weighting gives the weights")
+        if self._edges.may_have_row_numbers:
+            readings = "is read as an edge and its weight, but may be a row number and an edge"
+            fix = "name all columns in a header, such as source,target,weight or index,source,target"
+            notes.append(f"each line of {source} {readings}: {fix}")
+        return notes
 
     @override
     def _draw_graph(self, num_workers: int, random: np.random.Generator) -> Graph:
-        _check_size(f"{_PATH}={self.path}", self._edges.num_nodes, num_workers, "name another file")
+        _check_size(f"{_PATH}={self.path}", self._edges.num_nodes, num_workers, self._extend_fix("name another file"))
         return self._shuffle_nodes(_join_nodes(num_workers, self._edges.edges, self.directed), random)
 
     @override
     def _explain_connecting(self) -> tuple[str, str]:
-        return f"{_PATH}={self.path}", "add edges (workers count from 0)"
+        return f"{_PATH}={self.path}", self._extend_fix("add edges (workers count from 0)")
+
+    def _extend_fix(self, fix: str) -> str:
+        """Return the advice for a graph that does not fit, with the file's other reading if it has one."""
+        if self._edges.may_have_row_numbers:
+            return f"{fix}; if each line begins with a row number, add the header index,source,target"
+        return fix
 
     @cached_property
     def _edges(self) -> EdgeList:

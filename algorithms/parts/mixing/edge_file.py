@@ -27,18 +27,20 @@ class EdgeList:
     Args:
         edges: pairs of nodes, which count from 0.
         has_weights: whether a line has more than its two nodes.
+        may_have_row_numbers: whether the lines could also be read as a row number and an edge.
     """
 
     num_nodes: int
     edges: list[tuple[int, int]]
     has_weights: bool
+    may_have_row_numbers: bool = False
 
 
 def read_edges(path: str, field: str) -> EdgeList:
     """Return the graph of a file that the setting `field` names.
 
     Raises:
-        UserError: if the file cannot be read, has a bad line, has no edge, or may have row numbers.
+        UserError: if the file cannot be read, has a bad line, or has no edge.
     """
     source = f"{field}={path}"
     table = read_known_columns(path, field, _COLUMNS, has_count=True)
@@ -50,16 +52,15 @@ def read_edges(path: str, field: str) -> EdgeList:
         edges.append((sender, receiver))
     if not edges:
         raise UserError(f"{source} has no edge: add lines of two node numbers, such as 0 1", field)
-    if not table.is_named and _may_have_row_numbers(table, edges):
-        fix = "name all columns in a header, such as source,target,weight or index,source,target"
-        raise table.make_error(table.rows[0], f"may be an edge and its weight, or a row number and an edge: {fix}")
     first = 0 if any(0 in edge for edge in edges) else 1
     num_nodes = max(max(edge) for edge in edges) - first + 1
     if table.count is not None and table.count < num_nodes:
         named = f"its edges name the nodes {first} to {first + num_nodes - 1}"
         raise UserError(f"{source} begins with a count of {table.count} nodes, but {named}: correct the count", field)
     has_weights = any(row.cells[2:] not in ([], ["{}"]) for row in table.rows)
-    return EdgeList(table.count or num_nodes, [(one - first, other - first) for one, other in edges], has_weights)
+    may_have_row_numbers = not table.is_named and _may_have_row_numbers(table, edges)
+    edges_from_zero = [(sender - first, receiver - first) for sender, receiver in edges]
+    return EdgeList(table.count or num_nodes, edges_from_zero, has_weights, may_have_row_numbers)
 
 
 def _may_have_row_numbers(table: KnownColumns, edges: list[tuple[int, int]]) -> bool:

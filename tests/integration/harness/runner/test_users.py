@@ -32,8 +32,8 @@ def write_table(folder, users):
     return [*table, "problem.user=user", "problem.test_fraction=0"]
 
 
-def write_trace(folder, users):
-    (folder / "online.csv").write_text("".join(f"{user},0,100\n" for user in users))
+def write_trace(folder, users, header=""):
+    (folder / "online.csv").write_text(header + "".join(f"{user},0,100\n" for user in users))
     return ["algorithm/availability=trace", f"algorithm.availability.path={folder}/online.csv"]
 
 
@@ -90,6 +90,18 @@ def test_a_trace_that_names_no_user_is_refused(users, online, more, message, tmp
 def test_a_note_says_if_the_numbers_of_a_trace_are_clients(users, more, tmp_path):
     _, notes = checked(*ROUNDS, *write_table(tmp_path, users), *write_trace(tmp_path, [1]), *more)
     assert any("algorithm.availability.path are clients, not users" in note for note in notes)
+
+
+@pytest.mark.parametrize("header", ["client,begin_s,end_s\n", ""], ids=["client", "none"])
+def test_numbers_of_which_none_is_a_user_are_clients(header, tmp_path):
+    run, notes = checked(*ROUNDS, *write_table(tmp_path, NUMBERS), *write_trace(tmp_path, [0, 3, 5], header))
+    assert run.algorithm.make_timetable(run.problem, 0).clients.tolist() == [0, 3, 5]
+    assert any("are clients, not users" in note for note in notes)
+
+
+def test_unknown_numbers_are_refused_if_the_header_calls_them_users(tmp_path):
+    with pytest.raises(UserError, match="must name a user of the data"):
+        setup(*ROUNDS, *write_table(tmp_path, NUMBERS), *write_trace(tmp_path, [0, 3], "UserID,begin_s,end_s\n"))
 
 
 def test_ranks_are_said_to_be_no_users_and_their_users_are_recorded(tmp_path):

@@ -5,6 +5,7 @@ import gzip
 import networkx as nx
 import numpy as np
 import pytest
+from composed import checked
 
 from algorithms.parts.mixing.edge_file import read_edges
 from harness.errors import UserError
@@ -62,11 +63,12 @@ FILES = {
 @pytest.mark.parametrize("name", FILES)
 def test_a_ring_is_read_from_any_program(tmp_path, name):
     graph = read(tmp_path, FILES[name])
-    assert (graph.num_nodes, graph.edges) == (4, RING)
+    assert (graph.num_nodes, graph.edges) == (4, RING) and not graph.may_have_row_numbers
 
 
 def test_a_path_with_weights_of_one_is_no_numbered_star(tmp_path):
-    assert read(tmp_path, "1 2 1\n2 3 1\n3 4 1\n").edges == RING[:3]
+    graph = read(tmp_path, "1 2 1\n2 3 1\n3 4 1\n")
+    assert graph.edges == RING[:3] and not graph.may_have_row_numbers
 
 
 @pytest.mark.parametrize(
@@ -78,7 +80,8 @@ def test_a_path_with_weights_of_one_is_no_numbered_star(tmp_path):
     ],
 )
 def test_small_whole_weights_need_no_header(tmp_path, rows):
-    assert read(tmp_path, lambda path: np.savetxt(path, rows)).edges == [row[:2] for row in rows]
+    graph = read(tmp_path, lambda path: np.savetxt(path, rows))
+    assert graph.edges == [row[:2] for row in rows] and not graph.may_have_row_numbers
 
 
 def test_row_numbers_are_no_weights(tmp_path):
@@ -89,13 +92,6 @@ def test_row_numbers_are_no_weights(tmp_path):
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        ("0,0,1\n1,0,3\n2,1,2\n3,2,3\n", "line 1 .* row number.*header"),
-        ("from to\n1 2 3\n2 3 1\n3 1 2\n", "line 2 .* row number.*header"),
-        ("0,0,1\n1,1,2\n2,2,0\n0,1,0\n1,2,1\n2,0,2\n", "line 1 .* row number"),
-        ("0,1,2\n1,2,3\n0,2,1\n1,3,2\n", "line 1 .* row number"),
-        ("0,0,1\n2,1,2\n5,2,0\n", "line 1 .* row number"),
-        ("0,2,1\n1,3,1\n2,4,1\n", "line 1 .* row number"),
-        ("n,a,b\n0,1,2\n1,2,0\n2,0,1\n", "line 2 .* row number"),
         ("weight source target\n0 1 0 1\n", "line 2 .* 4 cells, and the header has 3"),
         ("source,target\n#N/A,1\n1,2\n", "line 2 .* error #N/A"),
         ("#REF! #REF!\n1 2\n", "line 1 .* error #REF!"),
@@ -113,3 +109,37 @@ def test_row_numbers_are_no_weights(tmp_path):
 def test_what_is_ambiguous_is_refused_with_its_line(tmp_path, content, message):
     with pytest.raises(UserError, match=message):
         read(tmp_path, content)
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        "0,0,1\n1,0,3\n2,1,2\n3,2,3\n",
+        "from to\n1 2 3\n2 3 1\n3 1 2\n",
+        "0,0,1\n1,1,2\n2,2,0\n0,1,0\n1,2,1\n2,0,2\n",
+        "0,1,2\n1,2,3\n0,2,1\n1,3,2\n",
+        "0,0,1\n2,1,2\n5,2,0\n",
+        "0,2,1\n1,3,1\n2,4,1\n",
+        "n,a,b\n0,1,2\n1,2,0\n2,0,1\n",
+    ],
+)
+def test_possible_row_numbers_are_noticed(tmp_path, content):
+    assert read(tmp_path, content).may_have_row_numbers
+
+
+def check_gossip(folder, num_workers):
+    graph = ["algorithm=gossip", "algorithm/mixing=edge_file", f"algorithm.mixing.path={folder}/edges"]
+    return checked(*graph, "problem=digits_mlp", "hardware=sim_ethernet", f"hardware.num_workers={num_workers}")
+
+
+def test_a_ring_with_whole_weights_is_a_ring_and_the_other_reading_is_named(tmp_path):
+    assert read(tmp_path, "0 1 2\n1 2 3\n2 3 1\n3 0 1\n").edges == RING
+    _, notes = check_gossip(tmp_path, 4)
+    assert any("may be a row number" in note and "source,target,weight" in note for note in notes)
+
+
+@pytest.mark.parametrize("num_workers", [3, 4], ids=["size", "connection"])
+def test_the_refusal_of_a_graph_names_its_other_reading(tmp_path, num_workers):
+    (tmp_path / "edges").write_text("0,0,1\n1,1,2\n2,2,3\n3,3,0\n")
+    with pytest.raises(UserError, match=r"row number.*index,source,target"):
+        check_gossip(tmp_path, num_workers)
