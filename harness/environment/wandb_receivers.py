@@ -35,6 +35,10 @@ class Receiver:
         self.summary: dict[str, Any] = {}
         self.pid = os.getpid()
 
+    def log_nested(self, data: Mapping[str, Any]) -> None:
+        """Record the values of `wandb.log`, as the user has passed them."""
+        self.log(flatten_values(data))
+
     def log(self, data: Mapping[str, Any]) -> None:
         """Record the values of `wandb.log`, which are not nested."""
 
@@ -98,6 +102,26 @@ class RefusingReceiver(Receiver):
     @override
     def note(self, sentence: str) -> None:
         print_note(sentence)
+
+
+def is_nested(value: Any) -> bool:
+    """Return whether a logged value holds further ones. A mapping with a `_type` is one value of W&B's."""
+    return isinstance(value, Mapping) and "_type" not in value
+
+
+def flatten_values(data: Mapping[Any, Any], prefix: str = "") -> dict[str, Any]:
+    """Return nested values under the keys that W&B gives them.
+
+    >>> flatten_values({"terms": {"penalty": 1}, "norm": 2})
+    {'terms.penalty': 1, 'norm': 2}
+    """
+    flat: dict[str, Any] = {}
+    for key, value in data.items():
+        if is_nested(value):
+            flat |= flatten_values(value, f"{prefix}{key}.")
+        else:
+            flat[f"{prefix}{key}"] = value
+    return flat
 
 
 @cache

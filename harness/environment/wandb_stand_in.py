@@ -7,7 +7,7 @@ from typing import Any, Self
 
 from typing_extensions import override
 
-from harness.environment.wandb_receivers import PLACES, Receiver
+from harness.environment.wandb_receivers import PLACES, Receiver, flatten_values
 from harness.errors import UserError
 
 WORKS = f"wandb.log and wandb.summary work {PLACES}"
@@ -75,7 +75,7 @@ class StandInRun:
         """Record values. They join the run's next row, which has its own axes, whatever `step` and `commit` say."""
         if not isinstance(data, Mapping):
             raise UserError(f"wandb.log must be given a dict, got {type(data).__name__}")
-        self._find_receiver().log(_flatten(data))
+        self._find_receiver().log_nested(data)
 
     def finish(self, *_: Any, **__: Any) -> None:
         """Do nothing, since other ranks and evaluations still need the run."""
@@ -147,7 +147,7 @@ class _Summary(_Items):
 
     def __setitem__(self, key: str, value: Any) -> None:
         self._get_items()[key] = value
-        for joined, inner in _flatten({key: value}).items():
+        for joined, inner in flatten_values({key: value}).items():
             self._find_receiver().set_summary(joined, inner)
 
 
@@ -177,18 +177,3 @@ class _Config(_Items):
         if key not in self._items:
             self._find_receiver().note(f"wandb.config has no {key}, so its default is taken: {_IN_YAML}")
         return super().get(key, default)
-
-
-def _flatten(data: Mapping[Any, Any], prefix: str = "") -> dict[str, Any]:
-    """Return nested values under the keys that W&B gives them. A mapping with a `_type` is one value of W&B's.
-
-    >>> _flatten({"terms": {"penalty": 1}, "norm": 2})
-    {'terms.penalty': 1, 'norm': 2}
-    """
-    flat: dict[str, Any] = {}
-    for key, value in data.items():
-        if isinstance(value, Mapping) and "_type" not in value:
-            flat |= _flatten(value, f"{prefix}{key}.")
-        else:
-            flat[f"{prefix}{key}"] = value
-    return flat

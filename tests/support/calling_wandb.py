@@ -50,6 +50,8 @@ def loss(outputs, targets):
 
 def spread(outputs, targets):
     wandb.summary["evaluations"] = wandb.run.summary.get("evaluations", 0) + 1
+    wandb.log({"errors": {"worst": torch.tensor(2.0), "p0.5": {3: 1.0}}})
+    wandb.log({"errors": {"best": 0.0}})
     wandb.log({"outputs": wandb.Table(columns=["spread"], data=[[outputs.std().item()]])})
     return outputs.std()
 

@@ -1,7 +1,8 @@
 """Keeps what a user's metrics pass to `wandb.log` in the run's folder, from where W&B gets it with the rows.
 
 An evaluation after n samples writes `logged/n.json`, and its pictures go to `logged/media/`. So it may take place in
-any process, and before the W&B run has begun.
+any process, and before the W&B run has begun. The file has a nested value under two spellings:
+`values["errors"]["worst"]` and `values["errors.worst"]`. W&B gets only the second.
 """
 
 import json
@@ -15,7 +16,7 @@ from typing import Any
 
 from typing_extensions import override
 
-from harness.environment.wandb_receivers import SUMMARY, Receiver, print_note
+from harness.environment.wandb_receivers import SUMMARY, Receiver, flatten_values, is_nested, print_note
 from harness.environment.wandb_routing import get_receiver, send_calls_to
 
 FOLDER = "logged"
@@ -53,9 +54,13 @@ def catch_logs(folder: Path | None = None, samples: int | None = None) -> Iterat
 def read_logged(folder: Path | None, samples: object) -> Logged:
     """Return what was logged in a run's folder at the evaluation after this number of samples, which may be nothing."""
     try:
-        return Logged(**json.loads((folder / FOLDER / f"{samples}.json").read_bytes())) if folder else Logged()
+        logged = Logged(**json.loads((folder / FOLDER / f"{samples}.json").read_bytes())) if folder else Logged()
     except (OSError, ValueError, TypeError):
         return Logged()
+    for key, value in list(logged.values.items()):
+        if is_nested(value) and flatten_values({key: value}).keys() <= logged.values.keys():
+            del logged.values[key]  # it repeats the keys with dots
+    return logged
 
 
 def copy_logged_files(folder: Path | None, samples: object, destination: Path) -> list[str]:
@@ -86,6 +91,7 @@ class _EvaluationReceiver(Receiver):
         self._samples = samples
         self._stack = stack
         self._run: Any = None
+        self._nested: dict[str, Any] = {}
 
     @override
     def prepare(self) -> None:
@@ -97,6 +103,11 @@ class _EvaluationReceiver(Receiver):
                 self.summary = _get_summary(self._folder)
             self._stack.enter_context(wandb_media.use_own_temporary_folder())
             self._stack.callback(self._save)
+
+    @override
+    def log_nested(self, data: Mapping[str, Any]) -> None:
+        self.log(flatten_values(data))
+        self._copy_converted(data, self._nested)
 
     @override
     def log(self, data: Mapping[str, Any]) -> None:
@@ -111,12 +122,23 @@ class _EvaluationReceiver(Receiver):
     def get_folder(self) -> str | None:
         return str(self._folder)
 
+    def _copy_converted(self, data: Mapping[str, Any], nested: dict[str, Any], prefix: str = "") -> None:
+        """Put the row's values into `nested`, at the places that they have in `data`. So media are saved only once."""
+        for key, value in data.items():
+            name = str(key)
+            if is_nested(value):
+                if not is_nested(nested.get(name)):
+                    nested[name] = {}
+                self._copy_converted(value, nested[name], f"{prefix}{name}.")
+            else:
+                nested[name] = self._run.values.get(f"{prefix}{key}")
+
     def _save(self) -> None:
         if self.summary:
             self._run.log({f"{SUMMARY}{key}": value for key, value in self.summary.items()})
         if self._folder is not None and self._run.values:
             self._folder.mkdir(exist_ok=True)
-            logged = Logged(self._run.values, self._run.files)
+            logged = Logged(self._nested | self._run.values, self._run.files)
             (self._folder / f"{self._samples}.json").write_text(json.dumps(asdict(logged)), "utf-8")
 
 

@@ -9,6 +9,7 @@ import pytest
 from calling_wandb import ALGORITHM, PROBLEM
 from commands import ROOT, command
 
+from harness.core.user_logs.logged import read_logged
 from harness.environment.wandb_receivers import EarlyReceiver, print_note
 from harness.environment.wandb_routing import EARLY, send_calls_to
 from harness.errors import UserError
@@ -39,6 +40,10 @@ def test_every_part_of_a_study_can_log(tmp_path, settings):
     assert "W&B has not got data/rows, since" in summary["run/warning"]
     logged = json.loads((tmp_path / "run/logged/32.json").read_text())["values"]
     assert logged["summary/evaluations"] == 3 and logged["outputs"]["_type"] == "table-file"
+    assert logged["errors"] == {"worst": 2.0, "p0.5": {"3": 1.0}, "best": 0.0} and logged["errors.worst"] == 2.0
+    assert read_logged(tmp_path / "run", 32).values.keys() == logged.keys() - {"errors", "terms"}, (
+        "W&B gets one spelling"
+    )
 
     printed = done.stdout + done.stderr
     assert all(f"wandb.{name} " in printed for name in ("init", "config", "watch", "define_metric"))
