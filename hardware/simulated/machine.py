@@ -17,7 +17,7 @@ from typing_extensions import override
 
 from hardware.base import Execution
 from hardware.simulated.execution.averaging import simulate_averaging_s
-from hardware.simulated.execution.building import build_simulation
+from hardware.simulated.execution.building import BUILDER
 from hardware.simulated.execution.description import Description
 from hardware.simulated.execution.follower import Follower
 from hardware.simulated.execution.run import train
@@ -65,6 +65,8 @@ class Simulated(Description):
     ) -> Simulation:
         """Return a new simulation of the machine at virtual time 0, whose ranks can run any function.
 
+        Runs and predictions both call this method, so a subclass can change the machine for both.
+
         Args:
             named: returns the name of a rank for messages.
             symmetry: if given, tensors must be fake, and only the first rank of each of its classes is simulated.
@@ -75,7 +77,7 @@ class Simulated(Description):
             from hardware.simulated.prediction.simulation import build_prediction
 
             return build_prediction(self, seed, named, num_servers, symmetry, replays)
-        return build_simulation(self, seed, named, num_servers)
+        return BUILDER.get()(self, seed, named, num_servers)
 
     @override
     def check_alike(self, axes: Sequence[Axis]) -> None:

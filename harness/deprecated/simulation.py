@@ -1,20 +1,31 @@
-"""Warns that a prediction builds its own simulation, and ignores a subclass's `Simulated.simulation`."""
+"""Calls an override of `Simulated.simulation` that expects all its arguments by position, as 0.11 passed them."""
 
-import warnings
+import inspect
+from collections.abc import Callable
 from typing import Any
 
-from hardware.base import Execution
-from harness.core.program.program import Program
+
+def pass_by_position(cls: Any) -> None:
+    """Wrap the method `simulation` of a class, unless it takes the arguments that runs pass today."""
+    overridden = cls.simulation
+
+    def simulation(
+        self: Any,
+        seed: int,
+        named: Callable[[int], str] = "rank {}".format,
+        symmetry: Any = None,
+        num_servers: int = 0,
+        replays: bool = False,
+    ) -> Any:
+        return overridden(self, seed, named, symmetry, num_servers, replays)
+
+    if _accepts(overridden, 6) and not _accepts(overridden, 3, num_servers=0):
+        cls.simulation = simulation
 
 
-def warn_in_predictions(cls: Any) -> None:
-    """Let a class that overrides `simulation` warn when it runs a program with fake tensors."""
-    followed = cls.followed
-
-    def warn_and_follow(self: Any, program: Program, *arguments: Any, **options: Any) -> Execution:
-        if program.problem.is_fake:
-            fix = "override `followed`, and change the simulation in the `begin` of a `Follower`"
-            warnings.warn(f"{type(self).__qualname__}.simulation has no effect on a prediction: {fix}", stacklevel=1)
-        return followed(self, program, *arguments, **options)
-
-    cls.followed = warn_and_follow
+def _accepts(function: Callable[..., Any], num_positional: int, **keywords: Any) -> bool:
+    try:
+        inspect.signature(function).bind(*range(num_positional), **keywords)
+    except TypeError:
+        return False
+    return True

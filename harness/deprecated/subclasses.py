@@ -47,7 +47,7 @@ ADAPTERS = [
     ),
     Adapter("split_hooks:refuse_overrides", ["algorithms.model_parallel.ModelParallel"], ["pipeline"]),
     Adapter("split_hooks:refuse_overrides", ["algorithms.inner.Group"], ["algorithm", "_algorithm"]),
-    Adapter("simulation:warn_in_predictions", SIMULATED, ["simulation"]),
+    Adapter("simulation:pass_by_position", SIMULATED, ["simulation"]),
 ]
 
 

@@ -22,6 +22,8 @@ from simulated_networks import QUIET, carried
 from simulated_ranks import shared_memory
 from worlds import by_hand, clean_environment, free_port
 
+from hardware.simulated.execution.building import build_simulation
+from hardware.simulated.machine import Simulated
 from harness.core.serialization.codec import Decoder, encode
 from harness.deprecated.moved import MOVED
 from harness.errors import UserError
@@ -81,20 +83,38 @@ def test_the_parts_of_a_simulation_take_what_only_predictions_need():
         assert fabric.simulated(np.arange(4)).tolist() == simulated and fabric.links.verdict() == ""
 
 
-def test_a_run_uses_the_simulation_of_a_subclass_and_a_prediction_warns():
-    setup = composed.setup(*SMALL, "budget.epochs=0.1")
+def slow_down_with_any_arguments(self, *arguments, **options):
+    return Simulated.simulation(replace(self, stragglers={1: 4.0}), *arguments, **options)
 
-    class Slower(type(setup.hardware)):
-        def simulation(self, *arguments, **options):
-            return super(Slower, replace(self, stragglers={0: 2.0})).simulation(*arguments, **options)
 
-    slower = Slower(**{field.name: getattr(setup.hardware, field.name) for field in fields(Slower)})
+def slow_down_as_in_0_11(self, seed, named, symmetry, num_servers, replays):
+    return slow_down_with_any_arguments(self, seed, named, symmetry, num_servers, replays)
+
+
+def slow_down_as_in_0_12(self, seed, named, *, num_servers=0):
+    return slow_down_with_any_arguments(self, seed, named, num_servers=num_servers)
+
+
+def override_simulation(hardware, method):
+    subclass = type("Mine", (Simulated,), {"simulation": method})
+    return subclass(**{field.name: getattr(hardware, field.name) for field in fields(subclass)})
+
+
+@pytest.mark.parametrize("kind", ["budget.epochs=0.1", "++problem.fake=true"], ids=["run", "prediction"])
+def test_runs_and_predictions_use_the_simulation_of_a_subclass(kind):
+    setup = composed.setup(*SMALL, "hardware.num_workers=2", kind)
     program = make_program(setup)
-    usual_s = setup.hardware.execute(program, lambda samples: None).run_s
-    assert slower.execute(program, lambda samples: None).run_s > 1.5 * usual_s
-    prediction = make_program(composed.setup(*SMALL, "++problem.fake=true"))
-    with pytest.warns(UserWarning, match="Slower.simulation has no effect on a prediction"):
-        assert slower.execute(prediction, lambda samples: None).failure is None
+    slow_s = replace(setup.hardware, stragglers={1: 4.0}).execute(program, lambda samples: None).run_s
+    assert slow_s > 1.5 * setup.hardware.execute(program, lambda samples: None).run_s
+    for method in (slow_down_with_any_arguments, slow_down_as_in_0_11, slow_down_as_in_0_12):
+        assert override_simulation(setup.hardware, method).execute(program, lambda samples: None).run_s == slow_s
+
+
+def test_a_prediction_warns_about_a_simulation_that_can_only_train():
+    setup = composed.setup(*SMALL, "++problem.fake=true")
+    hardware = override_simulation(setup.hardware, build_simulation)
+    with pytest.warns(UserWarning, match="Mine.simulation has no effect on a prediction"):
+        assert hardware.execute(make_program(setup), lambda samples: None).failure is None
 
 
 def test_parts_of_a_worker_deal_the_whole_budget(monkeypatch):

@@ -1,6 +1,7 @@
 """Builds the parts of a simulation from the description of a machine, at virtual time 0."""
 
 from collections.abc import Callable
+from contextvars import ContextVar
 
 import numpy as np
 
@@ -27,6 +28,13 @@ def build_simulation(
     fabric = build_fabric(hardware, named)
     paces = build_paces(hardware, fabric, seed, num_servers)
     return Simulation(build_machine(hardware, fabric, paces, num_servers), paces, seed)
+
+
+# `Simulated.simulation` calls this function, which a prediction replaces. It cannot be an argument of that method,
+# since users' overrides would not pass it on.
+BUILDER: ContextVar[Callable[[Description, int, Callable[[int], str], int], Simulation]] = ContextVar(
+    "the builder of simulations", default=build_simulation
+)
 
 
 def build_engine(hardware: Description, named: Callable[[int], str], num_simulated: int) -> Engine:

@@ -1,6 +1,7 @@
 """Runs a program with fake tensors, as often as its prediction needs. Read `predict` first."""
 
 import time
+import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -8,6 +9,7 @@ from dataclasses import replace
 from typing_extensions import override
 
 from hardware.base import Execution
+from hardware.simulated.execution.building import BUILDER
 from hardware.simulated.execution.description import Description
 from hardware.simulated.execution.follower import Follower
 from hardware.simulated.execution.place import SimulatedPlace
@@ -19,7 +21,7 @@ from hardware.simulated.prediction.collapse.choice import find_symmetry
 from hardware.simulated.prediction.collapse.symmetry import CannotCollapse
 from hardware.simulated.prediction.outcome import add_prediction
 from hardware.simulated.prediction.replay.run import Replay, can_replay
-from hardware.simulated.prediction.simulation import build_prediction
+from hardware.simulated.prediction.simulation import PredictedSimulation, build_prediction
 from hardware.simulated.prediction.windows import ignore_statistics, longer
 from harness.core.program.program import Program
 from harness.environment.cuda_switches import switched
@@ -59,16 +61,7 @@ def _run_once(
 ) -> Execution:
     begin_s = time.perf_counter()
     faking = _WithFakeTensors(program, replay, follower)
-    simulation = build_prediction(
-        since(hardware, program.attempt.spent.total_s),
-        program.seed,
-        name_ranks(hardware, program),
-        count_servers(program),
-        find_symmetry(hardware, program),
-        replay.applies,
-        is_asynchronous=not program.algorithm.synchronous,
-        has_rounds=program.preflight.rounds is not None,
-    )
+    simulation = _build_simulation(hardware, program, replay.applies)
     ignore_statistics([place.steps for place in simulation.places], program)
     with replay.installed(simulation.machine):
         execution = run_program(hardware, program, simulation, progress, faking, begin_s)
@@ -79,6 +72,29 @@ def _run_once(
         add_prediction(simulation, hardware.network, program, execution)
         execution.metrics |= replay.metrics()
     return execution
+
+
+def _build_simulation(hardware: Description, program: Program, replays: bool) -> PredictedSimulation:
+    """Return a simulation for fake tensors from the hardware's method `simulation`, which a subclass may override."""
+    is_asynchronous = not program.algorithm.synchronous
+    has_rounds = program.preflight.rounds is not None
+
+    def build(changed: Description, seed: int, named: Callable[[int], str], num_servers: int) -> PredictedSimulation:
+        symmetry = find_symmetry(changed, program)  # an override may have made the ranks differ
+        return build_prediction(changed, seed, named, num_servers, symmetry, replays, is_asynchronous, has_rounds)
+
+    present = since(hardware, program.attempt.spent.total_s)
+    named = name_ranks(hardware, program)
+    token = BUILDER.set(build)
+    try:
+        simulation = present.simulation(program.seed, named, num_servers=count_servers(program))
+    finally:
+        BUILDER.reset(token)
+    if isinstance(simulation, PredictedSimulation):
+        return simulation
+    fix = "let it return the result of `Simulated.simulation`"
+    warnings.warn(f"{type(hardware).__qualname__}.simulation has no effect on a prediction: {fix}", stacklevel=1)
+    return build(present, program.seed, named, count_servers(program))
 
 
 class _WithFakeTensors(Follower):
