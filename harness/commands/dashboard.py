@@ -231,15 +231,20 @@ def _has_number(config: Mapping[str, Any], setting: str) -> bool:
     return isinstance(value, int | float)
 
 
-def _list_row_keys(job: _Tracked) -> set[str]:
-    """Return the keys that the rows of a run have on W&B."""
+def _has_outdated_curves(job: _Tracked) -> bool:
+    """Return whether the server has a run's speedups against a baseline that its sweep has replaced since."""
+    return job.settings.mode == "online" and own_id(job.run) not in (job.run.summary.get(ID), job.run.id)
+
+
+def _list_row_keys(job: _Tracked, with_ratios: bool) -> set[str]:
+    """Return the keys that the rows of a run have on W&B, with or without its curves against the baseline."""
     keys: set[str] = set()
     with suppress(UserError):  # its history may be damaged
         keys.update(*job.run.rows)
-    baseline_id = own_id(job.run)
+    baseline_id = job.run.summary.get(ID)
     if not baseline_id or baseline_id == job.run.id or LABEL not in job.run.manifest:
         return keys  # earlier versions recorded no label, and sent no curves against the baseline
-    if _is_logged(job.settings, baseline_id):
+    if with_ratios and _is_logged(job.settings, baseline_id):
         keys |= {speedup_curves.SPEEDUP, speedup_curves.EFFICIENCY, speedup_curves.VALUE}
     return keys
 
@@ -273,12 +278,12 @@ def _workspace(
 ) -> "Workspace":
     from harness.records.wandb_workspace import ShownBaseline, ShownRun, build_workspace  # noqa: PLC0415 - slow
 
+    with_ratios = not any(map(_has_outdated_curves, tracked))  # the report's figures have the right curves
     runs = []
     for job in tracked:
         run = job.run
-        runs.append(
-            ShownRun(job.id, run.algorithm, run.pair_id, run.kind != "real", dict(run.summary), _list_row_keys(job))
-        )
+        row_keys = _list_row_keys(job, with_ratios)
+        runs.append(ShownRun(job.id, run.algorithm, run.pair_id, run.kind != "real", dict(run.summary), row_keys))
     baselines = []
     for baseline_id, job in _find_baselines(tracked).items():
         baselines.append(ShownBaseline(baseline_id, job.run.kind != "real"))

@@ -19,6 +19,8 @@ from typing import TYPE_CHECKING, Any
 
 from harness.errors import require
 from harness.records.noise import Noise, estimate_curve_margin, estimate_margin
+from harness.records.time_scale import TIMING_FACTOR as TIMING_FACTOR
+from harness.records.time_scale import get_factor, scale_times
 from harness.target import KEYS, Target
 
 if TYPE_CHECKING:
@@ -30,9 +32,8 @@ Summary = dict[str, Any]
 
 TARGET_KEYS = KEYS
 SENT_BYTES = "progress/sent_bytes"
-TIMING_FACTOR = "speedup/timing_factor"  # the median speedup of repeated timings, divided by that of the recorded times
-TIMING_KEYS: tuple[str, ...] = (TIMING_FACTOR, "speedup/timings", "speedup/timed_once")
-TIMING_KEYS += ("speedup/throughput_min", "speedup/throughput_max")
+RANGE_KEYS = ("speedup/throughput_min", "speedup/throughput_max")
+TIMING_KEYS: tuple[str, ...] = ("speedup/timings", "speedup/timed_once", *RANGE_KEYS)
 COMMON_KEYS: tuple[str, ...] = ("speedup/time_to_common_value", "stat/efficiency_at_common_value")
 COMMON_KEYS += ("target/common_value", "target/common_uncertainty_frac")
 INTERVAL_KEYS: tuple[str, ...] = ("speedup/time_to_target_low", "speedup/time_to_target_high")
@@ -176,51 +177,50 @@ def retarget(summary: Summary, rows: Sequence[Row], target_loss: Target | float 
 
 
 def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None = None) -> Summary:
-    """Return how much faster the run was than its baseline, and why.
+    """Return `compare_at_target` of two recorded summaries, at the baseline's speed that the run has measured.
+
+    Args:
+        self_baseline: summary of the same algorithm on one worker, or None.
+    """
+    entries = compare_at_target(summary, scale_times(baseline, get_factor(summary, baseline["run/id"]) or 1.0))
+    if self_baseline is not None:
+        over, ratio = _throughput(summary, self_baseline)
+        if ratio is not None:
+            entries |= {"speedup/self": ratio, "speedup/self_over": over}
+    return entries
+
+
+def compare_at_target(summary: Mapping[str, Any], baseline: Mapping[str, Any]) -> Summary:
+    """Return how much faster the run was than its baseline, and why, with the intervals of `noise.py`.
 
     If both reached the target, throughput is samples to the target per second to the target, so that the identity in
     this module's docstring holds exactly; otherwise it is measured over the whole runs, and the keys of the target are
-    absent. `speedup/throughput_over` says which: "target" or "run". If the run was timed again beside this baseline,
-    the speedups are the medians of these timings, and `speedup/baseline_s` is the time that these imply. The intervals
-    are those of `noise.py`.
-
-    Args:
-        baseline: summary of the sequential run, as recorded (with `run/id`, `run/name` and `run/kind`).
-        self_baseline: summary of the same algorithm on one worker, or None.
+    absent. `speedup/throughput_over` says which: "target" or "run".
 
     Raises:
         UserError: if the runs had different targets (see `retarget`).
     """
-    found = baseline_entries(baseline)
+    entries = baseline_entries(baseline)
     over, ratio = _throughput(summary, baseline)
-    is_timed_beside = summary.get("speedup/own_baseline_id", summary.get("speedup/baseline_id")) == baseline["run/id"]
-    factor = summary.get(TIMING_FACTOR, 1.0) if is_timed_beside else 1.0
     if ratio is not None:
-        ratio *= factor
-        found |= {
+        entries |= {
             "speedup/throughput": ratio,
             "speedup/throughput_over": over,
             "speedup/parallel_efficiency": ratio / summary["run/num_workers"],
-            "speedup/baseline_s": factor * baseline["target/time_s" if over == "target" else "time/run_s"],
+            "speedup/baseline_s": baseline["target/time_s" if over == "target" else "time/run_s"],
         }
     if over == "target":
-        found["speedup/time_to_target"] = factor * baseline["target/time_s"] / summary["target/time_s"]
-        found["stat/efficiency_ratio"] = baseline["stat/epochs_to_target"] / summary["stat/epochs_to_target"]
-        product = found["speedup/throughput"] * found["stat/efficiency_ratio"]
-        assert math.isclose(found["speedup/time_to_target"], product, rel_tol=1e-9), (found, product)
-        found |= _estimate_intervals(found, summary, baseline, is_timed_beside)
-    if self_baseline is not None:
-        over, ratio = _throughput(summary, self_baseline)
-        if ratio is not None:
-            found |= {"speedup/self": ratio, "speedup/self_over": over}
-    return found
+        entries["speedup/time_to_target"] = baseline["target/time_s"] / summary["target/time_s"]
+        entries["stat/efficiency_ratio"] = baseline["stat/epochs_to_target"] / summary["stat/epochs_to_target"]
+        product = entries["speedup/throughput"] * entries["stat/efficiency_ratio"]
+        assert math.isclose(entries["speedup/time_to_target"], product, rel_tol=1e-9), (entries, product)
+        entries |= _estimate_intervals(entries, summary, baseline)
+    return entries
 
 
-def _estimate_intervals(speedups: Summary, summary: Summary, baseline: Summary, is_timed_beside: bool) -> Summary:
+def _estimate_intervals(speedups: Summary, summary: Mapping[str, Any], baseline: Mapping[str, Any]) -> Summary:
     """Return the ends of the intervals of a speedup to the target and of its statistical efficiency."""
     noise = Noise.of_target(summary)
-    if not is_timed_beside:
-        noise = replace(noise, timing=None)
     baseline_noise = replace(Noise.of_target(baseline), timing=0.0)  # the run's timings are ratios to the baseline's
     margins = {
         "speedup/time_to_target": estimate_margin(noise, baseline_noise),
@@ -265,7 +265,7 @@ def compare_at_common_value(
     return {}
 
 
-def baseline_entries(baseline: Summary) -> Summary:
+def baseline_entries(baseline: Mapping[str, Any]) -> Summary:
     """Return the summary entries that name a run's baseline, and say how much other programs disturbed it."""
     found: Summary = {f"speedup/baseline_{key}": baseline[f"run/{key}"] for key in ("id", "name", "kind")}
     if "perf/disturbed_frac" in baseline:
@@ -288,7 +288,7 @@ def time_to_best(rows: Sequence[Row], baseline: Sequence[Row]) -> Summary:
     return {"speedup/time_to_best": baseline_s / own_s, "speedup/best_loss": loss} if own_s > 0 else {}
 
 
-def _throughput(summary: Summary, baseline: Summary) -> tuple[str, float | None]:
+def _throughput(summary: Mapping[str, Any], baseline: Mapping[str, Any]) -> tuple[str, float | None]:
     require(
         summary.get("target/value") == baseline.get("target/value"),
         "target.loss",

@@ -7,13 +7,14 @@ it, since under `wandb agent` the service gives every run the trial's id and swe
 import logging
 import os
 import shlex
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import fields, replace
 from datetime import datetime, timedelta
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from typing_extensions import override
 
@@ -24,10 +25,19 @@ from harness.records.index import BASELINES, RunIndex
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary
 from harness.records.record import Record
-from harness.records.speedup_curves import SpeedupCurves
+from harness.records.speedup import Speedup
+from harness.records.time_scale import ID, get_factor, scale_rows, scale_times
 from harness.records.tracker import Tracker
-from harness.records.wandb_content import BASELINE_JOB, COMPARED_UP_TO, POSITION
-from harness.records.wandb_offline import OfflineRun, folders, is_in_project, name_folder, read_start, unsent
+from harness.records.wandb_content import BASELINE_JOB, COMPARED_UP_TO, POSITION, running_summary
+from harness.records.wandb_offline import (
+    OfflineRun,
+    folders,
+    is_baseline,
+    is_in_project,
+    name_folder,
+    read_start,
+    unsent,
+)
 from harness.target import Target, in_order
 
 if TYPE_CHECKING:
@@ -37,6 +47,14 @@ logger = logging.getLogger(__name__)
 
 UPLOAD = "; to upload: wandb sync "  # the part of a hint that its folders follow
 SECOND = timedelta(seconds=1)
+REFIT_GROWTH = 1.05  # a running run is fitted again once its samples have grown by this factor
+
+
+class History(NamedTuple):
+    """The summary of a run, and its rows and probes in the order of their samples."""
+
+    summary: Summary
+    evaluations: Sequence[Row]
 
 
 def read_info(record: Record) -> RunInfo:
@@ -67,45 +85,41 @@ def find_record(baseline_id: str, roots: Iterable[Path]) -> Record | None:
     return None
 
 
-def find_own_baseline(record: Record) -> Record | None:
-    """Return the full baseline that a run had when it ended; None if it had none, or is its own baseline."""
+def find_baseline(record: Record) -> Record | None:
+    """Return the full baseline of a run's summary; None if it has none, or is its own baseline."""
     summary = record.summary()
-    baseline_id = summary.get("speedup/own_baseline_id", summary.get("speedup/baseline_id"))
-    if baseline_id in (None, summary.get("run/id")) or "speedup/baseline_extent" in summary:
+    baseline_id = summary.get(ID)
+    if not baseline_id or baseline_id == summary.get("run/id") or "speedup/baseline_extent" in summary:
         return None
     runs_dir = Path(record.manifest()["config"].get("runs_dir", "runs"))
-    baseline = find_record(baseline_id, [*record.directory.resolve().parents, runs_dir])
-    if baseline is None:
-        return None
-    with suppress(UserError, KeyError):
-        # After a rebasing, only its files tell that a baseline was shortened: it has no target and no curve.
-        is_short = "target/value" not in baseline.summary() and len(read_evaluations(baseline)) <= 2
-        if not (is_short and baseline.summary()[POSITION] < summary[POSITION]):
-            return baseline
-    return None
+    return find_record(baseline_id, [*record.directory.resolve().parents, runs_dir])
 
 
-def add_points(curves: SpeedupCurves, rows: Sequence[Row]) -> list[Row]:
-    """Return the next rows of a run with their points of the two curves."""
+def scale_baseline(evaluations: Sequence[Row], summary: Summary) -> list[Row]:
+    """Return the recorded evaluations of a run's baseline with the times that the run's summary counts."""
+    return scale_rows(evaluations, get_factor(summary, summary.get(ID)) or 1.0)
+
+
+def add_points(rows: Sequence[Row], probes: Sequence[Row], summary: Summary, baseline: Sequence[Row]) -> list[Row]:
+    """Return the rows of a run with their points of the two curves against a baseline with these evaluations."""
+    points = Speedup(History(summary, in_order(rows, probes)), History({}, baseline)).list_points()
     extended = []
     for row in rows:
-        points = curves.add(row)
-        if points:
-            points[COMPARED_UP_TO] = row[POSITION]
-        extended.append(row | points)
+        epoch = row.get("progress/epoch", 0)
+        place = bisect_left(points, epoch, key=lambda point: point.last_epoch)
+        if place < len(points) and points[place].first_epoch <= epoch:
+            extended.append(row | points[place].values | {COMPARED_UP_TO: row[POSITION]})
+        else:
+            extended.append(row)
     return extended
 
 
-def begin_curves(evaluations: Sequence[Row], target: Target) -> SpeedupCurves:
-    """Return the curves against a baseline with these evaluations. Without any, the curves have no points."""
-    return SpeedupCurves(evaluations, Target(None) if target.level is None else target)
-
-
-def write_baseline(settings: "WandB", baseline: Record, before: datetime) -> list[Path]:
-    """Write a baseline as an offline run, unless the project has it. Return its folders that wait for their upload.
+def write_baseline(settings: "WandB", baseline: Record, evaluations: Sequence[Row], before: datetime) -> list[Path]:
+    """Write a baseline as an offline run, unless the server has it. Return its folders that wait for their upload.
 
     Args:
         settings: those of a run that has this baseline.
+        evaluations: those of the baseline, at the speed that this run has measured.
         before: when that run began. The baseline's folder gets an earlier time, since `wandb leet` opens the newest.
 
     Raises:
@@ -114,13 +128,19 @@ def write_baseline(settings: "WandB", baseline: Record, before: datetime) -> lis
     """
     settings = replace(settings, id=None, name=None, notes=None, group=None, tags=[])
     info = replace(read_info(baseline), kind=BASELINE_JOB, group=None)
+    summary = baseline.summary()
+    recorded = read_evaluations(baseline)
+    if evaluations and recorded and recorded[-1]["time/run_s"]:
+        summary = scale_times(summary, evaluations[-1]["time/run_s"] / recorded[-1]["time/run_s"])
     with claim(f"W&B run {info.id}"):
         if not any(is_in_project(settings, folder, info.id) for folder in folders(settings, info.id)):
-            _write_folder(settings, info, baseline, before.astimezone() - SECOND)
+            _write_folder(settings, info, History(summary, evaluations), before.astimezone() - SECOND)
+        elif evaluations != recorded and any(is_baseline(folder, info.id) for folder in unsent(settings, info.id)):
+            OfflineRun(settings, info, before).write(evaluations, summary, exit_code=0)
     return [folder for folder in unsent(settings, info.id) if is_in_project(settings, folder, info.id)]
 
 
-def _write_folder(settings: "WandB", info: RunInfo, baseline: Record, started: datetime) -> None:
+def _write_folder(settings: "WandB", info: RunInfo, baseline: History, started: datetime) -> None:
     """Write the folder under another name first, so that nobody finds a part of it."""
     home = Path(settings.directory, "wandb").absolute()
     home.mkdir(parents=True, exist_ok=True)
@@ -128,7 +148,7 @@ def _write_folder(settings: "WandB", info: RunInfo, baseline: Record, started: d
         started -= SECOND
     with TemporaryDirectory(prefix=".", dir=home) as aside:
         draft = OfflineRun(replace(settings, directory=aside), info, started)
-        draft.write(read_evaluations(baseline), baseline.summary(), exit_code=0)
+        draft.write(baseline.evaluations, baseline.summary, exit_code=0)
         (folder,) = draft.parts()
         folder.rename(home / folder.name)
 
@@ -155,7 +175,9 @@ class BaselineTracker(Tracker):
         self._upload = upload
         self._evaluations: Sequence[Row] = ()
         self._target = Target(None)
-        self._curves = begin_curves((), self._target)
+        self._rows: list[Row] = []
+        self._fitted_up_to = 0
+        self._has_ended = False
         self._baseline: Record | None = None
         self._baseline_folders: list[Path] = []
 
@@ -172,46 +194,68 @@ class BaselineTracker(Tracker):
         """Compare the run with a baseline. Call this before the first row, or after the last one is logged.
 
         Args:
-            evaluations: the baseline's rows and probes; empty if the run has no full baseline.
+            evaluations: the baseline's rows and probes; empty if the run has no full baseline. Before the run they have
+                the speed measured so far. After it they are as recorded, and its summary gives their speed.
             record: the baseline's files; None if they are gone, so that it gets no run of its own.
         """
         self._evaluations = evaluations
         self._target = target
-        self._curves = begin_curves(evaluations, target)
-        if record == self._baseline:
-            return
         self._baseline = record
+        if not self._rows:
+            self._write_baseline()
+            self._upload_waiting()
+
+    @override
+    def log(self, rows: Sequence[Row]) -> None:
+        self._rows += rows
+        self._tracker.log(rows)
+
+    def extend_curves(self) -> None:
+        """Report the points that are decided by now. Call this when the run's folder has the probes so far."""
+        if self._evaluations and self._rows and self._rows[-1][POSITION] > REFIT_GROWTH * self._fitted_up_to:
+            self._fitted_up_to = self._rows[-1][POSITION]
+            self._send_points(running_summary(self._info))
+
+    @override
+    def catch_up(self, rows: Sequence[Row]) -> None:
+        self._rows = [*rows]
+        self._tracker.catch_up(rows)
+
+    @override
+    def replace_rows(self, rows: Sequence[Row]) -> None:
+        self._rows = [*rows]
+
+    @override
+    def finish(self, summary: Summary, exit_code: int, tags: Sequence[str] = ()) -> None:
+        if self._has_ended:
+            return
+        self._evaluations = scale_baseline(self._evaluations, summary)
+        self._has_ended = True
+        try:
+            self._send_points(summary)
+        finally:
+            self._tracker.finish(summary, exit_code, tags)
+        self._write_baseline()
+        self._upload_waiting()  # the server may have accepted the run only now
+
+    def _send_points(self, summary: Summary) -> None:
+        probes: list[Row] = []
+        if self._info.folder:
+            with suppress(UserError):
+                probes = Record(self._info.folder).probes()
+        summary = summary | self._target.summary([])  # it names the metric
+        self._tracker.replace_rows(add_points(self._rows, probes, summary, self._evaluations))
+
+    def _write_baseline(self) -> None:
         self._baseline_folders = []
-        if record is None:
+        if self._baseline is None:
             return
         earlier = folders(self._settings, self._settings.run_id(self._info.id))
         began = read_start(earlier[0]) if earlier else self._started
         try:
-            self._baseline_folders = write_baseline(self._settings, record, began)
+            self._baseline_folders = write_baseline(self._settings, self._baseline, self._evaluations, began)
         except (OSError, UserError, KeyError) as error:
             logger.warning("W&B does not get the baseline's curve: %s", error)
-        self._upload_waiting()
-
-    @override
-    def log(self, rows: Sequence[Row]) -> None:
-        self._tracker.log(add_points(self._curves, rows))
-
-    @override
-    def catch_up(self, rows: Sequence[Row]) -> None:
-        self._curves = begin_curves(self._evaluations, self._target)
-        self._tracker.catch_up(add_points(self._curves, rows))
-
-    @override
-    def replace_rows(self, rows: Sequence[Row]) -> None:
-        self._tracker.replace_rows(add_points(begin_curves(self._evaluations, self._target), rows))
-
-    @override
-    def finish(self, summary: Summary, exit_code: int, tags: Sequence[str] = ()) -> None:
-        self._tracker.finish(summary, exit_code, tags)
-        try:
-            self._upload_waiting()  # the server may have accepted the run only now
-        finally:
-            self._upload = None
 
     def _upload_waiting(self) -> None:
         if self._upload is not None and self._baseline_folders:

@@ -57,10 +57,14 @@ def folders(settings: "WandB", run_id: str) -> list[Path]:
     name = glob.escape(run_id)
     holding = []
     for file in Path(settings.directory, "wandb").glob(f"*run-*-{name}*/run-{name}.wandb"):
-        is_baseline = _read_run(file.parent, run_id).get("job_type") == BASELINE_JOB
-        if not is_baseline or is_in_project(settings, file.parent, run_id):
+        if not is_baseline(file.parent, run_id) or is_in_project(settings, file.parent, run_id):
             holding.append(file.parent)
     return sorted(holding)
+
+
+def is_baseline(folder: Path, run_id: str) -> bool:
+    """Return whether the run in a folder was written as the baseline of other runs."""
+    return _read_run(folder, run_id).get("job_type") == BASELINE_JOB
 
 
 def is_in_project(settings: "WandB", folder: Path, run_id: str) -> bool:

@@ -19,19 +19,19 @@ from harness.errors import UserError, unwritable
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row
 from harness.records.record import Record
+from harness.records.time_scale import OWN_ID
 from harness.records.tracker import exit_code_of
 from harness.records.tracking import WandB
 from harness.records.wandb_baseline import (
     add_points,
-    begin_curves,
-    find_own_baseline,
+    find_baseline,
     read_evaluations,
     read_info,
+    scale_baseline,
     write_baseline,
 )
-from harness.records.wandb_content import Axes
+from harness.records.wandb_content import COMPARED_UP_TO, Axes
 from harness.records.wandb_offline import OfflineRun, folders, mark_latest, unsent
-from harness.target import Target
 
 
 @dataclass(frozen=True)
@@ -43,7 +43,7 @@ class Revision:
         removed: not needed, since W&B loses every key that `summary` lacks.
         rows: the run's history, with its points against the baseline. Without any rows, W&B keeps those that it has.
         started: when the run began.
-        baseline: the files of the run's own full baseline, or None.
+        baseline: the files of the full baseline that `summary` names, or None.
     """
 
     settings: WandB
@@ -63,9 +63,9 @@ class Revision:
         """
         summary = record.summary()
         rows = record.rows()
-        baseline = find_own_baseline(record)
+        baseline = find_baseline(record)
         if baseline is not None:
-            rows = add_points(begin_curves(read_evaluations(baseline), Target.of(summary)), rows)
+            rows = add_points(rows, record.probes(), summary, scale_baseline(read_evaluations(baseline), summary))
         started = datetime.fromisoformat(record.manifest().get("created", datetime.now().isoformat()))
         return cls(settings, read_info(record), summary, rows=rows, started=started, baseline=baseline)
 
@@ -117,8 +117,9 @@ def _write_baselines(revisions: Sequence[Revision]) -> list[Path]:
     for revision in revisions:
         if revision.baseline is None:
             continue
+        evaluations = scale_baseline(read_evaluations(revision.baseline), dict(revision.summary))
         try:
-            parts = write_baseline(revision.settings, revision.baseline, revision.started)
+            parts = write_baseline(revision.settings, revision.baseline, evaluations, revision.started)
         except OSError as error:
             raise UserError(unwritable(Path(revision.settings.directory, "wandb"), error)) from error
         if revision.settings.mode == "online":
@@ -135,7 +136,9 @@ def _write_online(revisions: Sequence[Revision], done: set[str], baselines: Sequ
             earlier = folders(each.settings, each.id)
             run = wandb_tracker.begin_run(each.settings, each.info, resumes=bool(earlier))
             try:
-                wandb_tracker.send_missing_rows(run, each.info, each.rows, Axes(each.info))
+                # Points against a new baseline must not continue the curves that the server has against the old one.
+                if OWN_ID not in each.summary or run.summary.get(COMPARED_UP_TO) is None:
+                    wandb_tracker.send_missing_rows(run, each.info, each.rows, Axes(each.info))
                 wandb_tracker.replace_summary(run, each.info, each.summary)
             finally:
                 run.finish(exit_code=exit_code_of(each.summary))

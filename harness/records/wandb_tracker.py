@@ -25,6 +25,7 @@ from harness.records.wandb_content import (
     COMPARED_UP_TO,
     POSITION,
     Axes,
+    find_compared_up_to,
     is_on_gpus,
     list_late_points,
     logged_row,
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 START_WAIT_S = 3.0  # most starts finish within this wait, and so do not compete with training for cores
+HELD_BACK_S = 10.0  # a shorter real run sends its speedups at its end, when the speed of its baseline is known
 BASELINE_WAIT_S = 30.0  # a baseline's upload is given up after this time, and never goes on during training
 
 
@@ -105,6 +107,7 @@ class RunTracker(Tracker):
         self._recorded_rows: Sequence[Row] = ()  # rows from before the run was resumed
         self._logged_rows: list[Row] = []
         self._final_rows: Sequence[Row] = ()
+        self._compared_up_to = -1
         self._lock = threading.Lock()
         self._has_begun = False
         self._has_failed = False
@@ -157,7 +160,14 @@ class RunTracker(Tracker):
 
     @override
     def replace_rows(self, rows: Sequence[Row]) -> None:
-        self._final_rows = rows
+        with self._lock:
+            self._final_rows = rows
+            if self._run is None or self._info is None or not rows:
+                return
+            if self._info.kind != "real" or rows[-1].get("time/run_s", 0) >= HELD_BACK_S:
+                with self._guarded("log"):
+                    send_rows(self._run, self._info, list_late_points(rows, self._compared_up_to), self._axes)
+                self._compared_up_to = max(self._compared_up_to, find_compared_up_to(rows))
 
     @override
     def finish(self, summary: Summary, exit_code: int, tags: Sequence[str] = ()) -> None:
@@ -211,6 +221,7 @@ class RunTracker(Tracker):
             self._run = run
             self._has_begun = True
             self._hint = wandb_runs.how_to_look(self._settings, run)
+            self._compared_up_to = run.summary.get(COMPARED_UP_TO, -1)
             replace_summary(run, info, running_summary(info))
             send_missing_rows(run, info, self._recorded_rows, self._axes)
             send_rows(run, info, self._logged_rows, self._axes)

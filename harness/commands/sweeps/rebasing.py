@@ -5,6 +5,7 @@ This replaces `speedup/*` and `stat/efficiency_ratio*`, but not `speedup/self`. 
 it gave to an optimizer, are against its own baseline.
 """
 
+import math
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
@@ -15,8 +16,8 @@ from harness.compare.ranking.references import ID
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.run import Run
 from harness.errors import UserError
-from harness.records.metrics import TIMING_FACTOR
 from harness.records.record import Record
+from harness.records.time_scale import BEST_FACTOR, scale_times
 
 
 def rebase(runs: Sequence[Run]) -> Iterator[str]:
@@ -28,12 +29,7 @@ def rebase(runs: Sequence[Run]) -> Iterator[str]:
     cells = (line.cell for table in tables(runs) for line in table.lines)
     changed = []
     for run in (run for cell in cells for run in (*cell.runs, *cell.replaced)):
-        before = recorded[run.directory].summary
-        if (
-            ID in before
-            and ID in run.summary
-            and any(before.get(key, False) != run.summary.get(key, False) for key in (ID, TUNED))
-        ):
+        if _has_new_baseline(run, recorded[run.directory]):
             try:
                 _rewrite_summary(run, recorded[run.directory])
                 changed.append(run.directory)
@@ -43,15 +39,20 @@ def rebase(runs: Sequence[Run]) -> Iterator[str]:
         yield from update_runs(changed)
 
 
+def _has_new_baseline(run: Run, recorded: Run) -> bool:
+    """Return whether the table has another baseline than a job's record, or later jobs have changed its speed."""
+    if ID not in recorded.summary or ID not in run.summary:
+        return False
+    if any(recorded.summary.get(key, False) != run.summary.get(key, False) for key in (ID, TUNED)):
+        return True
+    return not math.isclose(recorded.summary.get(BEST_FACTOR, 1), run.summary.get(BEST_FACTOR, 1))
+
+
 def _rewrite_summary(run: Run, recorded: Run) -> None:
     """Replace the speedups in a job's summary, and note the change in the job's log."""
     kept = {key: value for key, value in recorded.summary.items() if key in run.summary}
     new = {key: value for key, value in run.summary.items() if is_speedup(key)}
-    # The file keeps its recorded times, which a comparison may have aligned with repeated timings.
-    if TIMING_FACTOR in recorded.summary:
-        new[TIMING_FACTOR] = recorded.summary[TIMING_FACTOR]
-    if "speedup/baseline_s" in new:
-        new["speedup/baseline_s"] /= run.time_scale
+    new = scale_times(new, 1 / run.time_scale)  # the file has the times of the job's moment
     Record(run.directory).finish(kept | new, "finished")
     with suppress(OSError), (run.directory / LOG).open("a", encoding="utf-8") as log:
         log.write(f"note: summary.json now has the speedups against the sweep's best baseline, {new[ID]}\n")

@@ -1,13 +1,12 @@
 """The speedup and the statistical efficiency over the loss reached, which show how much a result depends on its target.
 
-The points are those that W&B gets (`harness/records/speedup_curves.py`). So each run is compared with its own baseline,
-by their recorded times, even where the table has a better baseline or repeated timings.
+Each run is compared with the baseline that it has in the table, as it is on W&B.
 """
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 import plotly.graph_objects as go
@@ -20,12 +19,11 @@ from harness.compare.plots.looks import Look, foremost
 from harness.compare.plots.panels import join_facets
 from harness.compare.plots.selection import Selection
 from harness.compare.plots.style import GREY, INK, Axis
-from harness.compare.ranking.references import ID, own_id
 from harness.compare.ranking.rows import Table
 from harness.compare.reading.run import Run
 from harness.errors import UserError
-from harness.records.metrics import TIMING_FACTOR
-from harness.records.speedup_curves import EFFICIENCY, SPEEDUP, VALUE, derive_curves
+from harness.records.speedup import Speedup
+from harness.records.speedup_curves import EFFICIENCY, SPEEDUP, VALUE
 from harness.target import LOSS, Target
 
 POINTS = 100  # the most points of a curve; more would only make the report of a large sweep slow to draw
@@ -101,7 +99,7 @@ def _choose_curves(table: Table) -> tuple[Selection, dict[str, list[Look]], dict
     """Return the cells that are shown, those of each panel by its title, and their curves by the `id` of the cell."""
     chosen = Selection(table)
     panels = split_into_panels(table, chosen)
-    chosen.keep(lambda look: all(run.own_baseline for run in look.cell.runs), "there is no baseline")
+    chosen.keep(lambda look: all(run.baseline for run in look.cell.runs), "there is no baseline")
     chosen.keep(lambda look: not look.cell.values(EXTENT), "only the throughput of the baseline can be compared")
     chosen.keep(lambda look: not any(run.has_blown_up for run in look.cell.runs), "a run blew up")
     most = min(MOST, MOST_IN_ALL // len(panels))
@@ -132,7 +130,7 @@ def _restrict_panels(panels: Mapping[str, Sequence[Look]], chosen: Selection) ->
 def _align_runs(cell: Cell, target: Target) -> _Ratios | None:
     """Interpolate the curves of a cell's runs at common values; None if they have fewer than two in common."""
     sign = 1 if target.rises else -1  # `np.interp` needs values that rise
-    curves = [_derive_points(run, target) for run in cell.runs]
+    curves = [_derive_points(run) for run in cell.runs]
     if not all(curves):
         return None
     progress = [np.array([sign * point[VALUE] for point in points]) for points in curves]
@@ -150,31 +148,14 @@ def _align_runs(cell: Cell, target: Target) -> _Ratios | None:
     return _Ratios(sign * grid, by_key)
 
 
-def _derive_points(run: Run, target: Target) -> list[dict[str, float]]:
-    """Return a run's points, each at a better value than the one before; none if its baseline's history is gone."""
-    baseline = run.own_baseline
-    assert baseline is not None
+def _derive_points(run: Run) -> list[dict[str, float]]:
+    """Return a run's points that a logarithmic axis can show; none if its baseline's history is gone."""
+    assert run.baseline is not None
     try:
-        evaluations = _restore_times(baseline.evaluations, baseline.time_scale)
+        points = Speedup(run, run.baseline).list_points()
     except UserError:
         return []
-    sign = 1 if target.rises else -1
-    points: list[dict[str, float]] = []
-    for point in derive_curves(_restore_times(run.rows, run.time_scale), evaluations, target):
-        if not all(point.get(key, 0) > 0 for key in NAMES):
-            continue
-        # Where the loss went back, the later point is a mean that includes the rows of these.
-        while points and sign * points[-1][VALUE] >= sign * point[VALUE]:
-            points.pop()
-        points.append(point)
-    return points
-
-
-def _restore_times(rows: Sequence[Mapping[str, Any]], time_scale: float) -> Sequence[Mapping[str, Any]]:
-    """Return rows with their times before the table scaled them."""
-    if time_scale == 1:
-        return rows
-    return [{**row, "time/run_s": row["time/run_s"] / time_scale} for row in rows]
+    return [point.values for point in points if min(point.values[SPEEDUP], point.values[EFFICIENCY]) > 0]
 
 
 def _draw_curve(look: Look, ratios: _Ratios, key: str, group: str, has_band: bool) -> Line:
@@ -187,17 +168,10 @@ def _draw_curve(look: Look, ratios: _Ratios, key: str, group: str, has_band: boo
 
 
 def _describe_curves(drawn: Sequence[Line], cells: Sequence[Cell], key: str, target: Target) -> list[str]:
-    """Return a sentence for each kind of thing that is drawn, and for each reason why the table differs."""
+    """Return a sentence for each kind of thing that is drawn."""
     sentences = [DEFINITIONS[key].format(goal="each value"), "Training goes from left to right."]
     sentences += [captions.describe_means("curve", cells), captions.describe_spread(drawn, cells), captions.SHAPES]
     sentences += [captions.describe_clocks(drawn), captions.AT_ONE]
     if target.level is not None:
         sentences.append("The dotted line is the target.")
-    runs = [run for cell in cells for run in cell.runs]
-    if any(run.summary.get(ID) != own_id(run) for run in runs):
-        sentences.append("Each run is compared with its own baseline here, but with the best one in the table.")
-    else:
-        sentences.append(captions.describe_tuning(cells))
-    if key == SPEEDUP and any(TIMING_FACTOR in run.summary for run in runs):
-        sentences.append("The curves of real runs use their first timing, but the table uses repeated timings.")
-    return sentences
+    return [*sentences, captions.describe_tuning(cells)]

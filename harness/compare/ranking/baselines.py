@@ -5,7 +5,10 @@ setting reaches the target with the most seeds, and then in the shortest time by
 compared with that setting's run of its own seed. If no setting reaches the target, the best one is that which gets
 closest in the time of the shortest run. A setting that blew up is never the best.
 
-A run loses nothing by that: it keeps its own baseline if the best one misses the target with its seed, and the own one
+A real baseline counts at the speed that runs have measured for its step (`timings.py`). So among settings that differ
+only in rate or schedule, the curve decides, and a run keeps its speedup in throughput.
+
+A run loses nothing: it keeps its own baseline if the best one misses the target with its seed, and the own one
 reaches it or has a better value in common with the run.
 
 Runs with `baseline=<run id>` keep their baseline. So do searches and ensembles, which are compared with themselves on
@@ -24,7 +27,7 @@ from typing import Any
 from harness.compare.grouping.cells import Cell, least_disturbed
 from harness.compare.grouping.quantities import quantity, value
 from harness.compare.ranking.references import ID, OWN_ID, own_id, references
-from harness.compare.ranking.timings import align_times
+from harness.compare.ranking.timings import align_times, match_speed
 from harness.compare.reading.labels import in_brackets
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import complete_runs
@@ -32,7 +35,9 @@ from harness.compare.reading.settings import depends_on_length, training
 from harness.compare.reading.versions import number_versions
 from harness.errors import UserError
 from harness.records.canonical import find_class_name
-from harness.records.metrics import COMMON_KEYS, INTERVAL_KEYS, TIMING_FACTOR, compare, compare_at_common_value
+from harness.records.metrics import COMMON_KEYS, INTERVAL_KEYS, RANGE_KEYS, TIMING_KEYS
+from harness.records.speedup import Speedup
+from harness.records.time_scale import BEST_FACTOR, get_factor
 from harness.target import BLEW_UP, is_rough
 from harness.terminal.doubts import CHEAPER_STEP, has_cheaper_step
 
@@ -44,8 +49,9 @@ FOUND = ("auto", "fresh", "full", "tuned", "none")
 _TIME = "target/time_s"
 _RESULT = ("speedup/baseline_name", "speedup/baseline_s", "speedup/throughput", "stat/efficiency_ratio")
 _OF_ANY_BASELINE: tuple[str, ...] = ("speedup/self", "speedup/self_over", OWN_ID)
-_OF_ANY_BASELINE += ("speedup/tune_command", "speedup/recipe_command")
-_OF_ANY_BASELINE += ("speedup/self_extent", "speedup/self_limit", TIMING_FACTOR)
+_OF_ANY_BASELINE += ("speedup/tune_command", "speedup/recipe_command", "speedup/baseline_age_s")
+_OF_ANY_BASELINE += ("speedup/self_extent", "speedup/self_limit", *TIMING_KEYS)
+_FREE_SETTINGS = ("algorithm.learning_rate", "algorithm.schedule")  # they do not change what a step costs
 
 
 @dataclass(frozen=True)
@@ -90,19 +96,18 @@ def shared(runs: Sequence[Run]) -> tuple[list[Run], list[Baseline]]:
     A run keeps a baseline that the user has named, and so does an algorithm that is compared with itself. Times
     are aligned with repeated timings first (`timings.py`).
     """
-    known = references(runs)
-    aligned = align_times(runs, known, _list_repetitions(runs, known))
-    for run_id in known:
-        if run_id in aligned:
-            known[run_id] = aligned[run_id]
+    recorded = references(runs)
+    steps = _identify_steps(recorded)
+    aligned = align_times(runs, recorded, steps)
+    known = {run_id: aligned.get(run_id, run) for run_id, run in recorded.items()}
     aligned_runs = []
     for run in runs:
-        aligned_run = aligned.get(run.id, run)
-        aligned_runs.append(aligned_run.changed(own_baseline=known.get(own_id(aligned_run) or "")))
+        baselines = recorded if _is_named(run) else known
+        aligned_runs.append(aligned.get(run.id, run).changed(own_baseline=baselines.get(own_id(run) or "")))
     best_by_kind: dict[str, Baseline | None] = {}
     for kind in ("real", "simulated"):
         best_by_kind[kind] = _choose_baseline([run for run in aligned_runs if run.kind == kind], known)
-    compared = [_compare_with_best(run, best_by_kind[run.kind]) for run in aligned_runs]
+    compared = [_compare_with_best(run, best_by_kind[run.kind], steps) for run in aligned_runs]
     used_baselines = []
     for baseline in best_by_kind.values():
         if baseline and any(baseline.is_that_of(run) for run in compared):
@@ -122,15 +127,18 @@ def against(run: Run, baseline: Run | None) -> Run:
     summary = dict(run.summary)
     summary.pop(LIMIT, None)
     summary.pop("speedup/baseline_extent", None)
-    speedups = compare(summary, dict(baseline.summary))
+    summary.pop(BEST_FACTOR, None)
+    speedups = Speedup(run, baseline).summarize()
+    for key in RANGE_KEYS:
+        if key in summary and "speedup/throughput" in summary:
+            speedups[key] = summary[key] * (speedups["speedup/throughput"] / summary["speedup/throughput"])
+    if baseline.id != own_id(run) and (baseline.time_scale, run.time_scale) != (1, 1):
+        speedups[BEST_FACTOR] = baseline.time_scale / run.time_scale
     if summary.get(ID, baseline.id) != baseline.id:
         summary[OWN_ID] = own_id(run)
         # The same baseline on another network changes no number, so the summary's remarks on it still hold.
         if any(summary.get(key) != speedups.get(key) for key in _RESULT):
             summary = {key: entry for key, entry in summary.items() if not depends_on_baseline(key)}
-    if "speedup/time_to_target" not in speedups and "target/common_value" not in summary:
-        with suppress(UserError):  # a baseline whose folder is gone has no curve
-            speedups |= compare_at_common_value(run.evaluations, baseline.evaluations, run.target)
     if _has_cheaper_step(run, baseline):
         speedups[CHEAPER_STEP] = True
     return run.changed(summary=summary | speedups, baseline=baseline)
@@ -147,26 +155,21 @@ def _has_cheaper_step(run: Run, baseline: Run) -> bool:
     return len(optimizers - {""}) > 1 or has_cheaper_step(run.config, baseline.summary)
 
 
-def _list_repetitions(runs: Sequence[Run], known: Mapping[str, Run]) -> list[list[Run]]:
-    """Group the real baselines that are no rows of the table by their setting and seed."""
-    row_ids = {run.id for run in runs}
-    baselines = []
-    for run_id, run in known.items():
-        if run_id not in row_ids and run.kind == "real" and _is_sequential(run):
-            baselines.append(run)
-    groups: dict[tuple, list[Run]] = {}
-    for baseline in number_versions(complete_runs(baselines)):
-        key = _identify_setting(baseline), baseline.seed, _TIME in baseline.summary
-        problem = [baseline.settings.get(name) for name in runs[0].problem_variant]
-        groups.setdefault((*key, *problem), []).append(baseline)
-    return list(groups.values())
+def _identify_steps(known: Mapping[str, Run]) -> dict[str, tuple]:
+    """Return a key for each run by its id. Sequential runs share it if their steps cost the same."""
+    steps: dict[str, tuple] = {run_id: (run_id,) for run_id in known}
+    sequential = [run for run in known.values() if run.config and _is_sequential(run)]
+    for run in number_versions(complete_runs(sequential)):
+        settings = frozenset(item for item in training(run.manifest) if not item[0].startswith(_FREE_SETTINGS))
+        steps[run.id] = (run.kind, run.option, run.machine, settings, *run.problem_variant.values())
+    return steps
 
 
 def depends_on_baseline(key: str) -> bool:
     """Return whether a key of `summary.json` is out of date when a run gets another baseline."""
     if key in ("stat/efficiency_ratio", *COMMON_KEYS, *INTERVAL_KEYS):
         return True
-    return key.startswith("speedup/") and key not in _OF_ANY_BASELINE
+    return key.startswith("speedup/") and not key.startswith("speedup/timing") and key not in _OF_ANY_BASELINE
 
 
 def is_speedup(key: str) -> bool:
@@ -174,15 +177,17 @@ def is_speedup(key: str) -> bool:
     return depends_on_baseline(key) or key.startswith("speedup/")
 
 
-def _compare_with_best(run: Run, best: Baseline | None) -> Run:
+def _compare_with_best(run: Run, best: Baseline | None, steps: Mapping[str, tuple]) -> Run:
     if best is None or _is_named(run) or is_its_own_measure(run):
         return against(run, run.own_baseline)
+    baseline = best.find_partner(run) or run.own_baseline
     # A twin's step was timed in turns with that of its own baseline too.
-    is_timed_beside = TIMING_FACTOR in run.summary or "measured/step_s" in run.summary
-    if is_timed_beside and _has_run(best.cell, own_id(run)):
-        baseline = run.own_baseline
-    else:
-        baseline = best.find_partner(run) or run.own_baseline
+    is_timed_beside = get_factor(run.summary, own_id(run)) or "measured/step_s" in run.summary
+    if is_timed_beside and baseline and run.own_baseline:
+        if _has_run(best.cell, own_id(run)):
+            baseline = run.own_baseline
+        elif steps[baseline.id] == steps[run.own_baseline.id]:
+            baseline = match_speed(baseline, run.own_baseline, run)
     compared = against(run, baseline)
     if compared.baseline is None:
         return compared

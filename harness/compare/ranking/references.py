@@ -11,11 +11,11 @@ from harness.compare.reading.runs import read_run
 from harness.compare.reading.targets import retargeted
 from harness.errors import UserError
 from harness.records.index import RunIndex
-from harness.records.metrics import TIMING_FACTOR, compare
+from harness.records.metrics import compare_at_target
+from harness.records.time_scale import ID as ID
+from harness.records.time_scale import OWN_ID as OWN_ID
+from harness.records.time_scale import get_factor
 from harness.target import NOISE
-
-ID = "speedup/baseline_id"
-OWN_ID = "speedup/own_baseline_id"  # the key of a run's original baseline, if another one has replaced it
 
 
 def own_id(run: Run) -> str | None:
@@ -85,7 +85,8 @@ def _reconstruct_baseline(run: Run) -> Run | None:
         "tags": [option, run.machine, run.problem_option],
         "config": {},
     }
-    return Run(run.directory / "baseline", manifest, summary)
+    time_scale = run.time_scale * (get_factor(run.summary, summary["run/id"]) or 1.0)
+    return Run(run.directory / "baseline", manifest, summary, time_scale=time_scale)
 
 
 def _reconstruct_summary(run: Run) -> dict[str, Any]:
@@ -103,15 +104,12 @@ def _reconstruct_summary(run: Run) -> dict[str, Any]:
     for key in ("target/value", "target/metric", "target/mode"):
         if key in recorded:
             summary[key] = recorded[key]
-    factor = 1.0
-    if own_id(run) == recorded[ID]:
-        factor = recorded.get(TIMING_FACTOR, 1.0)
-    summary["perf/samples_per_s"] = factor * recorded["perf/samples_per_s"] / recorded["speedup/throughput"]
+    summary["perf/samples_per_s"] = recorded["perf/samples_per_s"] / recorded["speedup/throughput"]
     summary["perf/disturbed_frac"] = recorded.get("speedup/baseline_disturbed_frac", 0.0)
     if "speedup/time_to_target" in recorded:
-        summary["target/time_s"] = recorded["target/time_s"] * recorded["speedup/time_to_target"] / factor
+        summary["target/time_s"] = recorded["target/time_s"] * recorded["speedup/time_to_target"]
         summary["stat/epochs_to_target"] = recorded["stat/epochs_to_target"] * recorded["stat/efficiency_ratio"]
-        rate = factor * recorded["target/samples_per_s"] / recorded["speedup/throughput"]
+        rate = recorded["target/samples_per_s"] / recorded["speedup/throughput"]
         summary["target/samples_per_s"] = rate
         summary["perf/samples_per_s"] = rate
         summary[NOISE] = recorded.get(NOISE, 0.0)  # the baseline's curve is gone, and was about as noisy as the run's
@@ -121,6 +119,6 @@ def _reconstruct_summary(run: Run) -> dict[str, Any]:
 def _is_usable(run: Run) -> bool:
     """Return whether a run finished, and has the numbers that speedups are computed from."""
     try:
-        return run.status == "finished" and "speedup/throughput" in compare(dict(run.summary), dict(run.summary))
+        return run.status == "finished" and "speedup/throughput" in compare_at_target(run.summary, run.summary)
     except (ArithmeticError, LookupError, TypeError):
         return False

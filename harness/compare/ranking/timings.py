@@ -1,8 +1,8 @@
-"""Gives the real runs of a table the times that agree with their repeated timings, so that times divide to speedups.
+"""Gives the real runs of a table their times at one speed of the machine, so that times divide to speedups.
 
-A short run and its baseline are timed in turns (`runner/baselines/retiming.py`). That measures their ratio well, while
-each recorded time has the speed of the machine at its moment. So a baseline gets the mean of the times that its runs
-imply, and each of these runs gets that time divided by its speedup:
+A run times its baseline's step beside its own. That measures their ratio well, while each recorded time has the speed
+of the machine at its moment. So the baselines with one step and seed get the mean of the speeds that their runs have
+measured, and each of these runs gets its baseline's time divided by its speedup:
 
                 recorded   speedup   implies   in the table
     baseline     125 ms                           155 ms
@@ -12,82 +12,68 @@ imply, and each of these runs gets that time divided by its speedup:
 The geometric mean of these runs' times stays as recorded, so a single run keeps its time.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Mapping, Sequence
 from statistics import geometric_mean
 
-from harness.compare.ranking.references import own_id
+from harness.compare.ranking.references import ID, own_id
 from harness.compare.reading.run import Run
-from harness.records.metrics import TIMING_FACTOR
+from harness.records.time_scale import get_factor
 
 _TARGET_RATE = "target/samples_per_s"
-_RUN_RATE = "perf/samples_per_s"
-_TIMES = ("target/time_s", "target/exchange_s", "time/run_s", "perf/time_per_epoch_s")
-_RATES = (_TARGET_RATE, _RUN_RATE, "perf/updates_per_s")
 
 
-def align_times(runs: Sequence[Run], known: Mapping[str, Run], repetitions: Iterable[Sequence[Run]]) -> dict[str, Run]:
-    """Return the runs and baselines whose times change, by id. Their speedups need no `TIMING_FACTOR` any more.
+def align_times(runs: Sequence[Run], known: Mapping[str, Run], steps: Mapping[str, tuple]) -> dict[str, Run]:
+    """Return the runs and baselines whose times change, by id.
 
     Args:
         runs: the runs of a table.
         known: their baselines, by id.
-        repetitions: groups of baselines that did the same work, and so get the same time.
+        steps: for each of these baselines, a key that is equal if their steps cost the same.
     """
-    timed: dict[str, Run] = {}
-    for run in runs:
-        if TIMING_FACTOR in run.summary and own_id(run) in known:
-            timed[run.id] = run
-    timed_beside: dict[str, list[Run]] = {}
-    for run in timed.values():
-        timed_beside.setdefault(own_id(run) or "", []).append(run)
-    scales: dict[str, float] = {}
-    for baseline_id in timed_beside:
-        scales |= _find_scales([known[baseline_id]], timed_beside)
-    for group in repetitions:
-        if len(group) > 1:
-            scales |= _find_scales(group, timed_beside)
+    rates = _average_rates(runs, known, steps)
     aligned = {}
-    for baseline_id, scale in scales.items():
-        aligned[baseline_id] = _scale_times(known[baseline_id], scale)
-    # A run may be the baseline of a later one.
-    for run in sorted(timed.values(), key=lambda run: run.id not in timed_beside):
-        baseline = known[own_id(run) or ""]
-        scales[run.id] = scales[baseline.id] / run.summary[TIMING_FACTOR]
-        is_timed_to_target = _TARGET_RATE in run.summary and _TARGET_RATE in baseline.summary
-        prefix = "target/" if is_timed_to_target else ""
-        aligned[run.id] = _scale_times(run, scales[run.id], prefix)
+    for baseline in known.values():
+        if (steps[baseline.id], baseline.seed) in rates:
+            rate = rates[steps[baseline.id], baseline.seed]
+            aligned[baseline.id] = baseline.scale_times(baseline.time_scale * _get_rate(baseline, baseline) / rate)
+    for run in sorted(runs, key=lambda run: run.id not in aligned):  # a run may be the baseline of a later one
+        factor = get_factor(run.summary, own_id(run))
+        if factor and own_id(run) in aligned:
+            baseline = aligned[own_id(run) or ""]
+            prefix = "target/" if _TARGET_RATE in run.summary and _TARGET_RATE in baseline.summary else ""
+            aligned[run.id] = run.scale_times(baseline.time_scale / factor, prefix)
     return aligned
 
 
-def _find_scales(baselines: Sequence[Run], timed_beside: Mapping[str, Sequence[Run]]) -> dict[str, float]:
-    """Return the factors that give baselines the mean of their implied times. Undisturbed timings come first."""
-    key = _RUN_RATE
-    if all(_TARGET_RATE in baseline.summary for baseline in baselines):
-        key = _TARGET_RATE
-    calm_rates: list[float] = []
-    disturbed_rates: list[float] = []
-    for baseline in baselines:
-        for run in timed_beside.get(baseline.id, [baseline]):
-            factor = 1.0 if run is baseline else run.summary[TIMING_FACTOR]
-            implied_rate = baseline.summary[key] / factor
-            if run.is_disturbed:
-                disturbed_rates.append(implied_rate)
-            else:
-                calm_rates.append(implied_rate)
-    mean_rate = geometric_mean(calm_rates or disturbed_rates)
-    return {baseline.id: baseline.summary[key] / mean_rate for baseline in baselines}
+def match_speed(baseline: Run, timed: Run, run: Run) -> Run:
+    """Return a baseline at the speed of another one with the same step, which was timed beside a run."""
+    return baseline.scale_times(baseline.time_scale * _get_rate(baseline, run) / _get_rate(timed, run))
 
 
-def _scale_times(run: Run, scale: float, prefix: str = "") -> Run:
-    """Return a run that takes `scale` times as long, in its curves and in the summary's keys with this prefix."""
-    summary = dict(run.summary)
-    for key in _TIMES:
-        if key in summary and key.startswith(prefix):
-            summary[key] *= scale
-    for key in _RATES:
-        if key in summary and key.startswith(prefix):
-            summary[key] *= 1 / scale
-    if TIMING_FACTOR in summary:
-        summary[TIMING_FACTOR] = 1.0
-    return replace(run, summary=summary, time_scale=scale)
+def _average_rates(runs: Sequence[Run], known: Mapping[str, Run], steps: Mapping[str, tuple]) -> dict[tuple, float]:
+    """Return the samples per second of each step and seed.
+
+    Only the best kind of timings counts: undisturbed ones, else disturbed ones, else those that a job keeps from the
+    other jobs of its sweep. A step without any has the mean of its records, unless it is a row of the table.
+    """
+    timings: dict[tuple, dict[tuple[bool, bool], list[float]]] = {}
+    for run in runs:
+        for baseline_id in filter(None, known.keys() & {own_id(run), run.summary.get(ID)}):
+            baseline = known[baseline_id]
+            factor = get_factor(run.summary, baseline_id)
+            if factor:
+                by_kind = timings.setdefault((steps[baseline_id], baseline.seed), {})
+                rates = by_kind.setdefault((baseline_id != own_id(run), run.is_disturbed), [])
+                rates.append(baseline.time_scale * _get_rate(baseline, baseline) / factor)
+    measured = {*timings, *((steps.get(run.id), run.seed) for run in runs)}
+    for baseline in known.values():
+        if baseline.kind == "real" and (steps[baseline.id], baseline.seed) not in measured:
+            by_kind = timings.setdefault((steps[baseline.id], baseline.seed), {})
+            by_kind.setdefault((False, baseline.is_disturbed), []).append(_get_rate(baseline, baseline))
+    return {key: geometric_mean(by_kind[min(by_kind)]) for key, by_kind in timings.items()}
+
+
+def _get_rate(baseline: Run, run: Run) -> float:
+    """Return a baseline's samples per second, over the part of it that a run is compared with."""
+    have_reached = _TARGET_RATE in baseline.summary and _TARGET_RATE in run.summary
+    return baseline.summary[_TARGET_RATE if have_reached else "perf/samples_per_s"]

@@ -1,5 +1,6 @@
 """One run, as a comparison sees it: its settings, its labels, its summary and its evaluations."""
 
+import math
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -12,6 +13,7 @@ from harness.compare.reading.settings import VERSIONS, WORKERS, belongs_to_probl
 from harness.errors import UserError
 from harness.records.canonical import digest, find_class_name
 from harness.records.record import Record
+from harness.records.time_scale import scale_rows, scale_times
 from harness.target import BLEW_UP, Target, has_blown_up, in_order
 from harness.terminal.summary import is_disturbed
 
@@ -49,17 +51,20 @@ class Run:
     @cached_property
     def rows(self) -> list[dict[str, Any]]:
         """The rows of `history.jsonl`, read at first use."""
-        return self._scale_times(Record(self.directory).rows())
+        return scale_rows(Record(self.directory).rows(), self.time_scale)
 
     @cached_property
     def evaluations(self) -> list[Mapping[str, Any]]:
         """The rows together with the probes that located the target, read at first use."""
-        return in_order(self.rows, self._scale_times(Record(self.directory).probes()))
+        return in_order(self.rows, scale_rows(Record(self.directory).probes(), self.time_scale))
 
-    def _scale_times(self, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
-        if self.time_scale == 1:
-            return rows
-        return [row | {"time/run_s": self.time_scale * row["time/run_s"]} for row in rows]
+    def scale_times(self, time_scale: float, prefix: str = "") -> "Run":
+        """Return the run with this `time_scale`, in its curves and in the summary's keys with a prefix."""
+        if math.isclose(time_scale, self.time_scale):
+            return self
+        entries = {key: value for key, value in self.summary.items() if key.startswith(prefix)}
+        summary = {**self.summary, **scale_times(entries, time_scale / self.time_scale)}
+        return replace(self, summary=summary, time_scale=time_scale)
 
     def changed(self, **changes: Any) -> "Run":
         """Return a copy of the run with some fields replaced, keeping the history rows that were already read."""

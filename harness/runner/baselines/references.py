@@ -4,16 +4,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from harness.environment.hidden import scrubbed
-from harness.records.metrics import (
-    TIMING_FACTOR,
-    Row,
-    Summary,
-    compare,
-    compare_at_common_value,
-    retarget,
-    time_to_best,
-)
+from harness.records.metrics import Row, Summary, compare_at_target, retarget, time_to_best
 from harness.records.outcome import Outcome
+from harness.records.speedup import Speedup
+from harness.records.time_scale import get_factor, scale_rows, scale_times
 from harness.runner.evaluation.missed_target import advise_on_baseline
 from harness.target import Target, in_order
 
@@ -61,6 +55,20 @@ class Reference:
         """The comparisons that this run supports: "full", "partial" for throughput only, or "none"."""
         return "none" if not self.rows else "partial" if self.limit else "full"
 
+    @property
+    def evaluations(self) -> Sequence[Row]:
+        """The rows, under the name that `Speedup` uses."""
+        return self.rows
+
+    def scale_to(self, summary: Summary) -> "Reference":
+        """Return this recorded run at the speed that the run with `summary` has measured for it, if any."""
+        factor = get_factor(summary, self.summary.get("run/id")) or 1.0
+        return replace(self, rows=scale_rows(self.rows, factor), summary=scale_times(self.summary, factor))
+
+    def retarget(self, target: Target | float | None) -> "Reference":
+        """Return the run with its results at another target."""
+        return replace(self, summary=retarget(self.summary, self.rows, target))
+
     def extrapolated_to(self, samples: float) -> "Reference":
         """Return the run with the throughput that it would have had over `samples` samples.
 
@@ -93,29 +101,27 @@ class References:
 
     def compare(self, outcome: Outcome, target_loss: Target | float | None) -> Summary:
         """Return the known speedups and statistical efficiency against both baselines, at the run's target."""
-        own = Reference.of(outcome)
-        baseline = self.baseline or own
-        alone = self.alone or own
-        found = _compare_at_target(own, baseline, target_loss)
-        itself = (
-            _compare_at_target(own, alone, target_loss)
-            if "target/value" in alone.summary
-            else _compare_throughput(own, alone)
-        )
+        run = Reference.of(outcome)
+        baseline = (self.baseline or run).scale_to(run.summary)
+        if baseline.extent == "full":
+            baseline = baseline.retarget(target_loss)
+            entries = Speedup(run, baseline).summarize()
+            if "search/trials" in run.summary:
+                entries |= time_to_best(run.rows, baseline.rows)
+            if run.summary.get("target/reached") and not baseline.summary["target/reached"]:
+                target = Target.of(baseline.summary)
+                entries["speedup/advice"] = advise_on_baseline(baseline.rows, target, self.is_tuned)
+        else:
+            entries = _compare_throughput(run, baseline)
+        alone = (self.alone or run).scale_to(run.summary)
+        if alone.extent == "full" and "target/value" in alone.summary:
+            itself = compare_at_target(run.summary, alone.retarget(target_loss).summary)
+        else:
+            itself = _compare_throughput(run, alone)
         if "speedup/throughput" in itself:
-            found |= {"speedup/self": itself["speedup/throughput"]}
-            found |= {"speedup/self_over": itself["speedup/throughput_over"]}
-        if baseline.extent == "full" and "search/trials" in own.summary:
-            found |= time_to_best(own.rows, baseline.rows)
-        if baseline.extent == "full" and "speedup/throughput" in found and "speedup/time_to_target" not in found:
-            found |= compare_at_common_value(own.rows, baseline.rows, Target.of(own.summary))
-            if "speedup/time_to_common_value" in found:
-                found["speedup/time_to_common_value"] *= own.summary.get(TIMING_FACTOR, 1.0)
-        if baseline.extent == "full" and self.baseline and own.summary.get("target/reached"):
-            at_target = retarget(baseline.summary, baseline.rows, target_loss)
-            if not at_target["target/reached"]:
-                found["speedup/advice"] = advise_on_baseline(baseline.rows, Target.of(at_target), self.is_tuned)
-        return found | self._describe_limits()
+            entries["speedup/self"] = itself["speedup/throughput"]
+            entries["speedup/self_over"] = itself["speedup/throughput_over"]
+        return entries | self._describe_limits()
 
     def _describe_limits(self) -> Summary:
         found: Summary = {}
@@ -127,13 +133,7 @@ class References:
         return found
 
 
-def _compare_at_target(own: Reference, other: Reference, target: Target | float | None) -> Summary:
-    if other.extent != "full":
-        return _compare_throughput(own, other)
-    return compare(own.summary, retarget(other.summary, other.rows, target))
-
-
-def _compare_throughput(own: Reference, other: Reference) -> Summary:
+def _compare_throughput(run: Reference, other: Reference) -> Summary:
     if other.extent == "none":
         return {}
-    return compare(retarget(own.summary, own.rows, None), retarget(other.summary, other.rows, None))
+    return compare_at_target(run.retarget(None).summary, other.retarget(None).summary)

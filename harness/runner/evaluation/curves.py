@@ -6,6 +6,7 @@ from pathlib import Path
 from harness.records.metrics import Row
 from harness.records.record import PROBES, Record
 from harness.records.tracking import Tracker
+from harness.records.wandb_baseline import BaselineTracker
 
 
 class Curves:
@@ -37,10 +38,12 @@ class Curves:
         return self._record.probes() if self._record else []
 
     def keep_probes(self, probes: Sequence[Row]) -> None:
-        """Write the probes so far, if they have changed, so that a resumed run finds them."""
+        """Write the probes so far, if they have changed, for a resumed run and for W&B's curves of the speedup."""
         if self._record is not None and probes != self._probes:
             self._record.rewrite(probes, PROBES)
             self._probes = [*probes]
+        if isinstance(self._tracker, BaselineTracker):
+            self._tracker.extend_curves()
 
     def rewind(self, rows: Sequence[Row]) -> None:
         """Replace the history by the rows up to a checkpoint. The tracker keeps the later rows."""

@@ -68,15 +68,16 @@ def track(settings, run, baseline, is_live=True, resumes_after=0):
         if resumes_after:
             tracker.catch_up(run.rows()[:resumes_after])
         tracker.log(run.rows()[resumes_after:])
+        tracker.extend_curves()
         tracker.set_baseline(read_evaluations(baseline), baseline, Target(0.5))
         report_record(tracker, run)
     return tracker.hint
 
 
-def check_curves(rows):
+def check_curves(rows, epochs=EPOCHS):
     for key, ratio in RATIOS.items():
-        assert [row["progress/epoch"] for row in rows if key in row] == EPOCHS
-        assert [row[key] for row in rows if key in row] == pytest.approx([ratio] * len(EPOCHS))
+        assert [row["progress/epoch"] for row in rows if key in row] == epochs
+        assert [row[key] for row in rows if key in row] == pytest.approx([ratio] * len(epochs))
     assert [row["progress/sample"] for row in rows if "train/loss" in row] == [row["progress/sample"] for row in ROWS]
 
 
@@ -85,7 +86,8 @@ def test_the_curves_can_be_watched_while_a_run_goes_on(tmp_path, settings, run, 
         tracker.set_baseline(read_evaluations(baseline), baseline, Target(0.5))
         for row in ROWS:
             tracker.log([row])
-        check_curves(read_offline(tmp_path, get_id(run)).rows)
+            tracker.extend_curves()
+        check_curves(read_offline(tmp_path, get_id(run)).rows, EPOCHS[:8])  # the last fifth is not yet decided
 
 
 @pytest.mark.parametrize(("is_live", "resumes_after"), [(True, 0), (False, 0), (True, 4)])
@@ -121,26 +123,46 @@ def test_a_named_baseline_that_is_on_wandb_stays_as_it_is(tmp_path, settings, ru
     assert read_offline(tmp_path, get_id(baseline)).run.job_type == "simulated"
 
 
-def test_a_revision_keeps_the_curves_against_the_runs_own_baseline(tmp_path, settings, run, baseline):
-    best = Record(write_baseline(tmp_path, "sgd", curve(1)))
-    rebased = {"speedup/baseline_id": get_id(best), "speedup/own_baseline_id": get_id(baseline)}
-    run.finish(run.summary() | rebased, "finished")
+def test_a_revision_has_the_curves_against_the_baseline_of_its_summary(tmp_path, settings, run):
+    best = Record(write_baseline(tmp_path, "sgd", curve(2, epoch_s=5, rows=20)))
+    rebased = {"speedup/baseline_id": get_id(best), "speedup/best_timing_factor": 0.2}
+    run.finish(run.summary() | rebased | {"speedup/own_baseline_id": "gone", "speedup/timing_factor": 7}, "finished")
     assert not [*revise([Revision.of_record(settings, run)])]
     check_curves(read_offline(tmp_path, get_id(run)).rows)
-    assert unsent(settings, get_id(baseline)) and not folders(settings, get_id(best))
+    assert read_offline(tmp_path, get_id(best)).rows[-1]["time/run_s"] == pytest.approx(10)
 
 
-@pytest.mark.parametrize("reason", ["partial", "shortened and rebased", "itself", "deleted"])
+def write_real_pair(folder):
+    """Write a run whose baseline was recorded when the machine was five times as slow."""
+    baseline = Record(write_baseline(folder, "sgd", curve(2, epoch_s=5, rows=20), kind="real"))
+    timing = {"speedup__baseline_id": get_id(baseline), "speedup__timing_factor": 0.2}
+    return Record(write_trained(folder / "run", "ddp", ROWS, baseline.directory, kind="real", **timing)), baseline
+
+
+def test_the_curves_and_the_baseline_have_the_speed_that_the_run_has_measured(tmp_path, settings):
+    run, baseline = write_real_pair(tmp_path)
+    track(settings, run, baseline)
+    check_curves(read_offline(tmp_path, get_id(run)).rows)
+    sequential = read_offline(tmp_path, get_id(baseline))
+    assert sequential.rows[-1]["time/run_s"] == pytest.approx(10)
+    assert sequential.summary["target/time_s"] == pytest.approx(run.summary()["speedup/baseline_s"])
+
+
+@pytest.mark.slow
+def test_a_short_real_run_sends_its_curves_when_it_knows_the_speed_of_its_baseline(tmp_path, server, settings):
+    run, baseline = write_real_pair(tmp_path)
+    track(replace(settings, mode="online"), run, baseline)
+    check_curves(streamed(server.calls, get_id(run), "wandb-history.jsonl"))
+
+
+@pytest.mark.parametrize("reason", ["partial", "itself", "deleted"])
 def test_a_run_without_a_full_baseline_has_no_curves(tmp_path, settings, run, baseline, reason):
     if reason == "partial":
         run.finish(run.summary() | {"speedup/baseline_extent": "partial"}, "finished")
     elif reason == "itself":
         run.finish(run.summary() | {"speedup/baseline_id": get_id(run)}, "finished")
-    elif reason == "deleted":
-        shutil.rmtree(baseline.directory)
     else:
-        baseline.rewrite(baseline.rows()[:2])
-        baseline.finish(baseline.rows()[-1], "finished")
+        shutil.rmtree(baseline.directory)
     assert not [*revise([Revision.of_record(settings, run)])]
     assert not [row for row in read_offline(tmp_path).rows if SPEEDUP in row]
 

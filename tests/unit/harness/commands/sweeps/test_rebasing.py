@@ -86,7 +86,7 @@ def test_wandb_gets_the_new_summary_and_keeps_the_rows(tmp_path, mode):
     tracking = {"_target_": "harness.records.tracking.WandB", "project": "p", "entity": None, "directory": "runs"}
     sweep = write_sweep(tmp_path / "runs", {0.1: [2], 0.2: [8]}, {"tracking": tracking | {"mode": mode}}, **STALE)
     job = Record(sweep / "0.2-0")
-    job.amend({"group": "one"})
+    job.amend({"group": "one", "run_label": "ddp"})
     with serving() as server:
         settings = {"cwd": tmp_path, "env": environment(server, tmp_path) | {"PYTHONPATH": str(ROOT)}}
         settings |= {"capture_output": True, "text": True, "timeout": 240}
@@ -94,19 +94,21 @@ def test_wandb_gets_the_new_summary_and_keeps_the_rows(tmp_path, mode):
         assert done.returncode == 0, done.stderr
         assert ("to upload" in done.stdout) == (mode == "offline") == (not server.calls)
         if mode == "offline":
-            for run_id in (job.summary()["run/id"], job.summary()["speedup/own_baseline_id"]):
+            for run_id in (job.summary()["run/id"], job.summary()["speedup/baseline_id"]):
                 assert len([*tmp_path.glob(f"runs/wandb/offline-run-*-{run_id}")]) == 1
             words = shlex.split(done.stdout.partition(" dashboard ")[2].splitlines()[0])
             done = subprocess.run([sys.executable, "-m", "harness.commands.dashboard", *words], **settings)
             assert done.returncode == 0, done.stderr
     run = job.manifest()
     rows = streamed(server.calls, run["id"], "wandb-history.jsonl")
-    assert len(rows) == len(job.rows())
-    assert rows[10]["at_loss/efficiency"] == pytest.approx(2)  # against the job's own baseline
+    assert len([row for row in rows if "train/loss" in row]) == len(job.rows())
+    efficiencies = [row["at_loss/efficiency"] for row in rows if "at_loss/efficiency" in row]
+    assert efficiencies[9] == pytest.approx(0.5 if mode == "offline" else 2)  # a server takes no rows back
     assert summary_on(server, run["id"]) == job.summary() | {"pair_id": run["pair_id"]}
     assert job.summary()["stat/efficiency_ratio"] == pytest.approx(0.5) and "speedup/cause" not in job.summary()
     (view,) = [asked for name, asked in server.calls if name == "UpsertView2"]
     assert run["id"] in view["spec"]
+    assert ("at_loss/speedup" in view["spec"]) == (mode == "offline")
 
 
 @pytest.mark.slow

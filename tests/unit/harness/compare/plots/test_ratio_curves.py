@@ -78,27 +78,23 @@ def test_a_value_that_is_not_finite_is_skipped(tmp_path):
     assert mean.y == pytest.approx([1] * 19, rel=ROUNDED)
 
 
-def test_each_run_is_compared_with_its_own_baseline_and_the_caption_says_so(tmp_path):
+def test_each_run_is_compared_with_the_best_baseline(tmp_path):
     figure = statistical_efficiency_over_loss(read_table(write_sweep(tmp_path, {0.1: [4], 0.2: [2]})))
     (mean,) = list_curves(figure, "ddp(learning_rate=0.1)")
-    assert mean.y == pytest.approx([1] * len(mean.x), rel=ROUNDED)
-    assert "with the best one in the table" in get_caption(figure)
+    assert mean.y[1::2] == pytest.approx([0.5] * 50, rel=ROUNDED)  # the others lie between the baseline's rows
 
 
-def test_the_speedup_is_that_of_the_first_timing_and_the_caption_says_so(tmp_path):
+def test_the_baseline_has_the_speed_that_the_run_has_measured(tmp_path):
     baseline = write_baseline(tmp_path, "sgd", curve(2), kind="real")
     write_trained(tmp_path / "run", "ddp", curve(2, 0.5), baseline, kind="real", speedup__timing_factor=1.5)
-    table = read_table(tmp_path / "run")
-    (mean,) = list_curves(speedup_over_loss(table))
-    assert mean.y == pytest.approx([2] * len(mean.x), rel=ROUNDED)
-    assert "first timing" in get_caption(speedup_over_loss(table))
-    assert "first timing" not in get_caption(statistical_efficiency_over_loss(table))
+    (mean,) = list_curves(speedup_over_loss(read_table(tmp_path / "run")))
+    assert mean.y == pytest.approx([3] * len(mean.x), rel=ROUNDED)
 
 
 def test_a_run_without_its_baseline_has_no_curve(tmp_path):
     baselines = [write_baseline(tmp_path, "sgd", curve(2)) for _ in range(2)]
     for name, baseline in zip(("ddp", "gossip", "hogwild"), (*baselines, None), strict=True):
-        write_trained(tmp_path / "jobs" / name, name, curve(2), baseline)
+        write_trained(tmp_path / "jobs" / name, name, curve(2), baseline, config={"baseline": "named"})
     shutil.rmtree(baselines[1])
     figure = speedup_over_loss(read_table(tmp_path / "jobs"))
     assert list_curves(figure) and sorted(name for (name,) in left_out(figure).values()) == ["gossip", "hogwild"]

@@ -13,6 +13,7 @@ from harness.compare.plots.curves import curve as mean_curve
 from harness.compare.ranking.lines import TARGET, Line
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.runs import read_runs
+from harness.compare.reading.targets import with_target
 from harness.compare.reports.records import records
 from harness.compare.reports.report import html
 from harness.compare.text import table as printing
@@ -105,8 +106,8 @@ def test_a_disturbed_run_does_not_move_the_times_of_the_others(tmp_path):
 
 def test_a_sweep_has_the_same_table_after_its_jobs_got_the_best_baseline(tmp_path, monkeypatch):
     monkeypatch.setattr(rebasing, "update_runs", lambda folders: [])
-    slow = write_sequential(tmp_path, 0.1, "sgd(learning_rate=1)")  # only its recorded time is the shorter one
-    fast = write_sequential(tmp_path, 0.2)
+    slow = write_sequential(tmp_path, 0.1, "sgd(optimizer=adam)", config=ADAM)  # only its record is faster
+    fast = write_sequential(tmp_path, 0.2, config=PLAIN)
     write_timed(tmp_path / "two", 0.2, slow, 2.0, workers=2)
     write_timed(tmp_path / "three", 0.1, slow, 2.5, workers=3)
     write_timed(tmp_path / "four", 0.1, fast, 1.5, workers=4)
@@ -117,6 +118,29 @@ def test_a_sweep_has_the_same_table_after_its_jobs_got_the_best_baseline(tmp_pat
     summary = Record(tmp_path / "two").summary()
     assert summary["speedup/baseline_id"] == fast.name and summary[TARGET] == pytest.approx(0.2)
     assert summary["speedup/baseline_s"] / summary[TARGET] == pytest.approx(summary["speedup/time_to_target"])
+    assert list_speedups(read_table(tmp_path / "two")) == pytest.approx([summary["speedup/time_to_target"]])
+
+
+def test_a_better_baseline_with_the_same_step_has_the_speed_that_the_run_has_measured(tmp_path, monkeypatch):
+    monkeypatch.setattr(rebasing, "update_runs", lambda folders: [])
+    for rate, needs, recorded_s, measured_s in ((0.1, 2, 0.1, 1.0), (0.2, 1, 9.0, 3.0)):
+        common = {"kind": "real", "config": {"algorithm": {"learning_rate": rate}}}
+        baseline = write_baseline(tmp_path, f"sgd(learning_rate={rate})", curve(needs, recorded_s), **common)
+        common |= {"speedup__baseline_id": baseline.name, "speedup__timing_factor": measured_s / recorded_s}
+        common |= {"speedup__timings": 3, "speedup__throughput_min": 1.5, "speedup__throughput_max": 2.5}
+        rows = curve(needs, measured_s / 2)
+        write_trained(tmp_path / str(rate), f"ddp(learning_rate={rate})", rows, baseline, **common)
+    assert list_speedups(read_table(tmp_path)) == pytest.approx([2, 1])
+    assert [*rebasing.rebase(read_runs([tmp_path])[0])] == []
+    summary = Record(tmp_path / "0.1").summary()
+    keys = ("time_to_target", "throughput", "throughput_min", "baseline_s", "best_timing_factor")
+    assert [summary[f"speedup/{key}"] for key in keys] == pytest.approx([1, 2, 1.5, 1, 1 / 9])
+
+
+def test_another_target_keeps_the_measured_speed_of_the_baseline(tmp_path):
+    write_timed(tmp_path / "run", 0.1, write_sequential(tmp_path, 9.0), 1.5)
+    (table,) = tables(with_target(read_runs([tmp_path])[0], 0.25, "--target ")[0])
+    assert list_speedups(table) == pytest.approx([1.5])
 
 
 def test_a_twin_keeps_the_baseline_that_was_timed_with_it(tmp_path):
