@@ -10,12 +10,13 @@ from typing_extensions import override
 
 from hardware.base import Execution, Hardware, PinPolicy, check_memory_policy, crowd
 from hardware.real.control.stragglers import check_stragglers
-from hardware.real.cores.idle_cores import put_idle_cores_first
+from hardware.real.cores.idle_cores import find_idle_seat, put_idle_cores_first
 from hardware.real.cores.placement import why_no_placement
 from hardware.real.cores.simd import LevelName, check_level
 from hardware.real.cores.topology import FEWEST_PLACES, Seat, Topology, read_topology
 from hardware.real.transport.choice import Transport, TransportSetting, find_default_transport
 from hardware.real.workers.crew import Crew
+from harness.core.contract.monitor import Monitor
 from harness.core.program.program import Program
 from harness.environment.limits import cpu_quota
 from harness.environment.system import OFF_LINUX, UNPINNED, is_linux, may_pin
@@ -89,6 +90,14 @@ class RealMachine(Hardware):
     def sequential(self) -> Self:
         return replace(self, num_workers=1, intra_op_threads=1)
 
+    def pin_to(self, cpu: int | None) -> Self:
+        """Return this machine with its single worker on a hardware thread; with None, on an idle one."""
+        machine = replace(self)
+        for core in machine.topology.cores:
+            if cpu is not None and cpu in core.cpus:
+                vars(machine)["_seats"] = [Seat((cpu,), core.socket)]  # a seat is no setting, and enters no run's key
+        return machine
+
     @property
     def workers_offered(self) -> int:
         """The number of workers: `num_workers`, or one per core; with `pin_policy=siblings`, one per hardware thread.
@@ -153,6 +162,8 @@ class RealMachine(Hardware):
         from hardware.real.threads import run_in_threads  # noqa: PLC0415
         from hardware.real.workers.processes import run_in_processes  # noqa: PLC0415 - imports torch.distributed lazily
 
+        if self._pins:
+            Monitor.of(progress).interlude.use_cpus([cpu for seat in self._seats for cpu in seat.cpus])
         if program.algorithm.releases_gil(program.problem):
             execution = run_in_threads(self._crew, program, progress)
             workers = {"workers": "threads"}
@@ -182,6 +193,9 @@ class RealMachine(Hardware):
     @cached_property
     def _seats(self) -> list[Seat]:
         topology = put_idle_cores_first(self.topology) if self._pins else self.topology
+        if self._pins and self.workers_offered == 1:
+            keeps_node = self.memory_policy.startswith("bind")  # the user has chosen between local and remote memory
+            return [find_idle_seat(topology, self.intra_op_threads, self.pin_policy, keeps_node)]
         return topology.seats(self.workers_offered, self.intra_op_threads, self.pin_policy)
 
     @property

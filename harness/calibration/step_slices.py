@@ -1,7 +1,7 @@
 """An algorithm that times several steps in short slices, in turns, so that a drift of the machine affects all alike.
 
-    worker 0   | baseline | run | baseline | run | ...
-    worker 1   |  sleeps  | run |  sleeps  | run | ...
+    worker 0   | baseline | run |  sleeps  | run | ...
+    worker 1   |  sleeps  | run | baseline | run | ...
 
 The workers of a slice take equally many steps, since a loss may communicate. Worker 0 chooses that number from its
 previous slice, and ends the measurement.
@@ -32,6 +32,7 @@ from harness.problems.base import Problem
 WORKER_STEP = "step_timer/worker_step_s"
 SLICE_S = 0.02  # a machine's speed changes within tenths of a second
 FEWEST_CYCLES = 3  # each step gets at least this many slices
+MOST_CORES = 4  # the step of a single worker takes this many cores in turn, since their speeds differ
 
 
 class Turn(NamedTuple):
@@ -72,15 +73,17 @@ class SliceTimer(SGD):
         plan = shared_plan.tolist()
         worker.timing.start_clock()
         end_s = worker.clock.now() + self.turn_s * len(self.turns)
+        cores_in_turn = min(MOST_CORES, worker.num_workers)
         for cycle in count(1):
             for index, num_laps in enumerate([*plan]):
                 worker.barrier()
-                if index in loops:
+                has_turn = self.turns[index].cores > 1 or worker.rank == (cycle - 1) % cores_in_turn
+                if index in loops and has_turn:
                     laps = drop_warm_up([*islice(loops[index], num_laps)])
                     slices[index].append(average_laps(laps))
                     plan[index] = max(1, round(SLICE_S * len(laps) / sum(lap.seconds for lap in laps)))
             if worker.rank == 0:  # the others have read the last plan before the barrier of a slice
-                is_last = cycle >= FEWEST_CYCLES and worker.clock.now() >= end_s
+                is_last = cycle >= max(FEWEST_CYCLES, 2 * cores_in_turn) and worker.clock.now() >= end_s
                 shared_plan.copy_(torch.tensor(0 if is_last else plan))
             worker.barrier()
             plan = shared_plan.tolist()
@@ -98,7 +101,7 @@ class SliceTimer(SGD):
         by_first_index: dict[int, Iterator[Lap]] = {}
         loops = {}
         for index, turn in enumerate(self.turns):
-            if worker.rank >= turn.cores:
+            if worker.rank >= (MOST_CORES if turn.cores == 1 else turn.cores):
                 continue
             first = timers.index(turn.timer)
             if first not in by_first_index:

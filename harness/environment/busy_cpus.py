@@ -9,10 +9,10 @@ BUSY_PERCENT = 50  # a CPU that is in use for more than this is busy
 WATCH_S = 0.1  # the time for which the CPUs are watched
 
 
-def find_busy_cpus() -> set[int]:
+def find_busy_cpus(watch_s: float = WATCH_S) -> set[int]:
     """Watch all CPUs for a moment, and return the busy ones; none if the system does not report their use."""
     try:
-        percents = psutil.cpu_percent(WATCH_S, percpu=True)
+        percents = psutil.cpu_percent(watch_s, percpu=True)
     except OSError:
         return set()
     return {cpu for cpu, percent in enumerate(percents) if percent > BUSY_PERCENT}

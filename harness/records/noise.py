@@ -16,6 +16,7 @@ from typing import Any, Self
 
 from harness.target import NOISE, is_rough
 
+TIMING_MARGIN = "speedup/timing_margin_frac"  # two standard errors of the slices that give a baseline its speed
 SEEDS = 0.1  # the margin for differences between seeds that a smooth curve does not show
 SAME_EPOCHS = 1e-4  # equal algorithms reach the target after epochs that differ by less, from rounding
 SAME_NOISE = 1e-3
@@ -28,7 +29,7 @@ class Noise:
     Args:
         epochs: the epochs to the target; None if the time does not depend on the curve, as for a throughput.
         curve: the margin from the curve: twice its noise, and the spacing of its evaluations if they are far apart.
-        timing: the margin of real timings; 0 for virtual time, and None if a real run was timed only once.
+        timing: the margin of real timings; 0 for virtual time, and None if a real run has no slices or repetitions.
     """
 
     epochs: float | None = None
@@ -71,10 +72,11 @@ def estimate_curve_margin(first: Noise, second: Noise) -> float:
 
 
 def _estimate_timing_margin(summary: Mapping[str, Any]) -> float | None:
-    """Return about two standard errors of the median of a run's repeated timings, from their range."""
+    """Return about two standard errors of a run's slices, and of the median of its repeated timings."""
     if summary.get("time/clock") == "virtual":
         return 0.0
     if "speedup/throughput_min" not in summary:
-        return None
+        return summary.get(TIMING_MARGIN)
     spread = math.log(summary["speedup/throughput_max"] / summary["speedup/throughput_min"])
-    return 2.5 * spread / summary["speedup/timings"]  # within a fifth of the exact factor for 2 to 5 normal timings
+    repeated = 2.5 * spread / summary["speedup/timings"]  # within a fifth of the exact factor for 2 to 5 normal timings
+    return max(repeated, summary.get(TIMING_MARGIN, 0.0))  # the repetitions have the noise of their slices too

@@ -51,10 +51,11 @@ def run_config(config: DictConfig, screen: Console | None = None, resumes: bool 
 
         with open_recording(setup, info, notes, folder.resumes, screen) as recording:
             references = None
+            curves = recording.curves
             try:
-                baselines = find_baselines(setup, progress, recording.curves.folder)  # 3. baselines
+                baselines = find_baselines(setup, progress, curves.folder)  # 3. baselines
                 recording.track_baseline(baselines.references)
-                executed = execute_run(setup, info.name, progress, recording.curves)  # 4. execute
+                executed = execute_run(setup, info.name, progress, curves, interlude=baselines.slices)  # 4. execute
                 outcome = evaluate_run(executed, info)  # 5. evaluate
             except (Exception, KeyboardInterrupt) as failure:
                 outcome = make_failed_outcome(info, failure)
@@ -80,7 +81,7 @@ def execute_and_record(
     curves = curves or recording.curves
     try:
         baselines = find_baselines(setup, progress, curves.folder)
-        outcome = execute_setup(setup, info, info.name, progress, curves)
+        outcome = execute_setup(setup, info, info.name, progress, curves, interlude=baselines.slices)
     except (Exception, KeyboardInterrupt) as failure:
         outcome = make_failed_outcome(info, failure)
     else:

@@ -5,6 +5,7 @@ from typing import Any
 from harness.target import ROUGH, Target
 from harness.terminal.numbers import format_estimate, written
 
+AGE = "speedup/baseline_age_s"
 NOTABLE_MARGIN = 0.12  # the first line leaves out a narrower interval, unless it includes 1
 EXACT_MARGIN = 0.01  # only a number with a smaller margin gets three digits
 
@@ -16,7 +17,8 @@ def describe_speedup(summary: dict[str, Any]) -> str:
     if summary["speedup/baseline_id"] == summary["run/id"]:
         return "none: this run is the sequential baseline itself"
     tuning = {True: ", tuned", False: ", not tuned", None: ""}[summary.get("speedup/baseline_tuned")]
-    against = f"against {summary['speedup/baseline_name']} ({summary['speedup/baseline_kind']}{tuning})"
+    age = f", timed {_format_age(summary[AGE])} earlier" if AGE in summary else ""
+    against = f"against {summary['speedup/baseline_name']} ({summary['speedup/baseline_kind']}{tuning}{age})"
     throughput = f"{written(summary['speedup/throughput'])}x throughput"
     best = ""
     if "speedup/time_to_best" in summary:
@@ -30,6 +32,18 @@ def describe_speedup(summary: dict[str, Any]) -> str:
     speedup = f"{_format_ratio(summary, 'speedup/time_to_target')}x to target{_describe_interval(summary)}"
     efficiency = f"{_format_ratio(summary, 'stat/efficiency_ratio')}x statistical efficiency"
     return f"{best}{speedup} = {throughput} x {efficiency}, {against}"
+
+
+def _format_age(age_s: float) -> str:
+    """Return an age in the largest unit of which it has at least two.
+
+    >>> _format_age(45), _format_age(4000), _format_age(300_000)
+    ('45 s', '67 minutes', '3 days')
+    """
+    for unit, unit_s in (("days", 86_400), ("hours", 3600), ("minutes", 60)):
+        if age_s >= 2 * unit_s:
+            return f"{age_s / unit_s:.0f} {unit}"
+    return f"{age_s:.0f} s"
 
 
 def _format_ratio(summary: dict[str, Any], key: str) -> str:
@@ -56,14 +70,15 @@ def _describe_interval(summary: dict[str, Any]) -> str:
 
 
 def describe_spread(summary: dict[str, Any]) -> str:
-    """Return the range of the speedup over repeated timings.
+    """Return the range of the speedup over repeated timings, or else the margin of its slices.
 
     >>> found = {"speedup/throughput": 2.0, "speedup/throughput_min": 1.8, "speedup/throughput_max": 2.4}
     >>> describe_spread(found | {"speedup/timings": 3, "speedup/time_to_target": 1.0})
     '0.9x to 1.2x in 3 timings, in turns with the baseline; the speedup is their median'
     """
     if "speedup/timings" not in summary:
-        return ""
+        margin = summary.get("speedup/timing_margin_frac")
+        return "" if margin is None else f"slices on the run's cores give the baseline's speed to within {margin:.0%}"
     throughput = summary["speedup/throughput"]
     speedup = summary.get("speedup/time_to_target", summary.get("speedup/time_to_common_value", throughput))
     low, high = (speedup * summary[f"speedup/throughput_{end}"] / throughput for end in ("min", "max"))

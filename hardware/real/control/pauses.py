@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from hardware.real.control.counters import Counters
+from hardware.real.control.counters import Counters, processed
 from hardware.real.cores.segment import Segment
 from harness.core.contract.monitor import Monitor
 
@@ -112,7 +112,7 @@ class Pauses:
         """Begin, continue or end a pause that the monitor wants; return the seconds until the next call."""
         now_s = time.perf_counter()
         if not self._flag.is_raised:
-            if not (self._monitor.wants_pause() or (self._monitor.is_due() and self._has_more())):
+            if not (self._wants_evaluation() or self._monitor.interlude.is_due()):
                 return LOOK_S
             self._before = self._counters.value("paused")
             self._stopped = 0
@@ -128,19 +128,28 @@ class Pauses:
         self._evaluate()
         return LOOK_S
 
+    def _wants_evaluation(self) -> bool:
+        return self._monitor.wants_pause() or (self._monitor.is_due() and self._has_more())
+
     def _evaluate(self) -> None:
         """Evaluate while the workers are stopped, since a worker that is a thread shares the random generators."""
         is_late = threading.Event()
+        interlude = self._monitor.interlude
+        evaluates = self._wants_evaluation() or not interlude.is_due()
 
         def cancel() -> None:
             is_late.set()
+            interlude.cancel()
             self._monitor.cancel_evaluation()
 
         timer = threading.Timer(self._timeout_s / 2, cancel)
         timer.start()
         try:
-            self._hand_over()
-            self._monitor.evaluate()
+            if interlude.is_due():  # the threads of an evaluation would go on spinning beside it
+                interlude.run(processed(self._counters))
+            if evaluates:
+                self._hand_over()
+                self._monitor.evaluate()
         finally:
             timer.cancel()
             timer.join()

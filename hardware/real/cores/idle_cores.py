@@ -1,11 +1,13 @@
-"""Chooses the cores to pin to under a CPU quota, with which all containers of a host may run on all its cores."""
+"""Chooses idle cores for a single worker, and under a CPU quota, with which containers share all cores of a host."""
 
 import math
 import secrets
 from dataclasses import replace
 
-from hardware.real.cores.topology import Core, Topology
+from hardware.real.cores.topology import Core, Seat, Topology
 from harness.environment.busy_cpus import find_busy_cpus, find_share_of_cpus
+
+GLANCE_S = 0.04  # the cores are watched for this long before a single worker starts; Linux counts ticks of 0.01 s
 
 
 def put_idle_cores_first(topology: Topology) -> Topology:
@@ -25,3 +27,21 @@ def put_idle_cores_first(topology: Topology) -> Topology:
         first = block * secrets.randbelow(max(1, len(cores) // block))  # the run's seed must not decide this
         ordered += sorted(cores[first:] + cores[:first], key=lambda core: not busy.isdisjoint(core.cpus))
     return replace(topology, cores=tuple(ordered))
+
+
+def find_idle_seat(topology: Topology, num_threads: int, policy: str, keeps_node: bool) -> Seat:
+    """Return the first seat for a single worker whose cores are idle, or the first of all if there is none.
+
+    Args:
+        keeps_node: whether the worker has to stay on the NUMA nodes of the first socket.
+    """
+    seats = topology.seats(max(1, topology.num_places(policy) // num_threads), num_threads, policy)
+    busy = find_busy_cpus(GLANCE_S)
+    for core in topology.cores:
+        if not busy.isdisjoint(core.cpus):
+            busy.update(core.cpus)
+    for seat in sorted(seats, key=lambda seat: seat.socket):
+        is_allowed = not keeps_node or topology.nodes_beneath(seat.socket) == topology.nodes_beneath(seats[0].socket)
+        if is_allowed and busy.isdisjoint(seat.cpus):
+            return seat
+    return seats[0]

@@ -12,6 +12,7 @@ from harness.commands.sweeps.fitting import explain_omissions, fit_settings
 from harness.commands.sweeps.plan import combinations
 from harness.errors import UserError, require
 from harness.records.canonical import digest
+from harness.runner.baselines.origin import describe_hardware
 from harness.runner.baselines.setups import make_matching_baseline
 from harness.runner.baselines.trials import compute_step_epochs, why_not_tunable
 from harness.runner.baselines.tuned import pose_baseline_question
@@ -158,7 +159,7 @@ def baselines_of(rows: Sequence[Row]) -> list[Row]:
             own.algorithm.releases_gil(own.problem),
             why_length_matters(own) and own.epochs,
         )
-        if (key := (row.contest, repr(kind), repr(own.hardware))) not in found:
+        if (key := (row.contest, repr(kind), repr(describe_hardware(own)))) not in found:
             case = replace(row.case, is_sequential=True)
             cheap = _cheapest(case, row.setup) if own.problem.kernel is None else case
             found[key] = Row(case, cheap, row.setup, row.varied, pose_baseline_question(row.setup, case, cheap))

@@ -13,7 +13,7 @@ from harness.environment.hidden import scrubbed
 from harness.errors import UserError
 from harness.records.index import RunIndex
 from harness.records.tracking import Files
-from harness.runner.baselines.search import measure_baseline
+from harness.runner.baselines.training import measure_baseline
 from harness.runner.baselines.trials import score_trial, stop_at_target, try_setup
 from harness.runner.baselines.tuned import make_baseline_with, make_final_baseline
 from harness.runner.execute import execute_setup

@@ -8,15 +8,17 @@ On a default problem, which is too small to gain much, `better_problem.py` has t
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from math import inf
+from math import hypot, inf
 from statistics import fmean
 from typing import NamedTuple
 
 from algorithms.parts.federation.clients import WithClients
-from harness.records.metrics import TIMING_FACTOR, Summary, retarget
+from harness.records.metrics import Summary
+from harness.records.noise import Noise
 from harness.runner.advice.better_problem import describe_better_problem, suggest_gaining_run
 from harness.runner.advice.remedies import REPLICAS, Kind, format_command, suggest_remedy
 from harness.runner.baselines.references import References
+from harness.runner.baselines.retiming import SELF_MARGIN
 from harness.runner.setup import Setup
 from harness.terminal.summary import written
 
@@ -61,13 +63,13 @@ def explain_slowdown(setup: Setup, summary: Summary, references: References) -> 
     if is_sequential or not references.baseline or not references.are_whole:
         return {}
     target = setup.settings.target
-    baseline = retarget(references.baseline.summary, references.baseline.rows, target)
+    baseline = references.baseline.scale_to(summary).retarget(target).summary
     alone = summary  # a run with one worker and its servers has no other run to compare with
     if setup.num_workers > 1:
         if not references.alone or not references.alone.rows:
             return {}
-        alone = retarget(references.alone.summary, references.alone.rows, target)
-    has_lost = is_slower(summary, baseline, summary.get(TIMING_FACTOR, 1.0))
+        alone = references.alone.scale_to(summary).retarget(target).summary
+    has_lost = is_slower(summary, baseline)
     if not (has_lost and summary.get("perf/samples_per_s") and alone.get("perf/samples_per_s")):
         return {}
 
@@ -99,16 +101,11 @@ def _mends_typed_settings(setup: Setup, settings: Sequence[str]) -> bool:
     return has_typed and bool(settings) and "hardware.num_workers=1" not in settings
 
 
-def is_slower(run: Summary, other: Summary, factor: float = 1.0) -> bool:
-    """Return whether a run took longer than another to the target or, if neither reached it, per sample.
-
-    Args:
-        factor: how many times as fast the run was in repeated timings of the two as in their records.
-    """
+def is_slower(run: Summary, other: Summary) -> bool:
+    """Return whether a run took longer than another to the target or, if neither reached it, per sample."""
     if other.get("target/time_s"):
-        return run.get("target/time_s", run["time/run_s"]) > factor * other["target/time_s"]
-    rate = factor * run.get("perf/samples_per_s", 0)
-    return not run.get("target/time_s") and rate < other.get("perf/samples_per_s", 0)
+        return run.get("target/time_s", run["time/run_s"]) > other["target/time_s"]
+    return not run.get("target/time_s") and run.get("perf/samples_per_s", 0) < other.get("perf/samples_per_s", 0)
 
 
 def find_causes(setup: Setup, run: Summary, baseline: Summary, alone: Summary) -> list[Cause]:
@@ -127,11 +124,12 @@ def find_causes(setup: Setup, run: Summary, baseline: Summary, alone: Summary) -
 
 
 def _explain_time(setup: Setup, run: Summary, baseline: Summary, alone: Summary) -> Iterator[Cause]:
-    """Yield the causes of a low throughput."""
+    """Yield the causes of a low throughput. A ratio of two runs' timings counts only beyond their spread."""
     shares = _Shares.of(run)
     yield from _charge_interruptions_(shares, run)
     contention = _compare_work(run, alone)
     overhead = _compare_work(alone, baseline)
+    spread = hypot(Noise.of_throughput(run).timing or 0.0, run.get(SELF_MARGIN, 0.0))
     factors = _list_rank_slowdowns(setup)
     if max(factors) > 1:
         excess = max(1.0, min(fmean(factors), contention))  # a slowdown may have lasted for only a part of the run
@@ -168,11 +166,12 @@ def _explain_time(setup: Setup, run: Summary, baseline: Summary, alone: Summary)
         sentence = f"workers spent {shares.data:.0%} of their time waiting for data"
         yield Cause(_estimate_gain(weight * shares.data), "data", sentence)
     slower = f"even one worker computes {written(overhead, 2)}x as long per sample as the baseline"
-    yield Cause(_estimate_gain(weight * shares.work * (1 - 1 / overhead)), "overhead", slower)
+    if overhead > 1 + spread:
+        yield Cause(_estimate_gain(weight * shares.work * (1 - 1 / overhead)), "overhead", slower)
     cost = _estimate_gain(weight * shares.work * (1 - 1 / contention))
     if "oversubscribed" in run["run/tags"] or (setup.hardware.known_settings.cores or inf) < setup.num_workers:
         yield Cause(cost, "oversubscription", _FEW_CORES)
-    else:
+    elif contention > 1 + spread:
         longer = f"a sample took {written(contention, 2)}x as much compute time as with one worker"
         yield Cause(cost, "contention", longer + _why_longer(setup))
 

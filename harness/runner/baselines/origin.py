@@ -26,7 +26,11 @@ class Origin:
         self.dependencies = collect_dependencies(setup)
         self.key = run_key(setup)
         if self.dependencies.has_user_code:  # relative paths in user code depend on the working directory
-            self.key = key({"run": self.key, "folder": str(project_folder())})
+            self.key = f"{key({'folder': str(project_folder())})}-{self.key}"
+
+    def get_curve_prefix(self, clock_kind: str = "") -> str:
+        """Return how the keys of all sequential runs with this curve begin, or of those on one kind of clock."""
+        return f"{self.key.rsplit('-', 2)[0]}-{clock_kind}"
 
     def add(self, index: RunIndex, record: Record) -> None:
         """Add the run to the index, once it has ended."""
@@ -38,24 +42,43 @@ class Origin:
 
 
 def run_key(setup: Setup) -> str:
-    """Return a hash of what decides the result of a run, except its `Dependencies`."""
-    components: list[Any] = [setup.algorithm, setup.problem, setup.data, setup.hardware]
-    components += [] if setup.timed_as is None else [setup.timed_as]
+    """Return what decides the result of a run, except its `Dependencies`, as "<curve>-<kind of clock>-<times>".
+
+    The first part is a hash of what decides the values of a sequential run. The last is a hash of its machine.
+    """
+    times = {
+        "hardware": describe_hardware(setup),
+        "timed_as": setup.timed_as and [class_path(setup.timed_as), asdict(setup.timed_as)],
+        "own_step": setup.own_step and asdict(setup.own_step),
+        "host": host() if setup.hardware.kind == "real" else None,
+    }
+    return f"{_hash_curve(setup)}-{setup.hardware.clock_kind}-{key(times)}"
+
+
+def describe_hardware(setup: Setup) -> list[Any]:
+    """Return the class and the settings of a run's hardware. A run of one rank has no use for a network."""
+    settings = asdict(setup.hardware)
+    if setup.num_workers + setup.num_servers == 1:
+        settings.pop("network", None)
+    return [class_path(setup.hardware), settings]
+
+
+def _hash_curve(setup: Setup) -> str:
+    components: list[Any] = [setup.algorithm, setup.problem, setup.data]
     target = setup.settings.target
     return key(
         {
             "components": [[class_path(component), asdict(component)] for component in components],
+            "device": [setup.hardware.has_gpus, setup.hardware.known_settings.simd],
             "data": [setup.problem.data_version(), *setup.settings.weights.version()],
             "settings": [setup.settings.seed, _describe_budget(setup), setup.settings.replay],
             "stop_epochs": setup.stop_epochs,
-            "own_step": setup.own_step and asdict(setup.own_step),
             # the target decides where the run takes its probes
             "target": [target.metric, target.level, target.rises, target.resolution],
             "lasting": [asdict(setup.settings.checkpoint), asdict(setup.settings.faults)],
             "loader": asdict(setup.settings.loader),
             "code": _hash_own_code(),
             "versions": [versions(), installed_packages()],
-            "host": host() if setup.hardware.kind == "real" else None,
         }
     )
 

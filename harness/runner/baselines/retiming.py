@@ -1,177 +1,176 @@
-"""Times a short real run and its baseline again, in turns, so that its speedup is a median and has a spread.
+"""Finds how long the baselines of a real run would have taken at the moment of that run.
 
-A machine's speed changes within seconds, and a stored baseline may be days old. A repetition trains only up to the
-samples over which the throughput counts. It evaluates and records nothing, so the statistical efficiency stays.
+A machine's speed changes within seconds, and a stored baseline may be days old. So its recorded times get a factor:
 
-A user's algorithm repeats its whole budget. Searches, ensembles, large models and runs under a launcher are timed once,
-as are runs with checkpoints, faults, `replay` or a named baseline. A comparison aligns the recorded times with these
-timings (`harness/compare/ranking/timings.py`), unless it has another target.
+    a short baseline is repeated after the run, on the run's cores in turn (`repetition.py`)
+    a long one gets the ratio of the run's slices to its own (`slices.py`)
+
+A short run is repeated too, in turns with its baseline, and its factor is the median of these pairs.
 """
 
 import math
 import statistics
 import time
-from collections.abc import Callable
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from itertools import cycle
+from typing import NamedTuple
 
-import numpy as np
-import torch
-from typing_extensions import override
-
-from harness.core.contract.monitor import Monitor
-from harness.core.contract.observation import Observation
-from harness.records.metrics import TIMING_FACTOR, Summary, baseline_entries, compare, retarget
+from harness.records.metrics import Summary, baseline_entries, compare, retarget
+from harness.records.noise import TIMING_MARGIN
+from harness.records.time_scale import TIMING_FACTOR, scale_rows, scale_times
 from harness.runner.baselines.references import Reference
-from harness.runner.baselines.setups import FOUND, lengthen_baseline, make_baseline
-from harness.runner.evaluation.snapshots import group_by_point, stamp_point
-from harness.runner.program.making import make_program
+from harness.runner.baselines.repetition import Span
+from harness.runner.baselines.setups import keep_one_worker, lengthen_baseline
+from harness.runner.baselines.size import keep_first_steps
+from harness.runner.baselines.slices import MARGIN, SAMPLE_S, STEP, Slices
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
 
-SHORT_S = 2.0  # a run that trains for longer is timed once
+SELF_MARGIN = "speedup/self_margin_frac"
 MOST_PAIRS = 5
 ENOUGH_S = {2: 20.0, 3: 1.0}  # this many pairs suffice if they have taken these seconds, with the start of workers
+ALONE_S = 0.5  # after two timings of the run with one worker, no further one begins later than this
+FIRST_STEPS_S = 1.0  # in a baseline without slices, the steps of these first seconds take their place
+FIRST_STEPS_MARGIN = 0.2  # the speed of one second can be this far from that of a whole run
 
 
-class _TimesOnly(Monitor):
-    """Asks for no probes, and keeps only the counts and times of snapshots."""
+class Slowdown(NamedTuple):
+    """The time of some work now, divided by its recorded time, and two standard errors as a fraction of that."""
 
-    @property
-    @override
-    def probes_from(self) -> float:
-        return math.inf
+    factor: float
+    margin: float
 
-    @override
-    def keep(self, observation: Observation) -> Observation:
-        return replace(observation, parameters=torch.empty(0), part=None, buffers={})
+
+def can_repeat_reference(reference: Setup) -> bool:
+    """Return whether a baseline may run again after its run. A user's `train` might overwrite the run's files."""
+    algorithm = reference.algorithm
+    return algorithm.is_built_in and algorithm.compared_with == "sgd" and _can_repeat(reference)
 
 
 @dataclass(frozen=True)
-class _Span:
-    """The first samples of a recorded run, over which its throughput counts.
+class Retiming:
+    """Times the baselines of a run that has just finished. Its methods raise the error of a failed repetition.
 
     Args:
-        seconds: their recorded time.
-        run_s: the recorded time of the whole run.
-        exchange_s: the part of that time which averaging the workers' models takes.
+        sequential: the setup of the sequential baseline.
+        slices: those of the run; None if it cannot have any.
     """
 
     setup: Setup
-    samples: float
-    seconds: float
-    run_s: float
-    exchange_s: float = 0.0
+    summary: Summary
+    sequential: Setup
+    slices: Slices | None
+    progress: Progress
 
-    @classmethod
-    def of(cls, setup: Setup, summary: Summary, over: str) -> "_Span":
-        """Return the span up to the target, or the whole run, as `speedup/throughput_over` says."""
-        run_s = summary["time/run_s"]
-        if over == "run":
-            return cls(setup, summary["progress/sample"], run_s, run_s)
-        seconds = summary["target/time_s"]
-        samples = summary["target/samples_per_s"] * seconds
-        return cls(setup, samples, seconds, run_s, summary.get("target/exchange_s", 0.0))
+    def time_baseline(self, baseline: Reference) -> Summary:
+        """Return the summary entries that give the sequential baseline its speed; {} if nothing can be timed."""
+        target = self.setup.settings.target if baseline.extent == "full" else None
+        recorded = retarget(baseline.summary, baseline.rows, target)
+        first = compare(self.summary if target else retarget(self.summary, [], None), recorded)
+        if "speedup/throughput" not in first:
+            return {}
+        sequential = self.sequential
+        if self.setup.budget_recipe and recorded.get("stat/epochs_to_target", 0.0) > sequential.epochs:
+            sequential = lengthen_baseline(sequential)
+        run_span = Span.of(self.setup, self.summary, first["speedup/throughput_over"])
+        baseline_span = Span.of(sequential, recorded, first["speedup/throughput_over"])
+        may_repeat = baseline.extent == "full" and can_repeat_reference(sequential)
+        repeats_run = may_repeat and run_span.is_short and _can_repeat(self.setup)
+        repeats_baseline = may_repeat and baseline_span.is_short
 
-    @property
-    def needs_whole_budget(self) -> bool:
-        """Whether a repetition must not end early. A user's `train` may end by writing its results to a file."""
-        algorithm = self.setup.algorithm
-        return algorithm.plans_by_budget or not algorithm.is_built_in
+        entries: Summary = {}
+        sliced = None if repeats_baseline else self._compare_slices(self.slices, baseline)
+        if sliced is not None:
+            entries = {TIMING_FACTOR: sliced.factor, TIMING_MARGIN: sliced.margin}
+        if repeats_baseline:
+            pairs = self._repeat_baseline(baseline_span, run_span if repeats_run else None)
+            entries |= self._summarize_pairs(pairs, first["speedup/throughput"])
+            if not repeats_run:
+                entries["speedup/timed_once"] = "run"
+        elif repeats_run:
+            entries |= self._summarize_pairs(self._repeat_run(run_span, baseline, sliced), first["speedup/throughput"])
+            if sliced is None:
+                entries["speedup/timed_once"] = "baseline"
+        return baseline_entries(recorded) | entries if entries else {}
 
-    @property
-    def is_short(self) -> bool:
-        """Whether a repetition takes little time."""
-        if self.needs_whole_budget:
-            return self.run_s <= SHORT_S and not self.setup.settings.budget.may_end_early
-        return self.seconds <= SHORT_S
+    def time_alone(self, alone: Reference) -> tuple[Reference, Summary]:
+        """Return the run with one worker at the machine's present speed, and the summary entry of its margin."""
+        if self.slices is None:
+            return alone, {}
+        whole = keep_one_worker(self.setup)
+        span = Span.of(keep_first_steps(whole) or whole, alone.summary, "run")
+        slowdown = None
+        if span.is_short and can_repeat_reference(whole) and not alone.limit:
+            slowdown = self._repeat_alone(span, alone.is_reused)
+        elif alone.summary.get(STEP) == self.slices.step_id:
+            slowdown = self._compare_slices(self.slices, alone)
+        if slowdown is None:
+            return alone, {}
+        rows = scale_rows(alone.rows, slowdown.factor)
+        summary = scale_times(alone.summary, slowdown.factor)
+        return replace(alone, rows=rows, summary=summary), {SELF_MARGIN: slowdown.margin}
 
-    def measure_slowdown(self) -> float:
-        """Train on these samples again, and return the new time divided by the recorded one; 1 for a long span."""
-        if not self.is_short:
-            return 1.0
-        setup = self.setup
-        program = make_program(setup, probes=True)
-        end = math.ceil(round(self.samples, 6))
-        budget = program.budget_samples
-        rounds = setup.preflight.rounds
-        stride = setup.stride if rounds is None else math.ceil(rounds.report_samples * rounds.reports)
-        if not self.needs_whole_budget:  # all workers must still have whole batches at the end of the span
-            budget = min(budget, end + (setup.num_workers + 1) * stride)
-        milestones = sorted({each for each in (max(stride, end - stride), end, budget) if each <= budget})
-        program = replace(
-            program, budget_samples=budget, milestones=milestones, ending=None, evaluates_on_workers=False
-        )
-        program = replace(program, round_limit=None)  # the samples end the repetition
-        execution = setup.machine.execute(program, _TimesOnly(lambda samples: None))
-        if execution.failure is not None:
-            raise execution.failure
-        snapshots = [each for each in execution.observations if not each.is_probe]
-        stamps = [*map(stamp_point, group_by_point(snapshots, setup.num_workers))]
-        samples = [0, *(each.samples + each.in_flight for each in stamps)]
-        seconds = float(np.interp(self.samples, samples, [0.0, *(each.time_s for each in stamps)]))
-        return (seconds + self.exchange_s) / self.seconds
+    def _compare_slices(self, slices: Slices | None, reference: Reference) -> Slowdown | None:
+        """Return the slowdown of the slices since a reference was trained; None if there are none."""
+        if slices is None:
+            return None
+        slices.fill_up()
+        now = slices.summarize(self.summary)
+        if not now:
+            return None
+        then = reference.summary
+        if then.get(STEP) != slices.step_id:
+            row = next((row for row in reference.rows if row["time/run_s"] >= FIRST_STEPS_S), reference.rows[-1])
+            then = {SAMPLE_S: row["time/run_s"] / row["progress/sample"], MARGIN: FIRST_STEPS_MARGIN}
+        return Slowdown(now[SAMPLE_S] / then[SAMPLE_S], math.hypot(now[MARGIN], then[MARGIN]))
 
+    def _repeat_baseline(self, baseline_span: Span, run_span: Span | None) -> Iterator[float]:
+        """Yield the factor of each repetition of the baseline. Between them the run is repeated, if it has a span."""
+        run_slowdown = 1.0
+        for cpu in cycle(self.slices.cpus if self.slices else [None]):
+            yield baseline_span.measure_slowdown(cpu) / run_slowdown
+            if run_span is not None:
+                run_slowdown = run_span.measure_slowdown()
 
-def repeat_timings(
-    setup: Setup,
-    summary: Summary,
-    baseline: Reference,
-    tuned: Setup | None,
-    progress: Progress,
-    before: Callable[[], None],
-) -> Summary:
-    """Return the summary entries of repeated timings; {} if both runs are long, or cannot be repeated.
+    def _repeat_run(self, span: Span, baseline: Reference, first: Slowdown | None) -> Iterator[float]:
+        """Yield the factor of the run itself, whose slices gave `first`, and then that of each repetition."""
+        yield first.factor if first else 1.0
+        while True:
+            slices = Slices(self.sequential, self.progress) if first else None
+            run_slowdown = span.measure_slowdown(None, slices)
+            sliced = self._compare_slices(slices, baseline) or first
+            yield (sliced.factor if sliced else 1.0) / run_slowdown
 
-    Args:
-        summary: the summary of the run, which has just finished. It is the first of the run's timings.
-        tuned: the sequential run of `baseline=tuned`.
-        before: is called before the first repetition, if there is one.
+    def _summarize_pairs(self, pairs: Iterator[float], throughput: float) -> Summary:
+        """Take enough factors, and return their summary entries. `throughput` is the speedup of the recorded times."""
+        begin_s = time.perf_counter()
+        factors: list[float] = []
+        with self.progress.phase("timing the run and its baseline again", None, of="pairs", rate="") as update:
+            while len(factors) < MOST_PAIRS and time.perf_counter() - begin_s < ENOUGH_S.get(len(factors), math.inf):
+                factors.append(next(pairs))
+                update(len(factors))
+        return {
+            TIMING_FACTOR: statistics.median(factors),
+            "speedup/timings": len(factors),
+            "speedup/throughput_min": throughput * min(factors),
+            "speedup/throughput_max": throughput * max(factors),
+        }
 
-    Raises:
-        TwinclockError: if a repetition fails.
-    """
-    if baseline.extent != "full" or not _can_repeat(setup):
-        return {}
-    recorded = retarget(baseline.summary, baseline.rows, setup.settings.target)
-    first = compare(summary, recorded)
-    if "speedup/throughput" not in first:
-        return {}
-    own = _Span.of(setup, summary, first["speedup/throughput_over"])
-    sequential = tuned or make_baseline(setup)
-    if setup.budget_recipe and recorded.get("stat/epochs_to_target", 0.0) > sequential.epochs:
-        sequential = lengthen_baseline(sequential)
-    other = _Span.of(sequential, recorded, first["speedup/throughput_over"])
-    if not (own.is_short or other.is_short):
-        return {}
-    before()
-    factors = _time_pairs(own, other, progress)
-    once = {} if own.is_short and other.is_short else {"speedup/timed_once": "baseline" if own.is_short else "run"}
-    return {
-        **baseline_entries(recorded),
-        **once,
-        TIMING_FACTOR: statistics.median(factors),
-        "speedup/timings": len(factors),
-        "speedup/throughput_min": first["speedup/throughput"] * min(factors),
-        "speedup/throughput_max": first["speedup/throughput"] * max(factors),
-    }
-
-
-def _time_pairs(own: _Span, baseline: _Span, progress: Progress) -> list[float]:
-    """Return the speedup of each pair of timings, divided by the speedup of the two recorded runs."""
-    begin_s = time.perf_counter()
-    factors: list[float] = []
-    with progress.phase("timing the run and its baseline again", None, of="pairs", rate="") as update:
-        while len(factors) < MOST_PAIRS and time.perf_counter() - begin_s < ENOUGH_S.get(len(factors), math.inf):
-            slowdown = own.measure_slowdown() if factors else 1.0
-            factors.append(baseline.measure_slowdown() / slowdown)
-            update(len(factors))
-    return factors
+    def _repeat_alone(self, span: Span, is_reused: bool) -> Slowdown:
+        assert self.slices is not None
+        cpus = self.slices.cpus
+        end_s = time.perf_counter() + ALONE_S
+        factors = [] if is_reused else [1.0]
+        while len(factors) < 2 or (len(factors) < MOST_PAIRS and time.perf_counter() < end_s):
+            factors.append(span.measure_slowdown(cpus[len(factors) % len(cpus)]))
+        factor = statistics.median(factors)
+        return Slowdown(factor, 2 * statistics.stdev(factors) / factor / math.sqrt(len(factors)))
 
 
 def _can_repeat(setup: Setup) -> bool:
-    """Return whether both runs can be executed again at little cost. The ranks of a launcher run only one program."""
+    """Return whether a run can be executed again at little cost. The ranks of a launcher run only one program."""
     settings = setup.settings
     is_plain = not (settings.checkpoint.is_on or settings.faults.is_on or settings.replay or setup.problem.is_large)
     is_plain = is_plain and setup.timetable is None
-    knows_baseline = settings.baseline in (*FOUND, "tuned") and setup.algorithm.compared_with == "sgd"
-    return setup.hardware.clock_kind == "wall" and not setup.hardware.joins_world and is_plain and knows_baseline
+    return setup.hardware.clock_kind == "wall" and not setup.hardware.joins_world and is_plain

@@ -1,29 +1,26 @@
 """Finds or runs a run's baselines: the problem's sequential SGD, and the run on one worker.
 
-Both are found in the index of runs, or run first. A run is found only if everything that decides its result is equal:
-settings, code, data, library versions and, for real hardware, the host. With baseline=fresh both are run again. A
-baseline that would take too long is measured over a few steps, as is the run on one worker, which gives only a
-throughput (`size.py`).
+Both are found in the index of runs, or run first. A run is found if everything that decides its result is equal
+(`origin.py`). Where the speed of sequential SGD is measured anyway, an equal curve from another machine suffices. With
+baseline=fresh both are run again. A baseline that would take too long is measured over a few steps, as is the run on
+one worker, which gives only a throughput (`size.py`).
 
 A baseline that fails or cannot fit in memory is left out, and the run goes on. An algorithm may make no sense on one
 worker, and a fault in the user's model is reported by the run itself.
-
-The baseline of a run until the target has a limit that follows the run's length. If it has ended well before that
-limit, the index also has it under a key without the limit, so that longer and shorter runs share it.
 """
 
 import math
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
-from dataclasses import asdict, dataclass, replace
-from typing import Any
+from dataclasses import dataclass, replace
+from functools import partial
 
+from algorithms.sgd import SGD
 from harness.environment.claims import claim
 from harness.errors import Diverged, TwinclockError, UserError, require
-from harness.records.index import BASELINES, RunIndex
+from harness.records.index import RunIndex
 from harness.records.judging import judge_crossing
-from harness.records.manifest import manifest
-from harness.records.metrics import Summary, compare, retarget
+from harness.records.metrics import compare, retarget
 from harness.records.outcome import Outcome
 from harness.records.record import Record
 from harness.runner.baselines import size
@@ -37,13 +34,14 @@ from harness.runner.baselines.setups import (
     make_baseline,
     make_matching_baseline,
     make_sequential,
+    make_sequential_baseline,
 )
+from harness.runner.baselines.slices import Slices, can_take_slices, make_slices
+from harness.runner.baselines.training import is_far_from_limit, lift_limit, measure_baseline, record_baseline
+from harness.runner.baselines.twin_curve import has_measured_step, time_curve
 from harness.runner.checks.budget import why_length_matters
-from harness.runner.evaluate import make_failed_outcome
-from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
 from harness.runner.setup import Setup
-from harness.settings.build import class_path, setting_names
 from harness.target import Target, has_ended_too_soon, in_order
 from harness.terminal.numbers import written
 from harness.terminal.progress import Progress
@@ -83,7 +81,7 @@ def find_references(
         return References(Reference.left_out(reason), Reference([], {}))
     if asked not in (*FOUND, "tuned") and kept.get("baseline") is None:
         kept.keep("baseline", replace(_load_named_baseline(asked, setup, index), is_reused=False))
-    return _Search(setup, index, progress, kept, ended, is_fresh=asked == "fresh").find_both(tuned)
+    return _Search(setup, index, progress, kept, ended, is_fresh=asked == "fresh", tuned=tuned).find_both()
 
 
 @dataclass(frozen=True)
@@ -100,10 +98,11 @@ class _Search:
     kept: KeptBaselines
     ended: Outcome | None
     is_fresh: bool
+    tuned: Setup | None = None
 
-    def find_both(self, tuned: Setup | None = None) -> References:
+    def find_both(self) -> References:
         """Return both references: the sequential baseline, and the run with one worker."""
-        best = tuned or self._choose_sequential_run()
+        best = self.tuned or self._choose_sequential_run()
         return References(self._find_once("baseline", best), self._find_once("alone", keep_one_worker(self.setup)))
 
     def _choose_sequential_run(self) -> Setup:
@@ -157,7 +156,7 @@ class _Search:
     def _find_or_measure(self, role: str, wanted: Setup) -> Reference:
         """Find or run a baseline. If a job beside this one is running it, wait for its record."""
         is_reused = wanted.tracking.writes_files and not self.is_fresh
-        with claim(run_key(_lift_limit(wanted) or wanted)) if is_reused else nullcontext():
+        with claim(run_key(lift_limit(wanted) or wanted)) if is_reused else nullcontext():
             return self._find_or_run(role, wanted)
 
     def _find_or_run(self, role: str, wanted: Setup) -> Reference:
@@ -182,7 +181,7 @@ class _Search:
         # The problem's learning rate may diverge where the run's own optimizer does not.
         may_diverge = role == "alone" or _has_other_defaults(wanted, self.setup)
         try:
-            reference = _run_reference(wanted, self.index, self.progress, may_diverge, watch)
+            reference = _run_reference(wanted, self.index, self.progress, may_diverge, self._make_slices(), watch)
         except size.TooLong as long:
             short = size.shorten_run(wanted, long.samples_per_s * size.PILOT_S) or wanted
             return self._measure_briefly(short, f"it would take {written(long.total_s / 60)} minutes ({ASK})")
@@ -193,15 +192,39 @@ class _Search:
     def _find_in_index(self, wanted: Setup) -> Reference | None:
         if self.is_fresh:
             return None
-        unlimited = _lift_limit(wanted)
+        unlimited = lift_limit(wanted)
         shared = _find_recorded(unlimited, self.index, self.progress) if unlimited else None
-        if shared is not None and _is_far_from_limit(shared.summary, wanted):
+        if shared is not None and is_far_from_limit(shared.summary, wanted):
             return shared
-        return _find_recorded(wanted, self.index, self.progress)
+        return _find_recorded(wanted, self.index, self.progress) or self._find_curve(wanted)
+
+    def _find_curve(self, wanted: Setup) -> Reference | None:
+        """Find the curve of sequential SGD from another machine or clock, if its speed here will be measured.
+
+        A real run needs a real record, since only that shows how the cost of a step changes during training.
+        """
+        is_real = type(wanted.algorithm) is SGD and can_take_slices(wanted) and not self.kept.is_resumed
+        if not (is_real or has_measured_step(wanted)):
+            return None
+        origin = Origin(wanted)
+        curve = self.index.find_baseline(origin.get_curve_prefix("wall" if is_real else ""))
+        if curve is None or origin.dependencies.changed(curve):
+            return None
+        reference = _read_if_intact(curve, wanted.settings.target)
+        if reference is None:
+            return None
+        if is_real:
+            return None if is_disturbed(reference.summary) else reference
+        outcome, _ = record_baseline(wanted, self.index, partial(time_curve, wanted, curve=curve))
+        return replace(Reference.of(outcome), is_reused=True)
+
+    def _make_slices(self) -> Slices | None:
+        return make_slices(self.tuned or make_sequential_baseline(self.setup), self.progress)
 
     def _measure_briefly(self, short: Setup, reason: str) -> Reference:
         try:
-            found = self._find_in_index(short) or _run_reference(short, self.index, self.progress, False)
+            found = self._find_in_index(short)
+            found = found or _run_reference(short, self.index, self.progress, False, self._make_slices())
         except TwinclockError as error:
             return Reference.left_out(f"{reason}, and its first steps cannot be measured: {error}")
         if not found.rows:
@@ -251,19 +274,6 @@ def _has_other_defaults(baseline: Setup, run: Setup) -> bool:
     return is_usual and baseline.algorithm != make_matching_baseline(run).algorithm
 
 
-def _lift_limit(baseline: Setup) -> Setup | None:
-    """Return a baseline that ends at its target without its limit of epochs; None if its steps depend on the limit."""
-    budget = baseline.settings.budget
-    if not budget.until_target or why_length_matters(baseline) or baseline.stop_epochs < math.inf:
-        return None
-    return replace(baseline, settings=replace(baseline.settings, budget=replace(budget, epochs=None)))
-
-
-def _is_far_from_limit(summary: Summary, baseline: Setup) -> bool:
-    """Return whether a run has reached its target so early that a baseline's limit of epochs would not change it."""
-    return bool(summary.get("stat/epochs_to_target", math.inf) <= baseline.epochs / 2)
-
-
 def _find_recorded(wanted: Setup, index: RunIndex, progress: Progress) -> Reference | None:
     origin = Origin(wanted)
     found = index.find(origin.key)
@@ -301,40 +311,15 @@ def _read_if_intact(record: Record, target: Target) -> Reference | None:
     return reference
 
 
-def measure_baseline(
-    setup: Setup, index: RunIndex, progress: Progress, watch: Callable[[int], None] | None = None
-) -> tuple[Outcome, Record | None]:
-    """Run a baseline, and return its outcome and its record; the record is None if no files are written.
-
-    Args:
-        watch: a callback for the baseline's progress; see `execute_setup`.
-    """
-    info = describe_run(setup, _describe_config(setup), None)
-    origin = Origin(setup)
-    unlimited = _lift_limit(setup)
-    shared_key = Origin(unlimited).key if unlimited else None
-    label = f"running the baseline{'' if setup.settings.budget.until_target else ' first'}: {info.name}"
-    try:
-        outcome = execute_setup(setup, info, label, progress, watch=watch)
-    except Exception as error:
-        outcome = make_failed_outcome(info, error)
-    if isinstance(outcome.failure, size.TooLong):
-        raise outcome.failure
-    if not setup.tracking.writes_files:
-        return outcome, None
-    record = Record(index.root / BASELINES / info.id)
-    record.start(manifest(info, []))
-    outcome.keep(record)
-    origin.add(index, record)
-    if shared_key and _is_far_from_limit(outcome.summary, setup):
-        index.add(shared_key, record)
-    return outcome, record
-
-
 def _run_reference(
-    setup: Setup, index: RunIndex, progress: Progress, may_diverge: bool, watch: Callable[[int], None] | None = None
+    setup: Setup,
+    index: RunIndex,
+    progress: Progress,
+    may_diverge: bool,
+    slices: Slices | None,
+    watch: Callable[[int], None] | None = None,
 ) -> Reference:
-    outcome, _ = measure_baseline(setup, index, progress, watch)
+    outcome, _ = measure_baseline(setup, index, progress, watch, slices)
     if size.is_out_of_memory(outcome.failure):
         return Reference.left_out(f"it seems to have run out of memory ({str(outcome.failure).partition('. ')[0]})")
     # A learning rate tuned for many workers may diverge on one.
@@ -370,21 +355,6 @@ def _load_named_baseline(run_id: str, setup: Setup, index: RunIndex) -> Referenc
     if changed := Origin(setup).dependencies.changed(record, in_doubt=False):
         raise UserError(f"{field} ran before {changed[0]} changed: run it again, or use baseline=auto")
     return reference
-
-
-def _describe_config(setup: Setup) -> dict[str, Any]:
-    """Return the config of a baseline, built from its components since it has no command line."""
-    components = ["algorithm", "hardware", "problem", "data", "settings"]
-    if setup.timed_as is not None:
-        components.append("timed_as")
-    given_up = {"stop_epochs": setup.stop_epochs} if setup.stop_epochs < math.inf else {}
-    return {name: _describe_component(getattr(setup, name)) for name in components} | given_up
-
-
-def _describe_component(component: Any) -> dict[str, Any]:
-    values = asdict(component)
-    names = setting_names(type(component))
-    return {"_target_": class_path(component)} | {setting: values[name] for setting, name in names.items()}
 
 
 def _read_reference(record: Record) -> Reference:

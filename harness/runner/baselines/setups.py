@@ -39,6 +39,11 @@ def make_baseline(setup: Setup) -> Setup:
     return replace(baseline, settings=replace(baseline.settings, budget=budget))
 
 
+def make_sequential_baseline(setup: Setup) -> Setup:
+    """Return the result of `make_baseline`, or for a search or an ensemble that of `make_sequential`."""
+    return make_sequential(setup) if setup.algorithm.compared_with == "itself" else make_baseline(setup)
+
+
 def lengthen_baseline(baseline: Setup) -> Setup:
     """Return a baseline with a budget that decides any crossing of the target within its present budget."""
     budget = replace(baseline.settings.budget, epochs=LONGER * baseline.epochs)

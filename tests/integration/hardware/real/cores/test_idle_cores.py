@@ -43,3 +43,16 @@ def test_containers_that_start_together_begin_at_different_neighboring_cores(con
 def test_a_process_that_may_use_all_its_cores_keeps_their_order(container, quota):
     container(quota, busy={0})
     assert put_idle_cores_first(HOST) == HOST
+
+
+@pytest.mark.parametrize(
+    ("busy", "policy", "cpu"),
+    [({0, 9}, "first_touch", 2), (range(4), "first_touch", 4), (range(4), "bind:0", 0), (range(8), "first_touch", 0)],
+)
+def test_a_single_worker_takes_an_idle_core_without_a_quota(container, monkeypatch, busy, policy, cpu):
+    container(None, busy)
+    monkeypatch.setattr("hardware.real.machine.read_topology", lambda: HOST)
+    monkeypatch.setattr("hardware.real.machine.may_pin", lambda: True)
+    hardware = unchecked("hardware=cpu", "hardware.num_workers=1", f"hardware.memory_policy={policy}").hardware
+    assert hardware._facts()["pinning"] == [[cpu]]
+    assert hardware.pin_to(7)._facts()["pinning"] == [[7]]

@@ -77,6 +77,16 @@ def test_python_between_the_kernels_of_real_threads_is_not_blamed_on_cache_lines
     assert words in first.sentence and second.cost < 1.1
 
 
+@pytest.mark.parametrize(("margin", "is_named"), [(0.1, True), (0.3, False)])
+def test_a_cause_is_named_only_beyond_the_spread_of_its_timings(margin, is_named):
+    baseline = {"run/num_workers": 1, "perf/samples_per_s": 140}
+    alone = {"run/num_workers": 1, "perf/samples_per_s": 100}
+    run = {"run/num_workers": 2, "perf/samples_per_s": 58, "run/tags": []}
+    run |= {"speedup/timing_margin_frac": margin, "speedup/self_margin_frac": margin}
+    kinds = [cause.kind for cause in find_causes(setup(*SPARSE.split()), run, baseline, alone)]
+    assert kinds[0] == "contention" and ("overhead" in kinds) == is_named
+
+
 ALONE = {"run/num_workers": 1, "perf/samples_per_s": 100, "stat/epochs_to_target": 1}
 INTERRUPTED = {"time/run_s": 10, "goodput/frac": 0.1}
 

@@ -30,6 +30,7 @@ def train(runs_dir, *overrides):
 @pytest.fixture
 def _any_clock(monkeypatch):
     monkeypatch.setattr(retiming, "_can_repeat", lambda setup: True)
+    monkeypatch.setattr(comparison.Baselines, "are_timed_now", True)
     monkeypatch.setattr(retiming, "MOST_PAIRS", 3)
     monkeypatch.setattr(retiming, "ENOUGH_S", {})
 
@@ -54,7 +55,7 @@ def test_a_repetition_times_the_same_work_as_the_run(tmp_path, chosen):
 @pytest.mark.usefixtures("_any_clock")
 def test_the_speedup_is_the_median_of_the_pairs_also_in_a_comparison(tmp_path, monkeypatch):
     slowdowns = iter([2.0, 1.0, 9.0, 2.0, 3.0])  # of the baseline, then of the run and the baseline in turns
-    monkeypatch.setattr(retiming._Span, "measure_slowdown", lambda span: next(slowdowns))
+    monkeypatch.setattr(retiming.Span, "measure_slowdown", lambda *_: next(slowdowns))
     summary = train(tmp_path, *SIMULATED, "algorithm=all_reduce").summary
     baseline = Record(tmp_path / "baselines" / summary["speedup/baseline_id"]).summary()
     assert summary["speedup/baseline_s"] == pytest.approx(2 * baseline["target/time_s"])
@@ -69,11 +70,11 @@ def test_the_speedup_is_the_median_of_the_pairs_also_in_a_comparison(tmp_path, m
 
 @pytest.mark.usefixtures("_any_clock")
 def test_a_kill_during_the_repetitions_leaves_a_finished_run(tmp_path, monkeypatch):
-    def copy_files(span):
+    def copy_files(*_):
         shutil.copytree(tmp_path / "day", tmp_path / "killed", dirs_exist_ok=True)
         return 2.0
 
-    monkeypatch.setattr(retiming._Span, "measure_slowdown", copy_files)
+    monkeypatch.setattr(retiming.Span, "measure_slowdown", copy_files)
     outcome = train(tmp_path, *SIMULATED, "algorithm=all_reduce")
     killed = Record(tmp_path / "killed" / "run")
     assert killed.rows() == outcome.rows and killed.summary()["run/status"] == "finished"
@@ -95,10 +96,10 @@ def test_a_kill_during_a_late_baseline_leaves_the_results_of_a_run_that_can_resu
 @pytest.mark.usefixtures("_any_clock")
 @pytest.mark.parametrize("error", [KeyboardInterrupt(), WorkerFailed("worker 0 died")])
 def test_a_run_keeps_its_results_if_a_repetition_is_cut_short(tmp_path, monkeypatch, error):
-    def fail(span):
+    def fail(*_):
         raise error
 
-    monkeypatch.setattr(retiming._Span, "measure_slowdown", fail)
+    monkeypatch.setattr(retiming.Span, "measure_slowdown", fail)
     outcome = train(tmp_path, *SIMULATED, "algorithm=all_reduce")
     assert outcome.status == "finished"
     assert outcome.was_told_to_stop == isinstance(error, KeyboardInterrupt)

@@ -123,6 +123,13 @@ def test_a_disturbed_baseline_of_an_earlier_command_runs_again(monkeypatch, tmp_
     assert len(ran) == runs
 
 
+@pytest.mark.parametrize(("algorithm", "num_keys"), [("sgd", 1), ("all_reduce", 1), ("parameter_server", 2)])
+def test_only_a_run_of_several_ranks_has_its_network_in_its_key(algorithm, num_keys):
+    alone = [*SMALL, f"algorithm={algorithm}", "hardware=sim_ethernet", "hardware.num_workers=1"]
+    keys = {run_key(setup(*alone, f"hardware.network.bandwidth_bytes_per_s={rate}")) for rate in (1e7, 1e9)}
+    assert len(keys) == num_keys
+
+
 def test_the_target_is_part_of_the_baseline_key_since_probes_locate_it():
     assert run_key(setup("algorithm=sgd", *SMALL)) != run_key(setup("algorithm=sgd", *SMALL, "target.loss=0.5"))
 
