@@ -194,8 +194,7 @@ class BaselineTracker(Tracker):
         """Compare the run with a baseline. Call this before the first row, or after the last one is logged.
 
         Args:
-            evaluations: the baseline's rows and probes; empty if the run has no full baseline. Before the run they have
-                the speed measured so far. After it they are as recorded, and its summary gives their speed.
+            evaluations: the baseline's recorded rows and probes; empty if the run has no full baseline.
             record: the baseline's files; None if they are gone, so that it gets no run of its own.
         """
         self._evaluations = evaluations
@@ -210,11 +209,15 @@ class BaselineTracker(Tracker):
         self._rows += rows
         self._tracker.log(rows)
 
-    def extend_curves(self) -> None:
-        """Report the points that are decided by now. Call this when the run's folder has the probes so far."""
+    def extend_curves(self, factor: float = 1.0) -> None:
+        """Report the points that are decided by now. Call this when the run's folder has the probes so far.
+
+        Args:
+            factor: the factor of the baseline's recorded times, as far as the run has measured it.
+        """
         if self._evaluations and self._rows and self._rows[-1][POSITION] > REFIT_GROWTH * self._fitted_up_to:
             self._fitted_up_to = self._rows[-1][POSITION]
-            self._send_points(running_summary(self._info))
+            self._send_points(running_summary(self._info), scale_rows(self._evaluations, factor))
 
     @override
     def catch_up(self, rows: Sequence[Row]) -> None:
@@ -232,19 +235,19 @@ class BaselineTracker(Tracker):
         self._evaluations = scale_baseline(self._evaluations, summary)
         self._has_ended = True
         try:
-            self._send_points(summary)
+            self._send_points(summary, self._evaluations)
         finally:
             self._tracker.finish(summary, exit_code, tags)
         self._write_baseline()
         self._upload_waiting()  # the server may have accepted the run only now
 
-    def _send_points(self, summary: Summary) -> None:
+    def _send_points(self, summary: Summary, baseline: Sequence[Row]) -> None:
         probes: list[Row] = []
         if self._info.folder:
             with suppress(UserError):
                 probes = Record(self._info.folder).probes()
         summary = summary | self._target.summary([])  # it names the metric
-        self._tracker.replace_rows(add_points(self._rows, probes, summary, self._evaluations))
+        self._tracker.replace_rows(add_points(self._rows, probes, summary, baseline))
 
     def _write_baseline(self) -> None:
         self._baseline_folders = []

@@ -55,6 +55,7 @@ def run_config(config: DictConfig, screen: Console | None = None, resumes: bool 
             try:
                 baselines = find_baselines(setup, progress, curves.folder)  # 3. baselines
                 recording.track_baseline(baselines.references)
+                curves.estimate_factor = baselines.estimate_factor
                 executed = execute_run(setup, info.name, progress, curves, interlude=baselines.slices)  # 4. execute
                 outcome = evaluate_run(executed, info)  # 5. evaluate
             except (Exception, KeyboardInterrupt) as failure:

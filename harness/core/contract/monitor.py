@@ -50,11 +50,12 @@ class Monitor:
         interlude: the runner's other work during the run.
     """
 
+    interlude = Interlude()
+
     def __init__(self, progress: Callable[[int], None], folder: Path | None = None) -> None:
         self._progress = progress
         self.folder = folder
         self.sent_notes = SentNotes()
-        self.interlude = Interlude()
 
     @property
     def probes_from(self) -> float:

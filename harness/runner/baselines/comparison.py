@@ -13,7 +13,7 @@ from harness.records.outcome import Outcome
 from harness.records.record import Status
 from harness.runner.baselines.kept import KeptBaselines
 from harness.runner.baselines.references import References
-from harness.runner.baselines.retiming import Retiming
+from harness.runner.baselines.retiming import Retiming, compare_slices
 from harness.runner.baselines.search import confirm_references, find_references
 from harness.runner.baselines.setups import FOUND, make_sequential_baseline, match_run_length
 from harness.runner.baselines.slices import Slices, make_slices
@@ -50,6 +50,14 @@ class Baselines:
         """Whether the baselines get the present speed. Named ones keep their times, as do those of a resumed run."""
         is_found = self.setup.settings.baseline in (*FOUND, "tuned") and self.setup.algorithm.compared_with != "nothing"
         return is_found and self.setup.hardware.clock_kind == "wall" and not self.kept.is_resumed
+
+    def estimate_factor(self) -> float | None:
+        """Return the factor of the baseline's recorded times during the run; None until there are enough slices."""
+        baseline = self.references.baseline if self.references else None
+        if self.slices is None or baseline is None or not baseline.rows:
+            return 1.0
+        slowdown = compare_slices(self.slices.summarize({}), baseline)
+        return slowdown.factor if slowdown else None
 
     def compare(self, outcome: Outcome, keep: Keep) -> Outcome:
         """Return the outcome with its speedups, unless it blew up. The run's results outlast any failure in here.

@@ -42,6 +42,17 @@ class Slowdown(NamedTuple):
     margin: float
 
 
+def compare_slices(now: Summary, reference: Reference) -> Slowdown | None:
+    """Return the slowdown since a reference was trained, given the entries of a run's slices; None without any."""
+    if not now:
+        return None
+    then = reference.summary
+    if then.get(STEP) != now[STEP]:
+        row = next((row for row in reference.rows if row["time/run_s"] >= FIRST_STEPS_S), reference.rows[-1])
+        then = {SAMPLE_S: row["time/run_s"] / row["progress/sample"], MARGIN: FIRST_STEPS_MARGIN}
+    return Slowdown(now[SAMPLE_S] / then[SAMPLE_S], math.hypot(now[MARGIN], then[MARGIN]))
+
+
 def can_repeat_reference(reference: Setup) -> bool:
     """Return whether a baseline may run again after its run. A user's `train` might overwrite the run's files."""
     algorithm = reference.algorithm
@@ -112,18 +123,11 @@ class Retiming:
         return replace(alone, rows=rows, summary=summary), {SELF_MARGIN: slowdown.margin}
 
     def _compare_slices(self, slices: Slices | None, reference: Reference) -> Slowdown | None:
-        """Return the slowdown of the slices since a reference was trained; None if there are none."""
+        """Take the missing slices, and return the result of `compare_slices`."""
         if slices is None:
             return None
         slices.fill_up()
-        now = slices.summarize(self.summary)
-        if not now:
-            return None
-        then = reference.summary
-        if then.get(STEP) != slices.step_id:
-            row = next((row for row in reference.rows if row["time/run_s"] >= FIRST_STEPS_S), reference.rows[-1])
-            then = {SAMPLE_S: row["time/run_s"] / row["progress/sample"], MARGIN: FIRST_STEPS_MARGIN}
-        return Slowdown(now[SAMPLE_S] / then[SAMPLE_S], math.hypot(now[MARGIN], then[MARGIN]))
+        return compare_slices(slices.summarize(self.summary), reference)
 
     def _repeat_baseline(self, baseline_span: Span, run_span: Span | None) -> Iterator[float]:
         """Yield the factor of each repetition of the baseline. Between them the run is repeated, if it has a span."""

@@ -24,7 +24,7 @@ from harness.errors import WorkerFailed
 from harness.records.outcome import Outcome
 from harness.records.record import Record
 from harness.runner import run
-from harness.runner.baselines import origin, search, size
+from harness.runner.baselines import origin, size, training
 from harness.runner.baselines.kept import FILE, KeptBaselines
 from harness.runner.baselines.setups import make_baseline
 from harness.runner.baselines.size import Pace, TooLong, why_no_room
@@ -43,7 +43,7 @@ class Job:
     """Runs commands in one folder, and lists the baselines that they train as (algorithm, epochs)."""
 
     def __init__(self, root, monkeypatch):
-        self.root, self.trained, self.failures, execute = root, [], [], search.execute_setup
+        self.root, self.trained, self.failures, execute = root, [], [], training.execute_setup
 
         def counted(wanted, info, *arguments, **options):
             self.trained.append((wanted.choices["algorithm"], round(wanted.epochs, 2)))
@@ -51,7 +51,7 @@ class Job:
                 return Outcome([], info.stamp([]), {}, [], failure)
             return execute(wanted, info, *arguments, **options)
 
-        monkeypatch.setattr(search, "execute_setup", counted)
+        monkeypatch.setattr(training, "execute_setup", counted)
 
     def __call__(self, *overrides, failures=()):
         self.trained, self.failures, folder = [], [*failures], self.root / "day" / "run"
@@ -195,7 +195,9 @@ def test_a_baselines_measured_pace_excludes_the_start_and_evaluation_pauses(monk
 def test_a_baseline_whose_pace_is_too_slow_is_ended_and_measured_briefly(job, monkeypatch, chosen):
     for name, value in (("PILOT_S", 0.05), ("LONG_S", 0.0)):
         monkeypatch.setattr(size, name, value)
-    monkeypatch.setattr(run, "execute_setup", lambda own, *rest: search.execute_setup(size.shorten_run(own), *rest))
+    monkeypatch.setattr(
+        run, "execute_setup", lambda own, *rest, **_: training.execute_setup(size.shorten_run(own), *rest)
+    )
     summary = job("hardware=cpu", "budget.epochs=100000", *chosen, *["algorithm.batch_size=1"] * (len(chosen) > 1))
     assert job.outcome.failure is None and "it would take" in summary["speedup/baseline_limit"]
     assert "speedup/throughput" in summary and len([*(job.root / "baselines").iterdir()]) == 2

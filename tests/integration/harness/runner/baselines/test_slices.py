@@ -17,6 +17,7 @@ from torch.utils.data import TensorDataset
 from hardware.real.cores.topology import Core, Topology
 from harness.records.record import Record
 from harness.runner.baselines import repetition, slices
+from harness.runner.baselines.comparison import find_baselines
 from harness.runner.baselines.setups import make_baseline
 from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
@@ -110,6 +111,14 @@ def test_the_run_with_one_worker_gets_the_present_speed_too(machine, tmp_path):
     later = train(tmp_path / "later").summary
     first_rate, later_rate = (summary["perf/samples_per_s"] / summary["speedup/self"] for summary in (first, later))
     assert later_rate == pytest.approx(first_rate / 2)
+
+
+def test_live_curves_wait_for_the_first_slices_and_then_have_their_speed(machine, tmp_path):
+    baselines = find_baselines(setup(*KERNEL, f"runs_dir={tmp_path}"), QUIET, None)
+    assert baselines.estimate_factor() is None
+    machine.step_s = [3e-6]
+    baselines.slices.fill_up()
+    assert baselines.estimate_factor() == pytest.approx(3)
 
 
 @pytest.mark.parametrize("reason", ["named", "no room", "failed slice"])
