@@ -29,6 +29,8 @@ from harness.rules import annotated_in, check, hints_of
 from harness.settings.folders import found
 from twinclock_imports.users_modules import NameClash
 
+RECIPE_OPTIMIZER = "problem.recipe.optimizer_settings"  # it is built as an algorithm's optimizer is
+
 
 def build(node: DictConfig, field: str) -> Any:
     """Build the component that `node` describes.
@@ -42,7 +44,7 @@ def build(node: DictConfig, field: str) -> Any:
     Raises:
         UserError: naming the field, if a key is unknown or missing, a type is wrong or a value is refused.
     """
-    if field.startswith("algorithm."):
+    if field.startswith(("algorithm.", RECIPE_OPTIMIZER)):
         name = field.rpartition(".")[2]
         if torch_part(name, {"_target_": node.get("_target_")})[1]:
             arguments = {key: _value(node, key, _join(field, key), None) for key in map(str, node)}
@@ -50,7 +52,7 @@ def build(node: DictConfig, field: str) -> Any:
     cls = target_class(node, field)
     hints = {key: hints_of(cls)[name] for key, name in setting_names(cls).items()}
     values = {key: _value(node, key, _join(field, key), hints.get(key)) for key in map(str, node) if key != "_target_"}
-    if field.startswith("algorithm"):
+    if field.startswith(("algorithm", RECIPE_OPTIMIZER)):
         for key in values.keys() - hints.keys():
             if may_lack_setting(cls, key, node.get(key)):
                 del values[key]

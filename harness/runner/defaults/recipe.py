@@ -13,7 +13,7 @@ from harness.problems.hints import get_hints
 from harness.problems.recipe import Recipe, SharpRecipe
 from harness.runner.defaults.keys import OPTIMIZER
 from harness.runner.setup import Setup
-from harness.settings.build import build
+from harness.settings.build import RECIPE_OPTIMIZER, build
 from harness.settings.defaults import ABSENT, Defaults, written
 from harness.settings.options import option_files, with_parts
 
@@ -62,7 +62,7 @@ def build_recipe_optimizer(setup: Setup) -> Optimizer:
     """Return the optimizer of a run's tuned recipe; plain SGD if it has none."""
     if get_recipe(setup) is None:
         return PlainSGD(0.0)
-    return build(read_recipe_optimizer(setup), "problem.recipe.optimizer_settings")
+    return build(read_recipe_optimizer(setup), RECIPE_OPTIMIZER)
 
 
 def is_same_kind(optimizer: Optimizer, other: Optimizer) -> bool:

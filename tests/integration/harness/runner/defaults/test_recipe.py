@@ -172,3 +172,22 @@ def test_a_users_algorithm_on_a_shared_model_gets_the_rate_of_hogwild():
     config.algorithm.batch_size = "${problem.minibatch_size}"
     config.algorithm.learning_rate = "${problem.minibatch_learning_rate}"
     assert build_setup(config).algorithm.learning_rate == 0.0667
+
+
+OWN_OPTIMIZERS = {
+    "plain": "_target_: torch.optim.Adadelta\neps: 0.1",
+    "extending": "defaults: [plain, _self_]\n_partial_: true",
+    "interpolating": "_target_: torch.optim.Adadelta\neps: 0.1\nrho: ${problem.minibatch_learning_rate}",
+}
+
+
+@pytest.mark.parametrize("option", OWN_OPTIMIZERS)
+def test_a_recipe_may_name_a_users_file_with_a_class_of_torch(option, tmp_path):
+    (tmp_path / "algorithm/optimizer").mkdir(parents=True)
+    for name, text in OWN_OPTIMIZERS.items():
+        (tmp_path / f"algorithm/optimizer/{name}.yaml").write_text(text)
+    command = [*TINY, f"hydra.searchpath=[file://{tmp_path}]", "algorithm=all_reduce"]
+    command += [f"problem.recipe.optimizer={option}", "+problem.recipe.optimizer_settings={rho:0.5}"]
+    run = setup(*command)
+    for optimizer in (run.algorithm.optimizer, make_baseline(run).algorithm.optimizer):
+        assert (optimizer.name, optimizer.options) == ("torch.optim.Adadelta", {"eps": 0.1, "rho": 0.5})
