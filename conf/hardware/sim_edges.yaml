@@ -8,7 +8,7 @@ _target_: hardware.simulated.machine.Simulated
 num_workers: 4                         # two workers on each of two hosts
 network:
   _target_: hardware.simulated.network.topologies.Edges
-  background: {}                       # constant background traffic in bytes/s, by link: {left-right: 6.0e7}
+  background: {}                       # constant background traffic in bytes/s, by link: {left-right: 6.0e6}
   changes: {}                          # bandwidth factors by link and by the virtual time in s at which they start: {left-right: {5.0: 0.1, 9.0: 0.0}}
   devices_per_host: 2                  # workers of one host, which share its links
   inside_latency_s: 1.0e-5             # s; assumed: TCP over loopback

@@ -8,7 +8,7 @@ _target_: hardware.simulated.machine.Simulated
 num_workers: 8                         # hosts, one worker each
 network:
   _target_: hardware.simulated.network.topologies.Switch
-  background: {}                       # constant background traffic in bytes/s, by link: {host3.up: 6.0e8}
+  background: {}                       # constant background traffic in bytes/s, by link: {host3.up: 6.0e7}
   changes: {}                          # bandwidth factors by link and by the virtual time in s at which they start: {host3.up: {5.0: 0.1, 9.0: 0.0}}
   latency_s: 5.0e-5                    # s; assumed: kernel TCP between two hosts on one switch
   bandwidth_bytes_per_s: 1.25e9        # bytes/s of a port in each direction: 10 Gb/s

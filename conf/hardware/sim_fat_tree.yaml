@@ -8,7 +8,7 @@ _target_: hardware.simulated.machine.Simulated
 num_workers: 16                        # hosts, one worker each
 network:
   _target_: hardware.simulated.network.topologies.FatTree
-  background: {}                       # constant background traffic in bytes/s, by link: {leaf0.up: 6.0e8}
+  background: {}                       # constant background traffic in bytes/s, by link: {leaf0.up: 6.0e7}
   changes: {}                          # bandwidth factors by link and by the virtual time in s at which they start: {leaf0.up: {5.0: 0.1, 9.0: 0.0}}
   hosts_per_leaf: 4                    # hosts on one leaf switch; assumed
   latency_s: 2.5e-5                    # s of a cable and half of the TCP stack; assumed: two of them are sim_ethernet

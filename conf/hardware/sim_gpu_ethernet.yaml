@@ -10,7 +10,7 @@ _target_: hardware.simulated.machine.Simulated
 num_workers: 16                        # GPUs, one worker each
 network:
   _target_: hardware.simulated.network.ethernet.SharedCard
-  background: {}                       # constant background traffic in bytes/s, by link: {host1.up: 3.0e8}
+  background: {}                       # constant background traffic in bytes/s, by link: {host1.up: 3.0e7}
   changes: {}                          # bandwidth factors by link and by the virtual time in s at which they start: {host1.up: {5.0: 0.1, 9.0: 0.0}}
   devices_per_host: 8                  # GPUs of one host
   inside_latency_s: 0.0                # s; included in hardware.protocol.inside_overhead_s

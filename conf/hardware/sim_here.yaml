@@ -10,7 +10,7 @@ num_workers: null                      # workers; null for one per core, as hard
 transport: auto                        # as in hardware=cpu: shared_memory, gloo, or auto for shared memory where it is calibrated
 network:
   _target_: hardware.simulated.network.topologies.Switch
-  background: {}                       # constant background traffic in bytes/s, by link: {host1.up: 6.0e8}
+  background: {}                       # constant background traffic in bytes/s, by link: {host1.up: 6.0e7}
   changes: {}                          # bandwidth factors by link and by the virtual time in s at which they start: {host1.up: {5.0: 0.1, 9.0: 0.0}}
   latency_s: ${calibrated:${..protocol.transport}.network.latency_s}  # s from worker to worker
   bandwidth_bytes_per_s: ${calibrated:${..protocol.transport}.network.bandwidth_bytes_per_s}  # bytes/s per worker in each direction

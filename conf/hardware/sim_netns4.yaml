@@ -9,7 +9,7 @@ _target_: hardware.simulated.machine.Simulated
 num_workers: 4                         # hosts, one worker each
 network:
   _target_: hardware.simulated.network.topologies.Switch
-  background: {}                       # constant background traffic in bytes/s, by link: {host3.up: 6.0e6}
+  background: {}                       # constant background traffic in bytes/s, by link: {host3.up: 6.0e5}
   changes: {}                          # bandwidth factors by link and by the virtual time in s at which they start: {host3.up: {5.0: 0.1, 9.0: 0.0}}
 protocol:
   first_window_bytes: 14480            # TCP slow start: initial window in bytes, doubled every round trip: 10 packets (RFC 6928)

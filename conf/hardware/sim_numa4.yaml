@@ -9,7 +9,7 @@ _target_: hardware.simulated.machine.Simulated
 num_workers: 8                         # workers, at most 64; null for one per core
 network:
   _target_: hardware.simulated.network.topologies.Switch
-  background: {}                       # constant background traffic in bytes/s, by link: {host3.up: 6.0e8}
+  background: {}                       # constant background traffic in bytes/s, by link: {host3.up: 6.0e7}
   changes: {}                          # bandwidth factors by link and by the virtual time in s at which they start: {host3.up: {5.0: 0.1, 9.0: 0.0}}
   latency_s: 1.0e-5                    # s between workers of this machine; assumed: TCP over loopback
   bandwidth_bytes_per_s: 2.5e9         # bytes/s per worker in each direction; assumed: loopback TCP of one core

@@ -8,7 +8,7 @@ _target_: hardware.simulated.machine.Simulated
 num_workers: 72                        # GPUs, one worker each
 network:
   _target_: hardware.simulated.network.topologies.Rails
-  background: {}                       # constant background traffic in bytes/s, by link: {card3.up: 6.0e8}
+  background: {}                       # constant background traffic in bytes/s, by link: {card3.up: 6.0e7}
   changes: {}                          # bandwidth factors by link and by the virtual time in s at which they start: {card3.up: {5.0: 0.1, 9.0: 0.0}}
   devices_per_host: ${per_rack:72}     # GPUs of one NVLink domain: 18 trays of 4 (ai-dynamo/aiconfigurator, systems/gb200.yaml); a multiple of 64 GPUs takes 64 of each rack
   inside_latency_s: 0.0                # s; included in hardware.protocol.inside_overhead_s

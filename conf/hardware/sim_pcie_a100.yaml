@@ -9,7 +9,7 @@ _target_: hardware.simulated.machine.Simulated
 num_workers: 4                         # GPUs, one worker each
 network:
   _target_: hardware.simulated.network.topologies.Rails
-  background: {}                       # constant background traffic in bytes/s, by link: {card3.up: 6.0e8}
+  background: {}                       # constant background traffic in bytes/s, by link: {card3.up: 6.0e7}
   changes: {}                          # bandwidth factors by link and by the virtual time in s at which they start: {card3.up: {5.0: 0.1, 9.0: 0.0}}
   devices_per_host: 4                  # GPUs of one host; assumed: a university's server
   inside_latency_s: 0.0                # s; included in hardware.protocol.inside_overhead_s

@@ -8,7 +8,7 @@ _target_: hardware.simulated.machine.Simulated
 num_workers: 16                        # hosts, one worker each
 network:
   _target_: hardware.simulated.network.topologies.Torus
-  background: {}                       # constant background traffic in bytes/s, by link: {host3.0+: 6.0e8}
+  background: {}                       # constant background traffic in bytes/s, by link: {host3.0+: 6.0e7}
   changes: {}                          # bandwidth factors by link and by the virtual time in s at which they start: {host3.0+: {5.0: 0.1, 9.0: 0.0}}
   shape: [4, 4]                        # hosts in each dimension
   latency_s: 1.0e-6                    # s of a link; assumed

@@ -8,7 +8,7 @@ _target_: hardware.simulated.machine.Simulated
 num_workers: 6                         # hosts of workers, assigned to the sites round robin
 network:
   _target_: hardware.simulated.network.topologies.Star
-  background: {}                       # constant background traffic in bytes/s, by link: {site1.up: 2.0e6}
+  background: {}                       # constant background traffic in bytes/s, by link: {site1.up: 2.0e5}
   changes: {}                          # bandwidth factors by link and by the virtual time in s at which they start: {site1.up: {5.0: 0.1, 9.0: 0.0}}
   up_bytes_per_s: [1.25e7, 5.0e6, 1.25e8] # bytes/s of each site to the core: 100 Mb/s, 40 Mb/s, 1 Gb/s; assumed
   down_bytes_per_s: [1.25e8, 3.125e7, 1.25e8] # bytes/s from the core: 1 Gb/s, 250 Mb/s, 1 Gb/s; assumed

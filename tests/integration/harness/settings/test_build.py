@@ -147,9 +147,10 @@ def test_every_simulated_hardware_has_its_five_examples():
     assert len(EXAMPLES) == 5 * len({hardware for hardware, _ in EXAMPLES}) == 5 * 21
 
 
-@pytest.mark.parametrize(("hardware", "override"), EXAMPLES, ids=map("-".join, EXAMPLES))
-def test_the_examples_in_comments_can_be_typed(hardware, override):
-    build(composed.config(f"hardware={hardware}", override).hardware, "hardware").check()
+@pytest.mark.parametrize("hardware", dict(EXAMPLES))
+def test_the_examples_in_comments_can_be_typed_together(hardware):
+    overrides = [override for name, override in EXAMPLES if name == hardware]
+    build(composed.config(f"hardware={hardware}", *overrides).hardware, "hardware").check()
 
 
 def test_links_between_switches_can_be_named_on_the_command_line():
