@@ -1,4 +1,4 @@
-"""Runs and comparisons on Weights & Biases. Only this module and `wandb_media` import `wandb` (0.31).
+"""Runs and comparisons on Weights & Biases. Only this module and `wandb_media` import `wandb`.
 
 W&B gets a copy of the rows and the summary that are in a run's files. Only the parent process sends them.
 """

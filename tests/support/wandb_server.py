@@ -1,4 +1,4 @@
-"""A small W&B server on loopback, which answers what wandb 0.31 and wandb-workspaces ask, and keeps it."""
+"""A small W&B server on loopback, which answers what wandb and wandb-workspaces ask, and keeps it."""
 
 import json
 import os

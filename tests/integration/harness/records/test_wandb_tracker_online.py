@@ -100,14 +100,15 @@ def test_a_comparison_is_uploaded_with_its_figures(conversation):
     assert figure["data"][0]["type"] == "scatter"
 
 
-def test_a_dashboard_is_uploaded_with_the_real_twin_as_its_baseline(tmp_path):
+def test_a_dashboard_is_uploaded_with_the_real_twin_as_its_baseline(tmp_path, monkeypatch):
+    monkeypatch.setenv("WANDB_APP_URL", "http://127.0.0.1/wandb")  # this address is only printed
     twin, _ = write_twins(tmp_path / "runs")
     printed, calls = talk(tmp_path, "-m", "harness.commands.dashboard", "runs")
     (view,) = [asked for name, asked in calls if name == "UpsertView2"]
     assert (view["entityName"], view["projectName"]) == (ENTITY, "project")
     (run_set,) = json.loads(view["spec"])["section"]["runSets"]
     assert base64.b64decode(run_set["baselineRunId"]).decode() == f"Run:v1:{twin['id']}:project:{ENTITY}"
-    assert f"/{ENTITY}/project?nw=" in printed
+    assert f"/wandb/{ENTITY}/project?nw=" in printed
     (comparison,) = {each["name"] for each in buckets(calls, "comparison")}
     assert comparison in run_set["filters"]["filters"][-1]["value"]
     table = streamed(calls, comparison, "wandb-summary.json")[-1]["table"]
