@@ -4,7 +4,6 @@ A measurement may take `FIRST_S` the first time, when it compiles, and after tha
 taken. On a slow or busy machine the deadlines are longer.
 """
 
-import gc
 import math
 import os
 import sys
@@ -15,6 +14,7 @@ from typing import Any
 
 from hardware.real.workers.fork_server import start_fork_server
 from harness.calibration.measuring_process import MeasuringProcess, temporary_folder
+from harness.environment.ending import freeze_until_exit
 from harness.environment.importing import import_without_collecting
 from harness.errors import UserError, WorkerFailed, require
 
@@ -139,7 +139,7 @@ def _start_server(module: str) -> None:
 
 def _import(module: str) -> None:
     import_without_collecting(module)
-    gc.freeze()  # otherwise every full collection of a fit would scan torch's objects
+    freeze_until_exit()  # otherwise every full collection of a fit would scan torch's objects
 
 
 def _crowding() -> float:

@@ -16,6 +16,12 @@ def end_quickly() -> None:
     atexit.register(_leave_objects)
 
 
+def freeze_until_exit() -> None:
+    """Hide all present objects from the garbage collector for the rest of this process."""
+    gc.freeze()
+    atexit.register(_unfreeze_for_leak_check)
+
+
 @contextmanager
 def run_new_exit_handlers() -> Iterator[None]:
     """After the last block of a forked process, run the exit handlers that the block has registered, and flush files.
@@ -38,3 +44,10 @@ def _leave_objects() -> None:
         with suppress(OSError, ValueError):  # the file is closed, or its pipe is broken
             file.flush()
     gc.freeze()
+    _unfreeze_for_leak_check()
+
+
+def _unfreeze_for_leak_check() -> None:
+    """Let Python destroy all objects if an extension uses nanobind, as triton 3.9 does. It would list them as leaks."""
+    if any(getattr(metaclass, "__module__", "") == "nanobind" for metaclass in type.__subclasses__(type)):
+        gc.unfreeze()

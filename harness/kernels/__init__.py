@@ -11,6 +11,8 @@ native.py   instructions that numba lacks
 cache.py    the folder of compiled kernels; cache_files.py checks its files
 """
 
+import os
+import sys
 from hashlib import sha256
 from pathlib import Path
 
@@ -34,5 +36,17 @@ def _version() -> str:
     return sha256(b"".join(file.read_bytes() for file in files)).hexdigest()[:16]
 
 
+def _enable_compiling() -> None:
+    """Override NUMBA_DISABLE_JIT. Kernels use atomic instructions and raw addresses, which Python cannot interpret."""
+    if not numba.config.DISABLE_JIT:
+        return
+    os.environ["NUMBA_DISABLE_JIT"] = "0"
+    numba.config.reload_config()
+    if "multiprocessing.forkserver" not in " ".join(sys.orig_argv):  # the server's parent prints the note
+        fix = "to debug a function of your own, call its `py_func`"
+        print(f"note: NUMBA_DISABLE_JIT is ignored, since Twinclock's kernels must be compiled: {fix}", file=sys.stderr)
+
+
+_enable_compiling()
 numba.config.CACHE_DIR = str(cache_folder() / _version())
 check_cache_files()

@@ -1,7 +1,6 @@
 """Fork the processes of the ranks, watch them and end them."""
 
 import faulthandler
-import gc
 import mmap
 import os
 import re
@@ -22,6 +21,7 @@ from hardware.launcher.simulated.ranks.arena import leave_note, read_note, share
 from hardware.launcher.simulated.ranks.wire import Wire, wire
 from hardware.memory_file import memory_file
 from hardware.simulated.engine.code_place import CodePlace, is_the_users
+from harness.environment.ending import freeze_until_exit
 from harness.environment.limits import allow_files_for
 from harness.environment.system import SIGRTMAX
 from harness.errors import TwinclockError, WorkerFailed
@@ -185,7 +185,7 @@ def forked(
     with guarded() as guard:
         try:
             with adapted:
-                gc.freeze()  # a collection in a rank would copy what it looks at
+                freeze_until_exit()  # a collection in a rank would copy what it looks at
                 if num_ranks >= huge_pages.FROM_RANKS:
                     huge_pages.gather()
                 for rank in range(num_ranks):

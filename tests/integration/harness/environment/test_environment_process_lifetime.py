@@ -1,6 +1,7 @@
 """The start and the end of a run's process are shortened without changing what it does."""
 
 import gc
+import os
 import subprocess
 import sys
 
@@ -29,3 +30,28 @@ atexit.register(Problem.log.write, "last words")
 """
     subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=True)
     assert (tmp_path / "log").read_text() == "last words"
+
+
+@pytest.mark.parametrize(("library", "printed"), [("nanobind", b"destroyed"), ("pybind11_builtins", b"")])
+def test_a_quick_exit_destroys_objects_only_if_a_library_would_report_them_as_leaks(library, printed):
+    code = f"""
+import os
+from harness.environment.ending import end_quickly
+end_quickly()
+metaclass = type("nb_type", (type,), dict(__module__={library!r}))
+class Bound(metaclass=metaclass):
+    def __del__(self, write=os.write):
+        write(1, b"destroyed")
+Bound.instance = Bound()
+"""
+    assert subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=True, capture_output=True).stdout == printed
+
+
+@pytest.mark.slow
+def test_a_run_compiles_its_kernels_although_numba_is_told_not_to(tmp_path):
+    settings = ["experiment=smallest", "baseline=none", "tracking=none", f"runs_dir={tmp_path}"]
+    environment = os.environ | {"NUMBA_DISABLE_JIT": "1"}
+    done = subprocess.run(
+        [sys.executable, "run.py", *settings], cwd=ROOT, env=environment, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0 and done.stderr.count("NUMBA_DISABLE_JIT") == 1, done.stderr
