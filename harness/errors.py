@@ -18,6 +18,7 @@ The command line prints the message, after the traceback that `WorkerFailed` err
 import errno
 import re
 
+from harness.hidden_devices import explain_hidden_devices
 from harness.tracebacks import own_place, shortened
 
 REMEDIES = {
@@ -131,6 +132,9 @@ def describe_error(error: BaseException) -> str:
     """
     name = type(error).__name__
     message = str(error)
+    fix = explain_hidden_devices(error)
+    if fix and fix not in message:
+        return f"{name}: {' '.join(message.split())[:_LONGEST]} ({fix})"
     if message.partition("\n")[0].strip():
         return f"{name}: {message}"
     message = message.strip()

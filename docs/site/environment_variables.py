@@ -22,6 +22,7 @@ SECTIONS = {
             "beside the source",
             "The folder of compiled kernels. If the source's folder is not writable, they are kept in the cache.",
         ),
+        ("NUMBA_DISABLE_JIT", "`0`", "It is ignored with a note, since Twinclock's kernels only work when compiled."),
         (
             "TWINCLOCK_CALIBRATION",
             "the stored one",
@@ -65,6 +66,11 @@ SECTIONS = {
             "all devices",
             "The devices that `hardware=gpus` may use. Twinclock empties it in its processes that need no GPU "
             "(docs/guides/gpus.md).",
+        ),
+        (
+            "TWINCLOCK_KEEP_GPUS",
+            "`0`",
+            "With `1`, your code also sees the GPUs in simulated runs and in runs on CPUs. Torch may then start CUDA.",
         ),
         ("GLOO_SOCKET_IFNAME", "gloo's choice", "The network interface of gloo under `hardware=torchrun`."),
         (

@@ -2,7 +2,7 @@
 
 import os
 
-NO_DEVICES = {"CUDA_VISIBLE_DEVICES": ""}  # the environment of a process that sees no GPU
+from harness.hidden_devices import NO_DEVICES, keeps_devices
 
 
 def hide_devices() -> None:
@@ -11,4 +11,5 @@ def hide_devices() -> None:
     Where torch sees a GPU, a step of Adam on the CPU asks for the current stream and so starts CUDA, and the first
     backward pass starts a thread for each device.
     """
-    os.environ.update(NO_DEVICES)
+    if not keeps_devices():
+        os.environ.update(NO_DEVICES)

@@ -22,11 +22,11 @@ from typing import Any, Generic, Self, TypeVar
 
 from harness.environment.child_signals import pass_on_suspension
 from harness.environment.claims import try_preemption
-from harness.environment.devices import NO_DEVICES
 from harness.environment.limits import allow_files_for, free_bytes
 from harness.environment.pool_process import PoolProcess
 from harness.environment.processes import describe_exit, read_allocated_bytes
 from harness.errors import UserError
+from harness.hidden_devices import NO_DEVICES, keeps_devices
 
 Job = TypeVar("Job")
 Result = TypeVar("Result")
@@ -50,7 +50,7 @@ class ProcessPool(Generic[Job, Result]):
         cores: the core of each process. Without one, a simulation would stay on whichever core it begins.
         context: the `multiprocessing` context that starts the processes, by "forkserver" or "spawn".
         death_message: the message of `ProcessDied`, in which "{}" stands for words such as "exited with code 1".
-        needs_devices: whether the jobs use a GPU. Otherwise the processes see none.
+        needs_devices: whether the jobs use a GPU. Otherwise the processes see none, unless the user keeps them.
 
     Attributes:
         peak_bytes: the most memory that any process has had.
@@ -70,7 +70,7 @@ class ProcessPool(Generic[Job, Result]):
         self._cores = cores
         self._context = context
         self._death_message = death_message
-        self._environment = {} if needs_devices else NO_DEVICES
+        self._environment = {} if needs_devices or keeps_devices() else NO_DEVICES
         self._processes: list[PoolProcess] = []
         self._numbers = count()
         self._jobs: dict[int, Job] = {}  # by their numbers, until their results are asked for

@@ -13,7 +13,7 @@ from harness.environment.system import allowed_cpus, is_linux
 from twinclock_imports import ROOT
 
 
-def may_run_side_by_side(config: DictConfig, is_our_task: bool = False) -> bool:
+def may_run_side_by_side(config: DictConfig, is_our_task: bool = False, holds_devices: bool = False) -> bool:
     """Return whether the simulated jobs of a sweep may run in other processes than the sweep's.
 
     A chosen launcher decides that by itself. A user's callback or Hydra application may collect results in the process
@@ -21,13 +21,14 @@ def may_run_side_by_side(config: DictConfig, is_our_task: bool = False) -> bool:
 
     Args:
         is_our_task: whether the jobs run `run_task` and nothing else, whichever script has started the sweep.
+        holds_devices: whether this process has kept the GPUs for some jobs, so that simulated ones need another.
     """
     hydra = config.hydra
     if not str(hydra.launcher._target_).endswith(".BasicLauncher") or {*hydra.callbacks} != {"report"}:
         return False
     if hydra.job.chdir or not (is_our_task or _is_run_py()) or not is_linux():
         return False
-    return (hydra.sweeper.get("n_jobs") or len(allowed_cpus())) != 1
+    return holds_devices or (hydra.sweeper.get("n_jobs") or len(allowed_cpus())) != 1
 
 
 def choose_cores(config: DictConfig, num_jobs: int) -> list[int]:
@@ -39,6 +40,12 @@ def choose_cores(config: DictConfig, num_jobs: int) -> list[int]:
         return [cores[number % len(cores)] for number in range(min(wanted, num_jobs))]
     free = sorted({*cores} - find_busy_cpus())
     return free[: int(min(num_jobs, cpu_quota() or len(free)))]
+
+
+def choose_one_core() -> int:
+    """Return the core for jobs that run in turn in another process, which is a free one if there is any."""
+    cores = {*allowed_cpus()}
+    return min(cores - find_busy_cpus() or cores)
 
 
 def find_overwritten_file() -> str:

@@ -23,6 +23,7 @@ from harness.commands.sweeps.log import terminal
 from harness.commands.sweeps.matching import Matcher, Settings, read_settings
 from harness.commands.sweeps.saved import SavedJob, SavedSweep
 from harness.commands.sweeps.typed_values import read_values
+from harness.commands.unneeded_devices import needs_devices
 from harness.environment.sizes import JOBS
 from harness.errors import UserError
 from harness.problems.users.custom.supervised import Supervised
@@ -51,6 +52,7 @@ class Job:
         refusal: why the job cannot run, in one sentence; "" if it can.
         runs_alone: whether no other job may run beside it.
         is_new: whether the sweep's folder does not know the job yet.
+        avoids_devices: whether the job leaves the sweep's process if that sees the GPUs.
     """
 
     number: int
@@ -60,6 +62,7 @@ class Job:
     refusal: str
     runs_alone: bool = True
     is_new: bool = True
+    avoids_devices: bool = False
 
     def for_launcher(self) -> list[str]:
         """Return the job's overrides with its folder and number, since launchers number their jobs anew."""
@@ -85,6 +88,7 @@ class JobChecks:
         self.is_resumed = is_resumed
         self.folders: dict[tuple[str, ...], tuple[int, str]] = {}  # the number in its check, and the folder for that
         self.runs_alone: dict[tuple[str, ...], bool] = {}
+        self.avoids_devices: dict[tuple[str, ...], bool] = {}
         self.settings: dict[tuple[str, ...], Settings] = {}
         self._options: dict[tuple[str, ...], Mapping[str, str]] = {}
 
@@ -300,6 +304,7 @@ def _check_job(checks: JobChecks, overrides: tuple[str, ...], number: int) -> Ma
             checks.folders[overrides] = number, str(config.hydra.sweep.subdir)
             setup = build_setup(config)
             checks.runs_alone[overrides] = _must_run_alone(setup)
+            checks.avoids_devices[overrides] = not (_measures_cores(setup) or needs_devices(config))
             if checks.is_resumed:
                 options = {group: config.hydra.runtime.choices.get(group) for group in GROUPS}
                 checks.settings[overrides] = options | read_settings(config) | {WORKERS: find_num_workers(setup)}
@@ -319,10 +324,16 @@ def _must_run_alone(setup: Setup) -> bool:
     Real runs and twins of this machine measure its cores. A run with checkpoints needs its own handlers of signals.
     """
     hardware = setup.hardware
-    measures = is_twin(setup.calibration) and not stored_calibration.is_named()
-    if not isinstance(hardware, Simulated) or measures or setup.settings.checkpoint.is_on:
+    if not isinstance(hardware, Simulated) or _measures_cores(setup) or setup.settings.checkpoint.is_on:
         return True
     return hardware.values_on != 1 or not all(isinstance(device, Roofline | Fixed) for device in hardware.devices)
+
+
+def _measures_cores(setup: Setup) -> bool:
+    """Return whether a job is a real run, or a twin that measures this machine."""
+    if not isinstance(setup.hardware, Simulated):
+        return True
+    return is_twin(setup.calibration) and not stored_calibration.is_named()
 
 
 def _explain_problems(sweep: DictConfig, fitted: Sequence[Fitted[Mapping[str, str]]]) -> list[str]:
@@ -347,7 +358,8 @@ def _make_job(checks: JobChecks, number: int, fitted: Fitted, folder: str = "") 
     usual = folder_name(number, choices(sweep, fitted.overrides), settings.get("seed", sweep.seed), varied)
     folder = folder or checks.find_folder(fitted.overrides, number) or usual
     runs_alone = checks.runs_alone.get(fitted.overrides, True)
-    return Job(number, [*fitted.overrides], folder, label(given, varies), fitted.refusal, runs_alone)
+    job = Job(number, [*fitted.overrides], folder, label(given, varies), fitted.refusal, runs_alone)
+    return replace(job, avoids_devices=checks.avoids_devices.get(fitted.overrides, False))
 
 
 def choices(sweep: DictConfig, overrides: Sequence[str]) -> Mapping[str, Any]:

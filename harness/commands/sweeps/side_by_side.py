@@ -26,6 +26,7 @@ from harness.terminal.progress import Progress
 LaunchJob = Callable[[Job], JobReturn]
 
 STOP_S = 30.0  # the time that interrupted jobs get to write their records
+SAVE_S = 3600.0  # that time for a job that runs alone, which may have to finish a step and save a checkpoint
 _DIED = "its process {}: see its log.txt, or resume the sweep with hydra.sweeper.n_jobs=1 if memory has run out"
 
 
@@ -37,10 +38,12 @@ def run_side_by_side(
     returned: list[JobReturn] = []
     console = Terminal()
     progress = Progress(console if console.is_interactive else Console(quiet=True))
+    title = f"simulating up to {len(cores)} jobs at once" if len(cores) > 1 else "simulating"
+    stop_s = SAVE_S if any(job.runs_alone for job in jobs) else STOP_S
     with (
         ProcessPool(launch_job, cores=cores, context=start_job_server(), death_message=_DIED) as pool,
-        _pass_on_interrupt(pool),
-        progress.phase(f"simulating up to {len(cores)} jobs at once", len(jobs), of="jobs", rate="") as update,
+        _pass_on_interrupt(pool, stop_s),
+        progress.phase(title, len(jobs), of="jobs", rate="") as update,
     ):
         update(0)
         results = pool.run_in_order(jobs)
@@ -69,10 +72,10 @@ def _record_death(directory: Path, job: Job, death: ProcessDied) -> None:
 
 
 @contextmanager
-def _pass_on_interrupt(pool: ProcessPool) -> Iterator[None]:
+def _pass_on_interrupt(pool: ProcessPool, stop_s: float) -> Iterator[None]:
     """Let the running jobs end as they would in turn. Ctrl-C does not reach them, and they ignore SIGTERM."""
     try:
         yield
     except KeyboardInterrupt:
-        pool.stop_jobs(STOP_S)
+        pool.stop_jobs(stop_s)
         raise

@@ -14,7 +14,7 @@ from harness.calibration.in_use import share_calibration
 from harness.commands.job_server import wait_for_job_server
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.changed_files import explain_changed_files
-from harness.commands.sweeps.cores import choose_cores, find_overwritten_file
+from harness.commands.sweeps.cores import choose_cores, choose_one_core, find_overwritten_file
 from harness.commands.sweeps.job import is_local
 from harness.commands.sweeps.journal import Ended
 from harness.commands.sweeps.lines import print_job
@@ -38,6 +38,7 @@ def sweep(
     at_once: int | None,
     arguments: Sequence[str] = (),
     launch_job: LaunchJob | None = None,
+    holds_devices: bool = False,
 ) -> list[JobReturn]:
     """Run all jobs that can run and have not finished; return the launcher's results.
 
@@ -48,6 +49,7 @@ def sweep(
         at_once: the number of jobs to pass to the launcher at a time; None for all.
         arguments: the command line as it was typed, which is saved for `resume=`.
         launch_job: runs a job in another process, beside others; None if all jobs go to the launcher.
+        holds_devices: whether this process has kept the GPUs for some jobs, so that simulated ones need another.
 
     Raises:
         UserError: if no job can run, the folder has another sweep, or this one lacks its jobs or is still running.
@@ -77,7 +79,7 @@ def sweep(
         if note := explain_changed_files([directory / ended.folder for ended in finished.values()], _runs_dir(config)):
             Terminal().say(f"note: {note}")
         calibrate()
-        return _launched(config, launcher, launch_job, jobs, at_once, finished)
+        return _launched(config, launcher, launch_job, jobs, at_once, finished, holds_devices)
 
 
 def _describe_jobs(jobs: Sequence[Job]) -> list[SavedJob]:
@@ -123,6 +125,7 @@ def _launched(
     jobs: Sequence[Job],
     at_once: int | None,
     finished: Mapping[int, Ended],
+    holds_devices: bool,
 ) -> list[JobReturn]:
     directory = Path(config.hydra.sweep.dir)
     for job in jobs:
@@ -142,6 +145,10 @@ def _launched(
             else:
                 returned += run_side_by_side(config, launch_job, shared, cores)
                 left = [job for job in left if job.runs_alone]
+        apart = [job for job in left if job.avoids_devices]
+        if launch_job is not None and apart and holds_devices and not find_overwritten_file():
+            returned += run_side_by_side(config, launch_job, apart, [choose_one_core()])
+            left = [job for job in left if not job.avoids_devices]
         with _reported(config):
             while left:
                 some, left = left[:at_once], left[at_once:] if at_once else []

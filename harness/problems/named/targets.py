@@ -13,6 +13,7 @@ from hydra.utils import instantiate
 
 from harness.data_files import reads, writes
 from harness.errors import TwinclockError, UserError, require
+from harness.hidden_devices import explain_hidden_devices
 from harness.libraries import LIBRARIES
 from twinclock_imports.users_modules import NameClash
 
@@ -68,6 +69,7 @@ def reported(what: str, fix: str) -> Iterator[None]:
             raise UserError(f"{what}: {cause}") from error
         own = [each for each in traceback.extract_tb(cause.__traceback__) if not each.filename.startswith(_LIBRARIES)]
         where = f" in {own[-1].filename} line {own[-1].lineno}" if own else ""
+        fix = explain_hidden_devices(cause) or fix
         raise UserError(f"{what} ({type(cause).__name__}{where}: {' '.join(str(cause).split())}): {fix}") from error
 
 

@@ -54,6 +54,7 @@ def talk(folder, *arguments, trials=()):
         server.trials += trials
         settings = environment(server, folder) | {"PYTHONPATH": str(ROOT)}
         settings["PATH"] = f"{Path(sys.executable).parent}:{settings['PATH']}"  # an agent starts `python`
+        settings["WANDB_APP_URL"] = f"{settings['WANDB_BASE_URL']}/wandb"
         if trials:
             del settings["WANDB_MODE"]
         with Python(arguments, cwd=folder, env=settings) as process:
@@ -100,8 +101,7 @@ def test_a_comparison_is_uploaded_with_its_figures(conversation):
     assert figure["data"][0]["type"] == "scatter"
 
 
-def test_a_dashboard_is_uploaded_with_the_real_twin_as_its_baseline(tmp_path, monkeypatch):
-    monkeypatch.setenv("WANDB_APP_URL", "http://127.0.0.1/wandb")  # this address is only printed
+def test_a_dashboard_is_uploaded_with_the_real_twin_as_its_baseline(tmp_path):
     twin, _ = write_twins(tmp_path / "runs")
     printed, calls = talk(tmp_path, "-m", "harness.commands.dashboard", "runs")
     (view,) = [asked for name, asked in calls if name == "UpsertView2"]
