@@ -26,7 +26,7 @@ from typing import Any
 
 from harness.compare.grouping.cells import Cell, least_disturbed
 from harness.compare.grouping.quantities import quantity, value
-from harness.compare.ranking.references import ID, OWN_ID, own_id, references
+from harness.compare.ranking.references import ID, own_id, references
 from harness.compare.ranking.timings import align_times, match_speed
 from harness.compare.reading.labels import in_brackets
 from harness.compare.reading.run import Run
@@ -37,7 +37,7 @@ from harness.errors import UserError
 from harness.records.canonical import find_class_name
 from harness.records.metrics import COMMON_KEYS, INTERVAL_KEYS, RANGE_KEYS, TIMING_KEYS
 from harness.records.speedup import Speedup
-from harness.records.time_scale import BEST_FACTOR, get_factor
+from harness.records.time_scale import BEST_FACTOR, OWN_ID, get_factor
 from harness.target import BLEW_UP, is_rough
 from harness.terminal.doubts import CHEAPER_STEP, has_cheaper_step
 
