@@ -146,6 +146,10 @@ class RealMachine(Hardware):
             notices += self.check_placement(f"hardware.memory_policy={self.memory_policy}")
         return notices + self._note_slow_cores()
 
+    def count_sockets(self) -> int:
+        """Return the number of sockets that have workers; 1 if the workers are not pinned."""
+        return self._crew.num_nodes
+
     def check_placement(self, setting: str) -> list[str]:
         """Return a notice if the system does not let a setting place memory. With one NUMA node nothing is lost.
 

@@ -79,7 +79,16 @@ def test_a_better_problem_is_named_only_in_place_of_the_default(typed, better):
 @pytest.mark.parametrize(
     ("typed", "throughput", "settings"),
     [
-        ("algorithm=hogwild", 0.05, "problem=word2vec"),
+        ("algorithm=hogwild", 0.05, "algorithm.sharing=replica_per_node"),
+        (
+            "algorithm=hogwild hardware=sim_epyc hardware.num_workers=128",
+            0.8,
+            "algorithm.sharing=replica_per_node algorithm.merge_every=2048",
+        ),
+        ("algorithm=hogwild hardware=sim_numa4", 0.05, "problem=word2vec"),
+        ("algorithm=hogwild hardware.memory.pin_policy=fill", 0.05, "problem=word2vec"),
+        ("algorithm=hogwild hardware=numa2 hardware.num_workers=2 hardware.pinning=false", 0.5, "problem=word2vec"),
+        ("algorithm=hogwild algorithm.sharing=replica_per_node", 0.9, "problem=word2vec"),
         ("algorithm=svrg", 0.4, "algorithm=hogwild problem=word2vec"),
         ("algorithm=ddp", 0.3, "problem=mnist1d"),
         ("algorithm=pipeline", 0.3, "algorithm=all_reduce problem=mnist1d"),

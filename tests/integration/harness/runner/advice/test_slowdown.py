@@ -29,6 +29,7 @@ def summary_of(arguments, folder):
     ("settings", "cause"),
     [
         (f"{SPARSE} algorithm=hogwild", "cache lines"),
+        ("algorithm=hogwild hardware=sim_numa2 budget.epochs=4", "cache lines"),
         (f"{FAR} algorithm=all_reduce algorithm.accumulate=2", "communication"),
         (f"{DIGITS} algorithm=all_reduce", "epochs"),
         (f"{DIGITS} algorithm=pipeline", "even one worker"),
@@ -48,8 +49,9 @@ def test_a_slow_run_on_the_default_problem_prints_its_cause_and_one_command(tmp_
     typed = ["algorithm=hogwild", "hardware=sim_numa2", "budget.epochs=0.1", "budget.observations=1"]
     summary, printed = summary_of([*typed, "tracking=files", f"runs_dir={tmp_path}"], tmp_path)
     assert re.findall(r"^  (slower|try|better) ", printed, re.M) == ["slower", "try"]
-    assert "cache lines" in summary["speedup/cause"] and "replica" not in printed
-    assert summary["speedup/command"].endswith(" problem=word2vec") and "speedup/better_problem" in summary
+    assert "cache lines" in summary["speedup/cause"] and "blow up" not in printed
+    assert summary["speedup/command"].endswith(" algorithm.sharing=replica_per_node")
+    assert "word2vec" in summary["speedup/better_problem"]
 
 
 @pytest.mark.parametrize(
