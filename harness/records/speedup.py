@@ -12,7 +12,7 @@ from harness.target import Target
 
 
 class Trained(Protocol):
-    """What a speedup needs of a run."""
+    """A run that has a summary and a curve, such as a stored run or one that has just ended."""
 
     @property
     def summary(self) -> Mapping[str, Any]:

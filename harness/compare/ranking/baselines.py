@@ -28,7 +28,7 @@ from harness.compare.grouping.cells import Cell, least_disturbed
 from harness.compare.grouping.quantities import quantity, value
 from harness.compare.ranking.references import ID, own_id, references
 from harness.compare.ranking.timings import align_times, match_speed
-from harness.compare.reading.labels import in_brackets
+from harness.compare.reading.labels import in_brackets, split_settings
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import complete_runs
 from harness.compare.reading.settings import depends_on_length, training
@@ -160,8 +160,11 @@ def _identify_steps(known: Mapping[str, Run]) -> dict[str, tuple]:
     steps: dict[str, tuple] = {run_id: (run_id,) for run_id in known}
     sequential = [run for run in known.values() if run.config and _is_sequential(run)]
     for run in number_versions(complete_runs(sequential)):
-        settings = frozenset(item for item in training(run.manifest) if not item[0].startswith(_FREE_SETTINGS))
-        steps[run.id] = (run.kind, run.option, run.machine, settings, *run.problem_variant.values())
+        settings = {name: value for name, value in training(run.manifest) if not name.startswith(_FREE_SETTINGS)}
+        # A baseline's manifest lacks the class of its optimizer, but its name has the option.
+        named = split_settings(in_brackets(run.name, run.option))
+        settings["algorithm.optimizer"] = tuple(setting for setting in named if setting.startswith("optimizer="))
+        steps[run.id] = (run.kind, run.option, run.machine, frozenset(settings.items()), *run.problem_variant.values())
     return steps
 
 

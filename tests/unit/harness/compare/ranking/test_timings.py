@@ -106,8 +106,8 @@ def test_a_disturbed_run_does_not_move_the_times_of_the_others(tmp_path):
 
 def test_a_sweep_has_the_same_table_after_its_jobs_got_the_best_baseline(tmp_path, monkeypatch):
     monkeypatch.setattr(rebasing, "update_runs", lambda folders: [])
-    slow = write_sequential(tmp_path, 0.1, "sgd(optimizer=adam)", config=ADAM)  # only its record is faster
-    fast = write_sequential(tmp_path, 0.2, config=PLAIN)
+    slow = write_sequential(tmp_path, 0.1, "sgd(optimizer=adam)")  # only its record is faster
+    fast = write_sequential(tmp_path, 0.2)
     write_timed(tmp_path / "two", 0.2, slow, 2.0, workers=2)
     write_timed(tmp_path / "three", 0.1, slow, 2.5, workers=3)
     write_timed(tmp_path / "four", 0.1, fast, 1.5, workers=4)
