@@ -19,6 +19,7 @@ from harness.environment.whole_files import ASIDE, add_files
 from harness.errors import UserError, require, unwritable
 from harness.records.canonical import to_json
 from harness.records.metrics import Row, Summary
+from harness.terminal.caveats import CAVEATS, store_caveats_
 
 FILES: tuple[str, ...] = (
     "manifest.json",
@@ -33,7 +34,7 @@ FILES += ("model.safetensors", "model.rest.safetensors", "adapter_model.safetens
 USERS = "users.json"
 FILES += (USERS,)
 # The entries whose text may quote a setting, and so is scrubbed.
-SENTENCES = ("notices", "changes", "run/error", "run/warning")
+SENTENCES = ("notices", "changes", "run/error", "run/warning", CAVEATS)
 Status = Literal["running", "finished", "failed", "diverged", "interrupted"]
 
 
@@ -117,7 +118,9 @@ class Record:
         manifest = self.manifest()
         stamp = {f"run/{key}": manifest[key] for key in ("id", "name", "kind")}
         stamp |= {"run/status": status, "time/clock": manifest["clock"]}
-        self._write("summary.json", stamp | ({"run/error": error} if error else {}) | summary)
+        stamped = stamp | ({"run/error": error} if error else {}) | summary
+        store_caveats_(stamped)
+        self._write("summary.json", stamped)
 
     def attach(self, name: str, write: Callable[[Path], object]) -> None:
         """Add a file of any kind, atomically."""
@@ -206,8 +209,11 @@ class Record:
         return content
 
 
-def _scrubbed(lines: str | Sequence[str]) -> str | list[str]:
-    return scrubbed(lines) if isinstance(lines, str) else [*map(scrubbed, lines)]
+def _scrubbed(entry: Any) -> Any:
+    """Return a sentence, a caveat or a list of these without the values of environment variables."""
+    if isinstance(entry, dict):
+        return entry | {key: scrubbed(entry[key]) for key in ("sentence", "fix")}
+    return scrubbed(entry) if isinstance(entry, str) else [*map(_scrubbed, entry)]
 
 
 def has_run(directory: Path) -> bool:

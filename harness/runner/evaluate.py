@@ -30,7 +30,7 @@ from harness.runner.evaluation.missed_target import revise_target_advice, summar
 from harness.runner.evaluation.replicas import add_exchanges_
 from harness.runner.evaluation.snapshots import Evaluator, Point, join_snapshots
 from harness.runner.evaluation.stalling import describe_lost_patience
-from harness.runner.evaluation.warnings import find_warning
+from harness.runner.evaluation.warnings import find_warnings
 from harness.runner.kinds import choose_kind
 from harness.runner.resume.attempts import Attempts
 from harness.runner.resume.counts import count_worker_batches
@@ -38,6 +38,7 @@ from harness.runner.resume.rules import explain_rollback
 from harness.runner.setup import Setup
 from harness.state.weights import delete_weights
 from harness.target import BLEW_UP, GIVEN_UP, STOPPED, Target, drop_crossing, has_blown_up
+from harness.terminal.caveats import store_caveats_
 
 _TIMED = ("time/", "perf/", "goodput/", "target/time", "target/exchange", "target/advice")
 
@@ -135,8 +136,7 @@ def _summarize_execution(
         summary[GIVEN_UP] = True
     if is_whole and has_blown_up(summary, live.rows):
         summary[BLEW_UP] = True
-    if found := find_warning(setup, summary, live.rows, due_samples if is_whole else None, stall):
-        summary["run/warning"] = found
+    store_caveats_(summary, find_warnings(setup, summary, live.rows, due_samples if is_whole else None, stall))
     return choose_kind(setup.problem, setup.timed_as).complete_summary(setup, execution, summary)
 
 

@@ -37,6 +37,7 @@ from harness.runner.setup import Setup
 from harness.runner.show_command import format_show_command
 from harness.runner.users import record_users
 from harness.settings.folders import shown
+from harness.terminal.caveats import store_caveats_
 from harness.terminal.console import Terminal
 from harness.terminal.summary import show
 
@@ -100,6 +101,7 @@ class Recording:
 
     def finish(self, outcome: Outcome, references: References | None = None) -> None:
         """Write the outcome to the files, and then send it to the tracker, with the baselines that it ends with."""
+        store_caveats_(outcome.summary)
         if self._record is not None:
             self._write_files(outcome, self._record)
         if self._tracker is not None:

@@ -21,6 +21,12 @@ SWEEP_MARK = "defaults_give_way"
 USERS_MARK = "traces_name_users"
 SWEEP_MARKS = (SWEEP_MARK, USERS_MARK)
 REPLACES = " replaces the default, since "  # stands between the setting and the reason in a note
+RESUMING = "resuming from "  # begins the note of a run that goes on
+
+
+def is_routine(note: str) -> bool:
+    """Return whether a note only says which default a run has taken, or where it has resumed."""
+    return REPLACES in note or note.startswith(RESUMING)
 
 
 class Defaults:

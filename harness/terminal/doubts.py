@@ -1,4 +1,4 @@
-"""Says why a measured speedup cannot be believed, for the summary of a run and for the rows of a table."""
+"""Says why a measured speedup cannot be believed."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -11,22 +11,23 @@ NOISE = 1.05  # a throughput may exceed the number of workers by this factor, as
 WIDE = 2.0  # the median of repeated timings says little if the best is this many times the worst
 
 
-def describe_doubt(summary: Mapping[str, Any]) -> str:
-    """Return why a speedup is doubtful, and what to do; "" if it is not. Only a twin's virtual time is measured.
+def explain_doubt(summary: Mapping[str, Any]) -> tuple[str, str]:
+    """Return why a speedup is doubtful, or "" if it is not, and what to do. Only a twin's virtual time is measured.
 
     >>> run = {"speedup/throughput": 6.93, "run/num_workers": 2, "speedup/baseline_s": 0.012, "run/id": "1"}
-    >>> describe_doubt(run | {"speedup/baseline_id": "0", "time/clock": "wall"})
-    '6.93x throughput is more than 2 workers can give; a baseline of 12 ms is too short to time: measure it again with baseline=fresh, or raise budget.epochs'
-    """  # noqa: E501
-    if "speedup/throughput" not in summary or summary.get("speedup/baseline_id") == summary["run/id"]:
-        return ""
-    excess = _describe_excess(summary)
+    >>> explain_doubt(run | {"speedup/baseline_id": "0", "time/clock": "wall"})[0]
+    '6.93x throughput is more than 2 workers can give; a baseline of 12 ms is too short to time'
+    """
+    if "speedup/scaling" in summary:  # the launcher has judged the speedup of a script
+        return summary.get("speedup/advice", ""), ""
+    if "speedup/throughput" not in summary or summary.get("speedup/baseline_id") == summary.get("run/id"):
+        return "", ""
     if summary.get("time/clock") != "wall":
-        is_doubtful = excess and "measured/step_s" in summary
-        return f"{excess}: repeat the command on idle cores, so that the twin is timed again" if is_doubtful else ""
-    reasons = "; ".join(filter(None, [excess, _describe_noise(summary)]))
+        excess = _describe_excess(summary) if "measured/step_s" in summary else ""
+        return excess, "repeat the command on idle cores, so that the twin is timed again"
+    reasons = "; ".join(filter(None, [_describe_excess(summary), _describe_noise(summary)]))
     fix = "baseline=full" if "speedup/baseline_limit" in summary else "baseline=fresh, or raise budget.epochs"
-    return f"{reasons}: measure it again with {fix}" if reasons else ""
+    return reasons, f"measure it again with {fix}"
 
 
 def has_cheaper_step(config: Mapping[str, Any], baseline: Mapping[str, Any]) -> bool:
@@ -49,7 +50,8 @@ def has_cheaper_step(config: Mapping[str, Any], baseline: Mapping[str, Any]) -> 
 def _describe_excess(summary: Mapping[str, Any]) -> str:
     ratio = summary["speedup/throughput"]
     num_workers = summary["run/num_workers"]
-    if ratio <= NOISE * num_workers or summary.get(CHEAPER_STEP):
+    margin = max(NOISE, 1 + summary.get("speedup/timing_margin_frac", 0.0))
+    if ratio <= margin * num_workers or summary.get(CHEAPER_STEP):
         return ""
     return f"{written(ratio)}x throughput is more than {num_workers} worker{'' if num_workers == 1 else 's'} can give"
 
@@ -61,6 +63,6 @@ def _describe_noise(summary: Mapping[str, Any]) -> str:
         high = summary["speedup/throughput_max"]
         return f"its timings give {written(low)}x to {written(high)}x throughput" if high > WIDE * low else ""
     baseline_s = summary.get("speedup/baseline_s", SHORT_S)
-    if baseline_s < SHORT_S and "speedup/timing_factor" not in summary:
+    if baseline_s < SHORT_S and "speedup/timings" not in summary:
         return f"a baseline of {seconds(baseline_s, dict(summary))} is too short to time"
     return ""

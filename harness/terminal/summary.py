@@ -1,23 +1,22 @@
 """Prints the summary of a run on the console."""
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Any
 
 from rich.console import Console
 from rich.text import Text
 
 from harness.target import DECIDED, NOISE, Target, is_rough
-from harness.terminal.doubts import describe_doubt
+from harness.terminal.caveats import list_caveats
 from harness.terminal.goodput import goodput
-from harness.terminal.guesses import describe_missing_tests, describe_own_step, describe_unpriced_operators
+from harness.terminal.guesses import describe_own_step
 from harness.terminal.numbers import seconds, written
 from harness.terminal.predicted import known_error, period, pipeline, predicted, server, timed_as
 from harness.terminal.primitives import primitives
 from harness.terminal.speedup import describe_self_speedup, describe_speedup, describe_spread, describe_tuning
 
 NOTABLE_NOISE = 0.02  # the summary leaves out a smaller `target/noise_frac`
-DISTURBED = 0.1  # a run is disturbed if a worker loses this fraction of its time to other programs
 
 
 def show(
@@ -48,29 +47,22 @@ def _list_results(summary: dict[str, Any]) -> list[tuple[str, str]]:
     """Return the lines that every summary has: the results, and every reason to doubt them."""
     return [
         ("speedup", describe_speedup(summary)),
-        ("baseline", summary.get("speedup/baseline_limit", "")),
-        ("disturbed", _disturbed(summary)),
-        ("doubt", describe_doubt(summary)),
+        *label_caveats(summary),
         ("slower", summary.get("speedup/cause", "")),
         ("try", summary.get("speedup/command", "")),
         ("timed as", timed_as(summary)),
         ("scaled by", summary.get("measured/note", "")),
         ("measured", describe_own_step(summary)),
-        ("warning", summary.get("measured/warning", "")),
-        ("warning", describe_missing_tests(summary)),
-        ("unpriced", describe_unpriced_operators(summary)),
         ("target", _target(summary)),
         ("statistics", "" if _has_sure_efficiency(summary) else _statistics(summary)),
         ("stopped", summary.get("run/stopped", "")),
         ("metrics", _metrics(summary)),
         ("replicas", _replicas(summary)),
         ("advice", summary.get("target/advice") or summary.get("speedup/advice", "")),
-        ("warning", summary.get("run/warning", "")),
         ("changed", summary.get("run/changes", "")),
         ("deaths", _deaths(summary)),
         ("goodput", goodput(summary, seconds)),
         ("hardware", _hardware(summary)),
-        ("data", summary.get("data/advice", "")),
         ("sim error", summary.get("sim/accuracy", "")),
         ("messages", _messages(summary)),
         ("predicted", predicted(summary)),
@@ -83,6 +75,11 @@ def _list_results(summary: dict[str, Any]) -> list[tuple[str, str]]:
         ("uneven", _uneven(summary)),
         ("search", _search(summary)),
     ]
+
+
+def label_caveats(summary: dict[str, Any]) -> list[tuple[str, str]]:
+    """Return the line of each of a run's caveats."""
+    return [(caveat.traits.label, caveat.text) for caveat in list_caveats(summary)]
 
 
 def _list_details(summary: dict[str, Any]) -> list[tuple[str, str]]:
@@ -315,23 +312,6 @@ def _search(summary: dict[str, Any]) -> str:
 
 
 RESULT = ("trial", "samples", "validation_loss")  # the keys in search/results that are not settings
-
-
-def is_disturbed(summary: Mapping[str, Any], key: str = "perf/disturbed_frac") -> bool:
-    """Return whether other programs took so much of a real run's cores that its times are wrong."""
-    return summary.get(key, 0.0) >= DISTURBED
-
-
-def _disturbed(summary: dict[str, Any]) -> str:
-    """Return how much time the run and its baseline lost to other programs, if it matters.
-
-    >>> _disturbed({"perf/disturbed_frac": 0.5, "speedup/baseline_disturbed_frac": 0.01})
-    "other programs took a worker's core for 50% of this run: repeat it on idle cores"
-    """
-    keys = {"this run": "perf/disturbed_frac", "the baseline": "speedup/baseline_disturbed_frac"}
-    lost = [f"{summary[key]:.0%} of {name}" for name, key in keys.items() if is_disturbed(summary, key)]
-    fix = "repeat it on idle cores" + (" with baseline=fresh" if is_disturbed(summary, keys["the baseline"]) else "")
-    return f"other programs took a worker's core for {' and '.join(lost)}: {fix}" if lost else ""
 
 
 def _twin(summary: dict[str, Any]) -> str:

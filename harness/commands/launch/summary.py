@@ -10,7 +10,7 @@ from harness.commands.launch.step_time import MEAN_OF, PERIOD, STEP
 from harness.compare.text.sentences import counted
 from harness.records.metrics import Summary
 from harness.terminal.numbers import BYTE_UNITS, format_quantity
-from harness.terminal.summary import is_disturbed, seconds, show_lines, time_fractions, written
+from harness.terminal.summary import label_caveats, seconds, show_lines, time_fractions, written
 
 SCALINGS = {
     "weak": "each rank adds a batch to a step (--scaling weak)",
@@ -44,11 +44,8 @@ def show(console: Console, summary: Summary, timeline: str, files: str, tracking
             for one in summary.get("run/deaths", ())
         ),
         *(("no value", line) for line in _reads(summary)),
-        ("unpriced", _unpriced(summary)),
         ("speedup", _speedup(summary)),
-        ("doubt", summary.get("speedup/advice", "")),
-        ("warning", summary.get("run/warning", "")),
-        ("disturbed", _disturbed(summary)),
+        *label_caveats(summary),
         ("timeline", timeline),
         ("files", files),
         (tracker, tracking),
@@ -127,23 +124,8 @@ def _reads(summary: Summary) -> Iterator[str]:
         yield f"{len(reads) - LISTED} more places: see predicted/reads in summary.json"
 
 
-def _unpriced(summary: Summary) -> str:
-    calls = [f"{name} ({count:,})" for name, count in summary.get("sim/unpriced_operators", {}).items()]
-    more = f" and {len(calls) - LISTED} more" if calls[LISTED:] else ""
-    return (
-        f"calls without a price of their own, timed by their bytes: {', '.join(calls[:LISTED])}{more}" if calls else ""
-    )
-
-
 def _speedup(summary: Summary) -> str:
     if summary.get("speedup/baseline_id", summary["run/id"]) == summary["run/id"]:
         return ""
     against = f"{written(summary['speedup/throughput'])}x throughput against {summary['speedup/baseline_name']}"
     return f"{against}, if {SCALINGS[summary['speedup/scaling']]}"
-
-
-def _disturbed(summary: Summary) -> str:
-    if not is_disturbed(summary):
-        return ""
-    lost = summary["perf/disturbed_frac"]
-    return f"other programs took a rank's core for {lost:.0%} of this run: repeat it on idle cores"

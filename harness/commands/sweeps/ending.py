@@ -6,7 +6,7 @@ from pathlib import Path
 from harness.commands.compare import write_html
 from harness.commands.dashboard import end_with_workspace
 from harness.commands.sweeps import journal
-from harness.commands.sweeps.lines import list_warnings
+from harness.commands.sweeps.lines import list_notes
 from harness.commands.sweeps.rebasing import rebase
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped, read_runs, with_readable_rows
@@ -28,8 +28,9 @@ def conclude(directory: Path) -> int:
         runs, skipped = read_runs([directory])
         # the reasons of failed jobs have been printed already, in each job's line
         reported = {(directory / each.folder).resolve() for each in failed}
-        if warnings := [*list_warnings(directory, [*ended], runs)]:
-            console.say("\n".join(["", *warnings]))
+        notes = list(list_notes(directory, [*ended], runs))
+        if notes:
+            console.say("\n".join(["", *notes]))
         if runs:
             show(runs, [each for each in skipped if each.directory.resolve() not in reported], console)
             for sentence in rebase(runs):

@@ -1,7 +1,7 @@
-"""Prints the line of each job, and the warnings of all jobs. What several jobs have in common is printed once."""
+"""Prints the line of each job, and the notes of all jobs. What several jobs have in common is printed once."""
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import cache
 from itertools import groupby
@@ -10,13 +10,8 @@ from pathlib import Path
 from harness.commands.sweeps.journal import Ended
 from harness.compare.reading.run import Run
 from harness.compare.text.sentences import blank_details
-from harness.compare.text.tuning import COMMAND, widen_tune_command
+from harness.settings.defaults import is_routine
 from harness.terminal.console import Terminal
-
-WARNINGS = ("run/warning", "data/advice")  # the keys of a summary that cast doubt on the run's results
-ADVICE = ("target/advice",)  # the keys of a summary that say how to get a result that the run lacks
-# These notes cast no doubt on a result, and the table shows the defaults in which jobs differ.
-_ROUTINE = re.compile(r"replaces the default|is that of the problem's recipe|^resuming from")
 
 
 def print_job(directory: Path, ended: Ended, width: int, console: Terminal | None = None) -> None:
@@ -34,36 +29,30 @@ def _get_printed_errors(directory: Path) -> dict[str, int]:
     return {}
 
 
-def list_warnings(directory: Path, jobs: Sequence[Ended], runs: Sequence[Run]) -> Iterator[str]:
-    """Yield a line for each warning of a sweep's finished jobs, which names the jobs that it concerns.
+def list_notes(directory: Path, jobs: Sequence[Ended], runs: Sequence[Run]) -> Iterator[str]:
+    """Yield a line for each note and each advice that finished jobs have printed to their logs.
 
-    Warnings that differ only in their numbers and commands count as one, and the first job's text is shown. A
-    command that tunes a job is shown as the command that tunes the whole sweep.
+    Those that differ only in their numbers and commands count as one, and the first job's text is shown.
     """
     by_folder = {run.directory.resolve(): run for run in runs}
     finished = sorted((job for job in jobs if job.status == "finished"), key=lambda job: job.number)
-    found: dict[tuple[str, str], dict[Ended, str]] = {}
-    command = widen_tune_command(next((run.summary[COMMAND] for run in runs if COMMAND in run.summary), ""), runs)
+    groups: dict[tuple[str, str], dict[Ended, str]] = {}
     for job in finished:
         run = by_folder.get((directory / job.folder).resolve())
-        for kind, recorded in _read_warnings(run) if run else ():
-            text = recorded.replace(run.summary[COMMAND], command) if run and COMMAND in run.summary else recorded
-            found.setdefault((kind, blank_details(text)), {}).setdefault(job, text)
-    for wanted in ("note", "advice", "warning"):  # the gravest come last, next to the table
-        yield from (_describe_warning(kind, texts, finished) for (kind, _), texts in found.items() if kind == wanted)
+        for label, text in _read_notes(run) if run else ():
+            groups.setdefault((label, blank_details(text)), {}).setdefault(job, text)
+    for (label, _), texts in groups.items():
+        first, text = next(iter(texts.items()))
+        example = f", quoted from job {first.number}" if len({*texts.values()}) > 1 else ""
+        yield f"{label} for {name_jobs([*texts], finished)}{example}: {text}"
 
 
-def _read_warnings(run: Run) -> Iterator[tuple[str, str]]:
-    """Yield the kind and the text of all that a job has printed about its results."""
-    yield from (("note", text) for text in run.manifest.get("notices", ()) if not _ROUTINE.search(text))
-    yield from (("advice", run.summary[key]) for key in ADVICE if run.summary.get(key))
-    yield from (("warning", run.summary[key]) for key in WARNINGS if run.summary.get(key))
-
-
-def _describe_warning(kind: str, texts: Mapping[Ended, str], finished: Sequence[Ended]) -> str:
-    first, text = next(iter(texts.items()))
-    example = f", quoted from job {first.number}" if len({*texts.values()}) > 1 else ""
-    return f"{kind} for {name_jobs([*texts], finished)}{example}: {text}"
+def _read_notes(run: Run) -> Iterator[tuple[str, str]]:
+    for note in run.manifest.get("notices", ()):
+        if not is_routine(note):
+            yield "note", note
+    if run.summary.get("target/advice"):
+        yield "advice", run.summary["target/advice"]
 
 
 def name_jobs(some: Sequence[Ended], finished: Sequence[Ended]) -> str:

@@ -36,8 +36,8 @@ from harness.runner.checks.streams import suggest_stream_length
 from harness.runner.program.timed_as import describe_sources
 from harness.settings.folders import shown
 from harness.target import is_rough
+from harness.terminal.caveats import has_invalid_time, is_disturbed
 from harness.terminal.commands import typed
-from harness.terminal.summary import is_disturbed
 from harness.tuning.trials import BATCH, RATE
 
 Entry = dict[str, Any]
@@ -66,7 +66,9 @@ class Measured:
 
     @property
     def held_frac(self) -> float:
-        """The fraction of the seeds that reached and held the target."""
+        """The fraction of the seeds that reached and held the target; 0 if a time is invalid, so that the row loses."""
+        if any(map(has_invalid_time, self.summaries.values())):
+            return 0.0
         return len(self.summaries) / max(1, len(self.winner.runs))
 
     @property

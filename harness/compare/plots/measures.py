@@ -10,6 +10,7 @@ from harness.compare.grouping.quantities import QUANTITIES, quantity, tokens_per
 from harness.compare.plots import captions
 from harness.compare.plots.style import BYTES, Axis, unit
 from harness.compare.ranking.lines import COMMON, RANKED_BY, SPEEDUPS, TARGET, Line
+from harness.terminal.caveats import EFFICIENCY, SPEEDUP, TIME
 
 VARIES = 1.1  # memory or staleness gets a panel if its values differ by this factor
 VARIES_PERCENT = 5  # the same for a share of time, as a difference
@@ -208,11 +209,7 @@ def _read_speedup(line: Line, name: str) -> Reading | None:
             marks = "*"
     else:
         return None
-    if name != "statistical_efficiency":
-        if any(run.is_disturbed or run.has_disturbed_baseline for run in line.cell.runs):
-            marks += "!"
-        if line.doubt:
-            marks += "?"
+    marks += line.mark(EFFICIENCY if name == EFFICIENCY else SPEEDUP)
     values = [mean.value, *line.cell.values(key)]
     return Reading(mean.value, min(values), max(values), marks)
 
@@ -244,9 +241,8 @@ def _read_held(line: Line, key: str, size: float = 1.0) -> Reading | None:
     reading = _read_geometric_mean(line, partial(value, key=key), size)
     if reading is None or line.failed_share == 1 or line.cell.has_blown_up:
         return None
-    if line.failed_share > 0:
-        return reading._replace(marks="*")
-    return reading
+    marks = "*" if line.failed_share > 0 else ""
+    return reading._replace(marks=marks + line.mark(TIME if key == line.key else EFFICIENCY))
 
 
 def _read_mean(line: Line, key: str, size: float = 1.0) -> Reading | None:

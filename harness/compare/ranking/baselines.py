@@ -39,6 +39,7 @@ from harness.records.metrics import COMMON_KEYS, INTERVAL_KEYS, RANGE_KEYS, TIMI
 from harness.records.speedup import Speedup
 from harness.records.time_scale import BEST_FACTOR, OWN_ID, get_factor
 from harness.target import BLEW_UP, is_rough
+from harness.terminal.caveats import has_invalid_time
 from harness.terminal.doubts import CHEAPER_STEP, has_cheaper_step
 
 TUNED = "speedup/baseline_tuned"
@@ -259,7 +260,7 @@ def _list_sequential_runs(runs: Sequence[Run], known: Mapping[str, Run]) -> list
     run_ids += [run.summary.get(ID) for run in runs]
     sequential = []
     for run_id in dict.fromkeys(run_ids):
-        if run_id and run_id in known and _is_sequential(known[run_id]):
+        if run_id in known and _is_sequential(known[run_id]) and not has_invalid_time(known[run_id].summary):
             sequential.append(known[run_id])
     return sequential
 

@@ -11,7 +11,7 @@ from harness.compare.grouping.quantities import QUANTITIES, quantity, shares, va
 from harness.compare.grouping.statistics import Interval, Reach, widen_interval
 from harness.compare.reading.run import Run
 from harness.target import ROUGH, has_ended_too_soon, is_rough
-from harness.terminal.doubts import describe_doubt
+from harness.terminal.caveats import Caveat, list_caveats
 
 TARGET = "target/time_s"
 EPOCH = "perf/time_per_epoch_s"
@@ -93,15 +93,21 @@ class Line:
         return False
 
     @cached_property
-    def doubt(self) -> str:
-        """Why the speedup of one of the runs cannot be believed, and what to do; "" if all can be believed."""
-        if self.key not in (TARGET, EPOCH) or not self.speedups:
-            return ""
+    def caveats(self) -> list[Caveat]:
+        """The different caveats of the runs."""
+        caveats = []
         for run in self.cell.runs:
-            doubt = describe_doubt(run.summary)
-            if doubt:
-                return doubt
-        return ""
+            caveats += list_caveats(run.summary)
+        return list(dict.fromkeys(caveats))
+
+    @property
+    def is_invalid(self) -> bool:
+        """Whether the time of a run means nothing, so that the cell wins nothing."""
+        return any(caveat.traits.is_invalid for caveat in self.caveats)
+
+    def mark(self, number: str) -> str:
+        """Return the signs of the caveats that affect a number, such as "speedup"."""
+        return "".join(sorted({caveat.traits.mark for caveat in self.caveats if number in caveat.traits.affects}))
 
     @property
     def uncertainty(self) -> float:
@@ -154,7 +160,7 @@ class Line:
     @property
     def reach(self) -> Reach:
         """The time to the target if every run reached and held it; otherwise how long a run trained in vain."""
-        if not self.failed_share and self.time is not None:
+        if not self.failed_share and self.time is not None and not self.is_invalid:
             return Reach(self.time.value, reached=True)
         lengths_s = _list_lengths_s(self._missed + self.lost)
         return Reach(min(lengths_s, default=0.0), reached=False)

@@ -298,7 +298,7 @@ def _rank_rows(rows: Sequence[Row]) -> list[Row]:
 
 def _order_line(line: Line) -> tuple:
     """Return a line's sort key: first how many seeds held the target, then the time or the target's metric."""
-    missed = line.failed_share + line.cell.has_blown_up  # a cell that blew up comes after all others
+    missed = line.failed_share + line.cell.has_blown_up + 3 * line.is_invalid  # such cells come after all others
     if line.time is not None and missed < 1:
         return missed, line.time.value / line.work
     if line.missed_loss is None:

@@ -15,7 +15,7 @@ from harness.records.canonical import digest, find_class_name
 from harness.records.record import Record
 from harness.records.time_scale import scale_rows, scale_times
 from harness.target import BLEW_UP, Target, has_blown_up, in_order
-from harness.terminal.summary import is_disturbed
+from harness.terminal.caveats import is_disturbed
 
 ROLES = METHOD, CONDITION, REPETITION = "method", "condition", "repetition"  # `roles.py` explains them
 CHANGES = "changes"  # the setting that tells what was changed when a run was resumed

@@ -7,8 +7,8 @@ import re
 from collections.abc import Iterator
 
 from harness.compare.grouping.cells import Cell
-from harness.compare.ranking.baselines import LIMIT, TUNED
-from harness.compare.ranking.errors import BADLY_MEASURED, SPEEDUP_NAMES, WHOLLY_MEASURED
+from harness.compare.ranking.baselines import TUNED
+from harness.compare.ranking.errors import SPEEDUP_NAMES, WHOLLY_MEASURED
 from harness.compare.ranking.lines import EPOCH, TARGET, Line
 from harness.compare.ranking.references import ID
 from harness.compare.ranking.rows import Table
@@ -16,6 +16,7 @@ from harness.compare.reading.labels import format_label, format_value, labelled,
 from harness.compare.reading.run import Run
 from harness.compare.reading.targets import TEST_SUBSET
 from harness.compare.text.partners import name_algorithm, name_hardware, workers
+from harness.compare.text.run_caveats import identify_caveat
 from harness.compare.text.sentences import counted, describe_time, doubt_predictions
 from harness.compare.text.simulator import list_speedup_errors, list_true_twins
 from harness.compare.verdict.contests import Contest
@@ -72,6 +73,8 @@ def list_row_notes(table: Table, contest: Contest, line: Line, outcome: str) -> 
         outcome: how the row stands in its contest; "" if that is not shown.
     """
     notes = [*_describe_standing(contest, line, outcome), *_describe_runs(line), *_describe_speedup(table, line)]
+    for caveat in {identify_caveat(caveat): caveat for caveat in line.caveats}.values():
+        notes.append(caveat.traits.footnote or f"{caveat.traits.label.capitalize()}: {caveat.sentence}.")
     return list(dict.fromkeys(notes))
 
 
@@ -158,10 +161,6 @@ def _describe_runs(line: Line) -> Iterator[str]:
         yield "The time is the one that an earlier version recorded, by another rule for reaching the target."
     elif line.has_ended_too_soon:
         yield "The curve is noisy and a run ended soon after the target, so a longer run may move the time."
-    if line.cell.is_disturbed:
-        yield "Other programs shared the cores of a run, so the time is too long."
-    if line.cell.values(BADLY_MEASURED):
-        yield "The simulation rests on a measurement that is missing, disturbed or in doubt."
     if line.cell.values(WHOLLY_MEASURED):
         yield "The time is a measurement of the worker's own step, and no prediction."
 
@@ -181,14 +180,8 @@ def _describe_speedup(table: Table, line: Line) -> Iterator[str]:
         why = "the run or its baseline missed the target" if line.key == TARGET else "there is no target"
         value = f"{table.target.metric} = {line.common_value:.3g}"
         yield f"The speedup is taken at {value}, the best value that run and baseline both reach, since {why}."
-    if line.cell.values(LIMIT):
-        yield "The baseline ran only briefly, which gives a throughput but no speedup to the target."
     if line.has_baseline_ended_too_soon:
         yield "The baseline ended too soon after the target to settle its time, so a longer one may move the speedup."
-    if any(run.has_disturbed_baseline for run in line.cell.runs):
-        yield "Other programs shared the cores of the baseline, so the speedup is too large."
-    if line.doubt:
-        yield f"The speedup is doubtful: {line.doubt.rpartition(': ')[0] or line.doubt}."
 
 
 def _describe_other_baselines(table: Table, line: Line) -> Iterator[str]:

@@ -19,6 +19,7 @@ Each twin has these keys, after `real_` or `simulated_`, and for each `--metric`
     rank_in_condition, ties_with_best (whether it leads under its condition, or the leader does not beat it)
     outcome (won, tied, undecided or lost under its condition, where the sequential baseline competes too)
     hardware, rank, runs, runs_reached, runs_lost, runs_disturbed
+    caveat_kinds, caveats (the kinds and the sentences of `run/caveats`, separated by "; ")
     time_s, missed_for_s, time_per_epoch_s, samples_per_s, tokens_per_s, batches_per_s, *_share, bytes, memory
     time_to_target_speedup, throughput_speedup, statistical_efficiency
     common_value, time_to_common_value_speedup, statistical_efficiency_at_common_value (if the target gives no speedup)
@@ -249,8 +250,7 @@ def _list_results(line: Line) -> Iterator[tuple[str, Any]]:
     yield "runs_reached", len(line.cell.values(line.key))
     if line.lost:
         yield "runs_lost", len(line.lost)
-    if line.cell.is_disturbed:
-        yield "runs_disturbed", sum(run.is_disturbed for run in line.cell.runs)
+    yield from _list_caveats(line)
     if line.time:
         yield from _flatten_interval("time_s", line.time)
     if line.key == TARGET and line.cell.values("target/uncertainty_frac"):
@@ -260,8 +260,6 @@ def _list_results(line: Line) -> Iterator[tuple[str, Any]]:
         yield "speedup_is_rough", line.has_rough_speedup
     if line.has_earlier_rule:
         yield "time_is_by_earlier_rule", True
-    if line.doubt:
-        yield "speedup_doubt", line.doubt
     sent_bytes = average_bytes_to_target(line.cell)
     if sent_bytes is not None:
         yield "bytes_to_target", sent_bytes
@@ -281,6 +279,17 @@ def _list_results(line: Line) -> Iterator[tuple[str, Any]]:
         mean = line.quantity(name)
         if mean:
             yield from _flatten_interval(key, mean)
+
+
+def _list_caveats(line: Line) -> Iterator[tuple[str, Any]]:
+    first_by_kind = {caveat.kind: caveat for caveat in reversed(line.caveats)}
+    if line.caveats:
+        yield "caveat_kinds", "; ".join(sorted(first_by_kind))
+        yield "caveats", "; ".join(dict.fromkeys(caveat.sentence for caveat in line.caveats))
+    if "disturbed" in first_by_kind:
+        yield "runs_disturbed", sum(run.is_disturbed for run in line.cell.runs)
+    if "doubt" in first_by_kind:
+        yield "speedup_doubt", first_by_kind["doubt"].text
 
 
 def _list_rates(line: Line, unit: str) -> Iterator[tuple[str, float]]:

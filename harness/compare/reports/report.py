@@ -23,7 +23,7 @@ from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped
 from harness.compare.reports.export import Captioned, name_figures
 from harness.compare.text.answer import headlines
-from harness.compare.text.caveats import caveats, list_warnings
+from harness.compare.text.caveats import caveats
 from harness.compare.text.partners import versions
 from harness.compare.text.sentences import counted
 from harness.compare.text.table import WINNERS, conclusions, lay_out_winners, parts, title
@@ -186,7 +186,6 @@ def _section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures: lis
     winners = None if "winners" in panels else lay_out_winners(table)
     if winners:
         yield fold(WINNERS, _grid(winners), is_open=winners.row_count <= OPEN_LINES)
-    yield from show_sentences(list_warnings(table), "caveats")
     if "winners" in panels:  # the map continues the conclusion
         panels = {"winners": panels["winners"]} | panels
     yield from show_figures(panels, figures)

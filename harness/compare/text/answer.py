@@ -20,6 +20,7 @@ from harness.compare.text.sentences import (
     describe_time,
     join_words,
     lead_phrase,
+    name_marks,
 )
 from harness.compare.text.simulator import judge_simulator
 from harness.compare.verdict.contests import KINDS, hold_main_contest
@@ -28,6 +29,7 @@ from harness.compare.verdict.duels import has_baseline_stopped, judge_speedup
 from harness.compare.verdict.judge import TIED, UNDECIDED
 from harness.compare.verdict.undecided import Undecided
 from harness.target import LOSS
+from harness.terminal.caveats import SPEEDUP, TIME
 
 NAMED_FILES = 3  # the most changed files that a sentence names
 
@@ -116,12 +118,14 @@ def _describe_fastest(table: Table, kind: str) -> str:
     lines = table.on(kind)
     contest = hold_main_contest(table, kind)
     first = contest.standing[0] if contest and lines[0].reach.reached else lines[0]
+    if first.is_invalid:
+        return "no run has a valid time"
     if first.failed_share == 1:
         return _describe_missed_target(table, lines)
     result = f"at {describe_rate(first, table.unit)}" if table.unit else f"in {describe_time(first)}"
     sentence = f"{described(first.cell)}, {result}"
-    if first.cell.is_disturbed:
-        sentence += " (disturbed)"
+    for word in name_marks(first, TIME):
+        sentence += f" ({word})"
     if first.lost:
         return f"{sentence}, but {len(first.lost)} of its {len(first.cell.runs)} runs did not hold the target"
     if first.reached:
@@ -140,6 +144,8 @@ def _describe_missed_target(table: Table, lines: Sequence[Line]) -> str:
     sentence = "no run reached the target"
     if any(line.lost for line in lines):
         sentence = "no run held the target"
+    if lines[-1].is_invalid:
+        sentence += " with a valid time"
     closest = lines[0]
     if closest.missed_loss is None or closest.cell.has_blown_up:
         return sentence
@@ -154,6 +160,8 @@ def _describe_lead(table: Table, kind: str) -> str:
         return lead_phrase(won)
     contest = hold_main_contest(table, kind)
     if contest and len(contest.lines) > 1:
+        if any(line.is_invalid for line in contest.lines):
+            return "no other row has a valid time with all its runs"
         if any(line.lost for line in contest.lines):
             return "all others missed or lost the target in at least one run"
         return "all others missed the target in at least one run"
@@ -190,8 +198,7 @@ def _describe_speedup(line: Line) -> str:
         phrase += " in repeated timings"
     verdict = judge_speedup(line)
     remarks = [describe_interval(speedup, verdict.has_one_seed if verdict else line.cell.has_one_seed)]
-    if line.doubt:
-        remarks.append("doubtful")
+    remarks += name_marks(line, SPEEDUP)
     if any(remarks):
         phrase += f" ({', '.join(filter(None, remarks))})"
     if verdict and verdict.outcome in (TIED, UNDECIDED):

@@ -3,22 +3,19 @@
 from collections.abc import Iterator, Sequence
 
 from harness.compare.grouping.machines import ANOTHER
-from harness.compare.ranking.errors import BADLY_MEASURED, TOLERANCE, WHOLLY_MEASURED
-from harness.compare.ranking.lines import TARGET, Line
+from harness.compare.ranking.errors import TOLERANCE, WHOLLY_MEASURED
+from harness.compare.ranking.lines import TARGET
 from harness.compare.ranking.rows import Table
 from harness.compare.reading.labels import find_shared_settings
 from harness.compare.reading.options import spell_label
 from harness.compare.reading.targets import TEST_SUBSET
-from harness.compare.text.partners import described
+from harness.compare.text.run_caveats import describe_run_caveats
 from harness.compare.text.sentences import (
-    blank_details,
     counted,
     deciding_sentence,
-    describe_doubts,
     rough_sentence,
 )
 from harness.compare.text.simulator import describe_other_machines, list_true_twins
-from harness.compare.text.tuning import list_jobs, widen_tune_command
 from harness.compare.verdict.contests import KINDS, Contest, list_races, list_reported_contests
 from harness.compare.verdict.more_seeds import count_needed_seeds, write_seeds_command
 from harness.environment.sizes import MOST_SEEDS
@@ -35,10 +32,10 @@ def caveats(table: Table) -> Iterator[tuple[str, str]]:
         contests = list_reported_contests(table, kind)
         for sentence in filter(None, [_ask_for_longer_baseline(contests), _ask_for_seeds(table, contests)]):
             yield "to decide", sentence
-    for label, key in (("scaled by", "measured/note"), ("warning", BADLY_MEASURED)):
-        for note in dict.fromkeys(run.summary.get(key) for run in table.runs):
-            if note:
-                yield label, note
+    yield from describe_run_caveats(table.lines)
+    for note in dict.fromkeys(run.summary.get("measured/note") for run in table.runs):
+        if note:
+            yield "scaled by", note
     other_machines = ""
     if list_true_twins(table):  # otherwise the line "simulator" says it
         other_machines = describe_other_machines(table)
@@ -56,31 +53,12 @@ def caveats(table: Table) -> Iterator[tuple[str, str]]:
         "earlier rule": _describe_earlier_rule(table),
         "timed again": _describe_aligned_times(table),
         "other seeds": _describe_other_seeds(table),
-        "doubt": describe_doubts(table),
         ANOTHER: other_machines,
-        "disturbed": _describe_disturbed_runs(table),
-        "short baselines": _describe_short_baselines(table),
         "too few runs": _describe_missing_runs(table),
     }
     for label, sentence in sentences.items():
         if sentence:
             yield label, sentence
-
-
-def list_warnings(table: Table) -> Iterator[tuple[str, str]]:
-    """Yield the warnings that runs have recorded. Those that differ only in numbers and commands count as one."""
-    warnings_by_pattern: dict[str, list[tuple[Line, str]]] = {}
-    for line in table.lines:
-        recorded = line.cell.values("run/warning")
-        if recorded:
-            text = str(recorded[0])
-            warnings_by_pattern.setdefault(blank_details(text), []).append((line, text))
-    for warnings in warnings_by_pattern.values():
-        line, text = warnings[0]
-        rows = described(line.cell)
-        if len(warnings) > 1:
-            rows += f" and {counted(len(warnings) - 1, 'other row')}"
-        yield "warning", f"{rows}: {widen_tune_command(text, list_jobs(line.cell.first_run, table.runs))}"
 
 
 def _ask_for_seeds(table: Table, contests: Sequence[Contest]) -> str:
@@ -195,30 +173,6 @@ def _describe_common_values(table: Table) -> str:
     if any(line.has_rough_common_value for line in table.lines):
         sentence += "; with ~, between evaluations that are far apart"
     return sentence
-
-
-def _describe_disturbed_runs(table: Table) -> str:
-    clauses = []
-    num_disturbed = sum(run.is_disturbed for run in table.runs)
-    if num_disturbed:
-        cause = f"{counted(num_disturbed, 'real run')} shared cores with other programs"
-        effect = "such times are too long and do not count in the simulator's error"
-        clauses.append(f"{cause}; {effect}: repeat on idle cores")
-    num_inflated = sum(run.has_disturbed_baseline for run in table.runs)
-    if num_inflated:
-        clause = f"a disturbed baseline (!) inflates the speedup of {counted(num_inflated, 'run')}"
-        if not table.first_run.is_script:
-            clause += ": use baseline=fresh"
-        clauses.append(clause)
-    return "; ".join(clauses)
-
-
-def _describe_short_baselines(table: Table) -> str:
-    count = sum("speedup/baseline_limit" in run.summary for run in table.runs)
-    if not count:
-        return ""
-    lacks = "no full baseline, and so no speedup to the target: see speedup/baseline_limit in summary.json"
-    return f"{counted(count, 'run')} with {lacks}"
 
 
 def _describe_missing_runs(table: Table) -> str:

@@ -22,6 +22,7 @@ from harness.compare.text.grids import lay_out_grid
 from harness.compare.text.partners import name_hardware
 from harness.compare.verdict.contests import KINDS, hold_contests, list_map_contests, list_races
 from harness.records.accuracy import signed
+from harness.terminal.caveats import SPEEDUP
 from harness.terminal.numbers import BYTE_UNITS, TIME_UNITS, choose_unit, format_quantity, format_ratio, round_to_digits
 from harness.terminal.summary import written
 
@@ -222,6 +223,8 @@ def _format_remarks(line: Line, is_undecided: bool) -> str:
         remarks.append("blew up")
     elif line.lost:
         remarks.append("not held")
+    if line.is_invalid:
+        remarks.append("invalid")
     if is_undecided:
         remarks.append("undecided")
     return ", ".join(remarks)
@@ -262,11 +265,7 @@ def _format_difference(row: Row, line: Line) -> str:
 
 def _format_speedup(line: Line) -> str:
     factors = [format_factor(line.speedups[name].value) for name in SPEEDUPS if name in line.speedups]
-    marks = ""
-    if any(run.has_disturbed_baseline for run in line.cell.runs):
-        marks += "!"
-    if line.doubt:
-        marks += "?"
+    marks = line.mark(SPEEDUP)
     if line.has_baseline_ended_too_soon:
         marks += "^"
     if len(factors) == len(SPEEDUPS):

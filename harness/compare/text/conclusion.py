@@ -24,10 +24,12 @@ from harness.compare.text.sentences import (
     describe_time,
     doubt_predictions,
     join_words,
+    name_marks,
 )
 from harness.compare.verdict.contests import Contest, hold_main_contest, list_map_contests
 from harness.compare.verdict.duels import THROUGHPUT, find_baseline_time, has_baseline_stopped, judge_speedup
 from harness.compare.verdict.judge import LOST, TIED, UNDECIDED, WON
+from harness.terminal.caveats import SPEEDUP
 from harness.terminal.summary import written
 
 SENTENCES = 3
@@ -339,10 +341,7 @@ def _describe_result(table: Table, line: Line, key: str) -> str:
     else:
         second = "second" if line.cell.kind == "real" else "virtual second"
         result = f"{written(rate.value)} samples a {second}"
-    if any(run.is_disturbed or run.has_disturbed_baseline for run in line.cell.runs):
-        remarks.append("disturbed")
-    if line.doubt:
-        remarks.append("doubtful")
+    remarks += name_marks(line, SPEEDUP)
     return f"{result} ({', '.join(remarks)})"
 
 

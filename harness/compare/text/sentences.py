@@ -14,6 +14,7 @@ from harness.compare.verdict.judge import TIED
 from harness.compare.verdict.undecided import Undecided
 from harness.records.accuracy import signed
 from harness.target import NOISE
+from harness.terminal.caveats import TIME
 from harness.terminal.numbers import format_estimate, format_ratio
 from harness.terminal.summary import seconds, written
 
@@ -107,8 +108,8 @@ def lead_phrase(won: Winner) -> str:
     lead = won.lead
     is_same_machine = (first.hardware, first.num_workers) == (second.hardware, second.num_workers)
     behind = name_algorithm(second) if is_same_machine else described(second)
-    if second.is_disturbed:
-        behind = f"the disturbed {behind}"
+    if won.second.mark(TIME):
+        behind = f"the {join_words(name_marks(won.second, TIME))} {behind}"
     if lead is None:
         return f"the next is {behind}"
     verdict = won.verdict or judge_lines(won.first, won.second)
@@ -172,13 +173,9 @@ def rough_sentence(table: Table) -> str:
     )
 
 
-def describe_doubts(table: Table) -> str:
-    """Return which row's speedup cannot be believed, why, and what to do; "" if all can be believed."""
-    doubted = [line for line in table.lines if line.doubt]
-    if not doubted:
-        return ""
-    first = doubted[0]
-    return f"{counted(len(doubted), 'speedup')} (?) cannot be believed; for {described(first.cell)}, {first.doubt}"
+def name_marks(line: Line, number: str) -> list[str]:
+    """Return the words with which a sentence qualifies a cell's time or speedup, such as "doubtful"."""
+    return [{"!": "disturbed", "?": "doubtful"}[mark] for mark in line.mark(number)]
 
 
 def choice_sentence(choice: Choice) -> str:

@@ -102,7 +102,7 @@ def find_faster_baseline(table: Table, clock: str) -> Winner | None:
     """Return a clock's sequential baseline as the winner, if it reaches the target before the first row; else None."""
     first = table.on(clock)[0]
     baselines = [Line(baseline.cell, TARGET) for baseline in table.baselines if baseline.cell.kind == clock]
-    if table.key != TARGET or not baselines or not baselines[0].reach.reached or first.time is None:
+    if table.key != TARGET or not baselines or not baselines[0].reach.reached or not first.time or first.is_invalid:
         return None
     baseline = baselines[0]
     ids = {run.id for run in baseline.cell.runs}

@@ -34,7 +34,9 @@ def judge_speedup(line: Line, key: str = TARGET) -> Verdict | None:
     """
     speedup_key = SPEEDUPS["time_to_target" if key == TARGET else "throughput"]
     runs = [run for run in line.cell.runs if run.summary.get(speedup_key)]
-    if line.cell.has_blown_up or all(map(_is_baseline_itself, runs)) or not _has_sequential_baseline(line):
+    if line.cell.has_blown_up or line.is_invalid:
+        return None
+    if all(map(_is_baseline_itself, runs)) or not _has_sequential_baseline(line):
         return None
     times = {}
     for seed, speedups in by_seed(Cell(runs), partial(value, key=speedup_key)).items():
@@ -80,8 +82,8 @@ def has_baseline_stopped(line: Line) -> bool:
 
 
 def collect_times(line: Line, key: str) -> Times:
-    """Return a cell's times for a unit of work. It has none if it blew up, or if a run did not hold the target."""
-    if line.cell.has_blown_up or not (key == THROUGHPUT or line.reach.reached):
+    """Return a cell's times for a unit of work. It has none if a run blew up, is invalid, or missed the target."""
+    if line.cell.has_blown_up or line.is_invalid or not (key == THROUGHPUT or line.reach.reached):
         return Times({})
     return _read_times(line, key)
 

@@ -80,7 +80,7 @@ def undecided(lines: Sequence[Line]) -> list[Undecided]:
     decided = {_identify_training(run) for run in runs if run.directory not in short}
     races = []
     for line in others:
-        if line.cell.has_blown_up:
+        if line.cell.has_blown_up or line.is_invalid:
             continue
         stopped_s = []
         for run in line.cell.runs:

@@ -8,22 +8,23 @@ from harness.records.metrics import Summary
 from harness.runner.baselines.setups import FOUND, make_baseline
 from harness.runner.setup import Setup
 from harness.runner.shard_sizes import describe_unequal_shards
+from harness.terminal.caveats import Caveat
 
 ABOUT = 1.4  # an efficiency counts as 1 / workers if it is within this factor of it
 
 
-def warn_about_fixed_rate(setup: Setup, summary: Summary) -> str:
-    """Return a warning with the command for a fair comparison; "" if the learning rate does not explain the run."""
+def warn_about_fixed_rate(setup: Setup, summary: Summary) -> Caveat | None:
+    """Return a warning with the command for a fair comparison; None if the learning rate does not explain the run."""
     efficiency = summary.get("stat/efficiency_ratio", summary.get("stat/efficiency_at_common_value"))
     workers = setup.num_workers
     if efficiency is None or workers == 1 or not 1 / ABOUT <= efficiency * workers <= ABOUT:
-        return ""
+        return None
     if not _averages_at_baseline_rate(setup) or describe_unequal_shards(setup):
-        return ""
+        return None
     cause = "since the workers average their steps at the learning rate of one worker"
     fair = summary.get("speedup/tune_command")
     fix = f"for a fair comparison: {fair}" if fair else "for a fair comparison, raise algorithm.learning_rate"
-    return f"the statistical efficiency is about 1 / workers, {cause}; {fix}"
+    return Caveat("unfair", f"the statistical efficiency is about 1 / workers, {cause}", fix)
 
 
 def _averages_at_baseline_rate(setup: Setup) -> bool:

@@ -2,7 +2,6 @@
 
 from harness.records import accuracy
 from harness.records.manifest import RunInfo
-from harness.records.metrics import Summary
 from harness.records.outcome import Outcome
 from harness.runner.advice.fixed_rate import warn_about_fixed_rate
 from harness.runner.advice.loading import advise_on_loading
@@ -13,6 +12,7 @@ from harness.runner.advice.twin_command import summarize_twin
 from harness.runner.advice.unrecorded import warn_about_early_calls
 from harness.runner.baselines.references import References
 from harness.runner.setup import Setup
+from harness.terminal.caveats import Caveat, store_caveats_
 from harness.terminal.doubts import CHEAPER_STEP, has_cheaper_step
 
 
@@ -26,7 +26,7 @@ def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: Refer
     summary.update(summarize_twin(setup))
     summary.update(advise_on_loading(setup, summary))
     if outcome.failure is None and setup.invocation.has_directory:
-        _add_warning_(summary, warn_about_early_calls(summary, setup.invocation.directory))
+        store_caveats_(summary, [Caveat("unlogged", warn_about_early_calls(summary, setup.invocation.directory))])
     if references is not None and outcome.failure is None:
         if references.baseline is None or not references.baseline.limit:
             summary.update(summarize_tuning(setup))
@@ -34,9 +34,4 @@ def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: Refer
         if is_measured and references.baseline and has_cheaper_step(info.config, references.baseline.summary):
             summary[CHEAPER_STEP] = True
         summary.update(explain_slowdown(setup, summary, references))
-        _add_warning_(summary, warn_about_efficiency(setup, summary) or warn_about_fixed_rate(setup, summary))
-
-
-def _add_warning_(summary: Summary, warning: str) -> None:
-    if warning:
-        summary["run/warning"] = "; ".join(filter(None, [summary.get("run/warning"), warning]))
+        store_caveats_(summary, [warn_about_efficiency(setup, summary) or warn_about_fixed_rate(setup, summary)])

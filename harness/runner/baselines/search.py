@@ -43,9 +43,9 @@ from harness.runner.checks.budget import why_length_matters
 from harness.runner.identity import describe_run
 from harness.runner.setup import Setup
 from harness.target import Target, has_ended_too_soon, in_order
+from harness.terminal.caveats import is_disturbed
 from harness.terminal.numbers import written
 from harness.terminal.progress import Progress
-from harness.terminal.summary import is_disturbed
 
 ROUNDING = 1e-6  # the relative change of a float32 loss that a different thread count may cause
 ASK = "baseline=full trains it to the end"

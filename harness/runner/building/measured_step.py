@@ -39,7 +39,7 @@ from harness.settings.invocation import make_current, restored
 from harness.settings.mistakes import MISTAKES, sentence
 from harness.settings.outside_hydra import composed_command
 from harness.target import Target
-from harness.terminal.summary import is_disturbed
+from harness.terminal.caveats import is_disturbed
 
 TOLERANCE = 0.002  # the fraction by which the scaled prediction may miss the measured step
 _MOST_PREDICTIONS = 8

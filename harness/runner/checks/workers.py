@@ -9,6 +9,7 @@ from harness.errors import UserError
 from harness.runner.checks import Findings
 from harness.runner.settings import WORKERS
 from harness.runner.setup import Setup
+from harness.settings.defaults import REPLACES
 
 
 def fit_workers_to_layers(setup: Setup) -> Findings:
@@ -29,7 +30,7 @@ def fit_workers_to_layers(setup: Setup) -> Findings:
                 return [whole]
             reason = "cannot split this model" if is_refused else "would cut inside of its nested nn.Sequentials"
             fewer = setup.with_workers(num_workers)
-            return [fewer, f"{WORKERS}={num_workers} replaces the default, since {offered} {reason}"]
+            return [fewer, f"{WORKERS}={num_workers}{REPLACES}{offered} {reason}"]
     return [whole]
 
 

@@ -6,7 +6,7 @@ from typing import Any
 from harness.calibration.in_use import warn_about_calibration
 from harness.records.metrics import Summary
 from harness.runner.setup import Setup
-from harness.terminal.summary import DISTURBED
+from harness.terminal.caveats import DISTURBED
 
 
 def summarize_measurements(setup: Setup, calibration: Mapping[str, Any]) -> Summary:

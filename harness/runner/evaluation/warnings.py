@@ -13,69 +13,86 @@ from harness.runner.program.stream_division import divide_stream, get_stream, is
 from harness.runner.setup import Setup
 from harness.runner.shard_sizes import blame_unequal_shards
 from harness.target import BLEW_UP, Target
+from harness.terminal.caveats import Caveat
 
 _EVEN = 0.02  # shares count as equal if they differ from an equal part of an epoch by at most this fraction
 
 
-def find_warning(
+def find_warnings(
     setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples: int | None, stall: str = ""
-) -> str:
-    """Return a warning, with advice, about a run that has ended; "" if nothing seems wrong.
+) -> list[Caveat]:
+    """Return the warnings about a run that has ended.
 
     Args:
         budget_samples: the number of samples in the budget; None if the run trained no model, or ended early.
         stall: why the run was given up, if it was.
     """
-    result = _describe_result(setup, summary, rows, budget_samples, stall)
-    repeats = warn_about_repeats(setup, summary)
-    met = _warn_about_met_target(setup.settings.target, summary, rows)
-    of_workers = [summary.get("run/uncompiled"), summary.get(LOST_STATE), _describe_shared_state(summary)]
-    of_inputs = [*warn_about_unfinished_files(setup), _warn_about_readers(setup, summary), summary.get(UNWEIGHTED)]
-    return "; ".join(filter(None, [*of_inputs, *of_workers, _describe_drift(summary), met, result, repeats]))
+    unsteady = _warn_about_loss(setup, summary, rows, stall)
+    warnings = [
+        *(Caveat("samples", sentence) for sentence in warn_about_unfinished_files(setup)),
+        _warn_about_readers(setup, summary),
+        Caveat("samples", summary.get(UNWEIGHTED, "")),
+        Caveat("uncompiled", summary.get("run/uncompiled", "")),
+        Caveat("state", summary.get(LOST_STATE, "")),
+        _describe_shared_state(summary),
+        _describe_drift(summary),
+        _warn_about_met_target(setup.settings.target, summary, rows),
+        unsteady,
+    ]
+    if budget_samples is not None and not unsteady:
+        warnings += [_warn_about_no_exchange(setup, summary), _warn_about_miscount(setup, summary, budget_samples)]
+    warnings.append(Caveat("samples", warn_about_repeats(setup, summary)))
+    return [warning for warning in warnings if warning and warning.sentence]
 
 
-def _warn_about_met_target(target: Target, summary: Summary, rows: Sequence[Row]) -> str:
+def _warn_about_met_target(target: Target, summary: Summary, rows: Sequence[Row]) -> Caveat | None:
     """Return a warning if the initial model meets the target, as it does if the metric should move the other way."""
     if "target/value" not in summary or not rows or target.gap(rows[0]) > 0:
-        return ""
+        return None
     met = f"the initial model already meets the target {target}, with {rows[0][target.metric]:.4g}"
     if target.rises:
-        return f"{met}: set target.mode=min if the metric should fall, or else raise {target.setting}"
-    return f"{met}: set target.mode=max if the metric should rise, or else lower {target.setting}"
+        return Caveat(
+            "met_at_start", met, f"set target.mode=min if the metric should fall, or else raise {target.setting}"
+        )
+    return Caveat("met_at_start", met, f"set target.mode=max if the metric should rise, or else lower {target.setting}")
 
 
-def _describe_shared_state(summary: Summary) -> str:
+def _describe_shared_state(summary: Summary) -> Caveat | None:
     """Return a warning if training has changed a class attribute of a user's rule, compressor or schedule."""
     if SHARED_STATE not in summary:
-        return ""
+        return None
     names = " and ".join(summary[SHARED_STATE])
     cause = f"training has changed the class attribute {names}, which the baselines and all ranks in one process share"
-    return f"{cause}, so the result may be wrong: create it in __post_init__, or as a field with a default_factory"
+    return Caveat(
+        "state",
+        f"{cause}, so the result may be wrong",
+        "create it in __post_init__, or as a field with a default_factory",
+    )
 
 
-def _describe_drift(summary: Summary) -> str:
+def _describe_drift(summary: Summary) -> Caveat | None:
     """Return a warning if replicas that should be equal ended with different parameters."""
     if UNEQUAL not in summary or "run/deaths" in summary:
-        return ""
+        return None
     first, *others = summary[UNEQUAL]
     names = f"{first} and {len(others)} more" if others else first
     cause = "a forward pass that writes to a parameter, as Embedding(max_norm=...) does, changes only its own replica"
     fix = "use torch.nn.utils.parametrize"
-    return f"the workers ended with different values of {names}, and the result is worker 0's; {cause}: {fix}"
+    return Caveat(
+        "state", f"the workers ended with different values of {names}, and the result is worker 0's; {cause}", fix
+    )
 
 
-def _describe_result(
-    setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples: int | None, stall: str
-) -> str:
-    if unsteady := stall or _describe_rise(rows, BLEW_UP in summary) or _warn_about_lost_target(summary, rows):
-        if BLEW_UP not in summary and (vanished := describe_vanished_rate(setup, summary.get("progress/sample", 0))):
-            return f"{unsteady}; {vanished}"
-        ways = ", or ".join(setup.algorithm.suggest_steadier_settings())
-        blame = "" if BLEW_UP in summary else blame_unequal_shards(setup)
-        return f"{unsteady}; {blame}; if that does not help, try {ways}" if blame else f"{unsteady}: try {ways}"
-    if budget_samples is None:
-        return ""
-    return _warn_about_no_exchange(setup, summary) or _warn_about_miscount(setup, summary, budget_samples)
+def _warn_about_loss(setup: Setup, summary: Summary, rows: Sequence[Row], stall: str) -> Caveat | None:
+    """Return a warning if the loss stalled, rose, or did not hold the target."""
+    unsteady = stall or _describe_rise(rows, BLEW_UP in summary) or _warn_about_lost_target(summary, rows)
+    if not unsteady:
+        return None
+    vanished = "" if BLEW_UP in summary else describe_vanished_rate(setup, summary.get("progress/sample", 0))
+    ways = ", or ".join(setup.algorithm.suggest_steadier_settings())
+    blame = "" if BLEW_UP in summary else blame_unequal_shards(setup)
+    fix = f"{blame}; if that does not help, try {ways}" if blame else f"try {ways}"
+    return Caveat("unsteady", unsteady, vanished or fix)
 
 
 def _describe_rise(rows: Sequence[Row], has_blown_up: bool = False) -> str:
@@ -96,41 +113,43 @@ def _warn_about_lost_target(summary: Summary, rows: Sequence[Row]) -> str:
     return f"the run only passed through its target, and ended with {target.metric} {rows[-1][target.metric]:.4g}"
 
 
-def _warn_about_no_exchange(setup: Setup, summary: Summary) -> str:
+def _warn_about_no_exchange(setup: Setup, summary: Summary) -> Caveat | None:
     """Return a warning if workers that should train one model together exchanged nothing."""
     algorithm = setup.algorithm
     together = not algorithm.needs_shared_memory and len(algorithm.seeds(0)) == 1 and "search/trials" not in summary
     if setup.num_workers == 1 or "comm/bytes_total" in summary or "comm/bytes_per_update" in summary or not together:
-        return ""
+        return None
     whose = "the average of their models" if algorithm.decentralised else "that of worker 0"
     if algorithm.known_settings.evaluate == "outer":
         fix = "lower algorithm.period, or raise the budget"
-        return f"the workers exchanged nothing, so the outer weights are those of the initial model: {fix}"
-    return f"the workers exchanged nothing: each trained alone, and the result is {whose}"
+        return Caveat(
+            "no_exchange", "the workers exchanged nothing, so the outer weights are those of the initial model", fix
+        )
+    return Caveat("no_exchange", f"the workers exchanged nothing: each trained alone, and the result is {whose}")
 
 
-def _warn_about_miscount(setup: Setup, summary: Summary, budget_samples: int) -> str:
+def _warn_about_miscount(setup: Setup, summary: Summary, budget_samples: int) -> Caveat | None:
     """Return a warning if far fewer samples were observed than the workers got."""
     seen = summary["progress/sample"]
     if setup.algorithm.takes == "own" or "run/deaths" in summary or 2 * seen > budget_samples:
-        return ""
+        return None
     observed = f"`train` observed {seen:,} of {budget_samples:,} samples, so that times are wrong"
-    return f"{observed}: call worker.observe(model, samples=len(batch)) after each update"
+    return Caveat("miscounted", observed, "call worker.observe(model, samples=len(batch)) after each update")
 
 
-def _warn_about_readers(setup: Setup, summary: Summary) -> str:
+def _warn_about_readers(setup: Setup, summary: Summary) -> Caveat | None:
     """Return a warning if readers of a stream got different samples that should be equal, or the other way round."""
     stream = get_stream(setup)
     if stream is None:
-        return ""
+        return None
     if DIFFERS_AT in summary:
         cause = f"{stream.field} differs each time that it is made, at the latest from sample {summary[DIFFERS_AT]:,}"
-        return f"{cause}, so workers that must agree on their samples did not: {GIVE_A_SEED}"
+        return Caveat("samples", f"{cause}, so workers that must agree on their samples did not", GIVE_A_SEED)
     if OVERLAP not in summary or summary[OVERLAP] < 2 * measure_copies([stream[at] for at in range(len(stream))]):
-        return ""
+        return None
     what = f"about {summary[OVERLAP]:.0%} of the samples went to several workers or loaders in one pass"
     fix = "shuffle with the same seed on all ranks, and then divide the samples or files among them"
-    return f"{what}, so the shares of {stream.field} probably overlap: {fix}"
+    return Caveat("samples", f"{what}, so the shares of {stream.field} probably overlap", fix)
 
 
 def warn_about_repeats(setup: Setup, summary: Summary) -> str:

@@ -18,6 +18,7 @@ from harness.records.record import KEPT_BASELINES, Record
 from harness.runner.input_files import READ_ONCE, name_files
 from harness.runner.resume.rules import Resume, format_changes
 from harness.runner.setup import Setup
+from harness.settings.defaults import RESUMING
 
 CHANGED = "changed"  # the tag of a run whose settings changed at a resume
 
@@ -46,7 +47,7 @@ def prepare_resume(
     require(manifest.get("num_samples", size) == size, resume.field, rule, size)
     start = resume.start
     whence = f"epoch {start.samples / size:.3g}, checkpoint {start.number}" if start else "the start: none was saved"
-    notes = [f"resuming from {whence}"]
+    notes = [RESUMING + whence]
     notes += [f"{key} was {old!r}, and is {new!r} from {whence}" for key, old, new in resume.changes]
     edited_files = _select_edited_files(resume, changed_files)
     edited = name_files(edited_files)

@@ -30,7 +30,7 @@ from harness.runner.building.measured_step import solve_factor
 from harness.runner.program.sparse_tables import find_sparse_tables
 from harness.runner.setup import Setup
 from harness.runner.twin.rounds import Measurement, Timing, Verdict, average_rounds, judge_measurements
-from harness.terminal.summary import DISTURBED
+from harness.terminal.caveats import DISTURBED
 
 MOST_MEASUREMENTS = 3  # a doubt that this many measurements do not settle goes into the summary
 ROUNDS = 5  # of one measurement

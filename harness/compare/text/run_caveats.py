@@ -1,0 +1,52 @@
+"""Writes the caveats of a comparison's runs, each once, with the rows that have it."""
+
+from collections.abc import Iterator, Sequence
+
+from harness.compare.grouping.design import Design
+from harness.compare.ranking.lines import Line
+from harness.compare.text.sentences import blank_details, counted, join_words
+from harness.compare.text.tuning import list_jobs, widen_tune_command
+from harness.terminal.caveats import Caveat
+
+
+def describe_run_caveats(lines: Sequence[Line]) -> Iterator[tuple[str, str]]:
+    """Yield a label and a sentence for each caveat. Of those that differ only in details, the first is quoted."""
+    groups: dict[tuple[str, str], list[tuple[Line, Caveat]]] = {}
+    for line in lines:
+        for caveat in line.caveats:
+            groups.setdefault(identify_caveat(caveat), []).append((line, caveat))
+    design = Design([line.cell for line in lines])
+    runs = [run for line in lines for run in line.cell.runs]
+    for group in groups.values():
+        first, caveat = group[0]
+        rows = _name_rows(list({id(line): line for line, _ in group}.values()), lines, design)
+        if caveat.traits.mark:
+            rows += f" ({caveat.traits.mark})"
+        if any(other.sentence != caveat.sentence for _, other in group):
+            rows += ", for example"
+        text = widen_tune_command(caveat.text, list_jobs(first.cell.first_run, runs))
+        yield caveat.traits.label, f"in {rows}, {text}"
+
+
+def identify_caveat(caveat: Caveat) -> tuple[str, str]:
+    """Return a key that the same caveat of other runs has too. A mark needs only one explanation."""
+    return caveat.kind, "" if caveat.traits.mark else blank_details(caveat.sentence)
+
+
+def _name_rows(affected: Sequence[Line], lines: Sequence[Line], design: Design) -> str:
+    """Return words such as "2 real rows of gossip with 4 workers", which say what sets some rows apart."""
+    if len(affected) == len(lines) > 1:
+        return "all rows"
+    noun = "row"
+    if len({line.cell.kind for line in affected}) < len({line.cell.kind for line in lines}):
+        noun = f"{affected[0].cell.kind} row"
+    words = counted(len(affected), noun) if len(affected) > 1 else f"the {noun}"
+    options = list(dict.fromkeys(line.cell.option for line in affected))
+    if len(options) == 1 or len(options) < len({line.cell.option for line in lines}):
+        words += f" of {join_words(options)}"
+    shared = {}
+    for factor in design.factors:
+        values = {design.get_value(line.cell, factor) for line in affected}
+        if factor != "algorithm" and len(values) == 1 and None not in values:
+            shared[factor] = values.pop()
+    return f"{words} with {design.name_condition(shared)}" if shared else words

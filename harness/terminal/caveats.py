@@ -1,0 +1,155 @@
+"""Lists the caveats of a run. Its summary, a sweep, a comparison, their files and W&B only format this list.
+
+A run stores the list as `run/caveats`. The warnings among them are found while the run is evaluated. The others follow
+from numbers that a comparison may change, as when it takes another baseline, so they are derived on each reading.
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple
+
+from harness.terminal.doubts import explain_doubt
+from harness.terminal.guesses import describe_missing_tests, describe_unpriced_operators
+
+CAVEATS = "run/caveats"
+WARNING = "run/warning"  # the text of all warnings, which is all that earlier releases have stored
+DISTURBED = 0.1  # a run is disturbed if a worker loses this fraction of its time to other programs
+TIME = "time"
+SPEEDUP = "speedup"
+EFFICIENCY = "statistical_efficiency"
+RESULTS = (TIME, SPEEDUP, EFFICIENCY, "loss")
+
+
+class Kind(NamedTuple):
+    """What all caveats of one kind have in common.
+
+    Args:
+        affects: the numbers that may be wrong or misleading.
+        label: the word before the caveat on the terminal.
+        mark: the sign beside these numbers in tables and figures.
+        footnote: replaces the caveat's sentence in a table for a paper.
+        is_invalid: whether the time means nothing, so that the run cannot win.
+    """
+
+    affects: tuple[str, ...]
+    label: str = "warning"
+    mark: str = ""
+    footnote: str = ""
+    is_invalid: bool = False
+
+
+WARNING_KINDS = {
+    "miscounted": Kind((TIME, SPEEDUP, EFFICIENCY), mark="?", is_invalid=True),
+    "no_exchange": Kind(RESULTS),
+    "unsteady": Kind(RESULTS),
+    "met_at_start": Kind((TIME, SPEEDUP, EFFICIENCY)),
+    "samples": Kind(RESULTS),
+    "state": Kind(RESULTS),
+    "uncompiled": Kind((TIME, SPEEDUP)),
+    "unfair": Kind((SPEEDUP, EFFICIENCY)),
+    "unlogged": Kind(()),
+    "other": Kind(RESULTS),
+}
+_SHARED = "Other programs shared the cores of"
+_BRIEF = "The baseline ran only briefly, which gives a throughput but no speedup to the target."
+_UNSOUND = "The simulation rests on a measurement that is missing, disturbed or in doubt."
+KINDS = WARNING_KINDS | {
+    "short_baseline": Kind((SPEEDUP, EFFICIENCY), "baseline", footnote=_BRIEF),
+    "disturbed": Kind((TIME, SPEEDUP), "disturbed", "!", f"{_SHARED} a run, so the time is too long."),
+    "disturbed_baseline": Kind((SPEEDUP,), "disturbed", "!", f"{_SHARED} the baseline, so the speedup is too large."),
+    "doubt": Kind((SPEEDUP,), "doubt", "?"),
+    "measurement": Kind((TIME, SPEEDUP), footnote=_UNSOUND),
+    "unpriced": Kind((TIME, SPEEDUP), "unpriced"),
+    "slow_data": Kind((TIME, SPEEDUP), "data", footnote="The workers waited for data, which is part of the time."),
+}
+
+
+class Caveat(NamedTuple):
+    """One reason to doubt a result.
+
+    Args:
+        kind: a key of `KINDS`.
+        fix: what to do about it; "" if the sentence says that, or if nothing helps.
+    """
+
+    kind: str
+    sentence: str
+    fix: str = ""
+
+    @property
+    def traits(self) -> Kind:
+        """The numbers that the caveat affects, and how it is shown."""
+        return KINDS[self.kind]
+
+    @property
+    def text(self) -> str:
+        """The sentence with its fix."""
+        separator = "; " if ": " in self.sentence + self.fix else ": "
+        return separator.join(filter(None, [self.sentence, self.fix]))
+
+
+def list_caveats(summary: Mapping[str, Any]) -> list[Caveat]:
+    """Return all caveats of a run of any release.
+
+    >>> list_caveats({"perf/disturbed_frac": 0.5, "speedup/baseline_disturbed_frac": 0.01})[0].text
+    "other programs took a worker's core for 50% of the run: repeat it on idle cores"
+    """
+    fix = "repeat it on idle cores"
+    baseline_fix = fix if "speedup/scaling" in summary else f"{fix} with baseline=fresh"  # scripts lack that setting
+    disturbed_baseline = _describe_disturbance(summary, "speedup/baseline_disturbed_frac", "the baseline")
+    caveats = [
+        Caveat("short_baseline", summary.get("speedup/baseline_limit", "")),
+        Caveat("disturbed", _describe_disturbance(summary, "perf/disturbed_frac", "the run"), fix),
+        Caveat("disturbed_baseline", disturbed_baseline, baseline_fix),
+        Caveat("doubt", *explain_doubt(summary)),
+        Caveat("measurement", summary.get("measured/warning", "")),
+        Caveat("measurement", describe_missing_tests(summary)),
+        Caveat("unpriced", describe_unpriced_operators(summary)),
+        *_read_warnings(summary),
+        Caveat("slow_data", summary.get("data/advice", "")),
+    ]
+    return [caveat for caveat in caveats if caveat.sentence]
+
+
+def store_caveats_(summary: dict[str, Any], warnings: Iterable[Caveat | None] = ()) -> None:
+    """Add some warnings to a summary, and bring its list of caveats up to date."""
+    caveats = [*list_caveats(summary), *(warning for warning in warnings if warning and warning.sentence)]
+    summary.pop(CAVEATS, None)
+    if caveats:
+        summary[CAVEATS] = [caveat._asdict() | {"affects": list(caveat.traits.affects)} for caveat in caveats]
+    text = join_warnings(caveats)
+    if text:
+        summary[WARNING] = text
+
+
+def join_warnings(caveats: Iterable[Caveat]) -> str:
+    """Return the text of `run/warning` for some caveats."""
+    return "; ".join(caveat.text for caveat in caveats if caveat.kind in WARNING_KINDS)
+
+
+def has_invalid_time(summary: Mapping[str, Any]) -> bool:
+    """Return whether a run's time means nothing. Such a run wins nothing, and is the baseline of no other."""
+    return any(caveat.traits.is_invalid for caveat in _read_warnings(summary))
+
+
+def is_disturbed(summary: Mapping[str, Any], key: str = "perf/disturbed_frac") -> bool:
+    """Return whether other programs took so much of a real run's cores that its times are wrong."""
+    return summary.get(key, 0.0) >= DISTURBED
+
+
+def _describe_disturbance(summary: Mapping[str, Any], key: str, run: str) -> str:
+    return f"other programs took a worker's core for {summary[key]:.0%} of {run}" if is_disturbed(summary, key) else ""
+
+
+def _read_warnings(summary: Mapping[str, Any]) -> list[Caveat]:
+    """Return the stored warnings. Those of scripts, predictions and releases before 0.13 are only a text."""
+    warnings = []
+    for entry in summary.get(CAVEATS, ()):
+        if entry["kind"] in WARNING_KINDS:
+            warnings.append(Caveat(entry["kind"], entry["sentence"], entry["fix"]))
+    text = str(summary.get(WARNING) or "")
+    if join_warnings(warnings) == text:
+        return warnings
+    # These are the words of those releases, which cannot change any more.
+    kind = "miscounted" if "samples, so that times are wrong" in text else "other"
+    sentence, offer, command = text.partition("; for a fair comparison: ")
+    return [Caveat(kind, sentence, offer.removeprefix("; ") + command)]
