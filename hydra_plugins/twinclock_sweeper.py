@@ -3,7 +3,7 @@
 Hydra imports this module at every start, so it imports heavy modules only when a sweep begins.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from hydra.core.plugins import Plugins
@@ -20,10 +20,16 @@ class TwinclockSweeper(Sweeper):
         params: overrides beside those of the command line, such as {"seed": "0,1,2"}.
         resume: whether the folder holds a sweep to continue or to extend.
         n_jobs: the most simulated jobs that run at once; None for one on each free core.
+        only_like: the numbers of the jobs that an extension repeats with further seeds; None to add all new jobs.
     """
 
     def __init__(
-        self, max_batch_size: int | None, params: Mapping[str, str] | None, resume: bool, n_jobs: int | None = None
+        self,
+        max_batch_size: int | None,
+        params: Mapping[str, str] | None,
+        resume: bool,
+        n_jobs: int | None = None,
+        only_like: Sequence[int] | None = None,
     ) -> None:
         self._max_batch_size = max_batch_size
         self._params = params or {}

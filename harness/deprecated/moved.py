@@ -620,7 +620,7 @@ MOVED = {
     "harness.commands:main": "harness.commands.dispatch:main",
     "harness.compare.__main__": "harness.commands.compare",
     "harness.compare.answer": "harness.compare.text.answer",
-    "harness.compare.answer:COMMANDS": "harness.compare.text.caveats:COMMANDS",
+    "harness.compare.answer:COMMANDS": "harness.compare.text.deciding:COMMANDS",
     "harness.compare.assertions": "harness.compare.reports.assertions",
     "harness.compare.baselines": "harness.compare.ranking.baselines",
     "harness.compare.cells": "harness.compare.grouping.cells",

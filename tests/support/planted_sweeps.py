@@ -40,7 +40,7 @@ class Study:
     def conclude(self):
         (answers,) = self.compare().answers.values()
         assert answers[0][0] == "conclusion"
-        assert answers[0][1].count(". ") <= 2
+        assert answers[0][1].count(". ") <= 4
         return answers[0][1]
 
     def list_limits(self):

@@ -1,5 +1,6 @@
-"""Ends a sweep: prints its warnings and comparison, gives its jobs one baseline, and saves its report and workspace."""
+"""Ends a sweep: prints its notes and its answer, gives its jobs one baseline, and saves its report and workspace."""
 
+import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -10,10 +11,11 @@ from harness.commands.sweeps.lines import list_notes
 from harness.commands.sweeps.rebasing import rebase
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped, read_runs, with_readable_rows
+from harness.compare.text.brief import show_briefly
 from harness.compare.text.sentences import counted
-from harness.compare.text.table import show
 from harness.environment.hidden import scrubbed
 from harness.settings.folders import shown
+from harness.terminal.commands import typed
 from harness.terminal.console import Terminal
 
 REPORT = "report.html"
@@ -32,10 +34,11 @@ def conclude(directory: Path) -> int:
         if notes:
             console.say("\n".join(["", *notes]))
         if runs:
-            show(runs, [each for each in skipped if each.directory.resolve() not in reported], console)
+            show_briefly(runs, [each for each in skipped if each.directory.resolve() not in reported], console)
             for sentence in rebase(runs):
                 console.say(sentence)
-            console.say(f"\n{_write_report(runs, skipped, directory / REPORT)}")
+            console.say(f"details     {typed('compare')} {shlex.quote(shown(directory))}")
+            console.say(_write_report(runs, skipped, directory / REPORT))
         for line in end_with_workspace(directory):
             console.say(line)
     except KeyboardInterrupt as interrupt:

@@ -11,7 +11,7 @@ from typing import Any
 from hydra.core.config_loader import ConfigLoader
 from hydra.core.override_parser.overrides_parser import OverridesParser
 from hydra.core.override_parser.types import Override
-from omegaconf import DictConfig, open_dict
+from omegaconf import DictConfig, OmegaConf, open_dict
 from rich.console import Console
 
 from hardware.simulated.costs.compute import Fixed, Roofline
@@ -21,11 +21,11 @@ from harness.commands.sweeps import journal
 from harness.commands.sweeps.fitting import Fitted, explain_omissions, fit_settings
 from harness.commands.sweeps.log import terminal
 from harness.commands.sweeps.matching import Matcher, Settings, read_settings
-from harness.commands.sweeps.saved import SavedJob, SavedSweep
+from harness.commands.sweeps.saved import ONLY_LIKE, SavedJob, SavedSweep
 from harness.commands.sweeps.typed_values import read_values
 from harness.commands.unneeded_devices import needs_devices
 from harness.environment.sizes import JOBS
-from harness.errors import UserError
+from harness.errors import UserError, require
 from harness.problems.users.custom.supervised import Supervised
 from harness.records import stored_calibration
 from harness.runner.build import build_setup
@@ -144,6 +144,10 @@ def plan(
     checks = JobChecks(sweep, loader, is_resumed=saved is not None)
     fitted = fit_jobs(checks, overrides, saved)
     if saved is None:
+        numbers = sweep.hydra.sweeper.get("only_like")
+        require(
+            numbers is None, ONLY_LIKE, "names jobs of an earlier sweep: add resume=FOLDER, or leave it out", numbers
+        )
         jobs = []
         first_folders: dict[tuple[str, ...], str] = {}
         for number, combination in enumerate(fitted):
@@ -220,7 +224,10 @@ def _continue_jobs(
         jobs.append(replace(_make_job(checks, number, combination, job.folder if has_begun else ""), is_new=False))
     taken = {job.folder: job.number for job in jobs}
     first_folders = {tuple(job.overrides): job.folder for job in reversed(jobs)}
+    wanted = _list_wanted_settings(checks.sweep, jobs)
     for index in sorted({*range(len(fitted))} - {*indices.values()}):
+        if wanted and _drop_seed(fitted[index].overrides) not in wanted:
+            continue
         new = _separate_repetition(_make_job(checks, len(jobs), fitted[index]), first_folders)
         if taken.setdefault(new.folder, new.number) != new.number:  # a resumed job would clear that folder
             clash = f"gives the folder {new.folder} of job {taken[new.folder]} to the new job {new.label} too"
@@ -230,6 +237,21 @@ def _continue_jobs(
         _require_runnable(jobs[len(earlier) :], "new job")  # else all later commands would have to repeat a typo
     _require_runnable(jobs)
     return jobs
+
+
+def _list_wanted_settings(sweep: DictConfig, jobs: Sequence[Job]) -> set[frozenset[str]]:
+    """Return the overrides, without seeds, of the jobs that `hydra.sweeper.only_like` names; nothing if it is null."""
+    numbers = sweep.hydra.sweeper.get("only_like")
+    if numbers is None:
+        return set()
+    is_valid = OmegaConf.is_list(numbers) and len(numbers) > 0
+    is_valid = is_valid and all(type(number) is int and 0 <= number < len(jobs) for number in numbers)
+    require(is_valid, ONLY_LIKE, f"must list numbers of the sweep's jobs, from 0 to {len(jobs) - 1}", numbers)
+    return {_drop_seed(jobs[number].overrides) for number in numbers}
+
+
+def _drop_seed(overrides: Sequence[str]) -> frozenset[str]:
+    return frozenset(override for override in overrides if not override.lstrip("+").startswith("seed="))
 
 
 def _separate_repetition(job: Job, first_folders: dict[tuple[str, ...], str]) -> Job:

@@ -8,7 +8,7 @@ from pathlib import Path
 from hydra.core.override_parser.types import Quote, QuotedString
 from omegaconf import OmegaConf
 
-from harness.commands.sweeps.saved import KEY, SavedJob, SavedSweep, decides_runs, identify_sweep, save_sweep
+from harness.commands.sweeps.saved import KEY, ONLY_LIKE, SavedJob, SavedSweep, decides_runs, identify_sweep, save_sweep
 from harness.commands.sweeps.typed_values import explain_lost_value, only_adds_values
 from harness.environment.importing import import_without_collecting
 from harness.errors import UserError
@@ -95,6 +95,8 @@ def sweep_continued(name: str, rest: Sequence[str]) -> list[str]:
     # Hydra's own overrides, such as a launcher
     others = [word for before, word in pairs if of_hydra(word) or {before, word} & {*CONFIG_DIR}]
     again = {override.partition("=")[0] for override in others if is_override(override)}
+    if _own(rest):  # a command with overrides says anew which jobs it wants
+        again |= {f"+{ONLY_LIKE}", f"++{ONLY_LIKE}"}
     kept = [argument for argument in arguments if argument.partition("=")[0] not in again]
     if _value(others, "hydra/launcher") not in ("", _value(arguments, "hydra/launcher")):  # it has other settings
         kept = [argument for argument in kept if not argument.lstrip("+").startswith("hydra.launcher.")]

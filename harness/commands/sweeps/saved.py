@@ -26,6 +26,7 @@ from harness.settings.folders import folders, shown
 from harness.settings.saved_command import SavedCommand
 
 KEY = "resume="
+ONLY_LIKE = "hydra.sweeper.only_like"  # limits an extension to further seeds of some jobs
 FITS = "settings_fit_options"  # a key of the file, which the sweeps of earlier versions lack
 HYDRA_FILE = "multirun.yaml"  # the configuration of the sweep itself, which Hydra's own sweeper writes too
 

@@ -7,6 +7,7 @@ from statistics import fmean
 from typing import NamedTuple
 
 from harness.compare.grouping.quantities import QUANTITIES, quantity, tokens_per_s, value
+from harness.compare.grouping.statistics import Interval
 from harness.compare.plots import captions
 from harness.compare.plots.style import BYTES, Axis, unit
 from harness.compare.ranking.lines import COMMON, RANKED_BY, SPEEDUPS, TARGET, Line
@@ -17,12 +18,13 @@ VARIES_PERCENT = 5  # the same for a share of time, as a difference
 
 
 class Reading(NamedTuple):
-    """A cell's mean, the lowest and highest value of its runs, and the marks of its caveats."""
+    """A cell's mean, the lowest and highest value of its runs, the marks of its caveats, and its interval."""
 
     mean: float
     low: float
     high: float
     marks: str = ""
+    interval: Interval | None = None
 
 
 @dataclass(frozen=True)
@@ -211,7 +213,7 @@ def _read_speedup(line: Line, name: str) -> Reading | None:
         return None
     marks += line.mark(EFFICIENCY if name == EFFICIENCY else SPEEDUP)
     values = [mean.value, *line.cell.values(key)]
-    return Reading(mean.value, min(values), max(values), marks)
+    return Reading(mean.value, min(values), max(values), marks, mean if mean.is_known else None)
 
 
 def _read_memory(line: Line, size: float) -> Reading | None:

@@ -193,6 +193,10 @@ def _draw_bars(
     sentences = [captions.describe_means("bar", cells)]
     if any(is_spread(reading.low, reading.high) for _, reading in readings):
         sentences.append(captions.describe_range("Error bars", cells))
+    if any(reading.interval and len(line.cell.runs) == 1 for line, reading in readings):
+        sentences.append(
+            "The error bar of a single run is the interval that the noise of its curve and timings allows."
+        )
     if has_real and any(cell.kind != "real" for cell in cells):
         sentences.append("Hatched bars are simulated.")
     return plans, sentences
@@ -203,7 +207,8 @@ def _make_bar(series: Series, measure: Measure, colour: str) -> Bar:
     if reading is None:
         return Bar(series.pair, series.kind, 0, 0, 0, colour, _describe_failure(series.best))
     label = " ".join([f"{_format_number(reading.mean)}{measure.axis.suffix}", *reading.marks])
-    return Bar(series.pair, series.kind, reading.mean, reading.low, reading.high, colour, label)
+    ends = reading.interval if reading.interval and len(series.best.cell.runs) == 1 else reading
+    return Bar(series.pair, series.kind, reading.mean, ends.low, ends.high, colour, label)
 
 
 def _draw_lines(
@@ -291,7 +296,7 @@ def _draw_series(
     """Return the line of a series, with bars from its lowest to its highest runs."""
     if series.is_constant:
         readings = dict.fromkeys(ends, readings[None])
-    means, low, high, marks = zip(*readings.values(), strict=True)
+    means, low, high, marks, _ = zip(*readings.values(), strict=True)
     line = Line(list(readings), means, series.name, group=series.name, labels=marks if any(marks) else (), **style)
     line = replace(line, label_size=FONT_SIZE + 2)  # a mark such as * is tiny at the usual size
     if low != high:

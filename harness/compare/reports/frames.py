@@ -15,7 +15,7 @@ from harness.compare.reports.paper import write_latex, write_markdown
 from harness.compare.reports.records import Record, write_rows
 from harness.compare.verdict.contests import KINDS, Contest, hold_contests
 from harness.compare.verdict.judge import WON
-from harness.compare.verdict.more_seeds import write_seeds_command
+from harness.compare.verdict.more_seeds import plan_more_seeds
 from harness.environment.whole_files import replace_whole
 
 if TYPE_CHECKING:
@@ -84,7 +84,7 @@ def list_rows(frame: pd.DataFrame) -> list[Record]:
 def _describe(contest: Contest) -> Record:
     record = _describe_result(contest, contest.design.name_method_in_files)
     record["seeds_needed"] = contest.result.seeds_needed or None
-    record["seeds_command"] = write_seeds_command([contest]) or None
+    record["seeds_command"] = plan_more_seeds([contest]).command or None
     typed = _describe_result(contest, contest.design.name_method)
     for column in METHOD_COLUMNS:
         record[f"{column}_as_typed"] = typed[column]

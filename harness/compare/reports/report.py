@@ -1,4 +1,4 @@
-"""A comparison as one HTML file that works offline: its command, its conclusion, its panels, and the ranking.
+"""A comparison as one HTML file that works offline: its conclusion, its panels, the ranking, and its command.
 
 The file contains Plotly's own JavaScript and the figures, compressed; the browser unpacks both. Text that users typed
 is escaped: by `escape` in HTML, by the figures in their labels. The scripts contain only base64.
@@ -6,6 +6,7 @@ is escaped: by `escape` in HTML, by the figures in their labels. The scripts con
 
 import base64
 import gzip
+import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from html import escape
@@ -22,7 +23,7 @@ from harness.compare.ranking.rows import Table, tables
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped
 from harness.compare.reports.export import Captioned, name_figures
-from harness.compare.text.answer import headlines
+from harness.compare.text.answer import list_details, summarize
 from harness.compare.text.caveats import caveats
 from harness.compare.text.partners import versions
 from harness.compare.text.sentences import counted
@@ -32,6 +33,7 @@ from harness.environment.importing import rare_full_collections
 
 OPEN_LINES = 16  # a ranking with more lines is collapsed
 ILLUSTRATED = 4  # the most tables of one problem that get figures; the first one shows the sweep over all of them
+REPEATED = 3  # a sentence that so many captions have stands once, below their figures
 OPEN_NAMES = 3  # a longer list of the cells that a figure leaves out is collapsed
 STYLE = """
 body { font: 15px/1.5 Arial, Helvetica, "Liberation Sans", sans-serif; color: #222; margin: 0 auto; padding: 0 16px;
@@ -47,12 +49,12 @@ tbody tr:hover { background: #f3f3f3 }
 dl { display: grid; grid-template-columns: max-content 1fr; gap: 4px 16px; background: #f5f5f5; padding: 12px 16px }
 dl.caveats { background: none; padding: 0; font-size: 13px; color: #555 }
 pre { white-space: pre-wrap; overflow-wrap: anywhere; font-size: 13px }
-dd { margin: 0 } dd, li, h2, figcaption { overflow-wrap: anywhere }
+dd { margin: 0; white-space: pre-line } dd, li, h2, figcaption { overflow-wrap: anywhere }
 summary { cursor: pointer } body > details { margin: 12px 0 }
 @media (max-width: 600px) { dl { display: block } }
 .figures { display: grid; grid-template-columns: repeat(auto-fill, minmax(min(100%, 390px), 1fr)); gap: 8px 32px }
 figure { margin: 0; min-width: 0; break-inside: avoid } figure.wide { grid-column: 1 / -1 }
-figcaption { color: #555; font-size: 13px }
+figcaption, .legend { color: #555; font-size: 13px }
 @media print {
   body { max-width: none; font-size: 11px } .wide { overflow: visible } table { font-size: 9px }
   .figures { display: block } figure { zoom: 0.75 }  /* two to a page */
@@ -116,12 +118,13 @@ def html(runs: Sequence[Run], skipped: Sequence[Skipped], metrics: Sequence[str]
         metrics: keys of `summary.json` to show too.
     """
     figures: list[str] = []
-    body = _show_commands(runs)
+    body: list[str] = []
     seen: Counter[str] = Counter()
     for table in tables(runs, metrics):
         problem = table.problem.partition("(")[0]
         seen[problem] += 1
         body += _section(table, [*drawn(table)] if seen[problem] <= ILLUSTRATED else [], figures)
+    body += _show_commands(runs)
     if differing := versions(runs):
         body.append(f"<p>These runs differ in their versions: {escape(differing)}</p>")
     if skipped:
@@ -156,11 +159,16 @@ def show_sentences(sentences: Iterable[tuple[str, str]], style: str = "answer") 
 
 def show_figures(named: Mapping[str, Captioned], figures: list[str]) -> list[str]:
     """Return the HTML of some figures side by side, and append them, as JSON, to `figures`."""
-    return [
-        '<div class="figures">',
-        *(_figure(reading, figure, figures) for reading, figure in named.values()),
-        "</div>",
-    ]
+    captions = [re.split(r"(?<=\.) (?=[A-Z])", reading) for reading, _ in named.values()]
+    counts = Counter(sentence for caption in captions for sentence in caption[1:])  # the first says what is shown
+    common = [sentence for sentence, count in counts.items() if count >= REPEATED]
+    lines = ['<div class="figures">']
+    for caption, (_, figure) in zip(captions, named.values(), strict=True):
+        lines.append(_figure(" ".join(sentence for sentence in caption if sentence not in common), figure, figures))
+    lines.append("</div>")
+    if common:
+        lines.append(f'<p class="legend"><b>Notes on these figures.</b> {escape(" ".join(common))}</p>')
+    return lines
 
 
 def fold_figures(named: Mapping[str, Captioned], figures: list[str]) -> list[str]:
@@ -182,15 +190,15 @@ def _section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures: lis
     folded = name_figures((plot, figure) for plot, figure in plots if not plot.is_panel)
     (heading, ranking), *others = parts(table)
     yield f"<h2>{escape(title(table))}</h2>"
-    yield from show_sentences(headlines(table))
-    winners = None if "winners" in panels else lay_out_winners(table)
-    if winners:
-        yield fold(WINNERS, _grid(winners), is_open=winners.row_count <= OPEN_LINES)
+    yield from show_sentences(summarize(table))
     if "winners" in panels:  # the map continues the conclusion
         panels = {"winners": panels["winners"]} | panels
     yield from show_figures(panels, figures)
-    marked = [*_grid(ranking), *show_sentences(caveats(table), "caveats")]
-    yield fold(heading, marked, is_open=ranking.row_count <= OPEN_LINES or not plots)
+    yield from show_sentences([*list_details(table), *caveats(table)], "caveats")
+    winners = None if "winners" in panels else lay_out_winners(table)
+    if winners:
+        yield fold(WINNERS, _grid(winners), is_open=winners.row_count <= OPEN_LINES)
+    yield fold(heading, _grid(ranking), is_open=ranking.row_count <= OPEN_LINES or not plots)
     for other_heading, grid in others:
         yield fold(other_heading, _grid(grid))
     notes = list(conclusions(table))

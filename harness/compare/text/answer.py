@@ -9,8 +9,9 @@ from harness.compare.ranking.rows import Table
 from harness.compare.reading.run import REPETITION
 from harness.compare.reading.versions import CHANGED_FILES, PROBLEM_DATA
 from harness.compare.text.caveats import caveats
-from harness.compare.text.conclusion import conclude, conclude_family
+from harness.compare.text.conclusion import conclude, conclude_clock, conclude_family, join_sentences
 from harness.compare.text.limits import describe_limits
+from harness.compare.text.optimum import find_main_sweep
 from harness.compare.text.partners import described, name_algorithm, name_hardware
 from harness.compare.text.sentences import (
     counted,
@@ -22,8 +23,8 @@ from harness.compare.text.sentences import (
     lead_phrase,
     name_marks,
 )
-from harness.compare.text.simulator import judge_simulator
-from harness.compare.verdict.contests import KINDS, hold_main_contest
+from harness.compare.text.simulator import judge_simulator, list_true_twins
+from harness.compare.verdict.contests import KINDS, hold_main_contest, list_map_contests
 from harness.compare.verdict.decisions import Winner, find_faster_baseline, winner
 from harness.compare.verdict.duels import has_baseline_stopped, judge_speedup
 from harness.compare.verdict.judge import TIED, UNDECIDED
@@ -46,33 +47,48 @@ def answer(table: Table) -> Iterator[tuple[str, str]]:
 
 
 def headlines(table: Table) -> Iterator[tuple[str, str]]:
-    """Yield the result and the baseline of each clock, and the verdict on the simulator.
+    """Yield the lines above a ranking: the conclusion, and then its details."""
+    yield from summarize(table)
+    yield from list_details(table)
 
-    The result is the conclusion of a sweep with its limits, and otherwise the fastest row.
-    """
+
+def summarize(table: Table) -> Iterator[tuple[str, str]]:
+    """Yield the conclusion or, if a table has none, its fastest rows."""
+    conclusion = conclude(table)
+    if conclusion:
+        yield "conclusion", conclusion
+    else:
+        for kind in KINDS:
+            yield from _name_fastest(table, kind)
+        if list_true_twins(table):
+            yield "simulator", judge_simulator(table)
+    across_tables = conclude_family(table)
+    if across_tables:
+        yield "all tables", across_tables
+
+
+def list_details(table: Table) -> list[tuple[str, str]]:
+    """Return what `summarize` leaves out: the limits or the fastest row of each clock, its baseline, and the errors."""
     # The line about the fastest row says whether the errors of predicted steps could undo its lead.
     is_predicted = table.key == STEP or any(line.cell.values("predicted/error_basis") for line in table.lines)
+    details = []
     for kind in KINDS:
-        conclusion = conclude(table, kind)
-        if conclusion:
-            yield "conclusion", conclusion
-            for sentence in describe_limits(table, kind):
-                yield "limit", sentence
-        if is_predicted or not conclusion:
-            yield from _name_fastest(table, kind)
-        across_tables = conclude_family(table, kind)
-        if across_tables:
-            yield "all tables", across_tables
-    for sentence in _describe_versions(table):
-        yield "versions", sentence
+        is_swept = table.key and (list_map_contests(table, kind) or find_main_sweep(table, kind))
+        sentences = conclude_clock(table, kind) if is_swept else []
+        if kind == "simulated" and table.on("real"):
+            details.append((kind, join_sentences(sentences)))
+        details += [("limit", sentence) for sentence in describe_limits(table, kind)]
+        if is_predicted or not sentences:
+            details += _name_fastest(table, kind)
+    details += describe_versions(table)
     for baseline in table.baselines:
-        yield f"{baseline.cell.kind} baseline", _describe_baseline(table, baseline)
-    verdict = judge_simulator(table)
-    if verdict:
-        yield "simulator", verdict
+        details.append((f"{baseline.cell.kind} baseline", _describe_baseline(table, baseline)))
+    details.append(("simulator", judge_simulator(table)))
+    told = " ".join(sentence for _, sentence in summarize(table))
+    return [(label, sentence) for label, sentence in details if sentence not in told]
 
 
-def _describe_versions(table: Table) -> Iterator[str]:
+def describe_versions(table: Table) -> Iterator[tuple[str, str]]:
     """Yield a sentence for each part of the user's code or data that has changed between the runs."""
     files_by_setting: dict[str, dict[str, None]] = {}
     for run in table.runs:
@@ -86,10 +102,11 @@ def _describe_versions(table: Table) -> Iterator[str]:
         if setting == PROBLEM_DATA:
             change = f"the content or the time stamps of {change}"
         if table.first_run.roles.get(setting) == REPETITION:
-            yield f"{change}, which are averaged as you asked"
+            yield "versions", f"{change}, which are averaged as you asked"
         else:
             counting = f"{setting.partition('.')[2]} counts from the oldest"
-            yield f"{change}, so {counting}; if that changed no result, compare with --role {setting}=repetition"
+            fix = f"if that changed no result, compare with --role {setting}=repetition"
+            yield "versions", f"{change}, so {counting}; {fix}"
 
 
 def _name_fastest(table: Table, kind: str) -> Iterator[tuple[str, str]]:

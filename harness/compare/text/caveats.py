@@ -1,6 +1,6 @@
 """The notes below a ranking: what its marks mean, and what to do about them."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 from harness.compare.grouping.machines import ANOTHER
 from harness.compare.ranking.errors import TOLERANCE, WHOLLY_MEASURED
@@ -9,83 +9,49 @@ from harness.compare.ranking.rows import Table
 from harness.compare.reading.labels import find_shared_settings
 from harness.compare.reading.options import spell_label
 from harness.compare.reading.targets import TEST_SUBSET
+from harness.compare.text.deciding import list_deciding_steps
 from harness.compare.text.run_caveats import describe_run_caveats
 from harness.compare.text.sentences import (
     counted,
-    deciding_sentence,
     rough_sentence,
 )
 from harness.compare.text.simulator import describe_other_machines, list_true_twins
-from harness.compare.verdict.contests import KINDS, Contest, list_races, list_reported_contests
-from harness.compare.verdict.more_seeds import count_needed_seeds, write_seeds_command
-from harness.environment.sizes import MOST_SEEDS
 from harness.target import EARLIER_RULE
-
-COMMANDS = 3  # the most commands per clock among the caveats; the notes below the tables list the others
 
 
 def caveats(table: Table) -> Iterator[tuple[str, str]]:
-    """Yield what the marks in the ranking mean, and what to do about them."""
-    for kind in KINDS:
-        for race in list_races(table, kind)[:COMMANDS]:
-            yield "to decide", deciding_sentence(race)
-        contests = list_reported_contests(table, kind)
-        for sentence in filter(None, [_ask_for_longer_baseline(contests), _ask_for_seeds(table, contests)]):
-            yield "to decide", sentence
+    """Yield what would decide the open contests, the caveats of the runs, and all notes on the ranking."""
+    for step in list_deciding_steps([table]):
+        yield "to decide", step
     yield from describe_run_caveats(table.lines)
+    yield from explain_marks(table)
+    details = {
+        "one worker": _describe_measured_twins(table),
+        "timed again": _describe_aligned_times(table),
+        "other seeds": _describe_other_seeds(table),
+        ANOTHER: describe_other_machines(table) if list_true_twins(table) else "",  # else "simulator" says it
+        "too few runs": _describe_missing_runs(table),
+    }
+    yield from ((label, sentence) for label, sentence in details.items() if sentence)
+
+
+def explain_marks(table: Table) -> Iterator[tuple[str, str]]:
+    """Yield the notes without which the ranking cannot be read."""
     for note in dict.fromkeys(run.summary.get("measured/note") for run in table.runs):
         if note:
             yield "scaled by", note
-    other_machines = ""
-    if list_true_twins(table):  # otherwise the line "simulator" says it
-        other_machines = describe_other_machines(table)
+    names = [spell_label(row.name, row.first_cell.first_run) for row in table.rows]
     sentences = {
-        "in all rows": ", ".join(
-            find_shared_settings([spell_label(row.name, row.first_cell.first_run) for row in table.rows])
-        ),
+        "in all rows": ", ".join(find_shared_settings(names)),
         "timed as": table.first_run.summary.get("timed_as/note", ""),
         "not held": _describe_lost_targets(table),
         "test samples": _describe_test_subset(table),
-        "one worker": _describe_measured_twins(table),
         "common value": _describe_common_values(table),
         "rough": rough_sentence(table),
         "ended early": _describe_early_ends(table),
         "earlier rule": _describe_earlier_rule(table),
-        "timed again": _describe_aligned_times(table),
-        "other seeds": _describe_other_seeds(table),
-        ANOTHER: other_machines,
-        "too few runs": _describe_missing_runs(table),
     }
-    for label, sentence in sentences.items():
-        if sentence:
-            yield label, sentence
-
-
-def _ask_for_seeds(table: Table, contests: Sequence[Contest]) -> str:
-    """Return how many seeds the undecided ones of some contests need, with the command; "" if there are none."""
-    contests = [contest for contest in contests if contest.key == table.key]  # else no run has held the target
-    num_seeds = count_needed_seeds(contests)
-    if not num_seeds:
-        return ""
-    verdicts = [duel.verdict for contest in contests for duel in contest.result.open_duels if duel.verdict]
-    if all(verdict.has_one_seed for verdict in verdicts if verdict.seeds_needed):
-        sentence = f"one seed does not decide this, so run {num_seeds}"
-    elif num_seeds == MOST_SEEDS:
-        sentence = f"at least {num_seeds} seeds in all are needed"
-    else:
-        sentence = f"about {num_seeds} seeds in all are needed"
-    if table.first_run.is_retargeted:
-        sentence += ", and then name this target again"
-    command = write_seeds_command(contests)
-    return f"{sentence}: {command}" if command else sentence
-
-
-def _ask_for_longer_baseline(contests: Sequence[Contest]) -> str:
-    for contest in contests:
-        if any(duel.rival is None and duel.verdict is None for duel in contest.result.duels):
-            fix = "repeat the runs with a larger budget, such as budget.epochs=null budget.until_target=true"
-            return f"the baseline stopped before the leader reached the target, so it has not lost: {fix}"
-    return ""
+    yield from ((label, sentence) for label, sentence in sentences.items() if sentence)
 
 
 def _describe_early_ends(table: Table) -> str:

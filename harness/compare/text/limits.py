@@ -6,8 +6,8 @@ from harness.compare.ranking.lines import EPOCH, STEP, TARGET, Line
 from harness.compare.ranking.rows import Table
 from harness.compare.ranking.sweeps import Series, Sweep
 from harness.compare.reading.settings import WORKERS
-from harness.compare.text.conclusion import find_main_sweep
 from harness.compare.text.losses import NOTABLE, explain_loss, explain_scaling
+from harness.compare.text.optimum import find_main_sweep
 from harness.compare.text.sentences import factor, join_words
 from harness.compare.verdict.contests import Contest, hold_main_contest, list_races
 from harness.compare.verdict.duels import collect_times, is_slowdown, judge_lines

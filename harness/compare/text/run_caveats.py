@@ -2,11 +2,14 @@
 
 from collections.abc import Iterator, Sequence
 
-from harness.compare.grouping.design import Design
+from harness.compare.grouping.design import Design, order_value
 from harness.compare.ranking.lines import Line
 from harness.compare.text.sentences import blank_details, counted, join_words
 from harness.compare.text.tuning import list_jobs, widen_tune_command
 from harness.terminal.caveats import Caveat
+
+LABELS = {"short_baseline": "short baselines"}  # a comparison has other lines on its baseline
+LISTED = 3  # the most values of a setting by which rows are named
 
 
 def describe_run_caveats(lines: Sequence[Line]) -> Iterator[tuple[str, str]]:
@@ -17,6 +20,7 @@ def describe_run_caveats(lines: Sequence[Line]) -> Iterator[tuple[str, str]]:
             groups.setdefault(identify_caveat(caveat), []).append((line, caveat))
     design = Design([line.cell for line in lines])
     runs = [run for line in lines for run in line.cell.runs]
+    runs.sort(key=lambda run: run.directory)  # a command for all jobs must not depend on their ranks
     for group in groups.values():
         first, caveat = group[0]
         rows = _name_rows(list({id(line): line for line, _ in group}.values()), lines, design)
@@ -25,7 +29,7 @@ def describe_run_caveats(lines: Sequence[Line]) -> Iterator[tuple[str, str]]:
         if any(other.sentence != caveat.sentence for _, other in group):
             rows += ", for example"
         text = widen_tune_command(caveat.text, list_jobs(first.cell.first_run, runs))
-        yield caveat.traits.label, f"in {rows}, {text}"
+        yield LABELS.get(caveat.kind, caveat.traits.label), f"in {rows}, {text}"
 
 
 def identify_caveat(caveat: Caveat) -> tuple[str, str]:
@@ -44,9 +48,10 @@ def _name_rows(affected: Sequence[Line], lines: Sequence[Line], design: Design) 
     options = list(dict.fromkeys(line.cell.option for line in affected))
     if len(options) == 1 or len(options) < len({line.cell.option for line in lines}):
         words += f" of {join_words(options)}"
-    shared = {}
+    settings = []
     for factor in design.factors:
         values = {design.get_value(line.cell, factor) for line in affected}
-        if factor != "algorithm" and len(values) == 1 and None not in values:
-            shared[factor] = values.pop()
-    return f"{words} with {design.name_condition(shared)}" if shared else words
+        is_telling = len(values) < len({design.get_value(line.cell, factor) for line in lines})
+        if factor != "algorithm" and is_telling and len(values) <= LISTED and None not in values:
+            settings.append(" or ".join(design.name_value(factor, value) for value in sorted(values, key=order_value)))
+    return f"{words} with {join_words(settings)}" if settings else words

@@ -19,6 +19,7 @@ from harness.terminal.numbers import format_estimate, format_ratio
 from harness.terminal.summary import seconds, written
 
 SEQUENTIAL = "sequential training"  # the name of the baseline as a competitor
+ONE_WORKER = "one worker"  # the same where it is compared with methods that have several
 PRECISE = 1.05  # a ratio gets three digits if the ends of its interval are within this factor of it
 _TIMED_STEP = "timed_as/predicted_step_s"
 _WORST = "predicted/step_error_frac_max"
@@ -39,6 +40,24 @@ def describe_ratio(interval: Interval, value: float | None = None) -> str:
     if interval.is_known and interval.high > PRECISE * interval.value:
         return f"{format_estimate(number)}x"
     return factor(number)
+
+
+def describe_ratios(intervals: Sequence[Interval]) -> str:
+    """Return the smallest and the largest of some ratios, such as "1.9x to 6.2x"."""
+    ascending = sorted(intervals, key=lambda interval: interval.value)
+    return " to ".join(dict.fromkeys([describe_ratio(ascending[0]), describe_ratio(ascending[-1])]))
+
+
+def describe_wait(wait_s: float) -> str:
+    """Return a clause on how long further runs take; "" if that is unknown.
+
+    >>> describe_wait(20), describe_wait(1000)
+    (', which takes under a minute', ', which takes about 17 minutes')
+    """
+    if wait_s < 60:
+        return ", which takes under a minute" if wait_s else ""
+    wait = counted(round(wait_s / 60), "minute") if wait_s < 7200 else counted(round(wait_s / 3600), "hour")
+    return f", which takes about {wait}"
 
 
 def describe_interval(interval: Interval, has_one_seed: bool) -> str:
@@ -65,6 +84,12 @@ def join_words(words: Sequence[str]) -> str:
     if len(words) < 2:
         return "".join(words)
     return f"{', '.join(words[:-1])} and {words[-1]}"
+
+
+def join_clauses(clauses: Sequence[str]) -> str:
+    """Return the clauses that are not empty as one sentence."""
+    stated = list(filter(None, clauses))
+    return ", and ".join(filter(None, [", ".join(stated[:-1]), *stated[-1:]]))
 
 
 def blank_details(warning: str) -> str:
@@ -149,7 +174,7 @@ def deciding_sentence(race: Undecided) -> str:
     """
     command = race.command
     if command:
-        return f"run this, and compare its folder too: {command}"
+        return f"run this{describe_wait(race.wait_s)}, and compare its folder too: {command}"
     return f"repeat {described(race.line.cell)} with {' '.join(race.settings)}"
 
 

@@ -22,6 +22,39 @@ def judge_simulator(table: Table) -> str:
     return "; ".join(filter(None, clauses))
 
 
+def describe_order(table: Table) -> str:
+    """Return whether both clocks put the methods in the same order; "" if no two methods can be compared."""
+    made = choices(table)
+    if not made:
+        return ""
+    swaps = [swap for choice in made for swap in choice.list_swaps()]
+    for swap in swaps:
+        if swap.is_decided:
+            faster = table.design.name_method(swap.faster.first_cell)
+            slower = table.design.name_method(swap.slower.first_cell)
+            where = " under some conditions" if len(made) > 1 else ""
+            return f"The simulator misses that {faster} beats {slower}{where}"
+    num_rows = sum(len(choice.rows) for choice in made)
+    order = "order" if num_rows == len(table.on("real")) else f"order of the {num_rows} comparable rows"
+    if swaps:
+        return f"The simulator's {order} differs only where the real runs show no lead"
+    return f"The simulator gives the same {order}"
+
+
+def describe_typical_error(table: Table) -> str:
+    """Return how far the twins' speedups are off, or else their times, or why that is unknown."""
+    twins = list_true_twins(table)
+    errors = list_speedup_errors(table)
+    quantity = SPEEDUP_NAMES[table.checked_speedup] if errors else "time"
+    errors = errors or list(filter(None, (row.error or row.errors.get("time_per_epoch") for row in twins)))
+    if not errors:
+        return f"The simulator is {_describe_accuracy(table)}"
+    if len(errors) == 1:
+        return f"The simulated {quantity} is off by {signed(errors[0].signed)}"
+    typical = signed(median(abs(error.signed) for error in errors)).removeprefix("+")
+    return f"The simulated {quantity}s are off by {typical} in the median"
+
+
 def list_true_twins(table: Table) -> list[Row]:
     """Return the rows whose simulated cell models the machine of their real cell."""
     return [row for row in table.rows if row.real and row.simulated and not row.is_another_machine]
@@ -145,4 +178,6 @@ def _describe_choice(choice: Choice) -> str:
         return f"it picks {chosen}, which ties with {best}"
     if choice.is_undecided:
         return f"it picks {chosen}, and the real runs do not show whether {best} is faster"
-    return f"it picks {chosen}, but {best} won"
+    if choice.regret is None:
+        return f"it picks {chosen}, which misses the target in real runs"
+    return f"it picks {chosen}, but {best} is faster in real runs"

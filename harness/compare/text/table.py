@@ -21,8 +21,9 @@ from harness.compare.reading.labels import format_label
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped
 from harness.compare.text.answer import headlines
-from harness.compare.text.caveats import COMMANDS, caveats
+from harness.compare.text.caveats import caveats
 from harness.compare.text.columns import HEADERS, LOSS, SPEEDUP_ERRORS, lay_out_ranking
+from harness.compare.text.deciding import COMMANDS
 from harness.compare.text.error_tables import KEYS, LINE_LABEL, lay_out_causes, lay_out_errors
 from harness.compare.text.partners import alone, versions
 from harness.compare.text.sentences import choice_sentence, coverage_sentence, deciding_sentence
@@ -57,16 +58,21 @@ def show(runs: Sequence[Run], skipped: Sequence[Skipped], console: Console, metr
         _show_answer(table, console)
     for table in ranked:
         _show_table(table, console)
-    differing = versions(runs)
-    if differing:
-        _print_sentence(console, f"note: these runs differ in their versions: {differing}")
-    for folder in skipped:
-        _print_sentence(console, f"skipped {folder.directory}: {folder.reason}")
+    show_omissions(runs, skipped, console)
     if runs:
         console.print("what the columns mean: docs/guides/compare.md", style="dim", highlight=False)
     else:
         _print_sentence(console, f"nothing to compare: name folders that `{typed('run')}` has written, such as runs")
     console.width = original_width
+
+
+def show_omissions(runs: Sequence[Run], skipped: Sequence[Skipped], console: Console) -> None:
+    """Print what no table shows: the versions in which runs differ, and the folders that were skipped."""
+    differing = versions(runs)
+    if differing:
+        _print_sentence(console, f"note: these runs differ in their versions: {differing}")
+    for folder in skipped:
+        _print_sentence(console, f"skipped {folder.directory}: {folder.reason}")
 
 
 def title(table: Table) -> str:
@@ -132,23 +138,25 @@ def conclusions(table: Table) -> Iterator[str]:
 
 
 def _show_answer(table: Table, console: Console) -> None:
-    _print_heading(console, title(table))
-    _show_labelled(headlines(table), console)
+    print_heading(console, title(table))
+    show_labelled(headlines(table), console)
     winners = lay_out_winners(table)
     if winners:
-        _print_heading(console, WINNERS)
+        print_heading(console, WINNERS)
         console.print(winners)
 
 
-def _show_labelled(sentences: Iterable[tuple[str, str]], console: Console) -> None:
+def show_labelled(sentences: Iterable[tuple[str, str]], console: Console) -> None:
+    """Print sentences after their labels. Further lines of a sentence stand below its first."""
     for label, sentence in sentences:
-        console.print(Text.assemble((f"{label}:", "bold"), f" {sentence}"), soft_wrap=True)
+        indented = sentence.replace("\n", "\n" + " " * len(f"{label}: "))
+        console.print(Text.assemble((f"{label}:", "bold"), f" {indented}"), soft_wrap=True)
 
 
 def _show_table(table: Table, console: Console) -> None:
     for number, (heading, grid) in enumerate(parts(table)):
-        _print_heading(console, heading)
-        left_out = _drop_spare_columns(grid, console)
+        print_heading(console, heading)
+        left_out = drop_spare_columns(grid, console)
         first, *further = _split_errors(grid, console.width) if number else [grid]
         console.print(first)
         for piece in further:
@@ -157,13 +165,13 @@ def _show_table(table: Table, console: Console) -> None:
         if left_out:
             console.print(f"a wider terminal also shows {', '.join(left_out)}", style="dim", highlight=False)
         if number == 0:
-            _show_labelled(caveats(table), console)
+            show_labelled(caveats(table), console)
     sentences = list(conclusions(table))
     if sentences:
         _print_sentence(console, "\n".join(["", *sentences]))
 
 
-def _drop_spare_columns(grid: Grid, console: Console) -> list[str]:
+def drop_spare_columns(grid: Grid, console: Console) -> list[str]:
     """Drop optional columns while a table is wider than the console, and return the names of the dropped ones."""
     left_out = []
     for name, headers in SPARE.items():
@@ -205,7 +213,8 @@ def _measure_width(grid: Grid) -> int:
     return width - 1
 
 
-def _print_heading(console: Console, text: str) -> None:
+def print_heading(console: Console, text: str) -> None:
+    """Print a bold line after an empty one."""
     console.print(Text(f"\n{text}", style="bold"))
 
 

@@ -3,14 +3,17 @@
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from itertools import combinations
+from typing import NamedTuple
 
 from harness.compare.grouping.statistics import Interval, kendall
 from harness.compare.ranking.lines import TARGET, Line
 from harness.compare.ranking.rows import Row, Table
 from harness.compare.verdict.contests import hold_main_contest
 from harness.compare.verdict.duels import judge_lines, judge_speedup
-from harness.compare.verdict.judge import TIED, UNDECIDED, Verdict
+from harness.compare.verdict.judge import LOST, TIED, UNDECIDED, Verdict
 from harness.compare.verdict.undecided import undecided
+from harness.terminal.caveats import TIME
 
 
 @dataclass(frozen=True)
@@ -31,6 +34,22 @@ class Winner:
     def is_tie(self) -> bool:
         """Whether the runs do not show that the first cell beats the second, because they tie or are undecided."""
         return self.lead is not None and not (self.verdict or judge_lines(self.first, self.second)).wins
+
+
+class Swap(NamedTuple):
+    """Two methods that the simulator puts in the other order than the real runs."""
+
+    faster: Row
+    slower: Row
+
+    @property
+    def is_decided(self) -> bool:
+        """Whether the real runs show that the faster method beats the slower one."""
+        slower = self.slower.first_line
+        if not slower.reach.reached:
+            return slower.cell.has_blown_up or slower.reach.time_s >= self.faster.first_line.reach.time_s
+        verdict = _judge_times(self.faster.first_line, slower)
+        return verdict is not None and verdict.wins
 
 
 @dataclass(frozen=True)
@@ -60,17 +79,28 @@ class Choice:
     @property
     def is_undecided(self) -> bool:
         """Whether it chooses another one, and the real runs do not show which of the two is faster."""
-        return self._judge_chosen() == UNDECIDED
+        return self._judge_chosen() in (UNDECIDED, LOST)
 
     @property
     def has_real_winner(self) -> bool:
-        """Whether the fastest real method beats all others."""
+        """Whether the fastest real method beats all others and the sequential baseline."""
+        speedup = judge_speedup(self.best.first_line, self.best.first_line.key)
+        if speedup and not speedup.wins:
+            return False
         for row in self.rows:
             line = row.first_line
             has_time = line.reach.reached and line.reach.time_s
             if row is not self.best and has_time and not judge_lines(self.best.first_line, line).wins:
                 return False
         return True
+
+    def list_swaps(self) -> list[Swap]:
+        """Return the pairs of methods whose order differs between the clocks, those of the fastest ones first."""
+        swaps = []
+        for faster, slower in combinations(self.rows, 2):  # the rows are in the order of their real ranks
+            if faster.lines[-1].rank > slower.lines[-1].rank and faster.first_line.reach.reached:
+                swaps.append(Swap(faster, slower))
+        return swaps
 
     def _judge_chosen(self) -> str:
         if self.chosen is self.best or self.regret is None:
@@ -121,7 +151,7 @@ def choices(table: Table) -> list[Choice]:
     """Compare the simulator's order of the methods with the real one, under each condition."""
     groups: dict[tuple, list[Row]] = {}
     for row in table.rows if table.key else ():
-        if row.real and row.simulated and not row.real.cell.is_disturbed and not row.is_another_machine:
+        if row.real and row.simulated and not row.real.mark(TIME) and not row.is_another_machine:
             condition: list = []
             for line in row.lines:
                 condition += table.design.get_values(line.cell, table.design.condition_factors).values()

@@ -1,4 +1,4 @@
-"""The command that gives undecided contests more seeds. It extends their sweep, so that only the new jobs train."""
+"""The command that gives undecided contests more seeds. It extends their sweep, only for the rows in question."""
 
 import json
 import re
@@ -6,9 +6,13 @@ import shlex
 from collections.abc import Collection, Sequence
 from itertools import count
 from pathlib import Path
+from statistics import fmean
+from typing import NamedTuple
 
 from harness.compare.grouping.cells import Cell
+from harness.compare.reading.run import Run
 from harness.compare.verdict.contests import Contest
+from harness.compare.verdict.durations import read_durations_s
 from harness.compare.verdict.repeating import command, find_sweep_folders
 from harness.terminal.commands import typed
 
@@ -16,30 +20,66 @@ LISTED = 10  # more seeds than these are written as a range, if they are one
 MOST_COMMANDS = 3  # runs that are no jobs of one sweep need a command for each cell
 
 
+class MoreSeeds(NamedTuple):
+    """A command that adds seeds, or "" if it is unknown, and about how long its runs take one after the other."""
+
+    command: str = ""
+    wait_s: float = 0.0
+
+
 def count_needed_seeds(contests: Sequence[Contest]) -> int:
     """Return about how many seeds in all would decide some contests; 0 if seeds would decide none."""
     return max((contest.result.seeds_needed for contest in contests), default=0)
 
 
-def write_seeds_command(contests: Sequence[Contest]) -> str:
-    """Return the command that adds the seeds which some contests need; "" if they need none, or if it is unknown."""
-    num_seeds = count_needed_seeds(contests)
-    if not num_seeds:
-        return ""
+def plan_more_seeds(contests: Sequence[Contest]) -> MoreSeeds:
+    """Return the command that adds the seeds which some contests need."""
+    if not count_needed_seeds(contests):
+        return MoreSeeds()
     cells = _list_open_cells(contests)
-    seeds = set()
-    sweeps: set[Path | None] = set()
+    fewest = min(map(_count_seeds, cells))
+    num_seeds = max(count_needed_seeds(contests), fewest + 1)
+    cells += _list_baseline_givers(cells, contests)
+    runs = [run for cell in cells for run in cell.runs]
+    durations_s = read_durations_s(runs)
+    wait_s = 0.0
     for cell in cells:
-        for run in cell.runs:
-            seeds.add(run.seed)
-            sweeps.add(next(iter(find_sweep_folders([run])), None))
-    num_new = max(1, num_seeds - min(len({run.seed for run in cell.runs}) for cell in cells))
+        wait_s += max(0, num_seeds - _count_seeds(cell)) * fmean(durations_s[run.directory] for run in cell.runs)
+    sweeps = {next(iter(find_sweep_folders([run])), None) for run in runs}
     folder = sweeps.pop() if len(sweeps) == 1 else None
-    extension = _extend_sweep(folder, seeds, num_new) if folder else ""
+    extension = _extend_sweep(folder, runs, num_seeds) if folder else ""
     if extension or len(cells) > MOST_COMMANDS or any(cell.machine == "torchrun" for cell in cells):
-        return extension
-    commands = [command(cell, [], _choose_new_seeds(seeds, num_new)) for cell in cells]
-    return " && ".join(commands) if all(commands) else ""
+        return MoreSeeds(extension, wait_s)
+    new_seeds = _choose_new_seeds({run.seed for run in runs}, num_seeds - fewest)
+    commands = [command(cell, [], new_seeds) for cell in cells]
+    return MoreSeeds(" && ".join(commands) if all(commands) else "", wait_s)
+
+
+def _count_seeds(cell: Cell) -> int:
+    return len({run.seed for run in cell.runs})
+
+
+def _list_baseline_givers(cells: Sequence[Cell], contests: Sequence[Contest]) -> list[Cell]:
+    """Return the other cells whose runs have trained the baseline of some cells, which needs the new seeds too."""
+    lacking = _find_lacking_baselines([cell.first_run for cell in cells])
+    givers = []
+    for contest in contests:
+        for line in contest.lines:
+            given = _list_trained(line.cell.runs)
+            if lacking & given:
+                givers.append(line.cell)
+                lacking -= given
+    return givers
+
+
+def _find_lacking_baselines(runs: Sequence[Run]) -> set[str]:
+    """Return the ids of the baselines with which some runs are compared, and which none of them has trained."""
+    return {run.baseline.id for run in runs if run.baseline} - _list_trained(runs)
+
+
+def _list_trained(runs: Sequence[Run]) -> set[str]:
+    """Return the ids of some runs and of the baselines that they had when they ended."""
+    return {run.id for run in runs} | {run.own_baseline.id for run in runs if run.own_baseline}
 
 
 def _list_open_cells(contests: Sequence[Contest]) -> list[Cell]:
@@ -53,8 +93,8 @@ def _list_open_cells(contests: Sequence[Contest]) -> list[Cell]:
     return list(cells.values())
 
 
-def _extend_sweep(folder: Path, compared_seeds: Collection[int], num_new: int) -> str:
-    """Return a sweep's own command with more seeds and `resume=`; "" if it has saved none."""
+def _extend_sweep(folder: Path, runs: Sequence[Run], num_seeds: int) -> str:
+    """Return a sweep's own command with more seeds for the settings of some runs; "" if it has saved none."""
     from harness.settings.arguments import is_override, of_hydra  # noqa: PLC0415 - imports Hydra
     from harness.settings.defaults import SWEEP_FILE  # noqa: PLC0415
     from harness.settings.folders import shown  # noqa: PLC0415
@@ -67,22 +107,33 @@ def _extend_sweep(folder: Path, compared_seeds: Collection[int], num_new: int) -
     for argument in filter(is_override, saved.arguments):
         if not of_hydra(argument) and not argument.lstrip("+").startswith(("seed=", "runs_dir=", "resume=")):
             overrides.append(saved.move_paths(argument))
-    seeds = _read_planned_seeds(folder / SWEEP_FILE) or sorted(compared_seeds)
-    num_left_out = len(set(seeds) - set(compared_seeds))  # the command ends with a comparison that has these too
-    seeds += _choose_new_seeds(seeds, max(0, num_new - num_left_out))
+    settings = _read_settings(folder / SWEEP_FILE)
+    # The comparison may have only some of the jobs, but an extension must keep them all.
+    seeds = max((setting.seeds for setting in settings), key=len, default=[]) or sorted({run.seed for run in runs})
+    seeds += _choose_new_seeds(seeds, num_seeds - len(set(seeds)))
     values = ",".join(map(str, seeds))
     if len(seeds) > LISTED and seeds == list(range(len(seeds))):
         values = f"range({len(seeds)})"
-    return f"{typed('run')} {shlex.join(['-m', *overrides, f'seed={values}', f'resume={shown(folder)}'])}"
+    overrides.append(f"seed={values}")
+    folders = {run.directory.absolute() for run in runs}
+    numbers = [str(setting.number) for setting in settings if not folders.isdisjoint(setting.folders)]
+    if 0 < len(numbers) < len(settings) and not _find_lacking_baselines(runs):
+        overrides.append(f"+hydra.sweeper.only_like=[{','.join(numbers)}]")
+    return f"{typed('run')} {shlex.join(['-m', *overrides, f'resume={shown(folder)}'])}"
 
 
-def _read_planned_seeds(file: Path) -> list[int]:
-    """Return the seeds that a sweep gives each setting, a repeated one as often as it is; nothing if it sets none.
+class _Setting(NamedTuple):
+    """The jobs of a sweep that differ only in their seeds: the first one's number, their folders and typed seeds."""
 
-    The comparison may have only some of the jobs, but an extension must keep them all.
-    """
-    seeds_by_setting: dict[tuple[str, ...], list[int]] = {}
-    for job in json.loads(file.read_text(encoding="utf-8")).get("jobs", ()):
+    number: int
+    folders: list[Path]
+    seeds: list[int]
+
+
+def _read_settings(file: Path) -> list[_Setting]:
+    """Return the jobs in a sweep's file by their settings. A repeated seed is listed as often as it was typed."""
+    settings: dict[frozenset[str], _Setting] = {}
+    for number, job in enumerate(json.loads(file.read_text(encoding="utf-8")).get("jobs", ())):
         seeds = []
         others = []
         for override in job["overrides"]:
@@ -91,8 +142,10 @@ def _read_planned_seeds(file: Path) -> list[int]:
                 seeds.append(int(match[1]))
             else:
                 others.append(override)
-        seeds_by_setting.setdefault(tuple(others), []).extend(seeds)
-    return max(seeds_by_setting.values(), key=len, default=[])
+        setting = settings.setdefault(frozenset(others), _Setting(number, [], []))
+        setting.folders.append(file.parent / job["folder"])
+        setting.seeds.extend(seeds)
+    return list(settings.values())
 
 
 def _choose_new_seeds(seeds: Collection[int], num_new: int) -> list[int]:

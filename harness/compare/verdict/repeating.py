@@ -53,7 +53,9 @@ def list_sweep_commands(runs: Sequence[Run]) -> list[str]:
         with suppress(UserError, OSError):  # a report is still useful without its command
             saved = SavedCommand.read(folder, SWEEP_FILE)
             if saved:
-                commands.append(f"twinclock run {shlex.join(saved.arguments)}")
+                # A new sweep cannot name jobs by their numbers, so it runs all seeds of all settings.
+                arguments = [word for word in saved.arguments if _parse_key(word) != "hydra.sweeper.only_like"]
+                commands.append(f"twinclock run {shlex.join(arguments)}")
     return commands
 
 

@@ -13,6 +13,7 @@ from harness.compare.ranking.baselines import is_its_own_measure
 from harness.compare.ranking.lines import EPOCH, TARGET, Line
 from harness.compare.reading.run import Run
 from harness.compare.reading.settings import depends_on_length, training
+from harness.compare.verdict.durations import read_durations_s
 from harness.compare.verdict.repeating import command
 from harness.target import GIVEN_UP
 
@@ -33,15 +34,26 @@ class Undecided:
     stopped_s: float
 
     @property
+    def budget_s(self) -> float:
+        """The time on the cell's clock after which it has lost."""
+        return MARGIN * max(*self.leader.cell.values(TARGET), *self.line.cell.values(TARGET), self.stopped_s)
+
+    @property
+    def wait_s(self) -> float:
+        """The wall time of the longer runs, if they use their whole budget; 0 if it is unknown."""
+        took_s = sum(read_durations_s(self.line.cell.runs).values())
+        training_s = sum(self.line.cell.values("time/wall_s"))
+        return took_s + training_s * (self.budget_s / self.stopped_s - 1) if self.stopped_s else 0.0
+
+    @property
     def settings(self) -> list[str]:
         """The settings with which the cell's runs last until the target, or longer than any run of the leader."""
         cell = self.line.cell
         config = cell.first_run.config
-        budget_s = MARGIN * max(*self.leader.cell.values(TARGET), *cell.values(TARGET), self.stopped_s)
         if _can_end_early(cell.first_run):
-            budget = {"seconds": _round_up(budget_s), "until_target": "true"}
+            budget = {"seconds": _round_up(self.budget_s), "until_target": "true"}
         else:
-            budget = {"epochs": _round_up(budget_s / min(cell.values(EPOCH)))}
+            budget = {"epochs": _round_up(self.budget_s / min(cell.values(EPOCH)))}
         settings = []
         if cell.first_run.is_retargeted:
             for name in ("metric", "value", "mode"):

@@ -6,7 +6,7 @@ from own_models import CLASSES, checked, execute_checked, executed
 from split_models import made
 from torch import nn
 
-from harness.runner.evaluation.warnings import find_warning
+from harness.runner.evaluation.warnings import find_warnings
 
 MIXED = {
     "fsdp": ["algorithm=fsdp", "algorithm.param_dtype=bfloat16"],
@@ -84,7 +84,7 @@ def test_replicas_that_drift_apart_are_named(settings):
     setup, _ = checked(problem, *settings.split())
     execution, _ = execute_checked(problem, setup)
     assert execution.metrics["run/unequal_parameters"] == ["entities.weight"]
-    assert "entities.weight" in find_warning(setup, execution.metrics, [{}], None)
+    assert "entities.weight" in find_warnings(setup, execution.metrics, [{}], None)[0].text
 
 
 @pytest.mark.parametrize("compression", ["none", "top_k", "power_sgd"])

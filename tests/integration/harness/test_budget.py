@@ -9,11 +9,12 @@ from rich.console import Console
 
 from harness.crossing import DECIDING_GROWTH
 from harness.errors import UserError
-from harness.runner.evaluation.warnings import find_warning
+from harness.runner.evaluation.warnings import find_warnings
 from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
 from harness.runner.program.making import make_program
 from harness.target import Target, is_rough
+from harness.terminal.caveats import join_warnings
 from harness.terminal.progress import Progress
 
 DIGITS = ("problem=digits_mlp", "hardware=sim_ethernet", "hardware.num_workers=2", "tracking=none")
@@ -157,7 +158,7 @@ def test_an_impossible_budget_or_target_is_refused(settings, said):
 def test_a_run_that_reaches_its_target_and_leaves_it_again_gets_a_warning(last, warns):
     rows = [{"progress/sample": number, "train/loss": loss} for number, loss in enumerate((2.0, 0.3, last))]
     summary = Target(0.4).summary([row | {"time/run_s": row["progress/sample"]} for row in rows])
-    found = find_warning(setup(*FAST), summary, rows, None)
+    found = join_warnings(find_warnings(setup(*FAST), summary, rows, None))
     assert found.startswith("the run only passed through its target") == warns
 
 

@@ -144,7 +144,7 @@ def test_unequal_shards_are_noted_and_blamed_instead_of_the_rate():
     assert any("4 to 24 samples" in note and note.endswith(f"set {BY_SIZE}") for note in notes)
     summary = {"stat/efficiency_ratio": 0.25}
     assert not warn_about_fixed_rate(run, summary)
-    assert BY_SIZE in warn_about_efficiency(run, summary)
+    assert BY_SIZE in warn_about_efficiency(run, summary).text
     advice = revise_target_advice({"target/advice": "try a larger algorithm.learning_rate"}, run)["target/advice"]
     assert BY_SIZE in advice and "learning_rate" not in advice
     assert suggest_remedy("epochs", run, reached=False, is_faster_alone=True) == [BY_SIZE]

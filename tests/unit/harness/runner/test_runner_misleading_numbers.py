@@ -146,7 +146,7 @@ def test_a_run_with_the_steps_of_a_kernel_is_probed_at_the_same_sample_counts(sa
 def test_an_efficiency_of_one_over_the_workers_is_blamed_on_a_fixed_rate(settings, efficiency, warns):
     summary = {"stat/efficiency_ratio": efficiency, "speedup/tune_command": "twinclock tune"}
     found = warn_about_fixed_rate(setup(*settings.split(), *DIGITS, "hardware.num_workers=4"), summary)
-    assert found.endswith("twinclock tune") == warns
+    assert bool(found and found.fix.endswith("twinclock tune")) == warns
 
 
 @pytest.mark.parametrize("workers", [2, 8])

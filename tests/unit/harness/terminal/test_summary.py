@@ -5,7 +5,7 @@ from pages import page
 from rich.console import Console
 
 from harness.runner.evaluation.warnings import _describe_rise
-from harness.terminal.doubts import describe_doubt
+from harness.terminal.doubts import explain_doubt
 from harness.terminal.summary import _list_details, _list_results, show
 
 TIMED = {"run/id": "1", "speedup/baseline_id": "0", "run/num_workers": 2, "time/clock": "wall"}
@@ -19,11 +19,13 @@ TIMED = {"run/id": "1", "speedup/baseline_id": "0", "run/num_workers": 2, "time/
         ({"speedup/throughput": 1.5, "speedup/baseline_s": 0.04}, True),
         ({"speedup/throughput": 2.5, "speedup/baseline_s": 0.04, "time/clock": "virtual"}, False),
         ({"speedup/throughput": 1.0, "speedup/baseline_s": 0.04, "speedup/baseline_id": "1"}, False),
+        ({"speedup/throughput": 2.2, "speedup/timing_margin_frac": 0.15}, False),
+        ({"speedup/throughput": 2.4, "speedup/timing_margin_frac": 0.15}, True),
         ({}, False),
     ],
 )
 def test_noisy_ratios_of_wall_times_are_marked_as_doubtful(found, doubted):
-    assert bool(describe_doubt(TIMED | found)) == doubted
+    assert bool(explain_doubt(TIMED | found)[0]) == doubted
 
 
 KNOWN = {"async/staleness_mean": 1.5, "async/conflict_frac": 0.25, "async/lost_frac": 0.031}

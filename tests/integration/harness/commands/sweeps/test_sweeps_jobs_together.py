@@ -7,7 +7,7 @@ from commands import command
 from composed import setup, unchecked
 
 from harness.commands.sweeps.journal import Ended
-from harness.commands.sweeps.lines import list_warnings, print_job
+from harness.commands.sweeps.lines import list_notes, print_job
 from harness.compare.reading.run import Run
 from harness.runner.program.making import make_program
 
@@ -31,18 +31,23 @@ def test_an_error_is_printed_for_the_first_job_that_has_it(tmp_path, capsys):
     assert results == ["too few", "fast", "see job 0", "fast", "too many"]
 
 
-def test_warnings_that_differ_only_in_numbers_are_one_line_that_names_their_jobs(tmp_path):
-    summaries = [{}, {"run/warning": "it rose to 22.5"}, {"run/warning": "it rose to 1e+08"}, {"run/warning": "odd"}]
+def test_notes_that_differ_only_in_numbers_are_one_line_that_names_their_jobs(tmp_path):
+    summaries = [
+        {},
+        {"target/advice": "it rose to 22.5"},
+        {"target/advice": "it rose to 1e+08"},
+        {"target/advice": "odd"},
+    ]
     labels = ["rate=1 seed=0", "rate=9 seed=0", "rate=9 seed=1", "rate=5 seed=0"]
     replaced = [*filter(None, unchecked("algorithm=fedbuff", "algorithm/compression=top_k").suited.values())]
     assert replaced
     notices = ["the data are sorted", "resuming from epoch 2, checkpoint 1", *replaced]
     jobs = [Ended(number, label, str(number), "finished", 0.0, "") for number, label in enumerate(labels)]
     runs = [Run(tmp_path / str(number), {"notices": notices}, each) for number, each in enumerate(summaries)]
-    assert [*list_warnings(tmp_path, jobs, runs)] == [
+    assert [*list_notes(tmp_path, jobs, runs)] == [
         "note for all finished jobs: the data are sorted",
-        "warning for jobs 1, 2 (rate=9), quoted from job 1: it rose to 22.5",
-        "warning for job 3 (rate=5 seed=0): odd",
+        "advice for jobs 1, 2 (rate=9), quoted from job 1: it rose to 22.5",
+        "advice for job 3 (rate=5 seed=0): odd",
     ]
 
 
@@ -51,7 +56,7 @@ def test_a_sweep_prints_each_warning_and_each_error_once(tmp_path):
     done = command("-m", *swept, "problem=digits_mlp", *SHORT, runs_dir=tmp_path)
     assert done.returncode == 1 and done.stdout.count("algorithm.learning_rate must") == 1
     (warning,) = [line for line in done.stdout.splitlines() if "train/loss rose" in line]
-    assert warning.startswith("warning for all finished jobs"), done.stdout
+    assert warning.startswith("warning: in the row of all_reduce"), done.stdout
     assert done.stdout.count("blew up, to train/loss") == 2
 
 

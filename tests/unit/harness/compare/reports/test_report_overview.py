@@ -37,9 +37,10 @@ def with_points(figure):
     return {line.name: line for line in figure.data if line.x != (None,)}
 
 
-def test_the_report_has_five_lines_then_its_panels_and_folds_the_rest_away(comparison):
+def test_the_report_has_its_conclusion_then_its_panels_and_folds_the_rest_away(comparison):
     unfolded, _, rest = comparison.to_html().partition("<details")
-    assert len(re.findall("<dt>", unfolded)) == 5
+    assert re.findall("<dt>(.*?)</dt>", unfolded.partition("<figure")[0]) == ["conclusion"]
+    assert unfolded.count("Hatched bars are simulated.") == 1
     assert re.findall("<h3>(.*?)</h3>", unfolded) == PANELS
     assert rest.count("<figure>") >= 3 and "<details open" not in rest
 
@@ -52,12 +53,12 @@ def test_without_a_baseline_the_panels_show_times_and_none_is_empty(tmp_path):
     assert comparison.figures["speedup_over_workers"].layout.xaxis.title.text == "time to target (virtual s)"
 
 
-def test_the_report_begins_with_the_command_of_its_sweep_as_text(tmp_path):
+def test_the_report_has_the_command_of_its_sweep_as_text(tmp_path):
     write_trained(tmp_path / "sweep" / "0", "ddp", curve(2))
     (tmp_path / "sweep/sweep.json").write_text(json.dumps({"arguments": ["-m", "seed=0,1", "problem.path=<b>"]}))
-    page = twinclock.compare(tmp_path).to_html().partition("<h2>")[0]
+    page = twinclock.compare(tmp_path).to_html()
     assert unescape(re.search("<pre>(.*)</pre>", page)[1]) == "twinclock run -m seed=0,1 'problem.path=<b>'"
-    assert "<b>" not in page
+    assert "path=<b>" not in page
 
 
 @pytest.mark.parametrize(("name", "factor"), [("speedup", 2), ("statistical_efficiency", 1)])
@@ -118,3 +119,12 @@ def test_the_first_panels_are_exported_as_one_figure_with_one_legend(sweep, monk
     assert {line.xaxis for line in figure.data} == {"x", "x2", "x3", "x4"}
     legend = [line.name for line in figure.data if line.showlegend]
     assert len(legend) == len({*legend}) and {*NEEDS, "real", "simulated", "baseline"} <= {*legend}
+
+
+def test_the_bar_of_a_single_run_has_the_interval_of_its_speedup(comparison):
+    bars = comparison.figures["speedup_over_workers"].data[0]
+    ends = [length + error for length, error in zip(bars.x, bars.error_x.array, strict=True)]
+    highs = comparison.to_dataframe()["real_time_to_target_speedup_high"].dropna()
+    assert len(highs) > 1
+    for high in highs:
+        assert pytest.approx(high, rel=1e-3) in ends  # figures keep four digits

@@ -37,7 +37,8 @@ def test_the_first_panels_are_over_the_swept_number(study):
 def test_the_conclusion_names_the_optimum_and_what_limits_each_side(study):
     add_periods(study, luck=(0.99, 1.0, 1 / 0.99))
     assert study.conclude() == (
-        "On sim_numa2, local does best at period=8, with a speedup of 4.00x (95% interval 3.90x to 4.10x)."
+        "On sim_numa2, local does best at period=8, with a speedup of 4.00x (95% interval 3.90x to 4.10x). "
+        "period=64 and period=1 take 3.00x to 4.00x as long as the best."
     )
     assert study.list_limits() == [
         "At period=1, local spends 75% of its workers' time communicating.",
@@ -93,7 +94,9 @@ def test_each_slower_algorithm_gets_a_sentence_on_where_it_stops_scaling(study):
         study.add("ddp", 1 / workers, workers=workers)
         study.add("server", 1 / min(workers, 6), workers=workers, comm=max(0, 1 - 6 / workers))
         study.add("gossip", 1 / workers, needs=workers**0.5, workers=workers)
-    assert study.conclude().startswith("On sim_numa2, ddp wins from 8 workers on, by 1.33x to 2.8")
+    assert study.conclude().startswith(
+        "On sim_numa2, ddp is 1.4x to 2.8x as fast as gossip from 8 workers on, and gossip is 1.4x as fast at 2 workers"
+    )
     conclusion = " ".join(study.list_limits())
     assert "server stops scaling at 8 workers (6.00x): at 32 it spends 81% of its workers' time" in conclusion
     assert re.search(r"gossip still gains at 32 workers \(11.3x\), where it needs 2.8\dx as many", conclusion)
@@ -172,7 +175,7 @@ def test_an_efficiency_at_a_fixed_rate_says_so_and_the_report_has_each_warning_o
     for workers in (2, 4):
         study.add("ddp", 1 / workers, needs=2 * workers, workers=workers, run__warning=f"raise the rate {workers}x")
     assert "needs 4.00x as many samples as the baseline at the same learning rate" in study.list_limits()[0]
-    assert len(re.findall("and 1 other row: raise the rate", study.compare().to_html())) == 1
+    assert len(re.findall("in all rows, for example, raise the rate", study.compare().to_html())) == 1
 
 
 def test_long_names_leave_what_they_share_to_one_line_below_the_table(tmp_path):

@@ -7,28 +7,23 @@ from types import SimpleNamespace
 import pytest
 from run_folders import write_run
 
-from harness.commands.sweeps.journal import Ended
-from harness.commands.sweeps.lines import list_warnings
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.runs import read_runs
-from harness.compare.text import caveats
+from harness.compare.text.run_caveats import describe_run_caveats
 from harness.compare.text.tuning import join_commands, widen_tune_command
 from harness.records.record import Record
 
 
 def test_the_sweep_and_its_report_offer_to_tune_all_algorithms_also_those_without_the_warning(tmp_path):
-    jobs = []
     for number, (name, seed) in enumerate(product(("ddp", "gossip", "hogwild"), (0, 1))):
         command = f"twinclock tune algorithm={name} seed={seed} problem=digits_mlp"
-        warning = None if name == "hogwild" else f"for a fair comparison: {command}"
+        warning = None if name == "hogwild" else f"it is unfair; for a fair comparison: {command}"
         summary = {"speedup__tune_command": command, "run__warning": warning, "perf__time_per_epoch_s": 1.0}
         Record(write_run(tmp_path / str(number), algorithm=name, seed=seed, **summary)).amend({"group": "sweep"})
-        jobs.append(Ended(number, f"algorithm={name} seed={seed}", str(number), "finished", 0.0, ""))
     runs, _ = read_runs([tmp_path])
-    offer = "for a fair comparison: twinclock tune algorithm=ddp,gossip,hogwild problem=digits_mlp"
-    assert [*list_warnings(tmp_path, jobs, runs)] == [f"warning for jobs 0-3: {offer}"]
-    ((_, reported),) = caveats.list_warnings(*tables(runs))
-    assert reported.endswith(offer)
+    offer = "it is unfair; for a fair comparison: twinclock tune algorithm=ddp,gossip,hogwild problem=digits_mlp"
+    (table,) = tables(runs)
+    assert [*describe_run_caveats(table.lines)] == [("warning", f"in 2 rows of ddp and gossip, {offer}")]
 
 
 @pytest.mark.parametrize(

@@ -32,8 +32,9 @@ def comparison(grid):
 
 def test_the_conclusion_names_each_winner_and_where_it_wins(grid):
     assert grid.conclude() == (
-        "On sim_numa2, ddp wins at bandwidth=1 MB/s, by 1.50x. "
-        "gossip wins at bandwidth=10 GB/s, by 2.00x, and 2 conditions are ties. "
+        "On sim_numa2, ddp is 1.50x as fast as gossip at bandwidth=1 MB/s, "
+        "gossip is 2.00x as fast at bandwidth=10 GB/s, and they tie at bandwidth=100 MB/s. "
+        "The best method is 2.00x to 13.3x as fast as one worker under all 6 conditions. "
         "The fastest run is gossip at 4 workers, bandwidth=10 GB/s, with a speedup of 13.3x (one run)."
     )
 
@@ -88,7 +89,7 @@ def test_a_role_makes_a_method_a_condition_and_an_algorithm_without_it_competes_
     assert study.compare().winners["winner"].tolist() == ["local(period=16)"]
     comparison = study.compare(roles={"algorithm.period": "condition"})
     assert comparison.winners["winner"].tolist() == ["ddp", "local", "local"]
-    assert "local wins from period=4 on, by 1.25x to 2.00x. ddp wins at period=1" in repr(comparison)
+    assert "1.25x to 2.00x as fast as ddp from period=4 on, and ddp is 2.00x as fast at period=1" in repr(comparison)
 
 
 def test_an_algorithm_wins_although_its_variants_tie(tmp_path):
@@ -111,7 +112,7 @@ def test_a_run_that_stopped_before_the_leader_of_its_condition_has_not_lost(tmp_
     for workers, epoch_s in ((2, 1.0), (8, 0.01)):
         study.add("a", epoch_s, workers=workers)
         study.add("b", 0.1, needs=40, workers=workers)
-    assert "a wins at 8 workers, by 100x. Runs stopped too early to decide 1 condition" in study.conclude()
+    assert "a is faster than b at 8 workers, and a run stopped too early to tell at 2 workers" in study.conclude()
     assert len(study.compare().undecided) == 1
 
 
@@ -119,7 +120,7 @@ def test_a_sweep_over_the_problem_names_the_winners_of_all_its_tables(tmp_path):
     for width, needs in ((8, (2, 4)), (16, (4, 2))):
         for name, epochs in zip("ab", needs, strict=True):
             write_trained(tmp_path / f"{name}{width}", name, curve(epochs), config={"problem": {"width": width}})
-    assert "all tables: On sim_numa2, a wins at width=8, by 2.0x. b wins at width=16" in repr(
+    assert "all tables: On sim_numa2, a is 2.0x as fast as b at width=8, and b is 2.0x as fast at width=16" in repr(
         twinclock.compare(tmp_path)
     )
 

@@ -5,6 +5,7 @@ import shlex
 from trained_runs import curve, keep_command, write_trained
 
 import twinclock
+from harness.commands.sweeps import journal
 from harness.commands.sweeps.saved import SavedJob, save_sweep
 
 NEEDS = {"a": 2.0, "b": 2.1}
@@ -45,3 +46,12 @@ def test_single_runs_get_their_own_commands_with_the_new_seeds(tmp_path):
     (command,) = twinclock.compare(tmp_path).winners["seeds_command"]
     first, second = command.split(" && ")
     assert first.endswith("-m algorithm=a seed=0,1,3,4") and second.endswith("-m algorithm=b seed=0,1,3,4")
+
+
+def test_a_method_that_has_lost_gets_no_more_seeds_and_the_others_tell_the_time(tmp_path, monkeypatch):
+    monkeypatch.setitem(NEEDS, "c", 6.0)
+    write_sweep(tmp_path, [0], typed=[])
+    for number, name in enumerate(NEEDS):
+        journal.add(tmp_path, journal.Ended(number, name, f"{number}-{name}-s0", "finished", 30.0, ""))
+    assert "+hydra.sweeper.only_like=[0,1]" in read_arguments(tmp_path)
+    assert "so run 5, which takes about 4 minutes: " in repr(twinclock.compare(tmp_path))

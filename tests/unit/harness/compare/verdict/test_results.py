@@ -33,9 +33,11 @@ def grid(tmp_path_factory):
 
 def test_the_conclusion_and_the_map_name_no_winner_that_is_slower_than_one_worker(grid):
     (answers,) = grid.answers.values()
-    assert answers[0][1].startswith(
-        "On sim_numa2, sequential training wins at 2 workers, by 3.00x. "
-        "ddp wins at 4 workers, by 1.25x; 1 condition is a tie and 2 conditions are undecided."
+    assert answers[0][1] == (
+        "On sim_numa2, ddp is 1.67x to 4.3x as fast as gossip at 2 workers, at 4 workers and at 32 workers, "
+        "they tie at 8 workers, and their order is undecided at 16 workers. "
+        "One worker is 3.00x as fast as the best method at 2 workers, the best method is 1.25x to 2.6x as fast "
+        "from 4 workers to 16 workers, and their order is undecided at 32 workers."
     )
     assert [note.text.replace("<br>", " ") for note in grid.figures["winners"].layout.annotations] == [
         "sequential 3.00x over ddp",
@@ -125,7 +127,7 @@ def test_a_baseline_that_wins_on_another_machine_is_named_with_its_own(tmp_path)
             write_trained(
                 tmp_path / f"{name}-{hardware}", name, curve(2, epoch_s / speedup), baseline, hardware=hardware
             )
-    assert "The sequential run of sim_fast wins on sim_slow, by 5.00x" in repr(twinclock.compare(tmp_path))
+    assert "One worker of sim_fast is 5.00x as fast as the best method on sim_slow" in repr(twinclock.compare(tmp_path))
 
 
 def test_no_slower_method_beats_a_baseline_that_missed_the_target_with_one_seed(tmp_path):
@@ -161,7 +163,7 @@ def test_a_map_has_the_conditions_under_which_one_method_meets_only_the_baseline
     study = Study(tmp_path)
     for name, workers, epoch_s in (("a", 2, 2), ("b", 2, 3), ("a", 4, 2), ("b", 4, 3), ("a", 8, 0.25)):
         study.add(name, epoch_s, workers=workers)
-    assert "sequential training wins up to 4 workers, by 2.00x. a wins at 8 workers, by 4.00x" in study.conclude()
+    assert "as the best method up to 4 workers, and the best method is 4.00x as fast at 8 workers" in study.conclude()
 
 
 def test_an_undecided_optimum_gets_its_seeds_although_the_algorithm_has_won(tmp_path):

@@ -1,0 +1,52 @@
+"""Prints the short form of a comparison, with which a sweep ends. `table.py` prints the whole one."""
+
+from collections.abc import Iterator, Sequence
+
+from rich.console import Console
+
+from harness.compare.ranking.rows import Table, tables
+from harness.compare.reading.run import Run
+from harness.compare.reading.runs import Skipped
+from harness.compare.text.answer import describe_versions, summarize
+from harness.compare.text.caveats import explain_marks
+from harness.compare.text.conclusion import conclude_family
+from harness.compare.text.deciding import list_deciding_steps
+from harness.compare.text.run_caveats import describe_run_caveats
+from harness.compare.text.table import drop_spare_columns, parts, print_heading, show_labelled, show_omissions, title
+
+WIDTH = 120  # the width in characters, if the output is not a terminal
+
+
+def show_briefly(runs: Sequence[Run], skipped: Sequence[Skipped], console: Console) -> None:
+    """Print each ranking with its conclusion, then every caveat once, and what would decide the open contests."""
+    original_width = console.width
+    console.width = original_width if console.is_terminal else WIDTH
+    ranked = tables(runs)
+    family = ranked[0].family
+    across_tables = conclude_family(ranked[0]) if family and len(family.rows) == len(family.all_rows) else ""
+    for table in ranked:
+        heading, grid = next(parts(table))
+        print_heading(console, heading)
+        drop_spare_columns(grid, console)
+        console.print(grid)
+        if not across_tables:
+            print_heading(console, title(table))
+            show_labelled(summarize(table), console)
+    if across_tables:
+        print_heading(console, "\n".join(map(title, ranked)))
+        show_labelled([("conclusion", across_tables)], console)
+    show_labelled(dict.fromkeys(_list_caveats(ranked)), console)
+    show_omissions(runs, skipped, console)
+    console.width = original_width
+
+
+def _list_caveats(ranked: Sequence[Table]) -> Iterator[tuple[str, str]]:
+    yield from describe_run_caveats([line for table in ranked for line in table.lines])
+    for table in ranked:
+        yield from describe_versions(table)
+        yield from explain_marks(table)
+        if not all(baseline.is_tuned for baseline in table.baselines):
+            yield "baseline", "it is not tuned, so the speedups may be too large: baseline=tuned tunes it"
+    steps = list(list_deciding_steps(ranked))
+    if steps:
+        yield "to decide", steps[0] if len(steps) == 1 else f"as the first of the steps in the details, {steps[0]}"

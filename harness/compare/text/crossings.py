@@ -1,0 +1,117 @@
+"""The sentences on methods under several conditions: how they compare, where they cross, and where one worker wins."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from harness.compare.grouping.design import Design, order_value
+from harness.compare.reading.settings import COLUMNS
+from harness.compare.text.sentences import ONE_WORKER, describe_ratios, join_clauses, join_words
+from harness.compare.verdict.contests import Contest
+from harness.compare.verdict.judge import LOST, TIED, UNDECIDED, WON
+from harness.compare.verdict.rivalries import STOPPED, Meeting, list_rivalries, meet_baseline
+
+LISTED = 3  # the most values that a sentence lists
+_OPEN = {TIED: "they tie", UNDECIDED: "their order is undecided", STOPPED: "a run stopped too early to tell"}
+_OPEN_AT_FIRST = {
+    TIED: "{} tie",
+    UNDECIDED: "the order of {} is undecided",
+    STOPPED: "a run stopped too early to rank {}",
+}
+
+
+def compare_methods(contests: Sequence[Contest], most: int) -> list[str]:
+    """Return at most so many sentences, each on the favourite of a map and one of its rivals."""
+    sentences = []
+    for favourite, rivals, meetings in list_rivalries(contests, most):
+        rival = rivals[0]
+        if len(rivals) > 2:
+            rival = f"the best of the {len(rivals)} other methods"
+        elif len(rivals) > 1:
+            rival = f"the faster of {join_words(rivals)}"
+        clauses = _describe_meetings(favourite, rival, meetings, contests)
+        empty = [meeting.contest for meeting in meetings if not meeting.outcome]
+        if clauses and empty:
+            clauses.append(f"neither has a result {_describe_region(empty, contests)}")
+        sentences.append(join_clauses(clauses))
+    return list(filter(None, sentences))
+
+
+def compare_with_baseline(contests: Sequence[Contest]) -> str:
+    """Return the sentence that says where one worker is faster than all methods; "" without a baseline."""
+    meetings = list(map(meet_baseline, contests))
+    return join_clauses(_describe_meetings(_name_baseline(contests), "the best method", meetings, contests))
+
+
+def _describe_meetings(first: str, second: str, meetings: Sequence[Meeting], contests: Sequence[Contest]) -> list[str]:
+    """Return a clause for each outcome that two competitors have, with its conditions. The first names both."""
+    clauses: list[str] = []
+    for outcome in (WON, LOST, *_OPEN):
+        alike = [meeting for meeting in meetings if meeting.outcome == outcome]
+        if not alike:
+            continue
+        winner, loser = (first, second) if outcome == WON else (second, first)
+        leads = [meeting.lead for meeting in alike if meeting.lead]
+        if outcome in _OPEN:
+            claim = _OPEN[outcome] if clauses else _OPEN_AT_FIRST[outcome].format(f"{first} and {second}")
+        elif len(leads) < len(alike):  # the loser has missed the target somewhere
+            claim = f"{winner} is faster" if clauses else f"{winner} is faster than {loser}"
+        else:
+            claim = f"{winner} is {describe_ratios(leads)} as fast" + ("" if clauses else f" as {loser}")
+        clauses.append(f"{claim} {_describe_region([meeting.contest for meeting in alike], contests)}")
+    return clauses
+
+
+def _name_baseline(contests: Sequence[Contest]) -> str:
+    """Return the name of the sequential baseline, with its machine if conditions on other machines share it."""
+    machines = set()
+    baseline_machines: set[str] = set()
+    for contest in contests:
+        for line in contest.lines:
+            machines.add(line.cell.machine)
+            baseline_machines.update(run.baseline.machine for run in line.cell.runs if run.baseline)
+    if len(machines) > 1 and len(baseline_machines) == 1:
+        return f"{ONE_WORKER} of {baseline_machines.pop()}"
+    return ONE_WORKER
+
+
+def _describe_region(some: Sequence[Contest], contests: Sequence[Contest]) -> str:
+    """Return the values of one factor that mark exactly some conditions, or else the number of these conditions."""
+    design = contests[0].design
+    if len(some) == len(contests):
+        return "under both conditions" if len(some) == 2 else f"under all {len(some)} conditions"
+    varied = []
+    for setting in design.condition_factors:
+        values = sorted({contest.condition[setting] for contest in contests}, key=order_value)
+        chosen = {contest.condition[setting] for contest in some}
+        if len(values) > 1:
+            varied.append(setting)
+        if sum(contest.condition[setting] in chosen for contest in contests) == len(some):
+            words = _describe_values(design, setting, sorted(chosen, key=order_value), values)
+            if words:
+                return words
+    if len(some) == 1:
+        return describe_condition(design, {setting: some[0].condition[setting] for setting in varied})
+    return f"under {len(some)} of {len(contests)} conditions"
+
+
+def _describe_values(design: Design, setting: str, chosen: Sequence[Any], values: Sequence[Any]) -> str:
+    """Return some of a factor's ascending values as a range or a short list; "" if they are neither."""
+    start = values.index(chosen[0])
+    is_range = len(chosen) > 1 and chosen == values[start : start + len(chosen)]
+    if is_range and design.is_numeric(setting) and None not in values:
+        least = design.name_value(setting, chosen[0])
+        most = design.name_value(setting, chosen[-1])
+        if start == 0:
+            return f"up to {most}"
+        return f"from {least} on" if chosen[-1] == values[-1] else f"from {least} to {most}"
+    if len(chosen) > LISTED:
+        return ""
+    return join_words([describe_condition(design, {setting: value}) for value in chosen])
+
+
+def describe_condition(design: Design, values: dict[str, Any]) -> str:
+    """Return a condition with its preposition, such as "at 4 workers" or "on sim_ethernet"."""
+    name = design.name_condition(values)
+    if all(value is None for value in values.values()):
+        return f"with {name}"
+    return f"on {name}" if next(iter(values)) in COLUMNS else f"at {name}"

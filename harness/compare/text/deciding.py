@@ -1,0 +1,49 @@
+"""Says which runs would decide the open contests of a comparison, and about how long they take."""
+
+from collections.abc import Iterator, Sequence
+
+from harness.compare.ranking.rows import Table
+from harness.compare.text.sentences import deciding_sentence, describe_wait
+from harness.compare.verdict.contests import KINDS, Contest, list_races, list_reported_contests
+from harness.compare.verdict.more_seeds import count_needed_seeds, plan_more_seeds
+from harness.environment.sizes import MOST_SEEDS
+
+COMMANDS = 3  # the most commands for longer runs per clock; the notes below the tables list the others
+
+
+def list_deciding_steps(ranked: Sequence[Table]) -> Iterator[str]:
+    """Yield what would decide the contests of some tables: first longer runs, and then seeds for both clocks."""
+    contests = []
+    for table in ranked:
+        for kind in KINDS:
+            yield from map(deciding_sentence, list_races(table, kind)[:COMMANDS])
+            # If another key decides, no run has held the target.
+            contests += [contest for contest in list_reported_contests(table, kind) if contest.key == table.key]
+    yield from filter(None, [_ask_for_longer_baseline(contests), _ask_for_seeds(contests)])
+
+
+def _ask_for_seeds(contests: Sequence[Contest]) -> str:
+    """Return how many seeds the undecided ones of some contests need, with the command; "" if there are none."""
+    num_seeds = count_needed_seeds(contests)
+    if not num_seeds:
+        return ""
+    verdicts = [duel.verdict for contest in contests for duel in contest.result.open_duels if duel.verdict]
+    if all(verdict.has_one_seed for verdict in verdicts if verdict.seeds_needed):
+        sentence = f"one seed does not decide this, so run {num_seeds}"
+    elif num_seeds == MOST_SEEDS:
+        sentence = f"at least {num_seeds} seeds in all are needed"
+    else:
+        sentence = f"about {num_seeds} seeds in all are needed"
+    command, wait_s = plan_more_seeds(contests)
+    sentence += describe_wait(wait_s)
+    if contests[0].lines[0].cell.first_run.is_retargeted:
+        sentence += ", and then name this target again"
+    return f"{sentence}: {command}" if command else sentence
+
+
+def _ask_for_longer_baseline(contests: Sequence[Contest]) -> str:
+    for contest in contests:
+        if any(duel.rival is None and duel.verdict is None for duel in contest.result.duels):
+            fix = "repeat the runs with a larger budget, such as budget.epochs=null budget.until_target=true"
+            return f"the baseline stopped before the leader reached the target, so it has not lost: {fix}"
+    return ""

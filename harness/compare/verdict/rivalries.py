@@ -1,0 +1,118 @@
+"""Follows the duel of two methods through the conditions of a map, to find where each is faster.
+
+If a map has several algorithms, each competes with its best setting under a condition. The *favourite* is the
+competitor that leads under the most conditions, and it meets each of the others.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from harness.compare.grouping.statistics import Interval
+from harness.compare.ranking.lines import Line
+from harness.compare.verdict.contests import Contest
+from harness.compare.verdict.duels import collect_times, judge_lines
+from harness.compare.verdict.judge import LOST, WON, combine_outcomes
+from harness.compare.verdict.undecided import undecided
+
+STOPPED = "stopped"  # the outcome if a run stopped too early to have lost
+
+
+class Meeting(NamedTuple):
+    """How one side has done against the other under one condition.
+
+    Args:
+        outcome: one of the judge's outcomes, or `STOPPED`; "" if neither side has a result.
+        lead: the slower side's time divided by the faster one's, if one has won and both have a time.
+    """
+
+    contest: Contest
+    outcome: str
+    lead: Interval | None = None
+
+
+class Rivalry(NamedTuple):
+    """The meetings of the favourite with the best of some rivals."""
+
+    favourite: str
+    rivals: list[str]
+    meetings: list[Meeting]
+
+
+def list_rivalries(contests: Sequence[Contest], most: int) -> list[Rivalry]:
+    """Return at most so many rivalries, the strongest rival first. The last one has all remaining rivals."""
+    entries = _enter_competitors(contests)
+    first_places: Counter[str] = Counter()
+    ranks: Counter[str] = Counter()
+    for contest, lines_by_name in zip(contests, entries, strict=True):
+        for rank, name in enumerate(lines_by_name):
+            first_places[name] += rank == 0 and len(lines_by_name) > 1 and contest.leader is not None
+            ranks[name] += rank
+    if not ranks:
+        return []
+    favourite, *rivals = sorted(ranks, key=lambda name: (-first_places[name], ranks[name]))
+    groups = [[name] for name in rivals[: most - 1]] + [rivals[most - 1 :]]
+    rivalries = []
+    for names in groups:
+        meetings = []
+        for contest, lines_by_name in zip(contests, entries, strict=True):
+            others = [line for name in names for line in lines_by_name.get(name, ())]
+            if others and favourite in lines_by_name:
+                meetings.append(_meet(contest, lines_by_name[favourite], others))
+        if meetings:
+            rivalries.append(Rivalry(favourite, names, meetings))
+    return rivalries
+
+
+def meet_baseline(contest: Contest) -> Meeting:
+    """Return how the sequential baseline has done against the best method under a condition."""
+    result = contest.result
+    if result.is_led_by_baseline:
+        duel = result.closest_duel
+        lead = duel.verdict.lead if duel and duel.verdict else None
+        return Meeting(contest, STOPPED if result.has_stopped_rival else result.outcome, lead)
+    for duel in result.duels:
+        if duel.rival is None and duel.verdict is None:
+            return Meeting(contest, STOPPED)
+        if duel.rival is None and duel.verdict:
+            return Meeting(contest, duel.verdict.reverse().outcome, duel.verdict.lead)
+    return Meeting(contest, "")
+
+
+def _enter_competitors(contests: Sequence[Contest]) -> list[dict[str, list[Line]]]:
+    """Return the valid cells of each contest by the names of their competitors, the best first."""
+    design = contests[0].design
+    methods_by_option: dict[str, set[str]] = {}
+    for contest in contests:
+        for line in contest.lines:
+            methods_by_option.setdefault(line.cell.option, set()).add(design.name_method(line.cell))
+    has_algorithms = len(methods_by_option) > 1 and "algorithm" in design.method_factors
+    entries = []
+    for contest in contests:
+        lines_by_name: dict[str, list[Line]] = {}
+        for line in {id(line): line for line in (*contest.finishers, *contest.lines)}.values():
+            name = design.name_method(line.cell)
+            if has_algorithms and len(methods_by_option[line.cell.option]) > 1:
+                name = f"the best {line.cell.option}"
+            if not line.is_invalid:
+                lines_by_name.setdefault(name, []).append(line)
+        entries.append(lines_by_name)
+    return entries
+
+
+def _meet(contest: Contest, ours: Sequence[Line], theirs: Sequence[Line]) -> Meeting:
+    """Judge the best of our cells, which is the first, against all of theirs."""
+    has_result = bool(collect_times(ours[0], contest.key).by_seed)
+    finishers = [line for line in theirs if collect_times(line, contest.key).by_seed]
+    if contest.leader is None or not (has_result or finishers):
+        return Meeting(contest, "")
+    if undecided([*ours, *theirs]):
+        return Meeting(contest, STOPPED)
+    if not (has_result and finishers):
+        return Meeting(contest, WON if has_result else LOST)
+    verdicts = [judge_lines(ours[0], line, contest.key) for line in finishers]
+    verdicts.sort(key=lambda verdict: verdict.lead.value)
+    for verdict in verdicts:
+        if verdict.outcome == LOST:
+            return Meeting(contest, LOST, verdict.reverse().lead)
+    return Meeting(contest, combine_outcomes(verdict.outcome for verdict in verdicts), verdicts[0].lead)
