@@ -12,8 +12,10 @@ from harness.compare.text.caveats import explain_marks
 from harness.compare.text.conclusion import conclude_family
 from harness.compare.text.deciding import list_deciding_steps
 from harness.compare.text.run_caveats import describe_run_caveats
+from harness.compare.text.simulator import list_true_twins
 from harness.compare.text.table import drop_spare_columns, parts, print_heading, show_labelled, show_omissions, title
 
+FEW_TWINS = 4  # a ranking with more pairs of twins has one line for each pair
 WIDTH = 120  # the width in characters, if the output is not a terminal
 
 
@@ -25,7 +27,7 @@ def show_briefly(runs: Sequence[Run], skipped: Sequence[Skipped], console: Conso
     family = ranked[0].family
     across_tables = conclude_family(ranked[0]) if family and len(family.rows) == len(family.all_rows) else ""
     for table in ranked:
-        heading, grid = next(parts(table))
+        heading, grid = next(parts(table, joins_twins=_has_many_twins(table)))
         print_heading(console, heading)
         drop_spare_columns(grid, console)
         console.print(grid)
@@ -38,6 +40,13 @@ def show_briefly(runs: Sequence[Run], skipped: Sequence[Skipped], console: Conso
     show_labelled(dict.fromkeys(_list_caveats(ranked)), console)
     show_omissions(runs, skipped, console)
     console.width = original_width
+
+
+def _has_many_twins(table: Table) -> bool:
+    """Return whether a long table has nothing but the runs of one real machine, each with its twin."""
+    num_machines = len({line.cell.hardware for line in table.lines})
+    are_paired = len(list_true_twins(table)) == len(table.rows) == len(table.lines) / 2
+    return len(table.rows) > FEW_TWINS and num_machines == 2 and are_paired
 
 
 def _list_caveats(ranked: Sequence[Table]) -> Iterator[tuple[str, str]]:

@@ -29,11 +29,13 @@ from harness.terminal.summary import written
 HEADERS = {"compute": "comp\n%", "comm": "comm\n%", "idle": "idle\n%", "data": "data\n%", "other": "other\n%"}
 LOSS = "loss at\nthe end"  # the header of the column for runs that missed their target
 BATCH = "global\nbatch"
+PRODUCT = "speedup =\nthroughput x stat."
+REMARKS = "  "
 SPEEDUP_ERRORS = {"time_to_target_speedup": "error of\nspeedup", "throughput_speedup": "error of\nthroughput"}
 
 
-def lay_out_ranking(table: Table) -> Grid:
-    """Return the ranking of a table in columns, with a line for each cell."""
+def lay_out_ranking(table: Table, joins_twins: bool = False) -> Grid:
+    """Return the ranking of a table in columns, with a line for each cell, or for each pair if all rows are twins."""
     unit = choose_time_unit(table)
     undecided = _find_undecided_cells(table)
     unnamed = _format_settings(table)
@@ -57,7 +59,30 @@ def lay_out_ranking(table: Table) -> Grid:
     if len(batches) < 2:
         for texts in lines.values():
             texts[BATCH] = ""
-    return lay_out_grid(list(lines.values()))
+    ordered = list(lines.values())
+    if joins_twins:
+        pairs = zip(ordered[::2], ordered[1::2], strict=True)
+        ordered = [_join_twins(real, simulated, table, unit) for real, simulated in pairs]
+    return lay_out_grid(ordered)
+
+
+def _join_twins(real: dict[str, str], simulated: dict[str, str], table: Table, unit: str) -> dict[str, str]:
+    """Return the texts of a real line, with its twin's time, speedup and their errors after its own speedup."""
+    machine = simulated["hardware"]
+    texts = {}
+    for header, text in real.items():
+        if header not in ("hardware", "error", *SPEEDUP_ERRORS.values()):
+            texts[header] = text
+        if header == PRODUCT:
+            texts[f"{machine}\nvirtual {unit}"] = f"{simulated[REMARKS]} {simulated[_name_time(table)]}".strip()
+            texts["error"] = simulated.get("error") or real.get("error", "")
+            texts[f"{machine}\nspeedup"] = simulated[PRODUCT].partition(" = ")[0]
+            texts |= {name: simulated.get(name, "") for name in SPEEDUP_ERRORS.values()}
+    return texts
+
+
+def _name_time(table: Table) -> str:
+    return RANKED_BY[table.key].replace(" to ", " to\n")
 
 
 def choose_time_unit(table: Table) -> str:
@@ -137,7 +162,6 @@ def _format_line(
         rank = str(line.rank or "")
     elif len(table.rows) > 1:
         simulated_rank = str(line.rank or "")
-    time_header = RANKED_BY[table.key].replace(" to ", " to\n")
     metric = table.target.metric
     metric_header = LOSS if metric == target.LOSS else f"{metric}\nat the end"
     sent_header = "sent\na step" if table.key == SCRIPT_STEP else "sent"
@@ -151,15 +175,15 @@ def _format_line(
         **settings,
         "hardware": name_hardware(line.cell),
         **_format_rates(line, table.unit),
-        time_header: time,
+        _name_time(table): time,
         " ": clock_unit if time else "",
         "95%\ninterval": _format_interval(line.time, unit),
-        "  ": _format_remarks(line, is_undecided),
+        REMARKS: _format_remarks(line, is_undecided),
         metric_header: _format_number(line.missed_loss),
         "error": _format_error_or_mark(row, line),
         ANOTHER.replace(" ", "\n"): _format_difference(row, line),
         "sim.\nrank": simulated_rank,
-        "speedup =\nthroughput x stat.": _format_speedup(line),
+        PRODUCT: _format_speedup(line),
         **_format_speedup_error(row, line, table.checked_speedup),
         "* at\nvalue": _format_number(line.common_value),
         "    ": "short baseline" if line.cell.values(LIMIT) else "",

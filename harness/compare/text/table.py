@@ -87,10 +87,10 @@ def title(table: Table) -> str:
     return f"{problem}: {table.unit} a second"
 
 
-def parts(table: Table) -> Iterator[tuple[str, Grid]]:
+def parts(table: Table, joins_twins: bool = False) -> Iterator[tuple[str, Grid]]:
     """Yield everything that is printed in columns, each grid with its heading."""
     heading = f"ranking of {format_label(table.problem)}" if table.key else "time of each primitive"
-    yield heading, lay_out_ranking(table)
+    yield heading, lay_out_ranking(table, joins_twins)
     twins = [row for row in table.rows if not row.is_another_machine]
     others = [row for row in table.rows if row.is_another_machine]
     for rows, model, word in ((twins, "simulated", "error"), (others, f"a model of {ANOTHER}", "difference")):

@@ -1,6 +1,7 @@
 """The end of a sweep is short, and says what is decided."""
 
 import math
+import re
 
 from planted_sweeps import EXACT, Study
 from trained_runs import curve, write_baseline, write_trained
@@ -33,7 +34,8 @@ def test_six_families_on_both_clocks_get_five_sentences_and_one_command(tmp_path
         "The simulator gives the same order. The simulated speedups are off by 20% in the median."
     ) in " ".join(text.split())
     assert text.count("to decide") == 1 and "only_like=[0,1,2,7,8,9]" in text
-    assert sum(math.ceil(len(line) / 120) or 1 for line in text.splitlines()) <= 32  # the sweep adds its files
+    assert sum(math.ceil(len(line) / 120) or 1 for line in text.splitlines()) <= 25  # notes and files come on top
+    assert re.search(r"^1 hogwild .* 1.05 s +1.90 = 2.00 x 0.95 +1.31 +\+25% +1.52 +-20%", text, re.M), text
 
 
 def test_the_methods_are_compared_also_where_one_worker_beats_them_all(tmp_path):

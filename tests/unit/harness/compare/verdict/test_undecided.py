@@ -95,4 +95,4 @@ def test_running_the_printed_command_decides_the_winner(tmp_path, schedule):
     done = command(*words[words.index("algorithm=local_sgd") :], runs_dir=tmp_path)
     assert done.returncode == 0, done.stderr
     comparison = twinclock.compare(tmp_path)
-    assert not comparison.undecided and "fastest simulated: local_sgd" in repr(comparison)
+    assert not comparison.undecided and "conclusion: On sim_wan, local_sgd does best" in repr(comparison)
