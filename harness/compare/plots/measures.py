@@ -7,10 +7,11 @@ from statistics import fmean
 from typing import NamedTuple
 
 from harness.compare.grouping.quantities import QUANTITIES, quantity, tokens_per_s, value
-from harness.compare.grouping.statistics import Interval
+from harness.compare.grouping.statistics import Interval, widen_interval
 from harness.compare.plots import captions
 from harness.compare.plots.style import BYTES, Axis, unit
 from harness.compare.ranking.lines import COMMON, RANKED_BY, SPEEDUPS, TARGET, Line
+from harness.records.noise import Noise
 from harness.terminal.caveats import EFFICIENCY, SPEEDUP, TIME
 
 VARIES = 1.1  # memory or staleness gets a panel if its values differ by this factor
@@ -212,6 +213,9 @@ def _read_speedup(line: Line, name: str) -> Reading | None:
     else:
         return None
     marks += line.mark(EFFICIENCY if name == EFFICIENCY else SPEEDUP)
+    margin = Noise.of_throughput(line.cell.first_run.summary).timing
+    if name == "throughput" and margin and not mean.is_known:  # runs store no interval of their throughput
+        mean = widen_interval(mean, margin)
     values = [mean.value, *line.cell.values(key)]
     return Reading(mean.value, min(values), max(values), marks, mean if mean.is_known else None)
 

@@ -26,6 +26,7 @@ from harness.compare.reports.export import Captioned, name_figures
 from harness.compare.text.answer import list_details, summarize
 from harness.compare.text.caveats import caveats
 from harness.compare.text.partners import versions
+from harness.compare.text.run_caveats import describe_run_caveats
 from harness.compare.text.sentences import counted
 from harness.compare.text.table import WINNERS, conclusions, lay_out_winners, parts, title
 from harness.compare.verdict.repeating import list_sweep_commands
@@ -190,7 +191,11 @@ def _section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures: lis
     folded = name_figures((plot, figure) for plot, figure in plots if not plot.is_panel)
     (heading, ranking), *others = parts(table)
     yield f"<h2>{escape(title(table))}</h2>"
-    yield from show_sentences(summarize(table))
+    opening = list(summarize(table))
+    num_caveats = len(list(describe_run_caveats(table.lines)))
+    if num_caveats and panels:
+        opening.append(("caution", f"The runs have {counted(num_caveats, 'caveat')}: see below the figures."))
+    yield from show_sentences(opening)
     if "winners" in panels:  # the map continues the conclusion
         panels = {"winners": panels["winners"]} | panels
     yield from show_figures(panels, figures)

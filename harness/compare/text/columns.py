@@ -67,18 +67,15 @@ def lay_out_ranking(table: Table, joins_twins: bool = False) -> Grid:
 
 
 def _join_twins(real: dict[str, str], simulated: dict[str, str], table: Table, unit: str) -> dict[str, str]:
-    """Return the texts of a real line, with its twin's time, speedup and their errors after its own speedup."""
+    """Return the texts of a real line, followed by its twin's time and speedup, and their errors."""
     machine = simulated["hardware"]
-    texts = {}
-    for header, text in real.items():
-        if header not in ("hardware", "error", *SPEEDUP_ERRORS.values()):
-            texts[header] = text
-        if header == PRODUCT:
-            texts[f"{machine}\nvirtual {unit}"] = f"{simulated[REMARKS]} {simulated[_name_time(table)]}".strip()
-            texts["error"] = simulated.get("error") or real.get("error", "")
-            texts[f"{machine}\nspeedup"] = simulated[PRODUCT].partition(" = ")[0]
-            texts |= {name: simulated.get(name, "") for name in SPEEDUP_ERRORS.values()}
-    return texts
+    errors = ("error", *SPEEDUP_ERRORS.values())
+    texts = {header: text for header, text in real.items() if header not in ("hardware", *errors)}
+    texts[REMARKS] = ", ".join(filter(None, [real[REMARKS], real.get("error")]))  # a real line has only a mark there
+    texts[f"{machine}\nvirtual {unit}"] = f"{simulated[REMARKS]} {simulated[_name_time(table)]}".strip()
+    texts["error"] = simulated.get("error", "")
+    texts[f"{machine}\nspeedup"] = simulated[PRODUCT].partition(" = ")[0]
+    return texts | {header: simulated.get(header, "") for header in errors}
 
 
 def _name_time(table: Table) -> str:

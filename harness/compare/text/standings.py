@@ -9,7 +9,7 @@ from harness.compare.text.sentences import ONE_WORKER, describe_ratios, join_cla
 from harness.compare.verdict.contests import Contest
 from harness.compare.verdict.duels import has_baseline_stopped, judge_lines, judge_speedup
 from harness.compare.verdict.judge import LOST, TIED, UNDECIDED, WON
-from harness.terminal.caveats import SPEEDUP
+from harness.terminal.caveats import SPEEDUP, TIME
 
 LONGEST_LIST = 80  # a list of names with more characters is cut short
 
@@ -33,7 +33,9 @@ def describe_beaten(contest: Contest, name: Name, leader: str) -> str:
     if not beaten:
         return ""
     ratios = describe_ratios([contest.judge_against(line).lead for line in beaten])
-    return f"{name(beaten)} {'takes' if len(beaten) == 1 else 'take'} {ratios} as long as {leader}"
+    return (
+        f"{name(beaten)} {'takes' if len(beaten) == 1 else 'take'} {ratios} as long as {leader}{_qualify(beaten, TIME)}"
+    )
 
 
 def describe_failures(contest: Contest, name: Name) -> list[str]:
@@ -95,9 +97,14 @@ def _describe_speedups(contest: Contest, front: Sequence[Line], name: Name, pron
             LOST: f"slower than {ONE_WORKER}, at {ratios} its speed",
         }
         clause = f"{subject} {'is' if len(lines) == 1 else 'are'} {claims[outcome]}"
-        marks = sorted({word for line in lines for word in name_marks(line, SPEEDUP)})
-        clauses.append(f"{clause} ({', '.join(marks)})" if marks else clause)
+        clauses.append(clause + _qualify(lines, SPEEDUP))
     return join_clauses(clauses)
+
+
+def _qualify(lines: Sequence[Line], number: str) -> str:
+    """Return words such as " (disturbed)" if a number of some cells has a mark; else ""."""
+    marks = sorted({word for line in lines for word in name_marks(line, number)})
+    return f" ({', '.join(marks)})" if marks else ""
 
 
 def _name_cells(contest: Contest, lines: Sequence[Line]) -> str:

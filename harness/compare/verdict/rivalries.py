@@ -40,7 +40,7 @@ class Rivalry(NamedTuple):
 
 
 def list_rivalries(contests: Sequence[Contest], most: int) -> list[Rivalry]:
-    """Return at most so many rivalries, the strongest rival first. The last one has all remaining rivals."""
+    """Return at most so many rivalries, the strongest rival first. Rivals that do not fit compete as one."""
     entries = _enter_competitors(contests)
     first_places: Counter[str] = Counter()
     ranks: Counter[str] = Counter()
@@ -52,16 +52,23 @@ def list_rivalries(contests: Sequence[Contest], most: int) -> list[Rivalry]:
         return []
     favourite, *rivals = sorted(ranks, key=lambda name: (-first_places[name], ranks[name]))
     groups = [[name] for name in rivals[: most - 1]] + [rivals[most - 1 :]]
-    rivalries = []
-    for names in groups:
-        meetings = []
-        for contest, lines_by_name in zip(contests, entries, strict=True):
-            others = [line for name in names for line in lines_by_name.get(name, ())]
-            if others and favourite in lines_by_name:
-                meetings.append(_meet(contest, lines_by_name[favourite], others))
-        if meetings:
-            rivalries.append(Rivalry(favourite, names, meetings))
-    return rivalries
+    rivalries = [_follow_duel(favourite, names, contests, entries) for names in groups]
+    if 1 < len(rivals) < most:  # there is room to say that two rivals cross
+        between_rivals = _follow_duel(rivals[0], rivals[1:2], contests, entries)
+        if {WON, LOST} <= {meeting.outcome for meeting in between_rivals.meetings}:
+            rivalries.append(between_rivals)
+    return [rivalry for rivalry in rivalries if rivalry.meetings]
+
+
+def _follow_duel(
+    favourite: str, rivals: list[str], contests: Sequence[Contest], entries: Sequence[dict[str, list[Line]]]
+) -> Rivalry:
+    meetings = []
+    for contest, lines_by_name in zip(contests, entries, strict=True):
+        others = [line for name in rivals for line in lines_by_name.get(name, ())]
+        if others and favourite in lines_by_name:
+            meetings.append(_meet(contest, lines_by_name[favourite], others))
+    return Rivalry(favourite, rivals, meetings)
 
 
 def meet_baseline(contest: Contest) -> Meeting:

@@ -56,3 +56,11 @@ def test_no_run_is_called_the_fastest_for_a_lead_that_the_judge_does_not_confirm
             study.add(name, slowness * epoch_s, bandwidth=bandwidth)
     assert "a is 4.00x as fast as the best of the 3 other methods" in study.conclude()
     assert "fastest run" not in study.conclude()
+
+
+def test_two_slower_methods_that_cross_get_a_sentence(tmp_path):
+    study = Study(tmp_path)
+    for bandwidth, gossip_s in ((1e6, 2.0), (1e7, 0.5)):
+        for name, epoch_s in (("local", 0.25), ("ddp", 1.0), ("gossip", gossip_s)):
+            study.add(name, epoch_s, bandwidth=bandwidth)
+    assert "ddp is 2.00x as fast as gossip at bandwidth=1 MB/s, and gossip is 2.00x as fast at" in study.conclude()
