@@ -259,7 +259,7 @@ def _list_sequential_runs(runs: Sequence[Run], known: Mapping[str, Run]) -> list
     run_ids += [own_id(run) for run in runs]
     run_ids += [run.summary.get(ID) for run in runs]
     sequential = []
-    for run_id in dict.fromkeys(run_ids):
+    for run_id in filter(None, dict.fromkeys(run_ids)):
         if run_id in known and _is_sequential(known[run_id]) and not has_invalid_time(known[run_id].summary):
             sequential.append(known[run_id])
     return sequential
