@@ -20,7 +20,7 @@ RESULTS = (TIME, SPEEDUP, EFFICIENCY, "loss")
 
 
 class Kind(NamedTuple):
-    """What all caveats of one kind have in common.
+    """The properties that all caveats of one kind share.
 
     Args:
         affects: the numbers that may be wrong or misleading.

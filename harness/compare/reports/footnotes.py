@@ -55,7 +55,7 @@ def list_table_notes(table: Table, kind: str) -> Iterator[str]:
         yield f"The simulation is scaled by {re.sub(': check [^;]*', '', note)}."
     if _collect(runs, TEST_SUBSET):
         yield f"The runs evaluated at most {min(_collect(runs, TEST_SUBSET)):,} test samples."
-    if any(abs(run.time_scale - 1) >= 0.01 for run in runs):
+    if _collect(runs, "speedup/timings"):
         yield "The times include repeated timings of the runs."
     if kind == "simulated":
         yield _describe_simulation(table)

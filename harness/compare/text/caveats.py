@@ -85,14 +85,9 @@ def _describe_lost_targets(table: Table) -> str:
 
 
 def _describe_aligned_times(table: Table) -> str:
-    """Return how far the times of rows and baselines are from their records; "" if that is below a percent."""
-    runs = list(table.runs)
-    for baseline in table.baselines:
-        runs.extend(baseline.cell.runs)
-    change = max(abs(run.time_scale - 1) for run in runs)
-    if change < 0.01:
+    if not any(line.cell.values("speedup/timings") for line in table.lines):
         return ""
-    return f"real times include the repeated timings, and differ from the runs' first ones by up to {change:.0%}"
+    return "real times include the repeated timings, so they may differ from those in the runs' summaries"
 
 
 def _describe_other_seeds(table: Table) -> str:
