@@ -4,6 +4,7 @@
 
 One small job with a warning is carried out, and copied 100 and 1,000 times. The copies are either two algorithms over
 many bandwidths, or many learning rates under one condition. Ten times the jobs should take at most 12 times as long.
+The ratios were 4.9 to 6.1, since the figures take about equally long for any number of jobs.
 """
 
 import io

@@ -168,7 +168,7 @@ def show_figures(named: Mapping[str, Captioned], figures: list[str]) -> list[str
         lines.append(_figure(" ".join(sentence for sentence in caption if sentence not in common), figure, figures))
     lines.append("</div>")
     if common:
-        lines.append(f'<p class="legend"><b>Notes on these figures.</b> {escape(" ".join(common))}</p>')
+        lines.append(f'<p class="legend">Notes on these figures: {escape(" ".join(common))}</p>')
     return lines
 
 

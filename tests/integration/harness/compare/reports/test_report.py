@@ -95,7 +95,7 @@ def test_the_html_tables_match_the_terminals_and_need_no_javascript(tmp_path):
     (table,) = tables(runs)
     printed = [list(column.cells) for _, grid in parts(table) for column in grid.columns]
     assert sorted(cells) == sorted(cell.plain for column in printed for cell in column)
-    assert text.index("fastest real") < text.index("Loss over run time") < text.index("<table>")
+    assert text.index("<dt>conclusion") < text.index("Loss over run time") < text.index("<table>")
 
 
 @pytest.mark.slow
