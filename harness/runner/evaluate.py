@@ -174,7 +174,7 @@ def _finish_summary(
             summary = drop_crossing(summary)
     if failure is None:
         advice = summarize_advice(summary, rows, setup.algorithm, setup.settings.budget.until_target)
-        advice = revise_target_advice(advice, setup, summary.get("progress/sample", 0))
+        advice = revise_target_advice(advice, setup, summary.get("progress/sample", 0), rows)
         summary = summary | _lift_other_limits(advice, setup)
     if info.mixes_clocks:  # virtual and wall seconds do not add up
         summary = {key: value for key, value in summary.items() if not key.startswith(_TIMED)}

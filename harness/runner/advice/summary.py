@@ -11,6 +11,8 @@ from harness.runner.advice.tune_command import summarize_tuning
 from harness.runner.advice.twin_command import summarize_twin
 from harness.runner.advice.unrecorded import warn_about_early_calls
 from harness.runner.baselines.references import References
+from harness.runner.baselines.setups import FOUND, make_sequential_baseline
+from harness.runner.evaluation.missed_target import blame_decayed_rate
 from harness.runner.setup import Setup
 from harness.terminal.caveats import Caveat, store_caveats_
 from harness.terminal.doubts import CHEAPER_STEP, has_cheaper_step
@@ -30,6 +32,11 @@ def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: Refer
     if references is not None and outcome.failure is None:
         if references.baseline is None or not references.baseline.limit:
             summary.update(summarize_tuning(setup))
+        if "speedup/advice" in summary and references.baseline and setup.settings.baseline in FOUND:
+            baseline = make_sequential_baseline(setup)
+            decayed = blame_decayed_rate(summary["speedup/advice"], baseline, references.baseline.rows)
+            if decayed:
+                summary["speedup/advice"] = f"the baseline missed the target, and {decayed}"
         is_measured = info.kind == "real" or "measured/step_s" in summary
         if is_measured and references.baseline and has_cheaper_step(info.config, references.baseline.summary):
             summary[CHEAPER_STEP] = True

@@ -6,12 +6,14 @@ too, as with `algorithm.linear_scaling`, but the curve does not show which rates
 """
 
 import math
+import re
 from collections.abc import Sequence
 from decimal import ROUND_CEILING, Context
 from statistics import correlation, linear_regression
 
 from algorithms.base import Algorithm
 from harness.records.metrics import Row, Summary
+from harness.runner.evaluation.decayed_rate import describe_decayed_rate
 from harness.runner.evaluation.vanished_rate import describe_vanished_rate
 from harness.runner.setup import Setup
 from harness.runner.shard_sizes import blame_unequal_shards
@@ -54,19 +56,31 @@ def summarize_advice(
     return {"target/advice": found} if found else {}
 
 
-def revise_target_advice(advice: Summary, setup: Setup, samples: int = 0) -> Summary:
+def revise_target_advice(advice: Summary, setup: Setup, samples: int = 0, rows: Sequence[Row] = ()) -> Summary:
     """Return the advice on a missed target with a cause that the curve does not show, if there is one.
 
-    A vanished learning rate is such a cause. So are unequal shards, unless more epochs reach the target.
+    A vanished or decayed learning rate is such a cause. So are unequal shards, unless more epochs reach the target.
 
     Args:
         samples: the number of samples that the run has trained on.
+        rows: the run's history.
     """
     if advice and (vanished := describe_vanished_rate(setup, samples)):
         return {"target/advice": vanished}
+    decayed = blame_decayed_rate(advice.get("target/advice", ""), setup, rows)
+    if decayed:
+        return {"target/advice": decayed}
     if not advice or "reaches the target" in advice["target/advice"]:
         return advice
     return {"target/advice": blame_unequal_shards(setup) or advice["target/advice"]}
+
+
+def blame_decayed_rate(advice: str, setup: Setup, rows: Sequence[Row]) -> str:
+    """Return what to say in place of advice that counts on further training at a decayed rate; else ""."""
+    if not rows or setup.algorithm.compared_with != "sgd" or not re.search("budget|still falling", advice):
+        return ""
+    advised = re.search(r"budget\.epochs=([\d.e+-]+)", advice)
+    return describe_decayed_rate(setup, rows, float(advised[1]) if advised else 2 * rows[-1]["progress/epoch"])
 
 
 def advise_on_curve(rows: Sequence[Row], target_loss: float, algorithm: Algorithm, num_workers: int) -> str:
