@@ -17,6 +17,8 @@ def describe_speedup(summary: dict[str, Any]) -> str:
     if summary["speedup/baseline_id"] == summary["run/id"]:
         return "none: this run is the sequential baseline itself"
     tuning = {True: ", tuned", False: ", not tuned", None: ""}[summary.get("speedup/baseline_tuned")]
+    if summary.get("speedup/baseline_from_recipe"):
+        tuning = ", from the recipe"
     age = f", timed {_format_age(summary[AGE])} earlier" if AGE in summary else ""
     against = f"against {summary['speedup/baseline_name']} ({summary['speedup/baseline_kind']}{tuning}{age})"
     throughput = f"{written(summary['speedup/throughput'])}x throughput"
@@ -92,6 +94,8 @@ def describe_tuning(summary: dict[str, Any]) -> str:
     """Return whether the baseline is tuned and, if it is not, the command that tunes it."""
     if summary.get("speedup/baseline_tuned"):
         return "its learning rate and batch size are tuned"
+    if summary.get("speedup/baseline_from_recipe"):
+        return "it has the learning rate and batch size that the problem's recipe has measured as the best"
     command = summary.get("speedup/tune_command")
     if command and command in summary.get("run/warning", ""):
         return "not tuned, so the speedup may be too large; the warning's command tunes it"

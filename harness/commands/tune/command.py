@@ -20,7 +20,9 @@ from harness.commands.tune.forecast import Forecast
 from harness.commands.tune.journal import Journal
 from harness.commands.tune.recipe_option import USUAL_FOLDER
 from harness.commands.tune.recipe_rows import add_recipe_settings, check_recipe_rows
+from harness.commands.tune.recipe_schedule import WITHOUT_SCHEDULE, list_scheduled_rows, replace_schedule
 from harness.commands.tune.recipes import offer_recipes, write_recipes
+from harness.commands.tune.repeats import Repeats
 from harness.commands.tune.scaling import Scaling, scalings
 from harness.commands.tune.study import grouped, study
 from harness.commands.unneeded_devices import hide_devices_from_runs, needs_devices
@@ -67,9 +69,17 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
         keeps = "tracking=none" not in settings
         hidden = [] if keeps else [f"runs_dir={stack.enter_context(TemporaryDirectory(prefix='twinclock-'))}"]
         keys = [key for key in dict.fromkeys(keys) if key != RATE]
-        if given.recipe and (folder is None or began_with(folder, "--recipe")):  # any other tuning keeps its rows
-            settings = add_recipe_settings(settings, lambda some: rows_of(some, keys, given.config_dir, hidden)[0])
+
+        def make_rows(overrides: Sequence[str]) -> list[Row]:
+            return rows_of(overrides, keys, given.config_dir, hidden)[0]
+
+        is_for_recipe = given.recipe and (folder is None or began_with(folder, "--recipe"))
+        if is_for_recipe:  # any other tuning keeps its rows
+            settings = add_recipe_settings(settings, make_rows)
         rows, refused = rows_of(settings, keys, given.config_dir, hidden)
+        scheduled = list_scheduled_rows(rows) if is_for_recipe else []
+        if scheduled:
+            rows, refused = rows_of(replace_schedule(settings, scheduled[0], make_rows), keys, given.config_dir, hidden)
         options_folder = (given.config_dir or USUAL_FOLDER).absolute()
         if given.recipe:
             check_recipe_rows(rows, options_folder / "problem")
@@ -96,6 +106,8 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
             offer_recipes(console, contests)
         _write(answers, entries, folder if keeps else None, given, console)
         if given.recipe:
+            if scheduled:
+                console.say(f"\nnote: {WITHOUT_SCHEDULE}")
             write_recipes(console, contests, options_folder)
     return entries, not refused and all(each["time_to_target_s"] is not None for each in entries)
 
@@ -131,7 +143,8 @@ def _answers(rows: Sequence[Row], given: Namespace, folder: Path, progress: Prog
 
         parallel = pool.launcher(of_launcher, folder / "jobs") if of_launcher else own
         journal = Journal(folder)
-        answers = driven(search(), lambda trials: _results(trials, journal, parallel, forecast, show_progress))
+        run = partial(_run_trials, journal=journal, parallel=parallel, forecast=forecast, show_progress=show_progress)
+        answers = driven(search(), partial(_answer_trials, journal=journal, repeats=Repeats(rows), run=run))
         show_progress()  # a resumed tuning may have run no trial
     for contest, _ in answers:
         contest.amend_records()
@@ -141,7 +154,22 @@ def _answers(rows: Sequence[Row], given: Namespace, folder: Path, progress: Prog
     return answers
 
 
-def _results(
+def _answer_trials(
+    trials: list[Trial], journal: Journal, repeats: Repeats, run: Callable[[list[Trial]], list[Result]]
+) -> list[Result]:
+    """Return the results of trials, and run none that repeats another. A trial in the journal keeps its own result."""
+    results: dict[Trial, Result] = {}
+    pending = [trial for trial in trials if journal.get(trial)] or repeats.choose_new(trials)
+    while pending:
+        for trial, result in zip(pending, run(pending), strict=True):
+            results[trial] = result
+            repeats.add(trial, result)
+        pending = repeats.choose_new([trial for trial in trials if trial not in results])
+    answers = [results.get(trial) or repeats.find_result(trial) for trial in trials]
+    return [answer for answer in answers if answer is not None]
+
+
+def _run_trials(
     trials: list[Trial], journal: Journal, parallel: pool.Pool, forecast: Forecast, show_progress: Callable[[], None]
 ) -> list[Result]:
     """Run the trials that the journal lacks. Real trials run one at a time, and take turns by seed."""

@@ -13,7 +13,9 @@ from harness.commands.tune.efficiency import EPOCHS, has_same_optimizer
 from harness.commands.tune.recipe_rows import is_large_batch_training
 from harness.compare.grouping.statistics import CONFIDENCE, student
 from harness.errors import UserError
+from harness.problems.recipe import Recipe
 from harness.runner.baselines.setups import make_matching_baseline
+from harness.runner.defaults.epochs import count_growth
 from harness.runner.defaults.rate import normalises_steps
 from harness.runner.setup import Setup
 from harness.tuning.critical_batch import FEWEST_BATCHES, CriticalBatch, fitted
@@ -22,8 +24,8 @@ from harness.tuning.trials import RATE
 
 RESERVE = 3.0  # the budget is this multiple of the epochs of tuned all-reduce, for unlucky seeds and untuned batches
 UNTUNED_EPOCHS_FACTOR = 2.0  # stale and local steps have needed up to four times the epochs of tuned all-reduce
-# A recipe takes only its budget from the law, and has a reserve. So the steps may be further off than for a prediction.
-TOLERANCE = 0.3
+# From this multiple of the critical batch on, twice the batch saves at most an eighth of the steps.
+SATURATED = 3.0
 
 
 @dataclass(frozen=True)
@@ -35,12 +37,14 @@ class Findings:
         law: the fit of the steps to the target.
         rates: the learning rate for each global batch, with rising batches.
         sample_rate: the best rate of the problem's native kernel; None if the baseline has none.
+        steps: the measured steps to the target for each global batch.
     """
 
     best: Measured
     law: CriticalBatch
     rates: dict[int, float]
     sample_rate: float | None
+    steps: dict[int, float]
 
     @property
     def setup(self) -> Setup:
@@ -81,17 +85,35 @@ class Findings:
 
     @property
     def epochs(self) -> float:
-        """The budget of the fastest sequential training."""
+        """The budget of the fastest sequential training.
+
+        It grows with the batch by the law, and must then cover the measured steps of every batch, however far off
+        the law these are.
+        """
+        by_law = Recipe("sgd", self.learning_rate, self.exponent, self.law.batch, epochs=1.0)
+        samples = 0.0
+        for batch, steps in self.steps.items():
+            samples = max(samples, steps * batch / count_growth(by_law, batch, self.best.global_batch))
+        return float(f"{RESERVE * samples / self.setup.problem.num_samples:.2g}")
+
+    @property
+    def largest_batch(self) -> int:
+        """The global batch beyond which a larger one hardly saves steps, or was not tuned.
+
+        It is no smaller than the fastest sequential batch, which pays even on one worker.
+        """
+        with_fewest_steps = min(self.steps, key=lambda batch: self.steps[batch])
         batch = self.best.global_batch
-        by_law = self.law.steps(batch) * batch / self.setup.problem.num_samples
-        return float(f"{RESERVE * max(by_law, self.best.mean(EPOCHS).value):.2g}")
+        while batch < min(SATURATED * self.law.batch, with_fewest_steps):
+            batch = min(2 * batch, with_fewest_steps)
+        return batch
 
 
 def fit_recipe(contest: Contest) -> Findings:
     """Return what the results of a tuning say about the recipe of its problem.
 
     Raises:
-        UserError: if too few batches have reached the target, or if their steps do not follow the law.
+        UserError: if too few batches have reached the target.
     """
     baseline = contest.sequential
     if not baseline.is_whole:
@@ -112,11 +134,11 @@ def fit_recipe(contest: Contest) -> Findings:
             f"it needs {FEWEST_BATCHES} global batches with the best optimizer, and only {reached} held the target "
             "with every seed: choose an easier target, or smaller batches"
         )
-    if law.error > TOLERANCE and not law.holds:
-        raise UserError(_describe_misfit(by_batch, law))
     best_rates = {batch: get_rate(row) for batch, row in by_batch.items()}
     failed_rates = {batch: _find_lowest_failure(row) for batch, row in by_batch.items()}
-    return Findings(best, law, limit_rates(best_rates, failed_rates), get_rate(baseline) if has_kernel else None)
+    steps = {batch: geometric_mean(_count_steps(row)) for batch, row in by_batch.items()}
+    sample_rate = get_rate(baseline) if has_kernel else None
+    return Findings(best, law, limit_rates(best_rates, failed_rates), sample_rate, steps)
 
 
 def limit_rates(best_rates: Mapping[int, float], failed_rates: Mapping[int, float]) -> dict[int, float]:
@@ -156,14 +178,6 @@ def _count_steps(row: Measured) -> list[float]:
     """Return the steps to the target with each seed."""
     steps_per_epoch = row.winner.row.setup.problem.num_samples / row.global_batch
     return [summary[EPOCHS] * steps_per_epoch for summary in row.summaries.values()]
-
-
-def _describe_misfit(by_batch: Mapping[int, Measured], law: CriticalBatch) -> str:
-    steps = [f"{geometric_mean(_count_steps(row)):.3g} at {batch}" for batch, row in by_batch.items()]
-    return (
-        f"the steps to the target ({', '.join(steps)}) are up to {law.error:.0%} off the law of the critical batch, "
-        f"and {TOLERANCE:.0%} are allowed: try more --seeds, other batches, or a target that takes more steps"
-    )
 
 
 def _get_optimizer(setup: Setup) -> Optimizer:

@@ -10,6 +10,7 @@ from omegaconf import DictConfig, OmegaConf
 
 from harness.commands.tune.cases import set_up_trial
 from harness.commands.tune.recipe_fit import UNTUNED_EPOCHS_FACTOR, Findings
+from harness.commands.tune.recipe_schedule import SCHEDULE
 from harness.environment.hidden import scrubbed
 from harness.environment.whole_files import explain_unwritable, replace_text
 from harness.problems.hints import get_hints
@@ -60,20 +61,26 @@ def format_usage(findings: Findings, folder: Path, file: Path) -> str:
     option = file.relative_to(folder / "problem").with_suffix("").as_posix()
     words = [f"--config-dir={shown(folder)}", f"problem={option}", "algorithm=all_reduce"]
     setup = findings.setup
-    presets = [merged for merged in list_merged_files(setup.invocation) if merged.is_preset]
-    of_presets = find_written_settings(presets) - {"problem"}  # these go before the file, unless they are typed
+    of_presets = find_preset_settings(setup)
     measured = _override_presets(file, of_presets)
     for override in setup.invocation.overrides:
         key = get_key(override)
         is_in_file = is_inside(key, _IN_FILE) and not override.startswith("~")
         if is_in_file and (key == "problem" or not any(is_inside(name, (key,)) for name in of_presets)):
             continue
-        if is_kept_for_recipe(override) and not is_inside(key, (*_OF_TUNING, *measured)):
+        is_kept = is_kept_for_recipe(override) or key == SCHEDULE  # a preset may choose another schedule
+        if is_kept and not is_inside(key, (*_OF_TUNING, *measured)):
             words.append(override)
     words += [f"{key}={value}" for key, value in measured.items()]
     if lacks_length(setup):
         words.append("budget.until_target=true")
     return f"{typed('run')} {shlex.join(words)}"
+
+
+def find_preset_settings(setup: Setup) -> set[str]:
+    """Return the keys that a run's presets set. These go before the written option, unless they are typed."""
+    presets = [merged for merged in list_merged_files(setup.invocation) if merged.is_preset]
+    return find_written_settings(presets) - {"problem"}
 
 
 def _override_presets(file: Path, of_presets: set[str]) -> dict[str, str]:
@@ -173,7 +180,7 @@ def _list_recipe_values(findings: Findings, setup: Setup, config: DictConfig) ->
         ("critical_batch", float(f"{findings.law.batch:.3g}"), "the global batch that doubles the samples needed"),
         ("tuned_rates", [[batch, rate] for batch, rate in findings.rates.items()], "global batches and their rates"),
         ("exponent", findings.exponent, "the power by which the rate falls for smaller batches"),
-        ("largest_batch", max(findings.rates), "many workers get smaller batches, since no larger one was tuned"),
+        ("largest_batch", findings.largest_batch, "many workers share this global batch, the largest known to pay"),
         ("stale_share", findings.stale_share, "each of W asynchronous workers gets this / W of the rate"),
         ("highest_local_rate", findings.highest_local_rate, "the limit for workers that step on their own models"),
         ("untuned_epochs_factor", UNTUNED_EPOCHS_FACTOR, "the factor of the budget for other steps than all-reduce's"),

@@ -86,10 +86,9 @@ def check_recipe_rows(rows: Sequence[Row], folder: Path) -> None:
 
 def _check_schedule(row: Row) -> None:
     if not has_constant_schedule(row.setup):
-        name = row.setup.invocation.choices.get("algorithm/schedule")
         raise UserError(
-            f"algorithm/schedule must be constant for --recipe, got {name}: a recipe gives each run another number "
-            f"of steps, and the best rate of a schedule depends on that number; use {format_command(row)}"
+            "--recipe needs trials with a constant learning rate, and those of this tuning have a schedule: "
+            f"use {format_command(row)}"
         )
 
 

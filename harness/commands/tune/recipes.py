@@ -6,10 +6,11 @@ from pathlib import Path
 from harness.commands.tune.answer import Contest
 from harness.commands.tune.lines import describe_critical_batch, title
 from harness.commands.tune.recipe_fit import Findings, fit_recipe
-from harness.commands.tune.recipe_option import format_usage, write_option
+from harness.commands.tune.recipe_option import find_preset_settings, format_usage, write_option
 from harness.commands.tune.recipe_rows import FACTOR, format_batches, format_command
 from harness.errors import UserError
 from harness.runner.advice.tune_command import would_follow_recipe
+from harness.runner.defaults.keys import BATCH, EPOCHS, RATE
 from harness.settings.folders import shown
 from harness.terminal.console import Terminal
 from harness.terminal.summary import show_lines
@@ -52,13 +53,18 @@ def _describe_recipe(findings: Findings, folder: Path, file: Path) -> Iterator[t
     rates = ", ".join(f"{rate:g} at {batch}" for batch, rate in findings.rates.items())
     yield "rates", f"by global batch: {rates}"
     yield "limit", _describe_limit(findings)
+    fixed = sorted(find_preset_settings(findings.setup) & {BATCH, RATE, EPOCHS})
+    if fixed:
+        yield "preset", f"your preset goes before the recipe: to follow the recipe, remove {', '.join(fixed)} from it"
     yield "file", shown(file)
     yield "use it", format_usage(findings, folder, file)
 
 
 def _describe_limit(findings: Findings) -> str:
-    """Return how to measure a larger batch, if the largest tuned one is below the critical batch; else ""."""
+    """Return why the global batch stays below the tuned ones, or how to measure a larger one that pays; else ""."""
     largest = max(findings.rates)
+    if findings.largest_batch < largest:
+        return f"many workers share a global batch of {findings.largest_batch}, since a larger one hardly saves steps"
     if largest >= findings.law.batch or FACTOR * largest > findings.setup.problem.num_samples:
         return ""
     batches = format_batches([largest // FACTOR or 1, largest, FACTOR * largest])

@@ -6,7 +6,7 @@ import plotly.graph_objects as go
 
 from harness.compare.grouping.cells import Cell
 from harness.compare.plots.lines import Line
-from harness.compare.ranking.baselines import TUNED
+from harness.compare.ranking.baselines import FROM_RECIPE, TUNED
 
 SPEEDUP = "The speedup is the baseline's time to {goal} divided by the run's."
 THROUGHPUT = "The speedup in throughput is the run's samples a second divided by the baseline's."
@@ -73,7 +73,7 @@ def describe_tuning(cells: Sequence[Cell]) -> str:
     """Return a sentence if the baseline of some cells is untuned; "" if it is tuned, or if that is not known."""
     is_tuned = set()
     for cell in cells:
-        is_tuned.update(cell.values(TUNED))
+        is_tuned.update(cell.values(FROM_RECIPE) or cell.values(TUNED))
     if is_tuned == {False}:
         return "The baseline is untuned."
     if False in is_tuned:

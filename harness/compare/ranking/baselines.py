@@ -43,6 +43,7 @@ from harness.terminal.caveats import has_invalid_time
 from harness.terminal.doubts import CHEAPER_STEP, has_cheaper_step
 
 TUNED = "speedup/baseline_tuned"
+FROM_RECIPE = "speedup/baseline_from_recipe"
 LIMIT = "speedup/baseline_limit"
 # Keywords of the setting `baseline`; any other value is the id of a run.
 FOUND = ("auto", "fresh", "full", "tuned", "none")
@@ -63,11 +64,13 @@ class Baseline:
         cell: the runs of this setting.
         tried: the number of sequential settings from which the baseline was chosen.
         is_tuned: whether `baseline=tuned` has found this setting.
+        is_from_recipe: whether the problem's recipe has measured this setting as the best.
     """
 
     cell: Cell
     tried: int
     is_tuned: bool
+    is_from_recipe: bool = False
 
     def of_seed(self, seed: int) -> Run:
         """Return the baseline's run with this seed (the median of several), or its median run if none has the seed."""
@@ -203,6 +206,9 @@ def _compare_with_best(run: Run, best: Baseline | None, steps: Mapping[str, tupl
     if best.is_tuned:
         summary.pop("speedup/tune_command", None)
     summary[TUNED] = best.is_tuned
+    summary.pop(FROM_RECIPE, None)
+    if best.is_from_recipe:
+        summary[FROM_RECIPE] = True
     return compared.changed(summary=summary)
 
 
@@ -250,7 +256,8 @@ def _choose_baseline(runs: Sequence[Run], known: Mapping[str, Run]) -> Baseline 
     best = min(cells, key=_rank_setting)
     if not best.values(_TIME):
         best = _choose_closest(cells)
-    return Baseline(best, tried=len(names), is_tuned=_is_tuned(best, runs))
+    is_from_recipe = any(run.summary.get(FROM_RECIPE) and _has_run(best, run.summary.get(ID)) for run in runs)
+    return Baseline(best, tried=len(names), is_tuned=_is_tuned(best, runs), is_from_recipe=is_from_recipe)
 
 
 def _list_sequential_runs(runs: Sequence[Run], known: Mapping[str, Run]) -> list[Run]:

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 
 from harness.compare.grouping.cells import Cell
-from harness.compare.ranking.baselines import TUNED
+from harness.compare.ranking.baselines import FROM_RECIPE, TUNED
 from harness.compare.ranking.errors import SPEEDUP_NAMES, WHOLLY_MEASURED
 from harness.compare.ranking.lines import EPOCH, TARGET, Line
 from harness.compare.ranking.references import ID
@@ -35,6 +35,8 @@ def describe_baseline(table: Table, kind: str) -> str:
         tuning = "It is not tuned, so the speedups may be too large"
         if baseline.is_tuned:
             tuning = "Its learning rate and batch size are tuned"
+        elif baseline.is_from_recipe:
+            tuning = "Its learning rate and batch size are those that the problem's recipe has measured as the best"
         elif baseline.tried > 1:
             tuning = f"It is the best of {baseline.tried} settings but not tuned, so the speedups may be too large"
         result = _describe_result(Line(baseline.cell, table.key))
@@ -196,6 +198,8 @@ def _describe_other_baselines(table: Table, line: Line) -> Iterator[str]:
             if run.baseline:
                 name = f"{_name_baseline(Cell([run.baseline]))} with {workers(Cell([run.baseline]))}"
             tuning = "tuned" if run.summary.get(TUNED) else "not tuned"
+            if run.summary.get(FROM_RECIPE):
+                tuning = "from the problem's recipe"
             yield f"The row has speedups against {name}, which is {tuning}."
     for baseline in table.baselines:
         baseline_seeds = {run.seed for run in baseline.cell.runs if TARGET in run.summary}

@@ -239,6 +239,8 @@ def _describe_baseline(table: Table, baseline: Baseline) -> str:
             sentence += " (not held)"
     if baseline.is_tuned:
         sentence += ": tuned, and the best of the sequential settings tried"
+    elif baseline.is_from_recipe:
+        sentence += ": the problem's recipe has measured its settings as the best"
     elif baseline.tried > 1:
         sentence += f": only the best of the {baseline.tried} sequential settings tried; baseline=tuned tunes it"
     else:

@@ -54,7 +54,7 @@ def _list_caveats(ranked: Sequence[Table]) -> Iterator[tuple[str, str]]:
     for table in ranked:
         yield from describe_versions(table)
         yield from explain_marks(table)
-        if not all(baseline.is_tuned for baseline in table.baselines):
+        if not all(baseline.is_tuned or baseline.is_from_recipe for baseline in table.baselines):
             yield "baseline", "it is not tuned, so the speedups may be too large: baseline=tuned tunes it"
     steps = list(list_deciding_steps(ranked))
     if steps:

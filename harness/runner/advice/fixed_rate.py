@@ -4,8 +4,12 @@ Workers that average their steps make fewer steps in an epoch. At the baseline's
 than the baseline's, so the run needs as many of them, whatever the algorithm.
 """
 
+import math
+
 from harness.records.metrics import Summary
 from harness.runner.baselines.setups import FOUND, make_baseline
+from harness.runner.defaults.batch import count_global_batch
+from harness.runner.defaults.recipe import build_recipe_optimizer, get_recipe, is_same_kind
 from harness.runner.setup import Setup
 from harness.runner.shard_sizes import describe_unequal_shards
 from harness.terminal.caveats import Caveat
@@ -19,12 +23,26 @@ def warn_about_fixed_rate(setup: Setup, summary: Summary) -> Caveat | None:
     workers = setup.num_workers
     if efficiency is None or workers == 1 or not 1 / ABOUT <= efficiency * workers <= ABOUT:
         return None
-    if not _averages_at_baseline_rate(setup) or describe_unequal_shards(setup):
+    if not _averages_at_baseline_rate(setup) or _has_measured_rate(setup) or describe_unequal_shards(setup):
         return None
     cause = "since the workers average their steps at the learning rate of one worker"
     fair = summary.get("speedup/tune_command")
     fix = f"for a fair comparison: {fair}" if fair else "for a fair comparison, raise algorithm.learning_rate"
     return Caveat("unfair", f"the statistical efficiency is about 1 / workers, {cause}", fix)
+
+
+def _has_measured_rate(setup: Setup) -> bool:
+    """Return whether the problem's recipe has measured that no higher rate suits the run's global batch."""
+    recipe = get_recipe(setup)
+    optimizer = setup.algorithm.known_settings.optimizer
+    if not (recipe and recipe.tuned_rates and optimizer and is_same_kind(optimizer, build_recipe_optimizer(setup))):
+        return False
+    batch = count_global_batch(setup)
+    if recipe.tuned_rates[-1][0] < min(batch, recipe.critical_batch):  # the rate may rise beyond the tuned batches
+        return False
+    best_rate = recipe.find_rate(batch, setup.problem.minibatch_size)
+    rate = setup.algorithm.learning_rate
+    return rate > best_rate or math.isclose(rate, best_rate, rel_tol=0.01)  # a default rate has three digits
 
 
 def _averages_at_baseline_rate(setup: Setup) -> bool:

@@ -7,13 +7,13 @@ from pathlib import Path
 from algorithms.parts.optimizers.schedules import Constant
 from harness.records.metrics import Summary
 from harness.runner.advice.remedies import merge_overrides
-from harness.runner.baselines.setups import FOUND
+from harness.runner.baselines.setups import FOUND, make_baseline
 from harness.runner.baselines.trials import (
     why_not_tunable,
 )
 from harness.runner.checks.budget import why_length_matters
 from harness.runner.checks.streams import lacks_length
-from harness.runner.defaults.recipe import get_recipe
+from harness.runner.defaults.recipe import build_recipe_optimizer, get_recipe
 from harness.runner.setup import Setup
 from harness.settings.folders import shown
 from harness.terminal.commands import typed
@@ -40,9 +40,23 @@ def summarize_tuning(setup: Setup) -> Summary:
     config_dirs = setup.invocation.config_dirs
     entries: Summary = {"speedup/baseline_tuned": False}
     entries["speedup/tune_command"] = _format_command(config_dirs, _list_tuning_settings(setup))
+    if has_measured_baseline(setup):
+        entries["speedup/baseline_from_recipe"] = True
     if would_follow_recipe(setup):
         entries["speedup/recipe_command"] = format_recipe_command(setup, config_dirs)
     return entries
+
+
+def has_measured_baseline(setup: Setup) -> bool:
+    """Return whether a run's baseline has the settings that `twinclock tune --recipe` has measured as the best."""
+    recipe = get_recipe(setup)
+    if recipe is None or recipe.tuned_rates is None:
+        return False
+    baseline = make_baseline(setup)
+    algorithm = baseline.algorithm
+    measured = (recipe.learning_rate, recipe.batch_size or setup.problem.minibatch_size, build_recipe_optimizer(setup))
+    settings = (algorithm.learning_rate, algorithm.batch_size, algorithm.known_settings.optimizer)
+    return settings == measured and has_constant_schedule(baseline)
 
 
 def would_follow_recipe(setup: Setup) -> bool:
@@ -69,8 +83,6 @@ def format_recipe_command(setup: Setup, config_dirs: Sequence[str], hidden: Sequ
         settings.insert(0, f"algorithm/optimizer={optimizer}")
     if "problem" not in map(get_key, settings):  # the default problem depends on the algorithm
         settings.insert(0, f"problem={setup.choices['problem']}")
-    if not has_constant_schedule(setup):  # a file may have chosen the schedule
-        settings.append("algorithm/schedule=constant")
     return _format_command(config_dirs, ["--recipe", *settings])
 
 

@@ -21,7 +21,7 @@ def choose_epochs_(defaults: Defaults, setup: Setup) -> Setup:
     global_batch = count_global_batch(setup) if find_batch_recipe(defaults, setup) else usual_batch
     averaged_batch = count_averaged_batch(setup, global_batch)
     # The run needs the steps of the batch that it averages, and each step takes the global batch.
-    growth = _count_growth(recipe, averaged_batch, usual_batch) * global_batch / averaged_batch
+    growth = count_growth(recipe, averaged_batch, usual_batch) * global_batch / averaged_batch
     # A lower rate needs more steps, but no more than one worker would get.
     more = min(growth / setup.stable_fraction, global_batch / usual_batch)
     reason = "the lower rate needs more steps" if more > growth else "the problem's recipe gives it"
@@ -35,10 +35,10 @@ def choose_epochs_(defaults: Defaults, setup: Setup) -> Setup:
 
 def count_recipe_epochs(recipe: Recipe, batch_size: int, minibatch_size: int) -> float:
     """Return the default budget of sequential SGD with a batch size."""
-    return _round_epochs(recipe.epochs * _count_growth(recipe, batch_size, recipe.batch_size or minibatch_size))
+    return _round_epochs(recipe.epochs * count_growth(recipe, batch_size, recipe.batch_size or minibatch_size))
 
 
-def _count_growth(recipe: Recipe, batch_size: int, usual_batch: int) -> float:
+def count_growth(recipe: Recipe, batch_size: int, usual_batch: int) -> float:
     """Return how many times the recipe's epochs a batch needs. A smaller batch than the usual one gets no fewer."""
     return max(1.0, batch_size / usual_batch / recipe.compare_steps(batch_size, usual_batch))
 

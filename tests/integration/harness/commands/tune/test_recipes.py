@@ -11,20 +11,24 @@ from composed import checked
 from patience import PATIENCE_S
 
 from algorithms.parts.optimizers.built_in import Adam
+from algorithms.parts.optimizers.schedules import Constant
 from harness.commands.tune.answer import Contest
 from harness.commands.tune.arguments import tuned_as_typed
 from harness.commands.tune.cases import baselines_of, rows_of
 from harness.commands.tune.folder import begin
 from harness.commands.tune.recipe_rows import add_recipe_settings
+from harness.commands.tune.recipe_schedule import replace_schedule
 from harness.commands.tune.recipes import write_recipes
 from harness.commands.tune.study import Winner
 from harness.errors import UserError
+from harness.runner.advice.fixed_rate import warn_about_fixed_rate
 from harness.runner.advice.tune_command import format_recipe_command, summarize_tuning
 from harness.runner.baselines.setups import make_baseline
 from harness.runner.build import build_setup
 from harness.settings.composing import composed
 from harness.terminal import commands
 from harness.terminal.console import Terminal
+from harness.terminal.speedup import describe_tuning
 from harness.tuning.learning_rate import BestRate
 from harness.tuning.settings import Tuned
 from harness.tuning.trials import BATCH, Result
@@ -179,25 +183,58 @@ def test_the_command_for_a_recipe_names_the_optimizer_of_the_algorithms_file(stu
     assert "--recipe algorithm/optimizer=adam problem=line algorithm.optimizer.beta1=" in format_recipe_command(run, [])
 
 
-def test_steps_that_do_not_follow_the_law_give_no_file(study):
-    contest = plant_contest(study, steps={64: 100, 256: 20, 1024: 60}.get)
-    with pytest.raises(UserError, match=r"no recipe is written .*\(100 at 64, 20 at 256, 60 at 1024\)"):
-        write_recipes(Terminal(), [contest], study)
-    assert [path.name for path in study.glob("problem/*")] == ["line.yaml"]
+def test_steps_that_do_not_follow_the_law_get_a_budget_that_covers_them(study):
+    steps = {64: 100, 256: 20, 1024: 60}
+    write_recipes(Terminal(), [plant_contest(study, steps=steps.get)], study)
+    for batch, count in steps.items():
+        run = set_up(study, "problem=line_recipe", "algorithm=all_reduce", "hardware.num_workers=1", f"{BATCH}={batch}")
+        assert run.epochs >= 0.95 * 3 * count * batch / 4096  # the budget has two digits
+
+
+def test_many_workers_share_the_largest_global_batch_that_saves_steps(study, capsys):
+    write_recipes(Terminal(), [plant_contest(study, steps=lambda batch: 20 * (1 + 140 / batch))], study)
+    assert "share a global batch of 512" in capsys.readouterr().out
+    assert set_up(study, "problem=line_recipe", "algorithm=all_reduce", "hardware.num_workers=8").step_samples == 512
+
+
+def test_measured_settings_are_called_neither_untuned_nor_unfair(study):
+    write_recipes(Terminal(), [plant_contest(study)], study)
+    typed = ["problem=line_recipe", "algorithm=all_reduce", "hardware.num_workers=2"]
+    halved = {"stat/efficiency_ratio": 0.5}
+    run = set_up(study, *typed)
+    assert "recipe has measured" in describe_tuning(summarize_tuning(run))
+    assert not warn_about_fixed_rate(run, halved)
+    unmeasured = set_up(study, *typed, "algorithm/optimizer=adam")
+    assert "not tuned" in describe_tuning(summarize_tuning(unmeasured))
+    assert warn_about_fixed_rate(unmeasured, halved)
+
+
+@pytest.mark.parametrize("typed", ["algorithm/schedule=cosine algorithm.schedule.final=0.5", "experiment=paper"])
+def test_a_schedule_gives_way_to_a_constant_rate_with_its_warmup(study, typed):
+    (study / "experiment").mkdir()
+    preset = "defaults: [{override /algorithm/schedule: cosine}]\nalgorithm: {schedule: {final: 0.5}}\n"
+    (study / "experiment/paper.yaml").write_text(f"# @package _global_\n{preset}")
+    settings = ["problem=line", "algorithm=all_reduce", *MACHINE, *typed.split(), "algorithm.schedule.warmup_epochs=2"]
+
+    def make_rows(overrides):
+        return rows_of(overrides, [], study)[0]
+
+    (row,) = make_rows(replace_schedule(settings, make_rows(settings)[0], make_rows))
+    assert row.setup.algorithm.schedule == Constant(2, 0.1)
 
 
 @pytest.mark.parametrize(
-    ("typed", "reason", "more"),
+    ("typed", "reason"),
     [
-        ("hardware.num_workers=2,4", "this tuning has only 128 and 256", ""),
-        ("algorithm=gossip hardware.num_workers=4", "this tuning has none", ""),
-        ("algorithm/schedule=cosine algorithm.batch_size=8", "constant .*got cosine", " algorithm/schedule=constant"),
+        ("hardware.num_workers=2,4", "this tuning has only 128 and 256"),
+        ("algorithm=gossip hardware.num_workers=4", "this tuning has none"),
+        ("algorithm/schedule=cosine algorithm.batch_size=8", "this tuning has only 8"),
     ],
 )
-def test_a_tuning_that_cannot_give_a_recipe_is_refused_at_once_with_the_command_that_can(study, typed, reason, more):
+def test_a_tuning_that_cannot_give_a_recipe_is_refused_at_once_with_the_command_that_can(study, typed, reason):
     with pytest.raises(UserError, match=reason) as refusal:
         tuned_as_typed(["--recipe", "--config-dir=study", "problem=line", "hardware=sim_ethernet", *typed.split()])
-    fix = f"twinclock tune --config-dir=study --recipe problem=line hardware=sim_ethernet{more}"
+    fix = "twinclock tune --config-dir=study --recipe problem=line hardware=sim_ethernet"
     assert str(refusal.value).endswith(f"use {fix}")
     assert not Path("runs").exists()
 
@@ -222,8 +259,10 @@ def test_the_note_on_hogwild_without_a_kernel_names_settings_that_remove_it():
 @pytest.mark.slow
 def test_one_command_measures_a_recipe_with_which_untuned_workers_reach_the_target(study):
     typed = ["--recipe", "--config-dir=study", "problem=line", "problem.minibatch_size=2", *MACHINE, "--seeds=8"]
+    typed.append("algorithm/schedule=step_decay")
     done = module("harness.commands.tune", *typed, cwd=Path.cwd(), timeout_s=20 * PATIENCE_S)
-    assert done.returncode == 0, done
+    assert done.returncode == 0 and "in place of your schedule" in done.stdout, done
     (usage,) = re.findall(r"use it +twinclock run (.*)", done.stdout)
     outcome = command(*shlex.split(usage), "hardware.num_workers=3", runs_dir=Path("runs"), cwd=Path.cwd())
     assert "reached after" in outcome.stdout and "1 / workers" not in outcome.stdout, outcome
+    assert "from the recipe" in outcome.stdout and "not tuned" not in outcome.stdout
