@@ -35,7 +35,8 @@ def conclude(table: Table) -> str:
     room = SENTENCES - len(sentences)
     checks = list(filter(None, [describe_order(table), describe_typical_error(table)]))
     if len(list_true_twins(table)) < len(table.on("simulated")):  # the simulation goes beyond the real runs
-        checks = conclude_clock(table, "simulated", room) + checks
+        most = room - 1 if list_true_twins(table) else room
+        checks = conclude_clock(table, "simulated", most) + checks[-1:]
     return f"{join_sentences(sentences)}\n{join_sentences(checks[:room])}".strip()
 
 

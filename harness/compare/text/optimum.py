@@ -18,7 +18,7 @@ from harness.compare.text.sentences import (
     name_marks,
 )
 from harness.compare.text.standings import describe_beaten, describe_failures
-from harness.compare.verdict.contests import Contest
+from harness.compare.verdict.contests import Contest, list_races
 from harness.compare.verdict.duels import THROUGHPUT, has_baseline_stopped, judge_speedup
 from harness.compare.verdict.judge import LOST, TIED
 from harness.terminal.caveats import SPEEDUP
@@ -78,7 +78,8 @@ def _describe_baseline(table: Table, best: Line, key: str) -> str:
     if verdict.outcome != LOST:
         return f"Whether the best setting beats {rival} is undecided"
     others = [judge_speedup(line, key) for line in table.on(best.cell.kind) if not line.failed_share]
-    if any(other and other.wins for other in others):  # these have a slower baseline
+    # Other settings may have a slower baseline, or have stopped too early to lose.
+    if any(other and other.wins for other in others) or list_races(table, best.cell.kind):
         return f"The best setting loses to {rival}"
     return f"No setting beats {rival}"
 

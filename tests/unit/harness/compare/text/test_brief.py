@@ -64,3 +64,10 @@ def test_two_slower_methods_that_cross_get_a_sentence(tmp_path):
         for name, epoch_s in (("local", 0.25), ("ddp", 1.0), ("gossip", gossip_s)):
             study.add(name, epoch_s, bandwidth=bandwidth)
     assert "ddp is 2.00x as fast as gossip at bandwidth=1 MB/s, and gossip is 2.00x as fast at" in study.conclude()
+
+
+def test_one_worker_has_not_beaten_a_setting_that_stopped_too_early(tmp_path):
+    study = Study(tmp_path)
+    study.add("local", 2.0, typed={"period": 1})
+    study.add("local", 0.1, needs=40, typed={"period": 4})
+    assert study.conclude().endswith("too early to be ranked. The best setting loses to sequential training.")
