@@ -44,8 +44,12 @@ SECTIONS = {
             "`offline`",
             "The default of `tracking.mode`: offline, online or disabled (docs/guides/wandb.md).",
         ),
-        ("WANDB_PROJECT", "`twinclock`", "The default of `tracking.project`."),
-        ("WANDB_ENTITY", "your default one", "The default of `tracking.entity`, the user or team."),
+        ("WANDB_PROJECT", "`twinclock`", "The default of `tracking.project`, also for a later upload."),
+        (
+            "WANDB_ENTITY",
+            "your default one",
+            "The default of `tracking.entity`, the user or team, also for a later upload.",
+        ),
         ("WANDB_DIR", "`runs_dir`", "The default of `tracking.directory`, in which W&B makes its folder `wandb`."),
         (
             "WANDB_NAME WANDB_NOTES WANDB_TAGS WANDB_RUN_GROUP WANDB_RUN_ID",

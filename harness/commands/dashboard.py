@@ -1,5 +1,7 @@
 """Save a W&B workspace with the report's figures and the runs of some folders; online, upload offline runs too."""
 
+import os
+import re
 import shlex
 import sys
 from argparse import ArgumentParser
@@ -14,6 +16,7 @@ from harness.compare.reading.run import Run
 from harness.compare.reading.runs import MANIFEST, Skipped, read_runs, with_readable_rows
 from harness.compare.reading.settings import WORKERS
 from harness.compare.text.sentences import counted
+from harness.core.user_logs.logged import read_logged
 from harness.environment.hidden import scrubbed
 from harness.environment.whole_files import replace_text
 from harness.errors import UserError, unwritable
@@ -23,9 +26,11 @@ from harness.records.manifest import LABEL
 from harness.records.record import Record
 from harness.records.tracking import WandB
 from harness.records.wandb_comparison import write_comparison
-from harness.records.wandb_content import shorten_name
+from harness.records.wandb_content import POSITION, shorten_name
+from harness.records.wandb_destination import Destination
+from harness.records.wandb_leet import link_runs
 from harness.records.wandb_offline import folders as wandb_folders
-from harness.records.wandb_offline import is_in_project, unsent
+from harness.records.wandb_offline import is_in_project, list_offline, read_name, unsent
 from harness.records.wandb_revisions import Revision, revise
 from harness.settings.folders import shown
 from harness.settings.from_environment import with_tracking
@@ -34,6 +39,8 @@ from harness.terminal.console import status_of
 
 if TYPE_CHECKING:
     from harness.records.wandb_workspace import ShownReport, Workspace
+
+START_TIME = re.compile(r"\d{4}-\d\d-\d\d_\d\d-\d\d-\d\d-\d{6}")  # the default name of a sweep, which no other one has
 
 
 @dataclass(frozen=True)
@@ -51,6 +58,11 @@ class _Tracked:
     @property
     def id(self) -> str:
         return self.settings.run_id(self.run.id)
+
+    @property
+    def is_redirected(self) -> bool:
+        """Whether an upload takes the run to another team or project than its files name."""
+        return self.settings.direct_upload() != self.settings
 
 
 def dashboard(paths: Sequence[str]) -> Iterator[str]:
@@ -71,6 +83,7 @@ def dashboard(paths: Sequence[str]) -> Iterator[str]:
         raise UserError(f"no run in {shlex.join(paths)} is on W&B: a dashboard shows runs with tracking=wandb")
     is_online = WandB.of_run({}).mode == "online"
     for tracked in projects:
+        yield from _note_unused_variables(tracked)
         yield from _upload(tracked, paths) if is_online else _keep_offline(tracked, paths)
 
 
@@ -126,8 +139,17 @@ def _by_project(runs: Sequence[Run], unfinished: Sequence[Run]) -> list[list[_Tr
     for number, run in enumerate([*runs, *unfinished]):
         if settings := _find_settings(run.directory, run.manifest):
             tracked = _Tracked(run, settings, is_compared=number < len(runs))
-            projects.setdefault((settings.entity, settings.project), []).append(tracked)
+            upload = settings.direct_upload()
+            projects.setdefault((upload.entity, upload.project), []).append(tracked)
     return list(projects.values())
+
+
+def _note_unused_variables(tracked: Sequence[_Tracked]) -> Iterator[str]:
+    settings = tracked[0].settings.direct_upload()
+    for variable, name in (("WANDB_ENTITY", settings.entity), ("WANDB_PROJECT", settings.project)):
+        asked = os.environ.get(variable)
+        if asked and asked != name:
+            yield f"note: {variable}={asked} does not apply to {counted(len(tracked), 'run')} that named {name}"
 
 
 def _unsent_folders(tracked: Sequence[_Tracked]) -> list[Path]:
@@ -168,28 +190,50 @@ def _upload_or_keep(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterat
 def _upload(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterator[str]:
     from harness.records import wandb_runs  # noqa: PLC0415 - wandb takes a second to import
 
-    settings = replace(tracked[0].settings, mode="online")
-    lost = (each for each in tracked if each.settings.mode == "offline" and not wandb_folders(each.settings, each.id))
-    yield from revise([Revision.of_record(each.settings, Record(each.run.directory)) for each in lost])
-    folders = _unsent_folders(tracked)
-    for baseline_id, job in _find_baselines(tracked).items():
-        waiting = unsent(job.settings, baseline_id)
-        folders += [folder for folder in waiting if is_in_project(job.settings, folder, baseline_id)]
-    report = _write_report(tracked)
+    settings = replace(tracked[0].settings.direct_upload(), mode="online")
     with wandb_runs.uploading(settings, "the dashboard"):
-        usual_entity = wandb_runs.default_entity()  # unlike `wandb sync`, this soon fails if the server is down
-        workspace = _workspace(tracked, paths, settings.entity or usual_entity, report)
-        # The first run creates the project, which the workspace needs.
-        wandb_runs.sync_folders([*folders, *(unsent(settings, report.id) if report else [])])
-        url = workspace.save().url
-    if folders:
-        yield f"uploaded    {counted(len(folders), 'offline run')}"
+        destination = wandb_runs.open_destination(settings, not any(job.is_redirected for job in tracked))
+        place = f"{destination.entity}/{destination.project}"
+        deleted = _send_jobs(tracked, destination)
+        kept = [job for job in tracked if job.id not in deleted]
+        if not kept:
+            fix = "undelete them on the project's overview page"
+            raise UserError(f"all runs of {shlex.join(paths)} were deleted in {place}, which refuses their ids: {fix}")
+        report = _write_report(kept)
+        others = {run_id: list_offline(job.settings, run_id) for run_id, job in _find_baselines(kept).items()}
+        if report:
+            others[report.id] = list_offline(kept[0].settings, report.id)
+        ids = destination.send_or_replace(others)
+        if report:
+            report = replace(report, id=ids.pop(report.id))
+        url = _workspace(kept, paths, destination.entity, report, ids).save().url
+    for job in tracked:
+        if job.id in deleted:
+            yield f"note: {job.run.name} ({job.id}) was deleted on W&B, so the dashboard leaves it out"
+    for baseline_id, new_id in ids.items():
+        if new_id != baseline_id:
+            yield f"note: the baseline {baseline_id} was deleted on W&B, so it has the id {new_id} there"
+    if destination.num_sent:
+        yield f"uploaded    {counted(destination.num_sent, 'offline run')} to {place}"
     yield f"dashboard   {url}"
 
 
+def _send_jobs(tracked: Sequence[_Tracked], destination: Destination) -> list[str]:
+    """Upload runs, and return the ids of those that were deleted on the server.
+
+    A run that was online elsewhere, or whose offline folder is lost, is first written from its own files.
+    """
+    present = destination.find_present([job.id for job in tracked])
+    for job in tracked:
+        is_lost = job.id not in present and not list_offline(job.settings, job.id)
+        if is_lost or (job.settings.mode == "online" and job.is_redirected):
+            list(revise([Revision.of_record(replace(job.settings, mode="offline"), Record(job.run.directory))]))
+    return destination.send({job.id: list_offline(job.settings, job.id) for job in tracked})
+
+
 def _keep_offline(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterator[str]:
-    settings = tracked[0].settings
-    workspace = _workspace(tracked, paths, settings.entity or "", _write_report(tracked))
+    settings = tracked[0].settings.direct_upload()
+    workspace = _workspace(tracked, paths, settings.entity or "", _write_report(tracked), {})
     file = Path(settings.directory, "wandb", f"dashboard-{digest(sorted(each.id for each in tracked))}.json")
     try:
         file.parent.mkdir(parents=True, exist_ok=True)
@@ -198,7 +242,27 @@ def _keep_offline(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterator
     except OSError as error:
         raise UserError(unwritable(file, error)) from error
     yield f"dashboard   {shown(file)}, a W&B workspace of {counted(len(tracked), 'run')}"
+    yield from _offer_leet(tracked, paths)
     yield f"to upload   WANDB_MODE=online {typed('dashboard')} {shlex.join(paths)}"
+
+
+def _offer_leet(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterator[str]:
+    """Yield the command that shows only these runs and their baselines, if the file system has links."""
+    jobs: dict[Path, str] = {}
+    for job in tracked:
+        jobs |= dict.fromkeys(wandb_folders(job.settings, job.id), job.run.name)
+    baselines = {}
+    for baseline_id, job in _find_baselines(tracked).items():
+        for folder in wandb_folders(job.settings, baseline_id):
+            baselines[folder] = read_name(folder, baseline_id)
+    if not jobs:
+        return
+    settings = tracked[0].settings
+    name = digest([settings.entity, settings.project, *map(os.path.realpath, paths)])[:8]
+    view = Path(settings.directory, "wandb", f"view-{name}")  # `wandb sync` does not look as deep as its runs
+    with suppress(OSError):
+        link_runs(view, jobs, baselines)
+        yield f"to view     wandb leet {shlex.quote(shown(view))}"
 
 
 def _write_report(tracked: Sequence[_Tracked]) -> "ShownReport | None":
@@ -219,8 +283,10 @@ def _write_report(tracked: Sequence[_Tracked]) -> "ShownReport | None":
         if setting == WORKERS or any(_has_number(run.config, setting) for run in runs):
             swept.append(setting)
     with contained("offline"):
-        report_id, _ = write_comparison(tracked[0].settings, comparison)
-    return ShownReport(report_id, TABLE, [(part.problem, part.headlines, part.figure_keys) for part in parts], swept)
+        report_id, _ = write_comparison(tracked[0].settings.direct_upload(), comparison)
+    linear = {setting for part in parts for setting in part.swept if setting not in part.logarithmic}
+    problems = [(part.problem, part.headlines, part.figure_keys) for part in parts]
+    return ShownReport(report_id, TABLE, problems, swept, {*swept} - linear)
 
 
 def _has_number(config: Mapping[str, Any], setting: str) -> bool:
@@ -237,10 +303,12 @@ def _has_outdated_curves(job: _Tracked) -> bool:
 
 
 def _list_row_keys(job: _Tracked, with_ratios: bool) -> set[str]:
-    """Return the keys that the rows of a run have on W&B, with or without its curves against the baseline."""
+    """Return the keys of the numbers in a run's rows on W&B, with or without its curves against the baseline."""
     keys: set[str] = set()
     with suppress(UserError):  # its history may be damaged
-        keys.update(*job.run.rows)
+        for row in job.run.rows:
+            values = read_logged(job.run.directory, row.get(POSITION)).values | row
+            keys.update(key for key, value in values.items() if isinstance(value, int | float))
     baseline_id = job.run.summary.get(ID)
     if not baseline_id or baseline_id == job.run.id or LABEL not in job.run.manifest:
         return keys  # earlier versions recorded no label, and sent no curves against the baseline
@@ -250,13 +318,17 @@ def _list_row_keys(job: _Tracked, with_ratios: bool) -> set[str]:
 
 
 def _list_whole_groups(tracked: Sequence[_Tracked], paths: Sequence[str]) -> list[str]:
-    """Return the groups on W&B of the sweeps that were named as a whole, and not by some of their jobs."""
+    """Return the groups on W&B of the sweeps that were named as a whole, and not by some of their jobs.
+
+    A group whose name the user has chosen is left out, since it may have the runs of other sweeps too.
+    """
     named = {Path(path).resolve() for path in paths}
     groups = []
     for job in tracked:
-        sweep = job.run.manifest.get("group")
-        if sweep and named.intersection(job.run.directory.resolve().parents):
-            groups.append(shorten_name(job.settings.group or sweep))
+        sweep = job.run.manifest.get("group") or ""
+        is_unique = START_TIME.search(sweep) and not job.settings.group
+        if is_unique and named.intersection(job.run.directory.resolve().parents):
+            groups.append(shorten_name(sweep))
     return list(dict.fromkeys(groups))
 
 
@@ -274,26 +346,33 @@ def _has_labelled_seeds(tracked: Sequence[_Tracked]) -> bool:
 
 
 def _workspace(
-    tracked: Sequence[_Tracked], paths: Sequence[str], entity: str, report: "ShownReport | None"
+    tracked: Sequence[_Tracked],
+    paths: Sequence[str],
+    entity: str,
+    report: "ShownReport | None",
+    new_ids: Mapping[str, str],
 ) -> "Workspace":
+    """Return the workspace of some runs. `new_ids` has the ids of baselines on the server, where these differ."""
     from harness.records.wandb_workspace import ShownBaseline, ShownRun, build_workspace  # noqa: PLC0415 - slow
 
     with_ratios = not any(map(_has_outdated_curves, tracked))  # the report's figures have the right curves
+    has_one_algorithm = len({job.run.option for job in tracked}) == 1
     runs = []
     for job in tracked:
         run = job.run
+        series = run.algorithm if has_one_algorithm else run.option
         row_keys = _list_row_keys(job, with_ratios)
-        runs.append(ShownRun(job.id, run.algorithm, run.pair_id, run.kind != "real", dict(run.summary), row_keys))
+        runs.append(ShownRun(job.id, series, run.pair_id, run.kind != "real", dict(run.summary), row_keys))
     baselines = []
     for baseline_id, job in _find_baselines(tracked).items():
-        baselines.append(ShownBaseline(baseline_id, job.run.kind != "real"))
+        baselines.append(ShownBaseline(new_ids.get(baseline_id, baseline_id), job.run.kind != "real"))
     algorithms = ", ".join(dict.fromkeys(each.run.manifest["tags"][0] for each in tracked))
     groups = {each.run.manifest.get("group") for each in tracked}
     origin = (groups.pop() if len(groups) == 1 else None) or counted(len(runs), "run")
     return build_workspace(
         runs,
         f"{origin}: {algorithms}",
-        tracked[0].settings.project,
+        tracked[0].settings.direct_upload().project,
         entity,
         report,
         baselines,

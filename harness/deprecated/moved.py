@@ -874,6 +874,7 @@ MOVED = {
     "harness.records.wandb_runs:CURVES": "harness.records.wandb_content:CURVES",
     "harness.records.wandb_runs:OVER_EPOCHS": "harness.records.wandb_content:OVER_EPOCHS",
     "harness.records.wandb_runs:RunTracker": "harness.records.wandb_tracker:RunTracker",
+    "harness.records.wandb_runs:UPLOAD_TIMEOUT_S": "harness.records.wandb_sync:UPLOAD_TIMEOUT_S",
     "harness.records.wandb_runs:folders": "harness.records.wandb_offline:folders",
     "harness.records.wandb_runs:logger": "harness.records.wandb_tracker:logger",
     "harness.report": "harness.commands.run.callbacks",

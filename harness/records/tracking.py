@@ -4,7 +4,7 @@ import logging
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from datetime import datetime
 from typing import Any, ClassVar
 
@@ -66,6 +66,7 @@ MODES = {  # maps W&B's names of modes to the three that a single reporting proc
     "run": "online",
     "shared": "online",
 }
+DEFAULT_PROJECT = "twinclock"
 NOT_IN_IDS = "/\\#?%:"
 
 
@@ -113,13 +114,20 @@ class WandB(Tracking):
         """Return the run's id on W&B, given its id in Twinclock."""
         return self.id or own
 
+    def direct_upload(self) -> "WandB":
+        """Return the settings of an upload, in which WANDB_ENTITY and WANDB_PROJECT replace the run's defaults."""
+        project = self.project
+        if project == DEFAULT_PROJECT:
+            project = os.environ.get("WANDB_PROJECT") or project
+        return replace(self, project=project, entity=self.entity or os.environ.get("WANDB_ENTITY") or None)
+
     @classmethod
     def of_run(cls, config: Mapping[str, Any]) -> "WandB":
         """Return the W&B project of a run with this configuration, or the default if it was not tracked there.
 
         The current WANDB_MODE and WANDB_DIR apply, whatever mode and directory the run had.
         """
-        usual = {"project": "twinclock", "entity": None, "id": None, "directory": config.get("runs_dir", "runs")}
+        usual = {"project": DEFAULT_PROJECT, "entity": None, "id": None, "directory": config.get("runs_dir", "runs")}
         found = usual | {key: value for key, value in config.get("tracking", {}).items() if key in usual}
         found["directory"] = os.environ.get("WANDB_DIR") or found["directory"]
         return cls(**found, mode=os.environ.get("WANDB_MODE", "offline"))

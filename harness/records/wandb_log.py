@@ -126,11 +126,11 @@ def field_numbers(record: bytes) -> set[int]:
 
 
 def read_run(content: bytes) -> dict[str, str]:
-    """Return the entity, the project and the job type of the run in a file's content; {} if it has no run yet."""
+    """Return the entity, project, job type and name of the run in a file's content; {} if it has no run yet."""
     for record in read_records(content):
         if run := _read_fields(record).get(RUN):
             values = _read_fields(run)
-            names = ("entity", "project", "job_type")
+            names = ("entity", "project", "job_type", "name")
             return {name: values.get(RUN_FIELDS[name], b"").decode(errors="replace") for name in names}
     return {}
 

@@ -74,6 +74,11 @@ def is_in_project(settings: "WandB", folder: Path, run_id: str) -> bool:
     return run.get("project", settings.project) == settings.project and not has_other_entity
 
 
+def read_name(folder: Path, run_id: str) -> str:
+    """Return the name of the run in a folder, or its id if the file has none."""
+    return _read_run(folder, run_id).get("name") or run_id
+
+
 def _read_run(folder: Path, run_id: str) -> dict[str, str]:
     try:
         with (folder / f"run-{run_id}.wandb").open("rb") as file:
@@ -92,10 +97,14 @@ def read_start(folder: Path) -> datetime:
     return datetime.strptime(folder.name.partition("run-")[2].partition("-")[0], TIME_FORMAT)
 
 
+def list_offline(settings: "WandB", run_id: str) -> list[Path]:
+    """Return the offline folders of a run."""
+    return [folder for folder in folders(settings, run_id) if folder.name.startswith(PREFIX)]
+
+
 def unsent(settings: "WandB", run_id: str) -> list[Path]:
-    """Return the folders of an offline run that have not been uploaded."""
-    offline = (each for each in folders(settings, run_id) if each.name.startswith(PREFIX))
-    return [each for each in offline if not (each / f"run-{run_id}.wandb.synced").exists()]
+    """Return the folders of an offline run that have not been uploaded to any server."""
+    return [folder for folder in list_offline(settings, run_id) if not (folder / f"run-{run_id}.wandb.synced").exists()]
 
 
 def describe_offline(settings: "WandB", parts: Sequence[Path]) -> str:
@@ -141,8 +150,8 @@ class OfflineRun:
 
         Several runs may have been given the same `tracking.id`. Each has its own folder, and continues the one before.
         """
-        found = [each.absolute() for each in folders(self._settings, self._id) if each.name.startswith(PREFIX)]
-        return [each for each in found if not self._settings.id or self._marker(each).exists()]
+        parts = [folder.absolute() for folder in list_offline(self._settings, self._id)]
+        return [folder for folder in parts if not self._settings.id or self._marker(folder).exists()]
 
     def write(
         self,

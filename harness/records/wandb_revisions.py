@@ -32,6 +32,7 @@ from harness.records.wandb_baseline import (
 )
 from harness.records.wandb_content import COMPARED_UP_TO, Axes
 from harness.records.wandb_offline import OfflineRun, folders, mark_latest, unsent
+from harness.records.wandb_sync import sync_folders
 
 
 @dataclass(frozen=True)
@@ -146,4 +147,4 @@ def _write_online(revisions: Sequence[Revision], done: set[str], baselines: Sequ
             if earlier:  # the new folder has no curves, and `wandb leet` would open on it
                 shutil.rmtree(run.settings.sync_dir, ignore_errors=True)
                 mark_latest(earlier[-1])
-        wandb_runs.sync_folders(baselines)
+        sync_folders(baselines)

@@ -5,15 +5,15 @@ W&B gets a copy of the rows and the summary that are in a run's files. Only the 
 
 from __future__ import annotations
 
+import json
 import logging
 import os
 import shlex
-import subprocess
 import sys
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
@@ -22,6 +22,7 @@ from harness.environment.patching import patch
 from harness.errors import UserError
 from harness.records.metrics import Row
 from harness.records.wandb_comparison import ComparisonRun, write_comparison
+from harness.records.wandb_destination import Destination
 from harness.records.wandb_offline import LATEST, describe_offline, mark_latest, unsent
 
 if TYPE_CHECKING:
@@ -35,9 +36,11 @@ MAX_ROWS = 2000  # the most rows per call of `log`: W&B draws no more points, an
 INIT_TIMEOUT_S = 90.0  # W&B's own default, which WANDB_INIT_TIMEOUT replaces
 SILENT_WAIT_S = 5.0  # the user is told if the start of a run takes longer
 FINISH_TIMEOUT_S = 15.0  # rows are sent during the run, so that little is left at its end
-UPLOAD_TIMEOUT_S = 60.0  # the timeout for uploading one offline run
-# These variables describe this process and its own run, which may be a trial of `wandb agent`.
-NOT_FOR_SYNC = ("WANDB_SERVICE", "WANDB_SILENT", "WANDB_RUN_ID", "WANDB_SWEEP_ID", "WANDB_SWEEP_PARAM_PATH")
+IDS_PER_QUERY = 100
+# The public `Api.runs` asks for the same, but makes a folder for each run that it finds.
+PRESENT_RUNS = """query PresentRuns($entity: String!, $project: String!, $filters: JSONString, $count: Int) {
+    project(name: $project, entityName: $entity) { runs(filters: $filters, first: $count) { edges { node { name } } } }
+}"""
 
 
 @contextmanager
@@ -106,9 +109,9 @@ def publish_comparison(settings: WandB, comparison: ComparisonRun) -> str:
     if settings.mode != "online":
         return describe_offline(settings, [folder])
     with uploading(settings, "the comparison"):
-        usual_entity = default_entity()  # unlike `wandb sync`, this soon fails if the server is down
-        sync_folders(unsent(settings, run_id))
-        project = f"{quote(settings.entity or usual_entity)}/{quote(settings.project)}"
+        destination = open_destination(settings)
+        run_id = destination.send_or_replace({run_id: [folder]})[run_id]
+        project = f"{quote(destination.entity)}/{quote(destination.project)}"
         return f"{wandb.setup().settings.app_url}/{project}/runs/{run_id}"
 
 
@@ -132,26 +135,24 @@ def uploading(settings: WandB, what: str) -> Iterator[None]:
         raise UserError(f"W&B did not take {what} ({reason(error)}): set WANDB_MODE=offline") from error
 
 
-def sync_folders(folders: Sequence[Path], timeout_s: float | None = None) -> None:
-    """Upload offline runs with `wandb sync`. Call this within `uploading`, which explains its errors.
+def open_destination(settings: WandB, is_default: bool = True) -> Destination:
+    """Return the project of these settings on the current server. Call this within `uploading`."""
+    api = wandb.Api()
+    entity = settings.entity or api.settings["entity"] or default_entity()
+    find_present = partial(_find_present, api, entity, settings.project)
+    return Destination(api.settings["base_url"], entity, settings.project, find_present, is_default)
 
-    Args:
-        timeout_s: the longest wait; None for `UPLOAD_TIMEOUT_S` for each run.
-    """
-    if not folders:
-        return
-    command = [sys.executable, "-P", "-m", "wandb", "sync", *map(os.path.abspath, folders)]
-    environment = {name: value for name, value in os.environ.items() if name not in NOT_FOR_SYNC}
-    timeout_s = timeout_s or UPLOAD_TIMEOUT_S * len(folders)  # the command itself never gives up
-    try:
-        done = subprocess.run(
-            command, env=environment, input="", capture_output=True, text=True, timeout=timeout_s, check=False
-        )
-    except subprocess.TimeoutExpired:
-        raise RuntimeError(f"`wandb sync` had not ended after {timeout_s:g} s") from None
-    if not all(any(folder.glob("*.wandb.synced")) for folder in folders):  # its exit status is 0 after most errors
-        said = done.stderr.strip().splitlines()
-        raise RuntimeError(next((line for line in said if "ERROR" in line), "`wandb sync` has not uploaded all runs"))
+
+def _find_present(api: wandb.Api, entity: str, project: str, ids: Sequence[str]) -> set[str]:
+    """Return those of some ids that a project has. Unlike `wandb sync`, this soon fails if the server is down."""
+    present: set[str] = set()
+    for start in range(0, len(ids), IDS_PER_QUERY):
+        filters = json.dumps({"name": {"$in": ids[start : start + IDS_PER_QUERY]}})
+        variables = {"entity": entity, "project": project, "filters": filters, "count": IDS_PER_QUERY}
+        answer = api._service_api.execute_graphql(PRESENT_RUNS, variables)
+        if answer and answer.get("project"):  # the first run creates the project
+            present.update(edge["node"]["name"] for edge in answer["project"]["runs"]["edges"])
+    return present
 
 
 def default_entity() -> str:

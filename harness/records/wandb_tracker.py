@@ -36,6 +36,7 @@ from harness.records.wandb_content import (
 )
 from harness.records.wandb_offline import OfflineRun, folders
 from harness.records.wandb_runs import contained, reason
+from harness.records.wandb_sync import sync_folders
 
 if TYPE_CHECKING:
     from harness.records.tracking import WandB
@@ -138,7 +139,7 @@ class RunTracker(Tracker):
             return
         try:
             with contained(self._settings.mode):
-                wandb_runs.sync_folders(parts, BASELINE_WAIT_S)
+                sync_folders(parts, BASELINE_WAIT_S)
         except (RuntimeError, OSError) as error:
             logger.warning("W&B did not take the baseline, which is kept offline: %s", reason(error))
 

@@ -71,6 +71,8 @@ COLUMNS += ["stat/efficiency_at_common_value", "target/common_value", "target/ti
 COLUMNS += ["stat/epochs_to_target", "perf/time_per_epoch_s", "speedup/throughput", "target/sent_bytes"]
 COLUMNS += ["comm/bytes_total"]
 LOSS = "train/loss"
+FOLDED = ("eval/", "ensemble/", "perf/", "async/", "stat/", "comm/", "mem/")  # these curves are in a folded section
+BUILT_IN = (*FOLDED, speedup_curves.PREFIX, "progress/", "time/", "summary/", "_")  # other keys of rows are the user's
 WORKERS = "hardware.num_workers"
 WORKERS_IN_SUMMARY = "run/num_workers"  # a config may leave the number of workers to the hardware
 JOB_TYPES = ["real", "simulated"]  # baselines and comparisons have other job types
@@ -115,12 +117,14 @@ class ShownReport:
         id: that run's id on W&B.
         parts: for each problem, its name, its labelled sentences, and the keys of its figures in the report's order.
         swept: the dotted names of the numeric settings that vary among the compared runs.
+        logarithmic: those of them that get a logarithmic axis.
     """
 
     id: str
     table_key: str
     parts: Sequence[tuple[str, Sequence[tuple[str, str]], Sequence[str]]]
     swept: Sequence[str] = ()
+    logarithmic: Collection[str] = ()
 
 
 def build_workspace(
@@ -150,7 +154,7 @@ def build_workspace(
         simulated_ids=[run.id for run in with_curves if run.is_simulated],
         limit=len(ids) + LATER_RUNS,
     )
-    sections = _list_first_sections(panels, report.swept if report else (), averages_seeds)
+    sections = _list_first_sections(panels, report, averages_seeds)
     if report:
         sections += _report_sections(report)
     sections += _list_folded_sections(panels)
@@ -220,15 +224,16 @@ class _Panels:
         return [plot]
 
 
-def _list_first_sections(panels: _Panels, swept: Sequence[str], averages_seeds: bool) -> list[ws.Section]:
-    """Return the results by algorithm and over each swept setting, and the main curves."""
+def _list_first_sections(panels: _Panels, report: ShownReport | None, averages_seeds: bool) -> list[ws.Section]:
+    """Return the results by algorithm and over each swept setting, the main curves, and the user's curves."""
     results = panels.list_results()
     bars = [panels.make_bars(title, [key], averages_seeds) for key, title in results.items()]
     sections = [_section("By algorithm", bars, is_open=True, columns=3)]
-    for setting in swept:
+    for setting in report.swept if report else ():
+        is_log = report is not None and setting in report.logarithmic
         word = "workers" if setting == WORKERS else setting
         x = SummaryMetric(WORKERS_IN_SUMMARY) if setting == WORKERS else Config(setting)
-        plots = [ScatterPlot(title=title, x=x, y=SummaryMetric(key)) for key, title in results.items()]
+        plots = [ScatterPlot(title=title, x=x, y=SummaryMetric(key), log_x=is_log) for key, title in results.items()]
         sections.append(
             _section(f"Over {word} (a point for each run, paler if simulated)", plots, is_open=True, columns=3)
         )
@@ -237,6 +242,10 @@ def _list_first_sections(panels: _Panels, swept: Sequence[str], averages_seeds: 
         curves += panels.make_curves(key, "progress/epoch", name)
     curves += panels.make_curves(LOSS, "time/run_s", "loss")
     curves += panels.make_curves(LOSS, "progress/epoch", "loss")
+    axis = "progress/epoch" if "progress/epoch" in panels.row_keys else "progress/update"
+    for key in sorted(panels.row_keys):
+        if key != LOSS and not key.startswith(BUILT_IN):
+            curves += panels.make_curves(key, axis, key)
     return [*sections, _section("Curves", curves, is_open=True)]
 
 
@@ -245,8 +254,8 @@ def _list_folded_sections(panels: _Panels) -> list[ws.Section]:
     for key, name in RATIO_CURVES.items():  # W&B's axes always rise, so here a loss is trained from right to left
         curves += panels.make_curves(key, speedup_curves.VALUE, name)
     curves += panels.make_curves(LOSS, "progress/update", "loss")
-    for key in sorted(panels.summary_keys):
-        if key.startswith("eval/"):
+    for key in sorted(panels.row_keys):
+        if key.startswith(FOLDED):
             curves += panels.make_curves(key, "time/run_s", key)
     bars = []
     for title, keys in BARS.items():

@@ -21,14 +21,22 @@ class Handler(BaseHTTPRequestHandler):
             call = json.loads(body)
             operation = re.search(r"(?:query|mutation)\s+(\w+)", call["query"])[1]
             variables = call.get("variables") or {}
+            if operation == "UpsertBucket" and variables["name"] in self.server.deleted:
+                message = f"run {variables['name']} was previously created and deleted; try a new run id"
+                return self.reply({"errors": [{"message": message}]}, self.server.deleted_status)
             self.server.calls.append((operation, variables))
             reply = {"data": data(operation, variables, self.headers["Host"]) or of_sweeps(operation, self.server)}
             if operation == "RunResumeStatus":
                 reply = {"data": of_resumed(self.server.calls, variables["name"])}
+            if operation == "PresentRuns":
+                reply = {"data": of_present(self.server, variables)}
         else:
             self.server.calls.append((f"{self.command} {self.path}", body))
+        return self.reply(reply)
+
+    def reply(self, reply, status=200):
         text = json.dumps(reply).encode()
-        self.send_response(200)
+        self.send_response(status)
         self.send_header("Content-Type", "application/json")
         self.send_header("Content-Length", str(len(text)))
         self.end_headers()
@@ -50,7 +58,8 @@ class Handler(BaseHTTPRequestHandler):
 def data(operation, variables, host):
     """What W&B returns, as far as its clients look at it."""
     if operation == "UpsertBucket":
-        project = {"id": "cHJvamVjdA==", "name": variables["project"], "entity": {"id": "ZW50aXR5", "name": ENTITY}}
+        entity = variables.get("entity") or ENTITY
+        project = {"id": "cHJvamVjdA==", "name": variables["project"], "entity": {"id": "ZW50aXR5", "name": entity}}
         run = {"id": "cnVu", "project": project} | {key: variables[key] for key in ("name", "displayName", "config")}
         return {"upsertBucket": {"bucket": run, "inserted": True}}
     if operation == "CreateRunFiles":
@@ -61,6 +70,22 @@ def data(operation, variables, host):
     if operation in ("Viewer", "GetDefaultEntity"):
         return {"viewer": {"id": "dXNlcg==", "entity": ENTITY, "username": ENTITY, "teams": {"edges": []}}}
     return {}
+
+
+def list_ids(server, entity, project):
+    """Return the ids of a project's runs that have not been deleted."""
+    ids = set()
+    for operation, asked in server.calls:
+        if operation == "UpsertBucket" and (asked.get("entity") or ENTITY, asked["project"]) == (entity, project):
+            ids.add(asked["name"])
+    return ids - server.deleted
+
+
+def of_present(server, variables):
+    """Return W&B's answer to a search for runs by their ids."""
+    ids = list_ids(server, variables["entity"], variables["project"])
+    edges = [{"node": {"name": name}} for name in json.loads(variables["filters"])["name"]["$in"] if name in ids]
+    return {"project": {"runs": {"edges": edges}} if ids else None}
 
 
 def of_sweeps(operation, server):
@@ -100,9 +125,12 @@ def serving():
     """A server that keeps what it is asked in `calls`: names of operations or paths, and what came with them.
 
     Set its `trouble` to a status such as "429", to "slow" or "down" to make it fail. Clear `is_answering` to delay it.
+    Add a run's id to `deleted` to delete it.
     """
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         server.calls, server.trials, server.trouble, server.is_closing = [], [], None, threading.Event()
+        server.deleted = set()
+        server.deleted_status = 409
         server.is_answering = threading.Event()
         server.is_answering.set()
         thread = threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True)

@@ -5,8 +5,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from harness.compare.plots.catalogue import drawn
+from harness.compare.plots.varied import SPAN
 from harness.compare.ranking.rows import Table, tables
-from harness.compare.ranking.sweeps import find_sweeps
+from harness.compare.ranking.sweeps import Sweep, find_sweeps
 from harness.compare.reading.frames import tabulate_runs
 from harness.compare.reading.run import Run
 from harness.compare.reports.frames import list_ranked_runs, list_rows
@@ -33,12 +34,14 @@ class Part(NamedTuple):
         headlines: the labels and sentences with which the report opens, the conclusion first.
         figure_keys: the keys of its figures on W&B, the most important first.
         swept: the dotted names of the numeric settings over which it has figures.
+        logarithmic: those of them whose values need a logarithmic axis.
     """
 
     problem: str
     headlines: Sequence[tuple[str, str]]
     figure_keys: Sequence[str]
     swept: Sequence[str] = ()
+    logarithmic: Sequence[str] = ()
 
 
 def upload(runs: Sequence[Run]) -> str:
@@ -47,7 +50,7 @@ def upload(runs: Sequence[Run]) -> str:
     Raises:
         UserError: if W&B refuses the upload.
     """
-    settings = WandB.of_run(with_tracking(runs[0].manifest["config"]))
+    settings = WandB.of_run(with_tracking(runs[0].manifest["config"])).direct_upload()
     return publish_comparison(settings, describe_comparison(runs)[0])
 
 
@@ -63,8 +66,10 @@ def describe_comparison(runs: Sequence[Run]) -> tuple[ComparisonRun, list[Part]]
             section += f"_{namesakes + 1}"
         drawn_by_key = {f"{section}/{_as_short_key(plot.name)}": figure for plot, figure in drawn(table)}
         figures |= drawn_by_key
-        swept = [sweep.setting for sweep in find_sweeps(table) if len(sweep.values) > 1]
-        parts.append(Part(table.problem, list(headlines(table)), list(drawn_by_key), swept))
+        sweeps = [sweep for sweep in find_sweeps(table) if len(sweep.values) > 1]
+        swept = [sweep.setting for sweep in sweeps]
+        logarithmic = [sweep.setting for sweep in sweeps if _is_logarithmic(sweep)]
+        parts.append(Part(table.problem, list(headlines(table)), list(drawn_by_key), swept, logarithmic))
     rows = records(runs)
     groups = {run.manifest.get("group") for run in runs}
     comparison = ComparisonRun(
@@ -77,6 +82,12 @@ def describe_comparison(runs: Sequence[Run]) -> tuple[ComparisonRun, list[Part]]
         group=groups.pop() if len(groups) == 1 else None,
     )
     return comparison, parts
+
+
+def _is_logarithmic(sweep: Sweep) -> bool:
+    """Return whether a swept setting is positive, and is a rate or a bandwidth or has values that are far apart."""
+    values = sweep.values
+    return values[0] > 0 and (sweep.setting.endswith(("learning_rate", "_per_s")) or values[-1] >= SPAN * values[0])
 
 
 def _list_runs(ranked: Sequence[Table]) -> list[Record]:

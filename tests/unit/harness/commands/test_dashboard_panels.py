@@ -1,6 +1,7 @@
 """The panels that W&B draws from the runs: which there are, which runs they show, and that the runs have their keys."""
 
 import json
+import re
 from dataclasses import replace
 
 import pytest
@@ -23,11 +24,13 @@ def offline(monkeypatch):
     monkeypatch.setattr("harness.compare.reports.upload.drawn", lambda table: [])
 
 
-def write_job(runs, name, rows=None, baseline=None, group="sweep", config=None, is_earlier=False, **more):
+def write_job(
+    runs, name, rows=None, baseline=None, group="sweep", config=None, is_earlier=False, algorithm="ddp", **more
+):
     """Write a job of a sweep, and its offline run of W&B."""
     tracking = {"project": "project", "entity": None, "mode": "offline", "directory": str(runs)}
     config = (config or {}) | {"tracking": tracking}
-    folder = write_trained(runs / "sweep" / name, "ddp", rows or curve(2, rows=10), baseline, config=config, **more)
+    folder = write_trained(runs / "sweep" / name, algorithm, rows or curve(2, rows=10), baseline, config=config, **more)
     record = Record(folder)
     record.amend({"group": group})
     if not is_earlier:
@@ -134,6 +137,7 @@ def test_a_run_of_an_earlier_version_has_no_baseline_on_wandb_and_no_curves_agai
 
 @pytest.mark.parametrize("group", ["sweep", "rate=0.1 <it's> a\\b", "ü" * 200])
 def test_later_jobs_of_a_sweep_appear_but_no_other_runs(tmp_path, group):
+    group += "2027-01-01_16-39-09-275443"
     write_job(tmp_path, "0", group=group)
     spec = lay_out(tmp_path)
     later = Record(write_job(tmp_path, "1", group=group, seed=1)).manifest()["id"]
@@ -149,3 +153,47 @@ def test_a_workspace_of_some_jobs_leaves_out_the_rest_of_their_sweep(tmp_path):
     first, _ = (write_job(tmp_path, f"{seed}", seed=seed) for seed in (0, 1))
     shown = select_runs(lay_out(tmp_path, first), read_offline_runs(tmp_path))
     assert sorted(run.fields["jobType"] for run in shown) == ["comparison", "simulated"]
+
+
+def test_a_workspace_leaves_out_another_sweep_of_the_same_name(tmp_path):
+    write_job(tmp_path, "0", group="study")
+    other = Record(write_job(tmp_path / "colleague", "0", group="study")).manifest()["id"]
+    runs = read_offline_runs(tmp_path / "colleague")
+    assert [run.fields["name"] for run in runs] == [other] and not select_runs(lay_out(tmp_path), runs)
+
+
+def test_colours_follow_the_algorithm_and_rates_have_a_logarithmic_axis(tmp_path):
+    ids = []
+    for option in ("ddp", "gossip"):
+        for rate in (0.1, 0.2):
+            name = f"{option}(learning_rate={rate})"
+            folder = write_job(tmp_path, name, algorithm=name, config={"algorithm": {"learning_rate": rate}})
+            ids.append(Record(folder).manifest()["id"])
+    spec = lay_out(tmp_path)
+    colours = [spec["section"]["customRunColors"][run_id] for run_id in ids]
+    assert colours[0] == colours[1] != colours[2] == colours[3]
+    assert {plot["xAxisLogScale"] for plot in list_sections(spec)[1]} == {True}
+
+
+def test_the_numbers_that_a_user_logs_in_training_and_in_evaluations_get_panels(tmp_path):
+    folder = write_job(tmp_path, "0", [row | {"train/grad_norm": 1.0} for row in curve(2, rows=10)])
+    (folder / "logged").mkdir()
+    (folder / "logged/1000.json").write_text(json.dumps({"values": {"margin": 0.5, "sample": "some text"}}))
+    assert not list(update_runs([folder]))
+    _, curves, *_ = list_sections(lay_out(tmp_path))
+    assert [plot["metrics"][0] for plot in curves] == ["train/loss", "train/loss", "margin", "train/grad_norm"]
+
+
+def test_leet_gets_only_the_runs_and_baselines_of_a_sweep_under_short_names(tmp_path):
+    baseline = write_baseline(tmp_path, "sgd", curve(2, rows=10))
+    write_job(tmp_path, "../earlier")
+    for workers in (2, 4):
+        write_job(tmp_path, f"{workers}", baseline=baseline, workers=workers)
+        lines = list(dashboard([str(tmp_path / "sweep")]))
+    (view,) = tmp_path.glob("wandb/view-*")
+    assert "wandb leet " in lines[1] and lines[1].endswith(view.name)
+    links = sorted(view.iterdir())
+    assert [link.name.split()[1] for link in links] == ["w2", "w4", "baseline"]
+    for link in links:
+        run_id = re.split(r"run-\d{8}_\d{6}-", link.name)[1]  # this is how leet finds the file
+        assert (link / f"run-{run_id}.wandb").is_file()

@@ -1,0 +1,99 @@
+"""Sends offline runs to one project of one team on one server, unless they are there already.
+
+The server says which runs it has. The marker of `wandb sync`, which is deleted whenever a run changes, says whether
+they are up to date: we list in it the destinations that have got the run.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from harness.records.wandb_sync import find_marker, sync_folders
+from harness.terminal.console import Terminal
+from harness.terminal.progress import Progress
+
+MOST_COPIES = 20  # the most ids under which one run is sent
+
+Folders = Mapping[str, Sequence[Path]]  # the offline folders of some runs, by their ids
+
+
+@dataclass
+class Destination:
+    """A project on a server. Use it within `uploading`, which explains its errors.
+
+    Args:
+        find_present: asks the server which of some ids the project has.
+        is_default: whether a plain `wandb sync`, whose marker is empty, would have sent the runs here.
+        num_sent: the number of runs that have been uploaded so far.
+    """
+
+    server: str
+    entity: str
+    project: str
+    find_present: Callable[[Sequence[str]], set[str]]
+    is_default: bool = True
+    num_sent: int = 0
+
+    def send(self, runs: Folders) -> list[str]:
+        """Upload the runs that are missing or outdated, and return the ids of those that were deleted on the server."""
+        present = self.find_present(list(runs))
+        waiting = []
+        for run_id, folders in runs.items():
+            waiting += [folder for folder in folders if run_id not in present or not self._has_got(folder)]
+        deleted = self._sync(waiting)
+        return [run_id for run_id, folders in runs.items() if deleted.intersection(folders)]
+
+    def send_or_replace(self, runs: Folders) -> dict[str, str]:
+        """Upload runs, each under a new id if it was deleted. Return their ids on the server, by their own ids."""
+        present = self.find_present([copy for run_id in runs for copy in _name_copies(run_id)])
+        replaced = [run_id for run_id in runs if present.intersection(_name_copies(run_id))]
+        deleted = self.send({run_id: runs[run_id] for run_id in runs if run_id not in replaced})
+        ids = {run_id: run_id for run_id in runs}
+        for run_id in (*replaced, *deleted):
+            ids[run_id] = self._send_copy(run_id, runs[run_id], present)
+        return ids
+
+    @property
+    def _address(self) -> str:
+        return f"{self.server}/{self.entity}/{self.project}"
+
+    def _send_copy(self, run_id: str, folders: Sequence[Path], present: set[str]) -> str:
+        """Return the id of the copy that the server has, or else of the first one that it takes."""
+        for copy in sorted(_name_copies(run_id), key=lambda copy: copy not in present):
+            if copy in present and all(map(self._has_got, folders)):
+                return copy
+            if not self._sync(folders, f"--id={copy}"):
+                return copy
+        raise RuntimeError(f"the run {run_id} was deleted {MOST_COPIES} times")
+
+    def _has_got(self, folder: Path) -> bool:
+        marker = find_marker(folder)
+        if not marker.exists():
+            return False
+        addresses = marker.read_text("utf-8").splitlines()
+        return self._address in addresses if addresses else self.is_default
+
+    def _sync(self, folders: Sequence[Path], *options: str) -> set[Path]:
+        """Upload folders whatever their markers say, and return those of deleted runs."""
+        if not folders:
+            return set()
+        markers = [find_marker(folder) for folder in folders]
+        earlier = {marker: marker.read_text("utf-8") for marker in markers if marker.exists()}
+        options += (f"--entity={self.entity}", f"--project={self.project}")
+        progress = Progress(Terminal(stderr=True))
+        try:
+            for marker in earlier:
+                marker.unlink()
+            with progress.phase(f"uploading to {self.entity}/{self.project}", len(folders), "runs", "") as show_count:
+                return set(sync_folders(folders, options=options, show_count=show_count))
+        finally:
+            for marker in markers:
+                if marker.exists() and not marker.read_bytes():
+                    marker.write_text(f"{earlier.get(marker, '')}{self._address}\n", "utf-8")
+                    self.num_sent += 1
+                elif marker in earlier:
+                    marker.write_text(earlier[marker], "utf-8")
+
+
+def _name_copies(run_id: str) -> list[str]:
+    return [f"{run_id}-{number}" for number in range(2, MOST_COPIES + 1)]

@@ -1,0 +1,67 @@
+"""Makes a folder of links, in which `wandb leet` finds only some runs, under short names.
+
+Leet lists the entries of one folder that begin with "run-", and shows about thirty characters of each. It takes a
+run's id from what follows "run-<date>_<time>-" anywhere in the name, so a label may come before that. Such entries are
+sorted by name, and the first one is opened (core/internal/leet/workspacedirwatcher.go and model.go in W&B's source).
+"""
+
+import os
+import re
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from harness.records.wandb_content import shorten_name
+
+LABEL_WIDTH = 28  # a label is padded to this width, so that leet cuts off the rest of the name
+MAX_LABEL = 80
+SEPARATOR = re.compile(r"[(),/\s]|(?<!\de)(?<!=)-")  # the minus of a number separates nothing
+
+
+def link_runs(view: Path, jobs: Mapping[Path, str], baselines: Mapping[Path, str]) -> None:
+    """Replace the links in the folder `view`, given the name of the run in each of some folders of W&B.
+
+    Raises:
+        OSError: if the folder cannot be written, or its file system has no links.
+    """
+    labels = label_runs(list(jobs.values()))
+    labels += [f"baseline {label}" for label in label_runs(list(baselines.values()))]
+    view.mkdir(parents=True, exist_ok=True)
+    for link in view.glob("run-*"):
+        link.unlink()
+    digits = len(str(len(labels)))
+    for number, (folder, label) in enumerate(zip([*jobs, *baselines], labels, strict=True), 1):
+        name = f"run-{number:0{digits}} {shorten_name(label, MAX_LABEL):{LABEL_WIDTH}} {folder.name}"
+        (view / name).symlink_to(os.path.relpath(folder.resolve(), view.resolve()))
+
+
+def label_runs(names: Sequence[str]) -> list[str]:
+    """Return for each name the words that tell it from the others. Words that only follow earlier ones are left out.
+
+    >>> label_runs(["real-ddp(learning_rate=1e-05)-cpu-w2-s0", "sim-ddp(learning_rate=1e-05)-here-w2-s0",
+    ...             "sim-ddp(learning_rate=0.1)-here-w2-s0"])
+    ['real lr=1e-05', 'sim lr=1e-05', 'sim lr=0.1']
+    """
+    sentences = [list(filter(None, SEPARATOR.split(name))) for name in names]
+    runs_by_word: dict[str, set[int]] = {}
+    for number, words in enumerate(sentences):
+        for word in words:
+            runs_by_word.setdefault(word, set()).add(number)
+    labels = []
+    for name, words in zip(names, sentences, strict=True):
+        described = [set(range(len(names)))]
+        telling = []
+        for word in words:
+            if runs_by_word[word] not in described:
+                described.append(runs_by_word[word])
+                telling.append(_abbreviate(word))
+        labels.append(" ".join(telling) or name.replace("/", " "))
+    return labels
+
+
+def _abbreviate(word: str) -> str:
+    """Return a word in which the name of a setting has only its initials, if it has several parts."""
+    setting, _, value = word.rpartition("=")
+    parts = setting.rpartition(".")[2].split("_")
+    if len(parts) == 1:
+        return word
+    return f"{''.join(part[:1] for part in parts)}={value}"
