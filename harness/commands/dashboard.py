@@ -283,7 +283,7 @@ def _write_report(tracked: Sequence[_Tracked]) -> "ShownReport | None":
         if setting == WORKERS or any(_has_number(run.config, setting) for run in runs):
             swept.append(setting)
     with contained("offline"):
-        report_id, _ = write_comparison(tracked[0].settings.direct_upload(), comparison)
+        report_id, _ = write_comparison(tracked[0].settings, comparison)
     linear = {setting for part in parts for setting in part.swept if setting not in part.logarithmic}
     problems = [(part.problem, part.headlines, part.figure_keys) for part in parts]
     return ShownReport(report_id, TABLE, problems, swept, {*swept} - linear)
