@@ -10,6 +10,10 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 ENTITY = "someone"
 
 
+class Server(ThreadingHTTPServer):
+    request_queue_size = 128  # W&B uploads all figures at once, and a full queue resets connections
+
+
 class Handler(BaseHTTPRequestHandler):
     def answer(self):
         body = self.rfile.read(int(self.headers.get("Content-Length") or 0)).decode("utf-8", "replace")
@@ -127,7 +131,7 @@ def serving():
     Set its `trouble` to a status such as "429", to "slow" or "down" to make it fail. Clear `is_answering` to delay it.
     Add a run's id to `deleted` to delete it.
     """
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+    with Server(("127.0.0.1", 0), Handler) as server:
         server.calls, server.trials, server.trouble, server.is_closing = [], [], None, threading.Event()
         server.deleted = set()
         server.deleted_status = 409
