@@ -1,8 +1,12 @@
 """python run.py algorithm=hogwild hardware=numa2: compose, build, run."""
 
+import sys
+
+from harness.environment.hash_seed import fix_hash_seed
 from harness.environment.interrupts import handle_interrupts
 
 if __name__ == "__main__":  # before the slow imports; workers import this file too
+    fix_hash_seed(sys._getframe())
     handle_interrupts()
 
 import hydra

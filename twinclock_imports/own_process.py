@@ -18,4 +18,7 @@ if ROOT != HOME and not IS_LOADED_AT_START and ROOT not in sys.path:
 
 def main() -> int:
     """Run the command `twinclock`, and return its exit status."""
+    script = sys._getframe(1)
+    if os.path.basename(script.f_code.co_filename) == "twinclock":  # any other caller may have done work of its own
+        import_module("harness.environment.hash_seed").fix_hash_seed(script)
     return import_module("harness.commands.dispatch").main()

@@ -17,6 +17,7 @@ from typing import Any
 from harness import errors
 from harness.api import forking
 from harness.api.result import Result
+from harness.environment import hash_seed
 from harness.errors import UserError, WorkerFailed, require
 from twinclock_imports.shared_names import BEGIN
 
@@ -137,6 +138,7 @@ def in_own_process(task: str, arguments: Sequence[str], quiet: bool) -> dict[str
 def _started(request: str, stamp: str) -> Iterator[Process]:
     """Yield a run's process. It has its own session, so that it gets exactly one interrupt, even from a notebook."""
     environment = os.environ | {"PYTHONIOENCODING": "utf-8"}
+    environment[hash_seed.VARIABLE] = environment.get(hash_seed.VARIABLE) or hash_seed.FIXED_SEED
     with forking.forked(stamp, request, environment) as forked:
         if forked:
             yield forked

@@ -17,6 +17,7 @@ from multiprocessing.connection import Connection
 from typing import Any
 
 from harness.environment.devices import hide_devices
+from harness.environment.hash_seed import get_seed_environment
 from harness.environment.parent import die_with_parent
 from harness.environment.system import is_linux
 from harness.errors import TwinclockError, Unexpected
@@ -37,6 +38,7 @@ class MeasuringProcess:
         with theirs:
             self._process = subprocess.Popen(
                 [sys.executable, "-P", "-c", code],
+                env=os.environ | get_seed_environment(),
                 stdin=subprocess.DEVNULL,
                 pass_fds=[theirs.fileno()],
                 process_group=0,  # Ctrl-C reaches only the caller, and one signal kills the process and its children

@@ -6,6 +6,7 @@ These utilities exist only here. `tests/package/test_one_of_each.py` searches th
     parent         ends a process with its parent. The launcher has a guard process instead, since it must also end
                    what a user's script has started
     interrupts     lets Ctrl-C and SIGTERM end a command, also during its imports
+    hash_seed      gives all processes the same order of a set
     json_lines     writes and reads JSON Lines
     seals          detects damaged files in caches
     patching       changes a library's module or class

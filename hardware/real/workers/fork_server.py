@@ -19,6 +19,7 @@ from multiprocessing import forkserver, resource_tracker, spawn, util
 from types import ModuleType
 from typing import Any
 
+from harness.environment.hash_seed import get_seed_environment
 from harness.environment.system import is_linux
 from harness.errors import UserError, WorkerFailed
 from twinclock_imports.users_modules import is_ours
@@ -62,6 +63,7 @@ def start_fork_server(modules: Sequence[str]) -> Any:
     folder = util.get_temp_dir()
     with _environment(
         {
+            **get_seed_environment(),
             FOLDER_VARIABLE: folder,
             INDUCTOR_VARIABLE: os.environ.get(INDUCTOR_VARIABLE, folder),
             "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path)),

@@ -51,6 +51,7 @@ from harness.core.program.program import Program
 from harness.core.serialization.spool import MAPPED_BYTES
 from harness.environment.system import pin
 from harness.errors import UserError
+from harness.problems.sample_sketch import warn_about_other_samples
 
 BEAT_S = 2.0  # seconds between two heartbeats of a rank
 
@@ -199,10 +200,11 @@ def _work(job: Job, program: Program, rank: int, line: StoreLine, store: WorldSt
         with enter_worker_context(program, place):
             import_optimizers()
             warm_up_model(program, crew.devices is None)
+            data_warning = warn_about_other_samples(program.problem)
             program = move_program(program, place.device)
             place.ask(Arrived("ready"))  # wait for all ranks first, so that the library's rendezvous cannot time out
             meter = connect(store.group("ranks"), program, place)
-            ledger = train(program, place, meter)
+            ledger = train(program, place, meter, data_warning)
         line.clock.compare()
         observed_s = line.clock.of_rank_0(np.array(place.observed_s)).tolist()
         line.say(Finished(line.clock.moved(ledger), {}, place.interleaving, place.measures, observed_s))

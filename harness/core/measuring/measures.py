@@ -17,6 +17,8 @@ CHECKSUMS = "checksums of rank "  # with a rank, the key of its parameters' chec
 USERS_SUMMARY = "wandb.summary of rank "  # with a rank, the key of the values that it has put there
 SKETCHES = "sketches of rank "  # with a rank, the key of the hashes of the samples that it has read from a stream
 LOSS_WARNING = "loss warning of rank "  # with a rank, the key of its warning about a term that lacks a weight
+DATA_WARNING = "data warning of rank "  # with a rank, the key of its warning that its process has made other samples
+OTHER_SAMPLES = "data/other_samples"
 OVERLAP = "data/overlap"
 DIFFERS_AT = "data/differs_at"
 UNWEIGHTED = "run/unweighted_loss"
@@ -73,7 +75,7 @@ def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
 
     Integer measures also get a histogram of 0, 1, 2, ... if all values are in [0, `MOST_BINS`). Conclusions are
     returned unchanged, except that `CHECKSUMS` become the names of the parameters that differ between ranks.
-    `SKETCHES` are compared too. Of the ranks that have a `LOSS_WARNING` or have set a key of `wandb.summary`, the first
+    `SKETCHES` are compared too. Of the ranks that have a warning or have set a key of `wandb.summary`, the first
     one counts.
 
     Args:
@@ -106,8 +108,9 @@ def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
     unequal = [name for each in replicas for name in each if each[name] != replicas[0].get(name)]
     if unequal:
         found[UNEQUAL] = [*dict.fromkeys(unequal)]
-    for key in [key for key in found if key.startswith(LOSS_WARNING)]:
-        found.setdefault(UNWEIGHTED, found.pop(key))
+    for prefix, warning in ((LOSS_WARNING, UNWEIGHTED), (DATA_WARNING, OTHER_SAMPLES)):
+        for key in [key for key in found if key.startswith(prefix)]:
+            found.setdefault(warning, found.pop(key))
     sketches = [sketch for key in [*found] if key.startswith(SKETCHES) for sketch in found.pop(key).items()]
     return found | _compare_sketches(sketches)
 

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 from harness.errors import UserError
+from harness.problems.sample_sketch import keep_sketch
 from harness.runner.checks import Findings
 from harness.runner.data_turns import warn_about_unfinished_files
 from harness.runner.program.stream_division import is_divided
@@ -60,6 +61,13 @@ def load_data(setup: Setup) -> Findings:
     problem = setup.problem.for_workers_on(setup.hardware.device_for_dry_runs())
     _ = problem.num_samples
     return [replace(setup, problem=problem)]
+
+
+def sketch_samples(setup: Setup) -> list[str]:
+    """Sketch some samples, with which real workers compare the data that they have made themselves."""
+    if setup.hardware.kind == "real":
+        keep_sketch(setup.problem)
+    return []
 
 
 def check_shares(setup: Setup) -> list[str]:

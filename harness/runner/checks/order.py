@@ -64,6 +64,7 @@ CHECKS: tuple[Check, ...] = (
     checkpoints.check_checkpoint_settings,
     absences.check_absences,
     replay.check_replay,
+    data.sketch_samples,
     data.check_shares,
     streams.check_division,
     data.list_problem_notes,

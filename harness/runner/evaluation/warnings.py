@@ -2,7 +2,15 @@
 
 from collections.abc import Sequence
 
-from harness.core.measuring.measures import DIFFERS_AT, LOST_STATE, OVERLAP, SHARED_STATE, UNEQUAL, UNWEIGHTED
+from harness.core.measuring.measures import (
+    DIFFERS_AT,
+    LOST_STATE,
+    OTHER_SAMPLES,
+    OVERLAP,
+    SHARED_STATE,
+    UNEQUAL,
+    UNWEIGHTED,
+)
 from harness.problems.streams.division import GIVE_A_SEED
 from harness.problems.streams.sketch import measure_copies
 from harness.problems.streams.stream import Stream
@@ -31,6 +39,7 @@ def find_warnings(
     warnings = [
         *(Caveat("samples", sentence) for sentence in warn_about_unfinished_files(setup)),
         _warn_about_readers(setup, summary),
+        Caveat("samples", summary.get(OTHER_SAMPLES, "")),
         Caveat("samples", summary.get(UNWEIGHTED, "")),
         Caveat("uncompiled", summary.get("run/uncompiled", "")),
         Caveat("state", summary.get(LOST_STATE, "")),

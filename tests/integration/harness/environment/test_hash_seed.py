@@ -1,0 +1,71 @@
+"""All processes of a command order a set in the same way, and a run says so if their data differ all the same."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from commands import ROOT
+from small_study import CHOICES, run_study, write_study
+
+SCRIPT = """
+import sys
+from harness.environment.hash_seed import fix_hash_seed
+fix_hash_seed(sys._getframe())
+print(sys.flags.hash_randomization, sys.flags.optimize, sys.argv[1], input())
+sys.exit(3)
+"""
+CLASSES = """
+import os, numpy, torch
+os.environ["PYTHONHASHSEED"] = "42"
+criterion = torch.nn.CrossEntropyLoss
+def Net():
+    return torch.nn.Linear(12, 12)
+def dataset(is_unseeded=False):
+    kinds = torch.arange(384) % 12
+    names = [f"kind{kind}" for kind in kinds.tolist()]
+    classes = list(set(names))
+    if is_unseeded:
+        numpy.random.default_rng().shuffle(classes)
+    return torch.utils.data.TensorDataset(4 * torch.eye(12)[kinds], torch.tensor([*map(classes.index, names)]))
+"""
+
+
+def start_python(folder: Path, *arguments: str, seed: str = "") -> subprocess.CompletedProcess:
+    environment = os.environ | {"PYTHONHASHSEED": seed, "PYTHONPATH": str(ROOT)}
+    command = [sys.executable, *arguments]
+    return subprocess.run(
+        command, cwd=folder, env=environment, input="typed", capture_output=True, text=True, check=False
+    )
+
+
+def test_a_restart_keeps_options_arguments_input_and_status(tmp_path: Path) -> None:
+    (tmp_path / "script.py").write_text(SCRIPT)
+    done = start_python(tmp_path, "-O", "script.py", "a b")
+    assert (done.returncode, done.stdout) == (3, "0 1 a b typed\n")
+
+
+@pytest.mark.parametrize(("options", "seed"), [("", "7"), ("", "random"), ("-m cProfile -o profile", "")])
+def test_a_users_seed_and_a_profiler_are_left_alone(tmp_path: Path, options: str, seed: str) -> None:
+    (tmp_path / "script.py").write_text(SCRIPT)
+    assert start_python(tmp_path, *options.split(), "script.py", "a", seed=seed).stdout == "1 0 a typed\n"
+
+
+@pytest.mark.slow
+def test_real_workers_number_classes_as_the_evaluation_does(tmp_path: Path) -> None:
+    write_study(tmp_path, CLASSES)
+    settings = "algorithm=all_reduce hardware=cpu budget.epochs=8 budget.observations=2 baseline=none hydra.run.dir=run"
+    done = start_python(tmp_path, str(ROOT / "run.py"), *CHOICES, *settings.split())
+    assert done.returncode == 0, done.stderr
+    summary = json.loads((tmp_path / "run/summary.json").read_text())
+    assert summary["train/loss"] < 1
+    assert "data/other_samples" not in summary
+
+
+@pytest.mark.slow
+def test_a_run_warns_if_its_processes_have_made_different_data(tmp_path: Path) -> None:
+    write_study(tmp_path, CLASSES)
+    summary = run_study(tmp_path, "hardware=cpu baseline=none +problem.dataset.is_unseeded=true")
+    assert "samples differ between the processes" in summary["run/warning"]
