@@ -48,7 +48,7 @@ from harness.inspection.traits import DRY_RUN_SAMPLES, Traits, find_traits
 from harness.kernels.base import Kernel
 from harness.problems.batch import Batch, Layout, Samples, read_rows
 from harness.problems.differentiating import keep_needed_autograd
-from harness.problems.dry_runs import choose_dry_run_mode, dry_run_model, on_dry_run_device
+from harness.problems.dry_runs import can_take_batch, choose_dry_run_mode, dry_run_model, on_dry_run_device
 from harness.problems.hints import Hints, Suggestion
 from harness.problems.on_meta import ModelFacts, examine
 from harness.problems.recipe import Recipe
@@ -272,7 +272,12 @@ class Problem(Component, ABC):
         samples = torch.arange(DRY_RUN_SAMPLES, dtype=torch.int32) % self.num_samples
         with dry_run_model(self) as model:
             found = find_traits(model, lambda: self.loss(model, on_dry_run_device(samples)))
-        return replace(found, is_random=found.is_random or self.runs_user_code)
+            may_fail = self.runs_user_code and found.batch_norm is None and not self.is_large
+            fails_on_one = may_fail and not can_take_batch(self, model, samples[:1])
+        if fails_on_one:  # the model may only have kept a hidden state of the larger batch
+            with dry_run_model(self) as model:
+                fails_on_one = not can_take_batch(self, model, samples[1:])
+        return replace(found, is_random=found.is_random or self.runs_user_code, fails_on_one=fails_on_one)
 
     @cached_property
     def loss_terms(self) -> LossTerms:

@@ -19,7 +19,7 @@ from harness.core.declarations.preflight import Preflight
 from harness.core.program.attendance import Attendance
 from harness.core.program.feedback import Patience
 from harness.core.program.in_flight import InFlight
-from harness.core.program.warm_up import load_data, pass_of_one_layer, whole_pass
+from harness.core.program.warm_up import ignore_users_errors, load_data, pass_of_one_layer, whole_pass
 from harness.environment.wandb_routing import EARLY, send_calls_to
 from harness.problems.base import Problem
 from harness.problems.streams.part import Division
@@ -243,7 +243,7 @@ class Program:
         problem = self.problem
         is_split = self.algorithm.splits_model
         batch = torch.zeros(max(samples, problem.traits.min_batch_size), dtype=torch.int32, device=device)
-        with forked_generators(), send_calls_to(EARLY):
+        with forked_generators(), send_calls_to(EARLY), ignore_users_errors(problem):
             if is_split and problem.is_large:
                 load_data(problem, batch)
             elif is_split and device.type != "cpu":

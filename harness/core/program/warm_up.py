@@ -4,13 +4,15 @@ The pass counts in the reported peak memory of a GPU. A large model that is spli
 includes the loading of kernels.
 """
 
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import Any
 
 import torch
 from torch import nn
 
 from harness.environment.dispatch_mode import DispatchMode
+from harness.errors import TwinclockError
 from harness.inspection.eager import eager
 from harness.inspection.gradients import backward_without_memory
 from harness.problems.base import Problem
@@ -26,6 +28,16 @@ class _Seen(DispatchMode):
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         return func(*args, **(kwargs or {}))
+
+
+@contextmanager
+def ignore_users_errors(problem: Problem) -> Iterator[None]:
+    """End a warm-up at an error of the user's code. Its batch repeats one sample, which training may never do."""
+    try:
+        yield
+    except Exception as error:
+        if isinstance(error, TwinclockError) or not problem.runs_user_code:
+            raise
 
 
 def load_data(problem: Problem, batch: torch.Tensor) -> None:

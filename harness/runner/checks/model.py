@@ -37,10 +37,13 @@ def check_model(setup: Setup) -> list[str]:
     notes += [*_check_parameters(traits), *_warn_about_generators(problem)]
     _check_sync_batch_norm(setup)
     notes += check_loss(setup)
-    if traits.batch_norm is not None:
+    if traits.min_batch_size > 1:
         batch_size = algorithm.count_batch_samples(problem)
         least = traits.min_batch_size * algorithm.accumulate
         rule = f"must be at least {least}, as the BatchNorm layer {traits.batch_norm} needs 2 samples in a forward pass"
+        if traits.fails_on_one:
+            least *= algorithm.known_settings.micro_batches
+            rule = f"must be at least {least}, as the model or its loss fails on one sample, perhaps after .squeeze()"
         require(batch_size >= least, "algorithm.batch_size", rule, batch_size)
     for name, optimizer in vars(algorithm).items():
         if isinstance(optimizer, Optimizer) and not optimizer.is_plain:

@@ -275,7 +275,9 @@ class Supervised(Layered):
         return results["user part",]
 
     def _shape_lazy_layers_(self, model: nn.Module) -> None:
-        args, kwargs, _ = self._nest_rows([each.clone() for each in self._first_row])
+        with forked_generators(self.seed), _disable_current_modes():
+            rows = self.gather(torch.zeros(2, dtype=torch.int32))  # `.squeeze()` would drop a batch of one
+        args, kwargs, _ = self._nest_rows([row.clone() for row in rows])
         own_loss(model, args, kwargs) if self.loss_ == OWN else model(*args, **kwargs)
 
     def _nest_rows(self, rows: Sequence[Any]) -> Any:
@@ -302,8 +304,10 @@ class Supervised(Layered):
             batch = outside_of_loss(batches.read, part.tolist())
             return self._of_batch(model, *tree_map(lambda each: unwrap_row(each.to(device)), batch))
 
-        size = self._choose_evaluation_batch_size()
-        return measure(compute, samples.split(size), self.loss_terms, metrics, batches.field)
+        parts = list(samples.split(max(self._choose_evaluation_batch_size(), 1 + self.traits.fails_on_one)))
+        if len(parts[-1]) < self.traits.min_batch_size:
+            parts[-2:] = [torch.cat(parts[-2:])]
+        return measure(compute, parts, self.loss_terms, metrics, batches.field)
 
     def _choose_evaluation_batch_size(self) -> int:
         """Return `minibatch_size`, or more for a small model whose loss does not depend on the batch size."""
@@ -339,7 +343,7 @@ class Supervised(Layered):
             args, kwargs, targets = tree_map(lambda each: unwrap_row(on_dry_run_device(each)), batch)
             if self._batches_may_grow:
                 stack.enter_context(allocations).add_tensors([args, kwargs, targets])
-            fix = "correct the model, or choose its arguments with problem.inputs"
+            fix = "correct the model, which must take batches of any size, or choose its arguments with problem.inputs"
             with reported(f"problem.model fails on {_shapes([args, kwargs])} from {batches.field}", fix):
                 loss, outputs = own_loss(model, args, kwargs) if self.loss_ == OWN else (None, model(*args, **kwargs))
             pair = f"outputs {_shapes(outputs)} and targets {_shapes(targets)}"
