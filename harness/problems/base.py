@@ -54,6 +54,7 @@ from harness.problems.on_meta import ModelFacts, examine
 from harness.problems.recipe import Recipe
 from harness.rules import Component, Count, Positive, advisory, optional
 from harness.state.building import building_unwatched, seeded_and_watched
+from harness.state.loss_state import RankLoss
 from harness.state.pretrained import tokenizer_beside
 from harness.state.random_streams import RandomStream, forked_generators
 from twinclock_imports.users_modules import is_ours
@@ -292,6 +293,10 @@ class Problem(Component, ABC):
             return find_terms(cast(Inspected, self), model)
         with dry_run_model(self) as model:  # the terms are still found, though not tested
             return find_terms(cast(Inspected, self), model, has_values=False)
+
+    def _build_rank_loss(self, device: torch.device) -> RankLoss | None:
+        """Return a rank's own copy of the loss, if that is an object which may have state."""
+        return None
 
     def samples_to_inspect(self) -> torch.Tensor:
         """Return the samples whose labels are inspected before a run, in order. Dry runs take the first four."""

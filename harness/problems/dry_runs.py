@@ -33,6 +33,7 @@ from harness.problems.fake.stand_ins import sharing_activations, with_fake_tenso
 from harness.problems.fake.tensors import FakeTensors
 from harness.problems.on_meta import CPU, on_meta
 from harness.state.building import unwatched
+from harness.state.loss_state import use_rank_loss
 from harness.state.random_streams import forked_generators
 
 if TYPE_CHECKING:
@@ -137,7 +138,7 @@ def dry_run_on(problem: "Problem", device: torch.device) -> Iterator[None]:
 @contextmanager
 def _model(problem: "Problem", way: DryRunMode, seed: int) -> Iterator[nn.Module]:
     device = torch.device(way.device)
-    with _disable_current_modes(), unwatched(), send_calls_to(EARLY), ExitStack() as stack:
+    with _disable_current_modes(), unwatched(), use_rank_loss(None), send_calls_to(EARLY), ExitStack() as stack:
         for context in (dry_run_on(problem, device), forked_generators(seed), torch.enable_grad()):
             stack.enter_context(context)
         if problem.is_fake:

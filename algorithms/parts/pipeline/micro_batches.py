@@ -35,6 +35,7 @@ from harness.problems.layered import Layered
 from harness.problems.tokens.chunked_head import postpone_gradients_
 from harness.problems.tokens.losses import IGNORED
 from harness.problems.tokens.next_token import NextToken
+from harness.state.loss_state import keep_rank_loss
 
 
 class Passes:
@@ -112,7 +113,8 @@ class Passes:
 
         def loss(targets: torch.Tensor) -> torch.Tensor:
             zeros = torch.zeros_like(self._shapes_of(len(targets))[-1], device=targets.device)
-            return self._objective(zeros, targets)
+            with keep_rank_loss():
+                return self._objective(zeros, targets)
 
         weighing.begin_uncounted(counts)
         if self._is_last and counts and weighing.terms.counted:

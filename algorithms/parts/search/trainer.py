@@ -15,6 +15,7 @@ from harness.core.worker import Worker
 from harness.errors import require
 from harness.inspection.losses.whole_set import whole_loss
 from harness.problems.base import Problem
+from harness.problems.users.custom.losses import use_eval_mode
 from harness.state.random_streams import RandomStream
 
 VALIDATED_AT_ONCE = 4096  # the batch size of validation
@@ -94,7 +95,8 @@ class Trainer:
         modes = {module: module.training for module in model.modules()}
         model.eval()
         batches = self._worker.sampler.batches_of(self._validation, VALIDATED_AT_ONCE)
-        loss = whole_loss(problem.loss_terms, batches, partial(problem.loss, model))
+        with use_eval_mode():
+            loss = whole_loss(problem.loss_terms, batches, partial(problem.loss, model))
         for module, training in modes.items():  # a model may keep some of its layers in eval mode
             module.train(training)
         fix = "must be larger, since no held-out sample has a label"

@@ -33,6 +33,7 @@ from harness.inspection.losses.sites import Site
 from harness.problems.base import Problem
 from harness.problems.batch import Samples, previewing
 from harness.state.buffers import kept_buffers
+from harness.state.loss_state import keep_rank_loss
 from harness.state.random_streams import forked_generators
 
 Counts = Mapping[Site, Any]  # counts are Python numbers, or scalar tensors on a GPU
@@ -85,6 +86,7 @@ class Weighing:
             if not self.terms.has_rules:
                 unchanged.enter_context(forked_generators())
                 unchanged.enter_context(previewing())
+                unchanged.enter_context(keep_rank_loss())
                 unchanged.enter_context(kept_buffers(self._model, problem.traits.rewritten))
             counts = [self.counts(own, partial(loss_of, each)) for own, each in zip(rows, micro_batches, strict=True)]
         self.add_up(counts, next(self._model.parameters()).device)

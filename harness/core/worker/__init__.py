@@ -39,19 +39,20 @@ from harness.core.worker.progress import Progress
 from harness.core.worker.rank_receiver import RankReceiver
 from harness.core.worker.samples.presence import Presence
 from harness.core.worker.samples.sampler import Sampler
-from harness.core.worker.saving.names import COUNTS, GENERATORS, MODELS, OWN_GENERATOR, SALT
+from harness.core.worker.saving.names import COUNTS, GENERATORS, LOSS, MODELS, OWN_GENERATOR, SALT
 from harness.core.worker.saving.state import State
 from harness.core.worker.synchronization import Synchronization
 from harness.core.worker.timing import Timing
 from harness.core.worker.untimed.compile_pauses import CompilePauses
 from harness.core.worker.untimed.start import ClockWithSetup
 from harness.environment.torch_private import _disable_current_modes
-from harness.environment.wandb_routing import send_calls_to
+from harness.environment.wandb_routing import EARLY, send_calls_to
 from harness.errors import UserError, require
 from harness.inspection.losses.graph import collect_warnings
 from harness.problems.base import Problem
 from harness.problems.batch import Samples, read_by
 from harness.state.building import BuiltModels, keep_built_models
+from harness.state.loss_state import keep_rank_loss, use_rank_loss
 from harness.state.parts import copy_algorithm, find_users_parts
 from harness.state.random_streams import GlobalGenerators, forked_generators
 
@@ -97,6 +98,8 @@ class Worker:
         place.measures = {}
         with _disable_current_modes():  # copying a part's tensors is no work of the simulated device
             self.program = replace(program, algorithm=copy_algorithm(program.algorithm))
+            with send_calls_to(EARLY):
+                self._loss = program.problem._build_rank_loss(place.device)
 
         parts = build_parts(place, program) if self.sees_values else build_prediction_parts(place, program)
         self.watch = parts.watch
@@ -217,7 +220,7 @@ class Worker:
         if self._is_off_the_clock:
             yield
             return
-        with self._place.off_the_clock(), forked_generators(), keep_built_models():
+        with self._place.off_the_clock(), forked_generators(), keep_built_models(), keep_rank_loss():
             drawn = self.generator.get_state()
             self._is_off_the_clock = True
             try:
@@ -265,6 +268,8 @@ class Worker:
         # Workers that are threads share the global generators, so only processes save them.
         if not program.algorithm.releases_gil(program.problem):
             runtime[GENERATORS] = GlobalGenerators()
+        if self._loss is not None:
+            runtime[LOSS] = self._loss
         self.state._tracked.add_parts(find_users_parts(self.program.algorithm))
 
     def _refuse_off_the_clock(self, name: str) -> None:
@@ -296,6 +301,7 @@ class Worker:
         self.state._runtime[MODELS] = models
         with (
             models.watching(),
+            use_rank_loss(self._loss),
             self._observer.point.collecting(),
             self.watch.parameters.watching(),
             read_by(self.sampler._reader),

@@ -21,7 +21,7 @@ from harness.core.contract.place import Place
 from harness.core.measuring.measures import LOST_STATE, Conclusion
 from harness.core.program.program import Program
 from harness.core.worker.saving.file_time import FileTime
-from harness.core.worker.saving.names import GENERATORS, MODELS, OWN_GENERATOR, PARTS
+from harness.core.worker.saving.names import GENERATORS, LOSS, MODELS, OWN_GENERATOR, PARTS
 from harness.errors import UserError
 from harness.state.contents import plain_name
 from harness.state.random_streams import GeneratorStates, seed_generators
@@ -103,7 +103,7 @@ class Resumption:
         if PARTS in runtime and self._place.rank == 0:
             self._warn_about_lost_state(runtime)
         for name, value in runtime.items():
-            is_needed = not self.is_moved and name != PARTS  # the checkpoint's run may have had no user's part
+            is_needed = not self.is_moved and name not in (PARTS, LOSS)  # the checkpoint's run may have saved neither
             if is_needed or name in self._saved["runtime"]:
                 self._restore("runtime", name, value)
         if not self.is_moved and self._saved["tracked"]:

@@ -39,12 +39,14 @@ from harness.problems.users.custom.batches import Batches
 from harness.problems.users.custom.casts import Caster
 from harness.problems.users.custom.datasets import extreme_targets, open_dataset, samples_with
 from harness.problems.users.custom.evaluation import measure
-from harness.problems.users.custom.modules import build_loss, build_on_cpu, build_on_meta
+from harness.problems.users.custom.losses import Losses, use_eval_mode
+from harness.problems.users.custom.modules import build_on_cpu, build_on_meta
 from harness.problems.users.custom.own_loss import OWN, own_loss
 from harness.problems.users.custom.sample_users import UserPart, check_last_part, find_user_part, list_users
 from harness.rules import Count, Natural, optional
 from harness.state.batch_objects import find_tensors, refuse_objects, unwrap_row
 from harness.state.building import unwatched
+from harness.state.loss_state import RankLoss
 from harness.state.random_streams import forked_generators
 
 _PROBED = 64  # the number of samples whose shapes are compared
@@ -162,7 +164,11 @@ class Supervised(Layered):
         if self.loss_ == OWN:
             raise TypeError("the model computes its loss itself")
         first = targets if isinstance(targets, torch.Tensor) else find_tensors(targets)[0]
-        return self._loss_on(first.device)(_unwrapped(outputs), targets)
+        return self._get_losses(first.device).compute(_unwrapped(outputs), targets)
+
+    @override
+    def _build_rank_loss(self, device: torch.device) -> RankLoss | None:
+        return None if self.loss_ == OWN or self.is_fake else self._get_losses(device).build_for_rank()
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the loss of a fixed random subset of each dataset, the test accuracy, and the user's metrics."""
@@ -179,7 +185,7 @@ class Supervised(Layered):
     def evaluate_ensemble(self, models: Sequence[nn.Module]) -> dict[str, float]:
         """Evaluate the mean probabilities if the loss is torch's cross entropy or NLL, otherwise the mean outputs."""
         require(self.loss_ != OWN, "problem.loss", "must take the mean outputs of an ensemble's members", OWN)
-        loss = self._loss_on(torch.device("cpu"))
+        loss = self._get_losses(torch.device("cpu")).first
         of_classes = nn.CrossEntropyLoss, nn.NLLLoss, nn.functional.cross_entropy, nn.functional.nll_loss
         has_probabilities = getattr(loss, "func", type(loss)) in of_classes
         return self.evaluate(MeanProbability(models, dim=1) if has_probabilities else MeanOutput(models))
@@ -307,7 +313,9 @@ class Supervised(Layered):
         parts = list(samples.split(max(self._choose_evaluation_batch_size(), 1 + self.traits.fails_on_one)))
         if len(parts[-1]) < self.traits.min_batch_size:
             parts[-2:] = [torch.cat(parts[-2:])]
-        return measure(compute, parts, self.loss_terms, metrics, batches.field)
+        terms = self.loss_terms
+        with use_eval_mode():
+            return measure(compute, parts, terms, metrics, batches.field)
 
     def _choose_evaluation_batch_size(self) -> int:
         """Return `minibatch_size`, or more for a small model whose loss does not depend on the batch size."""
@@ -374,11 +382,9 @@ class Supervised(Layered):
                 self._made[name] = batches
         return self._made[name]
 
-    def _loss_on(self, device: torch.device) -> Callable:
+    def _get_losses(self, device: torch.device) -> Losses:
         if device not in self._made:
-            node = imported(self.loss_, "problem.loss")
-            with forked_generators(self.seed), _disable_current_modes() if self.is_fake else nullcontext():
-                self._made[device] = build_loss(node, self.dtype, device)
+            self._made[device] = Losses(self.loss_, self.dtype, device, self.seed, self.is_fake)
         return self._made[device]
 
     @property
