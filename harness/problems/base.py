@@ -63,7 +63,7 @@ if TYPE_CHECKING:
     from harness.problems.streams.stream import Stream
 
 INSPECTED_SAMPLES = 4096
-_OF_THE_RUN = ("_large_bytes", "_run_device", "_has_old_shards", "has_test_target")
+_OF_THE_RUN = ("_large_bytes", "_run_device", "_has_old_shards", "_pools_mixed_loss", "has_test_target")
 _FINDINGS = (*_OF_THE_RUN, "model_facts", "traits", "loss_terms", "_dry_runs")
 
 
@@ -91,6 +91,7 @@ class Problem(Component, ABC):
     _large_bytes: ClassVar[int] = LARGE_MODEL_BYTES  # the setting `weights.large_bytes`
     _run_device: ClassVar[str] = "cpu"  # a device of the run's workers that this process can use too
     _has_old_shards: ClassVar[bool] = False  # see `with_old_shards`
+    _pools_mixed_loss: ClassVar[bool] = False  # see harness/records/mixed_loss.py
     has_test_target: ClassVar[bool] = False  # whether the run's target is a metric of the test set
     counting = "auto"  # "always" counts labels even if no inspected sample ignores any (docs/reference/models.md)
 

@@ -20,6 +20,7 @@ from harness.records.dependencies import WrittenFiles
 from harness.records.index import RunIndex
 from harness.records.manifest import RunInfo, manifest
 from harness.records.metrics import Summary
+from harness.records.mixed_loss import describe_mixed_loss
 from harness.records.outcome import Outcome
 from harness.records.record import Record, Status
 from harness.records.tracker import reporting_errors
@@ -192,7 +193,7 @@ class _ScreenHandler(logging.Handler):
 
 def _describe_start(directory: Path, setup: Setup, info: RunInfo, notes: list[str]) -> dict[str, Any]:
     """Return the manifest of a new run."""
-    entries = manifest(info, notes)
+    entries = manifest(info, notes) | describe_mixed_loss(setup.problem)
     if setup.settings.checkpoint.is_on:
         entries |= describe_resumable(setup, info.config, directory)
         entries |= {"num_samples": setup.problem.num_samples, "step_samples": setup.update_samples}

@@ -94,7 +94,8 @@ class Trainer:
         problem = self._problem
         modes = {module: module.training for module in model.modules()}
         model.eval()
-        batches = self._worker.sampler.batches_of(self._validation, VALIDATED_AT_ONCE)
+        size = problem.minibatch_size if problem.loss_terms.is_mixed else VALIDATED_AT_ONCE
+        batches = self._worker.sampler.batches_of(self._validation, size)
         with use_eval_mode():
             loss = whole_loss(problem.loss_terms, batches, partial(problem.loss, model))
         for module, training in modes.items():  # a model may keep some of its layers in eval mode

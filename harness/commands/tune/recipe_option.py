@@ -14,6 +14,7 @@ from harness.commands.tune.recipe_schedule import SCHEDULE
 from harness.environment.hidden import scrubbed
 from harness.environment.whole_files import explain_unwritable, replace_text
 from harness.problems.hints import get_hints
+from harness.records.mixed_loss import describe_mixed_loss
 from harness.runner.advice.tune_command import get_key, is_inside, is_kept_for_recipe
 from harness.runner.checks.hints import list_optimizer_names
 from harness.runner.checks.streams import lacks_length
@@ -140,6 +141,9 @@ def _list_problem_values(findings: Findings, config: DictConfig) -> list[Line]:
     setup = findings.setup
     optimizer_names = [name.lower() for name in list_optimizer_names(setup)]
     lines: list[Line] = [("minibatch_size", findings.best.global_batch, "samples per worker and step")]
+    if any(describe_mixed_loss(setup.problem).values()):
+        size = config.problem.get("mixed_loss_batch_size") or config.problem.minibatch_size
+        lines.append(("mixed_loss_batch_size", size, "the loss is evaluated as in the tuning"))
     if findings.sample_rate is not None:
         lines.append(("learning_rate", findings.sample_rate, "the best rate of the native kernel"))
 

@@ -35,6 +35,7 @@ def find_terms(problem: Inspected, model: nn.Module, has_values: bool = True) ->
     passes = DryRuns(problem, model)
     dry_run = _DryRun(problem, passes, has_values)
     terms = dry_run.result()
+    terms = replace(terms, is_mixed=dry_run.mixes_means_and_sums(terms))
     return replace(terms, takes_rows=passes.takes_rows, unweighted=dry_run.find_unweighted(terms))
 
 
@@ -86,6 +87,25 @@ class _DryRun:
         return collect_sizes(
             (find_reductions(seen.loss, terms.list_weighted_nodes(seen.found)), seen.samples) for seen in self._seen
         )
+
+    def mixes_means_and_sums(self, terms: LossTerms) -> bool:
+        """Return whether the loss has a mean, and a sum that nothing divides by a count. Its weight may still be 0."""
+        kinds = {term.kind for term in terms.terms.values()}
+        if "sum" not in kinds or len(kinds) == 1 or not (terms.is_weighted or terms.is_untested):
+            return False
+        seen = self._passes.forward(self._batches[2], in_model=True) if terms.in_model else self._seen[2]
+        kind_of_node = {reduction.node: reduction.kind for site, reduction in seen.found.items() if site in terms.terms}
+        outermost = set()
+        visited = set()
+        nodes = [seen.loss.grad_fn]
+        while nodes:
+            node = nodes.pop()
+            if node in kind_of_node:
+                outermost.add(kind_of_node[node])
+            elif node is not None and node not in visited:
+                visited.add(node)
+                nodes += [earlier for earlier, _ in node.next_functions]
+        return "sum" in outermost and len(outermost) > 1
 
     def _readings(self, terms: LossTerms) -> Iterator[LossTerms]:
         """Yield candidates for the loss's terms, likeliest first. A term may be too small to detect at first."""

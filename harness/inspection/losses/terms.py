@@ -61,6 +61,7 @@ class LossTerms:
         labelled: some samples that have labels, for other dry runs; empty if all inspected samples have labels.
         takes_rows: whether the loss accepts the rows that were read for counting, so that they are not read again.
         unweighted: the sizes of the reductions that get no factor; None if training is not to look for others.
+        is_mixed: whether the loss has both a mean and a sum over samples, whose balance depends on the batch size.
     """
 
     terms: Mapping[Site, Term] = field(default_factory=dict)
@@ -77,6 +78,7 @@ class LossTerms:
     takes_rows: bool = False
     communicates: bool = False
     unweighted: frozenset[Size] | None = None
+    is_mixed: bool = False
 
     @cached_property
     def counted(self) -> dict[Site, Term]:

@@ -1,7 +1,7 @@
 """Computes the loss of many samples batch by batch, so that it equals their loss as a single batch.
 
 A loss that sums therefore grows with the number of evaluated samples. A loss that cannot be split is averaged over
-batches of `problem.minibatch_size`.
+batches of `problem.minibatch_size`. So is one that mixes means and sums, whose sums would otherwise outgrow its means.
 """
 
 import math
@@ -62,7 +62,7 @@ def whole_loss(
     if means and not any(each.count for reductions in means.values() for each in reductions):
         return None
     is_even = all(_follows(each, sizes) for each in means.values())
-    if len(batches) == 1 or (is_even and not (terms.is_weighted or terms.difference)):
+    if len(batches) == 1 or terms.is_mixed or (is_even and not (terms.is_weighted or terms.difference)):
         return _mean(losses, sizes)
     pooled = {site: _pooled(reductions) for site, reductions in by_term.items()}
     for site, reductions in by_term.items():

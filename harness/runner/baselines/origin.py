@@ -9,6 +9,7 @@ from harness.environment.working_directory import project_folder
 from harness.records.dependencies import installed_packages
 from harness.records.index import RunIndex, code_digest, key
 from harness.records.manifest import host, versions
+from harness.records.mixed_loss import describe_mixed_loss
 from harness.records.record import Record
 from harness.runner.baselines.setups import CONSTANT as CONSTANT
 from harness.runner.input_files import collect_dependencies
@@ -72,6 +73,7 @@ def _hash_curve(setup: Setup) -> str:
             "device": [setup.hardware.has_gpus, setup.hardware.known_settings.simd],
             "data": [setup.problem.data_version(), *setup.settings.weights.version()],
             "settings": [setup.settings.seed, _describe_budget(setup), setup.settings.replay],
+            **describe_mixed_loss(setup.problem),
             "stop_epochs": setup.stop_epochs,
             # the target decides where the run takes its probes
             "target": [target.metric, target.level, target.rises, target.resolution],

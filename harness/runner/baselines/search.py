@@ -21,6 +21,7 @@ from harness.errors import Diverged, TwinclockError, UserError, require
 from harness.records.index import RunIndex
 from harness.records.judging import judge_crossing
 from harness.records.metrics import compare, retarget
+from harness.records.mixed_loss import has_same_definition
 from harness.records.outcome import Outcome
 from harness.records.record import Record
 from harness.runner.baselines import size
@@ -295,6 +296,7 @@ def _find_by_name(wanted: Setup, index: RunIndex) -> Reference | None:
             with suppress(UserError, KeyError):
                 stored = record.manifest()
                 is_same = (stored["pair_id"], stored["problem_id"]) == (info.pair_id, info.problem_id)
+                is_same = is_same and has_same_definition(wanted.problem, stored)
                 if is_same and stored["config"]["settings"]["budget"]["epochs"] == wanted.epochs:
                     return _read_if_intact(record, wanted.settings.target)
     return None
@@ -352,6 +354,8 @@ def _load_named_baseline(run_id: str, setup: Setup, index: RunIndex) -> Referenc
     require(not manifest.get("changes"), field, rule, manifest["name"])
     rule = "must name a run of the same problem, data and seed: use baseline=auto"
     require(manifest.get("problem_id") == info.problem_id, field, rule, manifest["name"])
+    rule = "must name a run that evaluates a loss of means and sums as this one does: use baseline=auto"
+    require(has_same_definition(setup.problem, manifest), field, rule, manifest["name"])
     if changed := Origin(setup).dependencies.changed(record, in_doubt=False):
         raise UserError(f"{field} ran before {changed[0]} changed: run it again, or use baseline=auto")
     return reference

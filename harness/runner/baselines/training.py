@@ -12,6 +12,7 @@ from typing import Any
 from harness.records.index import BASELINES, RunIndex
 from harness.records.manifest import RunInfo, manifest
 from harness.records.metrics import Summary
+from harness.records.mixed_loss import describe_mixed_loss
 from harness.records.outcome import Outcome
 from harness.records.record import Record
 from harness.runner.baselines import size
@@ -72,7 +73,7 @@ def record_baseline(
     if not setup.tracking.writes_files:
         return outcome, None
     record = Record(index.root / BASELINES / info.id)
-    record.start(manifest(info, []))
+    record.start(manifest(info, []) | describe_mixed_loss(setup.problem))
     outcome.keep(record)
     origin.add(index, record)
     if shared_key and is_far_from_limit(outcome.summary, setup):

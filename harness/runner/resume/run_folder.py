@@ -17,6 +17,7 @@ from harness.records.file_system import check_file_system
 from harness.records.jobs import AUTO
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Summary
+from harness.records.mixed_loss import keep_definition
 from harness.records.own_steps import read_recorded_steps
 from harness.records.record import Record, has_run
 from harness.runner.build import rebuild_setup
@@ -162,8 +163,8 @@ class RunFolder:
         record = Record(setup.invocation.directory)
         setup, self._notes = restore_settings(self._config, setup, self._read_earlier(setup))
         if keep_earlier_values_(self._config, setup, record):
-            return split_as_saved(rebuild_setup(self._config, setup), record)
-        return setup
+            setup = split_as_saved(rebuild_setup(self._config, setup), record)
+        return replace(setup, problem=keep_definition(setup.problem, record.manifest()))
 
     def _restore_steps(self, setup: Setup) -> Setup:
         """Return the setup with the steps that a twin has timed, unless the resume gives it other devices."""

@@ -83,6 +83,7 @@ class Supervised(Layered):
     user: Target | int = optional(None)
     metrics: dict[str, Any] = optional({})
     counting: Literal["auto", "always", "forward", "never"] = optional("auto")
+    mixed_loss_batch_size: Count | None = optional(None)
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -313,13 +314,15 @@ class Supervised(Layered):
         parts = list(samples.split(max(self._choose_evaluation_batch_size(), 1 + self.traits.fails_on_one)))
         if len(parts[-1]) < self.traits.min_batch_size:
             parts[-2:] = [torch.cat(parts[-2:])]
-        terms = self.loss_terms
+        terms = replace(self.loss_terms, is_mixed=False) if self._pools_mixed_loss else self.loss_terms
         with use_eval_mode():
             return measure(compute, parts, terms, metrics, batches.field)
 
     def _choose_evaluation_batch_size(self) -> int:
         """Return `minibatch_size`, or more for a small model whose loss does not depend on the batch size."""
         size = self.minibatch_size
+        if self.loss_terms.is_mixed and not self._pools_mixed_loss:
+            return self.mixed_loss_batch_size or size
         if self.loss_terms.difference:
             return size
         if self._batches_may_grow and not self.loss_terms.is_untested:
