@@ -18,7 +18,7 @@ from pathlib import Path
 from types import FrameType
 
 from harness.data_files import writes
-from harness.data_files.stamps import file_stamp, listing_stamp
+from harness.data_files.stamps import add_digest, file_stamp, has_digest, listing_stamp
 from harness.environment.json_lines import parse_lines, write_line
 from harness.environment.system import is_linux
 from harness.libraries import LIBRARIES
@@ -40,6 +40,7 @@ _KINDS = {
 
 packages: set[str] = set()  # the top-level packages that settings have named
 _first: dict[str, str] = {}  # the first stamp of each "kind:name"
+_digests_left = {"file": 16, "list": 4}  # only the first reads are hashed, since later ones may be those of timed steps
 _log = -1  # the descriptor of a file to which this process and its workers append what they read
 _log_name = ""  # only off Linux does that file keep its name, by which workers open it
 _began_s = math.inf  # the `time.time` at which this process first turned to the user's code
@@ -138,6 +139,9 @@ def _hook(event: str, arguments: tuple) -> None:
         entry = f"{kind}:{path}"
         if entry not in _first and not path.startswith(VOLATILE) and _is_for_user(sys._getframe(1), path):
             _first[entry] = file_stamp(path) if kind == "file" else listing_stamp(path)
+            if _digests_left[kind] > 0 and not path.startswith(LIBRARIES):
+                _first[entry] = add_digest(_first[entry], entry)
+                _digests_left[kind] -= has_digest(_first[entry])
             write_line(_log, json.dumps([entry, _first[entry]]))
         if event == "open":
             writes.note_reading()

@@ -1,8 +1,16 @@
-"""Stamps of files and folders: short strings that change when the content may have changed."""
+"""Stamps of files and folders: short strings that change when the content may have changed.
+
+A stamp is "times|digest#content", and the last two parts may be missing. `has_changed` compares any two stamps.
+
+    times     the sizes and time stamps of the files, which all releases have recorded
+    digest    a hash of the names, the sizes and the small files' content, then one of the other files' time stamps
+    content   a hash of data that the command has not written, so that a difference proves an edit
+"""
 
 import glob
 import hashlib
 import os
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from pathlib import Path
@@ -14,6 +22,7 @@ UNKNOWN = "?"
 MOST_HASHED_FILES = 100  # the content of a folder with more files is not read
 _END_BYTES = 64 << 10  # this much is hashed at each end of a large input file
 _CONTENT = "#"  # the hash of an input's content follows this mark
+_DIGEST = "|"
 _PARTIAL = "~"  # begins a hash that covers only a part of the content
 _SKIPPED = {"__pycache__", ".git"}
 
@@ -81,27 +90,81 @@ def add_content(stamp: str, pattern: str, skipped: str) -> str:
     return f"{stamp}{_CONTENT}{_hash_content(pattern, skipped)}"
 
 
+def add_digest(times: str, entry: str, skipped: str = os.devnull) -> str:
+    """Return the time stamps of a "file:", "list:" or "tree:" with a digest, which saving the same content keeps."""
+    kind, _, path = entry.partition(":")
+    if kind not in ("file", "list", "tree") or times in ("", UNKNOWN) or (kind == "file" and path.endswith(".py")):
+        return times
+    try:
+        if kind == "list":
+            files = [os.path.join(path, name) for name in {*os.listdir(path)} - _SKIPPED]
+        else:
+            files = [*_list_tree(path, skipped)]
+        return f"{times}{_DIGEST}{_digest_files(files, path)}"
+    except OSError:
+        return times
+
+
+def has_digest(stamp: str) -> bool:
+    """Return whether `add_digest` has added to a stamp."""
+    return _DIGEST in stamp
+
+
 def get_content(stamp: str) -> str:
     """Return the hash of the content in a stamp; "" if it has none."""
     return stamp.partition(_CONTENT)[2]
 
 
-def has_changed(then: str, now: str) -> bool:
+def has_changed(then: str, now: str, has_moved: bool = False) -> bool:
     """Return whether two stamps of one path differ. Time stamps do not count where the content decides.
 
     >>> has_changed("monday#abc", "friday#abc"), has_changed("monday#~abc", "friday#~abc")
     (False, True)
     >>> has_changed("monday", "monday#abc"), has_changed("monday#abc", "monday#def")
     (False, True)
+
+    Args:
+        has_moved: whether the path is another one now, so that no time stamp counts.
     """
-    times_then, _, content_then = then.partition(_CONTENT)
-    times_now, _, content_now = now.partition(_CONTENT)
+    times_then, digest_then, content_then = _split_stamp(then)
+    times_now, digest_now, content_now = _split_stamp(now)
     if content_then and content_now:
         if content_then != content_now:
             return True
         if not content_now.startswith(_PARTIAL):
             return False
-    return times_then != times_now
+    if digest_then and digest_now:
+        return digest_then[0] != digest_now[0] if has_moved else digest_then != digest_now
+    return times_then != times_now and not has_moved
+
+
+def _split_stamp(stamp: str) -> tuple[str, list[str], str]:
+    rest, _, content = stamp.partition(_CONTENT)
+    times, *digest = rest.split(_DIGEST)
+    return times, digest, content
+
+
+def _digest_files(files: list[str], root: str) -> str:
+    """Hash files of rare types first, so that a `stats.json` is read among many pictures. Hidden ones are not read."""
+    suffixes = {file: os.path.splitext(file)[1] for file in files}
+    counts = Counter(suffixes.values())
+    base = root if os.path.exists(root) else os.path.commonpath(files or [root])
+    contents = []
+    times = []
+    left_bytes = HASHED_BYTES
+    for number, file in enumerate(sorted(files, key=lambda file: (counts[suffixes[file]], file))):
+        contents.append(file.removeprefix(base))
+        if not os.path.isfile(file):
+            continue
+        status = os.stat(file)
+        may_be_secret = os.path.basename(file).startswith(".") or file.startswith("/run/secrets/")
+        if file.endswith(".py") or (number < MOST_HASHED_FILES and status.st_size <= left_bytes and not may_be_secret):
+            left_bytes -= status.st_size
+            contents.append(stamp(Path(file)))
+        else:
+            contents.append(str(status.st_size))
+            times.append(status_stamp(status))
+    return f"{joined(contents)}{_DIGEST}{joined(times)}"
 
 
 def _hash_content(pattern: str, skipped: str) -> str:

@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any
 
 from harness.data_files import reads
-from harness.data_files.stamps import UNKNOWN, add_content, get_content, has_changed
+from harness.data_files.stamps import UNKNOWN, get_content
 from harness.environment.hidden import unscrubbed
-from harness.records.dependencies import get_setting, is_path, read_stamps, stamp_entry
+from harness.records.dependencies import get_setting, has_entry_changed, is_path, read_stamps, stamp_again
 from harness.records.places import Places
 
 
@@ -29,11 +29,11 @@ class ChangedFile:
 
 
 class FileChanges:
-    """Compares records with the files as they are now. It stamps each file once, however many records have it."""
+    """Compares records with the files as they are now. Records with the same stamp of a file share the work."""
 
     def __init__(self, runs_dir: Path) -> None:
         self._runs_dir = os.path.abspath(runs_dir)
-        self._stamps: dict[tuple[str, bool], str] = {}
+        self._stamps: dict[tuple[str, str], str] = {}
 
     def find(self, folder: Path, content: Mapping[str, Any]) -> list[ChangedFile]:
         """Return the changed files of the record in a folder; none if it has no stamps.
@@ -42,31 +42,22 @@ class FileChanges:
             content: the record's manifest, which says where its project was.
         """
         places = Places.of(folder, content)
-        has_moved = os.path.realpath(places.folder) != os.path.realpath(places.now)
         changed = []
         for entry, recorded in (read_stamps(folder) or {}).items():
             kind, _, name = unscrubbed(entry).partition(":")
             if not is_path(entry) or (kind == "tree" and recorded == UNKNOWN):  # a huge tree has no stamp
                 continue
-            path = places.found(name) if has_moved else Path(name)
+            path = places.follow(name)
             then = unscrubbed(recorded).removeprefix(UNKNOWN)
-            now = self._stamp_once(f"{kind}:{path}", bool(get_content(then)))
+            now = self._stamp_once(f"{kind}:{path}", then)
             has_other_content = get_content(then) != get_content(now)
-            if path == Path(name):
-                is_changed = has_changed(then, now)
-            else:  # Moving changes paths and time stamps. The first word of a file's stamp is its hash or its size.
-                is_changed = has_other_content or (kind == "file" and then.split()[:1] != now.split()[:1])
-            if is_changed:
+            if has_entry_changed(entry, then, now, has_moved=path != Path(name)):
                 setting = get_setting(entry)
                 is_output = not setting and reads.is_written_by_command(str(path))
                 changed.append(ChangedFile(path, setting, has_other_content and path.exists() and not is_output))
         return changed
 
-    def _stamp_once(self, entry: str, with_content: bool) -> str:
-        key = entry, with_content
-        if key not in self._stamps:
-            stamp = stamp_entry(entry, self._runs_dir)
-            if with_content and not get_content(stamp):
-                stamp = add_content(stamp, entry.partition(":")[2], self._runs_dir)
-            self._stamps[key] = stamp
-        return self._stamps[key]
+    def _stamp_once(self, entry: str, then: str) -> str:
+        if (entry, then) not in self._stamps:
+            self._stamps[entry, then] = stamp_again(entry, then, self._runs_dir)
+        return self._stamps[entry, then]

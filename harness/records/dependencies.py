@@ -12,7 +12,7 @@ has changed. Comparisons tell versions apart by these stamps, and resumes find e
 | module | a top-level module that is not installed | the place where it is found |
 | variable | an environment variable that the code mentions | a hash of its value |
 
-The stamp of a `file` or `tree` that is one of the user's data files has a hash of the content too (`users_data.py`).
+Content decides for the files that were hashed whole, and time stamps for the others (`data_files/stamps.py`).
 
 In doubt a baseline is measured again, for example if one of its files changed during the run. So is one whose initial
 loss differs from the run's. A change goes unnoticed if it keeps that loss and lies on a server, or in a file that only
@@ -36,9 +36,11 @@ from harness.data_files import reads
 from harness.data_files.stamps import (
     UNKNOWN,
     add_content,
+    add_digest,
     file_stamp,
     get_content,
     has_changed,
+    has_digest,
     input_stamp,
     joined,
     listing_stamp,
@@ -47,6 +49,7 @@ from harness.data_files.stamps import (
 from harness.environment.hidden import scrubbed, unscrubbed
 from harness.libraries import FOLDERS, LIBRARIES
 from harness.records.mentions import existing, texts_in, texts_in_source
+from harness.records.places import Places
 from harness.records.record import Record
 from harness.records.users_data import select_data_files
 from twinclock_imports import HOME
@@ -110,7 +113,7 @@ class Dependencies:
         for entry, first in self._first.items():
             kind, _, name = entry.partition(":")
             stamp = first
-            if has_changed(first, self._stamp(entry)):
+            if has_changed(first, stamp_again(entry, first, self._runs_dir)):
                 stamp = UNKNOWN + first if is_code(entry) or get_setting(entry) else UNKNOWN
             elif kind in ("file", "tree") and name in data_files:
                 stamp = add_content(first, name, self._runs_dir)
@@ -121,24 +124,33 @@ class Dependencies:
         """Return the names of the dependencies that have changed since a recorded run.
 
         Args:
-            in_doubt: whether a dependency with an unknown stamp counts as changed.
+            in_doubt: whether a dependency counts as changed if its stamp is unknown, or if the project has moved.
         """
         stamps = read_stamps(record.directory)
         if stamps is None:
             return [str(record.directory / FILE)] if in_doubt and (self._first or self.has_user_code) else []
+        places = None if in_doubt else Places.of(record.directory, record.manifest())
         names = set()
         for stored_entry, stamp in stamps.items():
             entry = unscrubbed(stored_entry)
-            is_changed = in_doubt if stamp.startswith(UNKNOWN) else self._differs(entry, unscrubbed(stamp))
+            is_changed = in_doubt if stamp.startswith(UNKNOWN) else self._differs(entry, unscrubbed(stamp), places)
             if is_changed:
                 names.add(entry.partition(":")[2])
         return sorted(names)
 
-    def _differs(self, entry: str, then: str) -> bool:
-        now = self._stamp(entry)
-        if entry.startswith("module:") and not now:  # the code that will extend sys.path has not run yet
-            return False
-        return has_changed(then, now) or has_changed(self._first.get(entry, now), now)
+    def _differs(self, entry: str, then: str, places: Places | None) -> bool:
+        kind, _, name = entry.partition(":")
+        current = f"{kind}:{places.follow(name)}" if places and is_path(entry) else entry
+        now = stamp_again(current, then, self._runs_dir)
+        if kind == "module":
+            if not now:  # the code that will extend sys.path has not run yet
+                return False
+            if places and now == str(places.follow(then)):
+                then = now
+        if has_entry_changed(entry, then, now, has_moved=current != entry):
+            return True
+        first = self._first.get(current, now)
+        return has_changed(first, now) and has_changed(first, stamp_again(current, first, self._runs_dir))
 
     def _list_named_paths(self) -> set[str]:
         return set(existing(texts_in([*map(asdict, self._components)]), [Path()]))
@@ -152,7 +164,9 @@ class Dependencies:
             self._first |= {entry: stamp for entry, stamp in first.items() if self._counts(entry)}
             mentioned |= {*_mentioned(self._components, sources)}
         new = mentioned - self._first.keys() - self._input_trees
-        self._first |= {entry: self._stamp(entry) for entry in new if self._counts(entry)}
+        self._first |= {
+            entry: add_digest(self._stamp(entry), entry, self._runs_dir) for entry in new if self._counts(entry)
+        }
 
     def _counts(self, entry: str) -> bool:
         name = entry.partition(":")[2]
@@ -200,6 +214,25 @@ def stamp_entry(entry: str, runs_dir: str) -> str:
     if kind == "variable":
         return joined([os.environ[name]]) if name in os.environ else ""
     return {"module": _place_of, "list": listing_stamp}.get(kind, file_stamp)(name)
+
+
+def stamp_again(entry: str, earlier: str, runs_dir: str) -> str:
+    """Return the stamp that a "kind:name" has now, with the hashes that a comparison with an earlier one needs."""
+    stamp = stamp_entry(entry, runs_dir)
+    if not is_path(entry) or get_setting(entry):
+        return stamp
+    if not has_changed(earlier, stamp):  # nothing was touched, so nothing is read
+        return earlier
+    if has_digest(earlier):
+        stamp = add_digest(stamp, entry, runs_dir)
+    return add_content(stamp, entry.partition(":")[2], runs_dir) if get_content(earlier) else stamp
+
+
+def has_entry_changed(entry: str, then: str, now: str, has_moved: bool) -> bool:
+    """Return whether a dependency has changed. A moved file keeps the first word of its stamp, a hash or its size."""
+    if has_moved and entry.startswith("file:") and then.split()[:1] != now.split()[:1]:
+        return True
+    return has_changed(then, now, has_moved)
 
 
 def write_stamps(record: Record, stamps: Mapping[str, str]) -> None:

@@ -4,6 +4,7 @@ import glob
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from itertools import islice
 from pathlib import Path
 from typing import Any, Self
@@ -63,6 +64,14 @@ class Places:
             return cls(now, folder, working, files)
         except (OSError, LookupError, TypeError, ValueError, yaml.YAMLError):
             return cls(now, now, Path.cwd())
+
+    def follow(self, recorded: str) -> Path:
+        """Return where an absolute path is now. It stays as it is unless the record has moved."""
+        return self.found(recorded) if self._has_moved else Path(recorded)
+
+    @cached_property
+    def _has_moved(self) -> bool:
+        return os.path.realpath(self.folder) != os.path.realpath(self.now)
 
     def found(self, recorded: str | Path) -> Path:
         """Return where a recorded path is now: relative to the record, in the working directory, or unchanged.

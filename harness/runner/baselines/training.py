@@ -14,6 +14,7 @@ from harness.records.manifest import RunInfo, manifest
 from harness.records.metrics import Summary
 from harness.records.mixed_loss import describe_mixed_loss
 from harness.records.outcome import Outcome
+from harness.records.places import places_entry
 from harness.records.record import Record
 from harness.runner.baselines import size
 from harness.runner.baselines.origin import Origin
@@ -73,7 +74,7 @@ def record_baseline(
     if not setup.tracking.writes_files:
         return outcome, None
     record = Record(index.root / BASELINES / info.id)
-    record.start(manifest(info, []) | describe_mixed_loss(setup.problem))
+    record.start(manifest(info, []) | describe_mixed_loss(setup.problem) | places_entry(record.directory, []))
     outcome.keep(record)
     origin.add(index, record)
     if shared_key and is_far_from_limit(outcome.summary, setup):
