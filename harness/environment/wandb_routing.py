@@ -1,21 +1,22 @@
 """Lets `wandb.run`, `wandb.log` and their like lead to a stand-in while Twinclock calls a user's code.
 
 Ranks and evaluations share a process, so the receiver is a context variable. wandb is changed only once someone else
-has imported it. A real run that the user has begun keeps all calls.
+has imported it. A real run that the user has begun keeps all calls, and the receiver gets its numbers too.
 """
 
 import os
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import cache, partial
+from numbers import Real
 from types import ModuleType
 from typing import Any
 
 from harness.environment.after_import import after_import
-from harness.environment.wandb_receivers import EarlyReceiver, Receiver, RefusingReceiver
+from harness.environment.wandb_receivers import EarlyReceiver, Receiver, RefusingReceiver, flatten_values
 from harness.environment.wandb_stand_in import WITHOUT_EFFECT, StandInRun
 
 EARLY = EarlyReceiver()
@@ -64,9 +65,12 @@ def _watch_import() -> None:
 
 def _route(wandb: ModuleType) -> None:
     names = vars(wandb)
-    if "log" not in names or names.get("run") is not None:  # it is a folder of runs, or the user has begun a run
+    if "log" not in names:  # it is a folder of runs
         return
     with _lock:
+        if names.get("run") is not None:
+            _listen_to_run(names)
+            return
         if "run" in names:  # wandb also sets this, and all other names again, when a real run has finished
             _replace_names(names)
     if receiver := _receiver.get():
@@ -74,11 +78,19 @@ def _route(wandb: ModuleType) -> None:
 
 
 def _replace_names(names: dict[str, Any]) -> None:
-    """Replace wandb's global names, also in the modules that have imported them already."""
+    """Let wandb's global names lead to the stand-in."""
     replacements: dict[str, Any] = {name: partial(_call, name) for name in _FUNCTIONS if name in names}
     replacements |= {"summary": _RUN.summary, "config": _RUN.config}
     if getattr(names["init"], "func", None) is not _init:
         replacements["init"] = partial(_init, names["init"])
+    _rebind_names(names, replacements)
+    if getattr(names.get("__getattr__"), "func", None) is not _find_attribute:
+        names["__getattr__"] = partial(_find_attribute, names.get("__getattr__"))
+    del names["run"]  # Python now asks `__getattr__` for it, until `wandb.init` sets it
+
+
+def _rebind_names(names: dict[str, Any], replacements: Mapping[str, Any]) -> None:
+    """Replace some of wandb's global names, also in the modules that have imported them already."""
     by_identity = {id(names[name]): replacement for name, replacement in replacements.items()}
     for module_name, module in list(sys.modules.items()):
         if type(module) is ModuleType and module_name.partition(".")[0] != "wandb":
@@ -86,9 +98,38 @@ def _replace_names(names: dict[str, Any]) -> None:
                 if id(value) in by_identity:
                     vars(module)[name] = by_identity[id(value)]
     names.update(replacements)
-    if getattr(names.get("__getattr__"), "func", None) is not _find_attribute:
-        names["__getattr__"] = partial(_find_attribute, names.get("__getattr__"))
-    del names["run"]  # Python now asks `__getattr__` for it, until `wandb.init` sets it
+
+
+def _listen_to_run(names: dict[str, Any]) -> None:
+    """Let the run that the user has begun pass the numbers of its `log` and its summary on to the receiver."""
+    run = names["run"]
+    if getattr(run.log, "func", None) is _log_twice:
+        return
+    run.log = partial(_log_twice, run.log)
+    _rebind_names(names, {"log": run.log})
+    summary = getattr(run, "summary", None)
+    if summary is not None and not isinstance(summary, dict):  # W&B's summary sets each item through `update`
+        vars(summary)["update"] = partial(_update_twice, summary.update)
+
+
+def _log_twice(log: Callable[..., None], /, data: Any, *arguments: Any, **options: Any) -> None:
+    numbers = _select_numbers(data)
+    log(data, *arguments, **options)
+    if numbers:
+        _RUN.log(numbers)
+
+
+def _update_twice(update: Callable[..., None], /, d: Any) -> None:  # W&B gives the argument this name
+    update(d)
+    _RUN.summary.update(_select_numbers(d))
+
+
+def _select_numbers(data: Any) -> dict[str, Any]:
+    """Return the values that this place records beside the user's run. A picture can belong to only one run."""
+    if not (_find_receiver().records and isinstance(data, Mapping)):
+        return {}
+    values = flatten_values(data)
+    return {key: value for key, value in values.items() if isinstance(value, Real) or getattr(value, "ndim", 1) == 0}
 
 
 def _find_attribute(original: Callable[[str], Any] | None, name: str) -> Any:
@@ -110,9 +151,12 @@ def _init(original: Callable[..., Any], /, *arguments: Any, **options: Any) -> A
         return _RUN.init(*arguments, **options)
     token = _receiver.set(None)
     try:
-        return original(*arguments, **options)
+        run = original(*arguments, **options)
     finally:
         _receiver.reset(token)
+    if receiver is not None:  # the user's next line may bind `run.log`
+        route_wandb()
+    return run
 
 
 def _find_receiver() -> Receiver:

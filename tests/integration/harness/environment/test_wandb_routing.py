@@ -8,6 +8,7 @@ from types import ModuleType
 import pytest
 from calling_wandb import ALGORITHM, PROBLEM
 from commands import ROOT, command
+from small_study import run_study, write_study
 
 from harness.core.user_logs.logged import read_logged
 from harness.environment.wandb_receivers import EarlyReceiver, print_note
@@ -15,6 +16,20 @@ from harness.environment.wandb_routing import EARLY, send_calls_to
 from harness.errors import UserError
 
 SMALL = ["hardware.num_workers=2", "budget.steps=4", "budget.observations=2"]
+WITH_OWN_RUN = """
+import os, torch, wandb
+os.environ["WANDB_ERROR_REPORTING"] = "false"
+run = wandb.init(project="mine", mode="offline")
+def Net():
+    return torch.nn.Linear(1, 1)
+def dataset():
+    return torch.utils.data.TensorDataset(torch.ones(64, 1), torch.ones(64, 1))
+def criterion(outputs, targets):
+    wandb.log({"by_module": 1, "text": "a", "output": outputs[0, 0]})
+    run.log({"by_run": 2})
+    wandb.summary["best"] = 3
+    return (outputs - targets).square().mean()
+"""
 
 
 @pytest.mark.slow(except_for=["simulated"], all_cases=True)
@@ -96,3 +111,12 @@ def test_what_only_a_real_run_has_is_refused_with_what_works(wandb):
             _ = wandb.config["rate"]
         with pytest.raises(UserError, match=r"wandb\.run has no use_artifact.*in a metric"):
             wandb.run.use_artifact("data:latest")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("hardware", ["sim_ethernet", "cpu"])
+def test_numbers_reach_both_runs_after_a_leftover_init(tmp_path, hardware):
+    write_study(tmp_path, WITH_OWN_RUN)
+    summary = run_study(tmp_path, f"hardware={hardware} baseline=none")
+    assert (summary["by_module_mean"], summary["by_run_mean"], summary["summary/best"]) == (1, 2, 3)
+    assert any(b"by_run" in file.read_bytes() for file in tmp_path.glob("wandb/*/*.wandb"))
