@@ -12,7 +12,6 @@ import torch
 from harness.environment.wandb_routing import EARLY, send_calls_to
 from harness.problems.base import Problem
 from harness.problems.dry_runs import cached_on_problem, get_dry_run_results
-from harness.problems.evaluation.classes import subset
 from harness.state.random_streams import forked_generators
 
 SKETCHED_SAMPLES = 16
@@ -63,7 +62,7 @@ def do_sketches_differ(expected: Sketch, actual: Sketch) -> bool:
 
 
 def _sketch_samples(problem: Problem) -> Sketch:
-    samples = subset(problem.num_samples, SKETCHED_SAMPLES, 0).int()
+    samples = torch.randint(problem.num_samples, (SKETCHED_SAMPLES,), generator=torch.Generator().manual_seed(0)).int()
     try:
         with forked_generators(0), send_calls_to(EARLY):
             return sketch_tensors(problem.gather(samples))

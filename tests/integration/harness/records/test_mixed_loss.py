@@ -44,7 +44,7 @@ def test_only_a_mixed_loss_is_averaged_over_batches(loss, typed_size: int | None
 @pytest.mark.slow
 def test_an_earlier_run_resumes_with_its_definition_and_is_kept_apart(tmp_path: Path) -> None:
     write_study(tmp_path, CODE)
-    old = run_study(tmp_path, "baseline=none checkpoint.every_epochs=1", "old")
+    old = run_study(tmp_path, "baseline=none checkpoint.every_epochs=1 checkpoint.keep=1", "old")
     file = tmp_path / "runs/old/manifest.json"
     manifest = json.loads(file.read_text())
     del manifest["mixed_loss"], manifest["config"]["problem"]["mixed_loss_batch_size"]
