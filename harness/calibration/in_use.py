@@ -5,7 +5,6 @@ copy, and a resumed run takes the constants from its own record.
 """
 
 import os
-import shutil
 from collections.abc import Callable, Iterator, Mapping, Set
 from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
@@ -120,7 +119,7 @@ def share_calibration(directory: Path) -> Iterator[Callable[[], None]]:
             _gathered.set(None)
             if needed:
                 prepare_calibration(needed, Progress(Terminal()))
-                shutil.copyfile(stored_calibration.path(), copy)
+                stored_calibration.copy_with_layout(copy)
                 stack.enter_context(stored_calibration.use_copy(copy))
 
         stack.enter_context(share_steps(directory))

@@ -50,6 +50,7 @@ MOST_CLAIMS = 16  # the most invalidations that a core is assumed to overlap; fa
 MOST_MISSES = 24  # the most cache misses that a core is assumed to overlap
 NUMBERS_PER_LINE = 16  # float32 values per cache line
 ONE_CORE = "not measured, since there is one core"
+SAME_NODE, SAME_SOCKET, OTHER_SOCKET = range(3)  # the distances between two cores
 Pair = tuple[int, int]  # the indices of two CPUs
 _SYSFS = Path("/sys/devices/system/cpu")
 _SYSCTL = {  # macOS's names, by Linux's name and the level; perflevel0 is the performance cores
@@ -91,7 +92,7 @@ def read_sizes(topology: Topology) -> Iterator[Constant]:
     """Yield the constants that the kernel reports: sockets, cores, hardware threads and the sizes of caches."""
     cpu = topology.cores[0].cpus[0]
     cores = -(-topology.num_cores // topology.num_sockets)
-    yield Constant("sockets", topology.num_sockets, "NUMA nodes")
+    yield Constant("sockets", topology.num_sockets, "processors, or the halves of one with several NUMA nodes")
     yield Constant("cores_per_socket", cores, "physical cores that this process may use")
     yield Constant("line_bytes", _word(cpu, 0, "coherency_line_size"), "reported by the kernel")
     cache_bytes = _word(cpu, 2, "size")
@@ -107,13 +108,16 @@ def measure_main_memory(topology: Topology, is_quick: bool = False) -> Iterator[
         is_quick: whether to use less memory if the caches allow it, since a virtual machine takes seconds to map it.
     """
     near, far = pairs(topology) if topology.num_cores > 1 else (topology.cores[0].cpus, None)
-    here, there = topology.cores[0].node, topology.cores[-1].node
+    nodes = {core.cpus[0]: core.node for core in topology.cores}
     enough_bytes = max(MEMORY_BYTES // 8, 4 * cache_size(near[0], 3))
     size_bytes = min(MEMORY_BYTES, enough_bytes) if is_quick else MEMORY_BYTES
-    local_s, local_bytes_per_s = from_memory(near[0], here, size_bytes)
+    local_s, local_bytes_per_s = from_memory(near[0], nodes[near[0]], size_bytes)
     yield Constant("local_memory_s", local_s, f"pointers followed through {size_bytes >> 20} MiB")
     yield Constant("local_bytes_per_s", local_bytes_per_s, "a sum over as much memory")
-    remote_s, remote_bytes_per_s = from_memory(near[0], there, size_bytes) if far else (local_s, local_bytes_per_s)
+    remote_s = local_s
+    remote_bytes_per_s = local_bytes_per_s
+    if far:
+        remote_s, remote_bytes_per_s = from_memory(far[0], nodes[far[1]], size_bytes)
     across = "the same, in another socket's memory" if far else "as local, since there is one socket"
     yield Constant("remote_memory_s", max(remote_s, local_s), across)
     yield Constant("remote_bytes_per_s", min(remote_bytes_per_s, local_bytes_per_s), across)
@@ -187,18 +191,22 @@ def mutexes(topology: Topology) -> Iterator[Constant]:
 
 
 def pairs(topology: Topology) -> tuple[Pair, Pair | None]:
-    """Return two cores of one socket, if possible, and two cores of different sockets, if there are several.
+    """Return two cores of one NUMA node, if possible, and two cores of different sockets, if there are several.
 
     Raises:
         UserError: if the machine has fewer than two cores.
     """
-    found: dict[bool, Pair] = {}
+    by_distance: dict[int, Pair] = {}
     for one, other in combinations(topology.cores, 2):
-        if one.cpus != other.cpus:
-            found.setdefault(one.node != other.node, (one.cpus[0], other.cpus[0]))
-    if not found:
+        if one.cpus == other.cpus:
+            continue
+        distance = SAME_NODE
+        if one.node != other.node:
+            distance = SAME_SOCKET if one.socket == other.socket else OTHER_SOCKET
+        by_distance.setdefault(distance, (one.cpus[0], other.cpus[0]))
+    if not by_distance:
         raise UserError("calibrating memory needs two cores, and this process may use one: give it more")
-    return found.get(False) or found[True], found.get(True)
+    return by_distance[min(by_distance)], by_distance.get(OTHER_SOCKET)
 
 
 def transfer(cpus: Pair) -> tuple[float, float]:

@@ -34,11 +34,7 @@ def lock_calibration(progress: Progress) -> Iterator[None]:
 
 
 def seats(machine: RealMachine) -> Iterator[Constant]:
-    """Yield the numbers of sockets, cores per socket and cores that workers use. Unequal sockets count as one."""
-    workers = machine.workers_offered
-    sockets = machine.topology.num_sockets
-    sockets = 1 if workers % sockets else sockets
-    how = f"for the {workers} workers of hardware=cpu"
-    yield from (
-        Constant(name, count, how) for name, count in zip(SEATS, (sockets, workers // sockets, workers), strict=True)
-    )
+    """Yield the numbers of sockets, cores per socket and cores that workers use."""
+    layout = machine.topology.find_layout(machine.workers_offered)
+    for name, count in zip(SEATS, layout, strict=True):
+        yield Constant(name, count, f"for the {layout.cores} workers of hardware=cpu")

@@ -40,8 +40,10 @@ def option(name: str, **changes: Any) -> Any:
 
 
 def real(num_workers: int | None, transport: TransportSetting = "gloo") -> RealMachine:
-    """Return the hardware of `hardware=cpu` with this many workers; None for its default."""
-    return option("hardware/cpu", num_workers=num_workers, transport=transport)
+    """Return `hardware=cpu` with this many workers, or its default for None, on the sockets that `sim_here` models."""
+    machine = option("hardware/cpu", num_workers=num_workers, transport=transport)
+    sockets = machine.topology.count_real_sockets()
+    return machine if sockets == machine.topology.num_sockets else replace(machine, num_nodes=sockets)
 
 
 def simulated(num_workers: int, compute: Compute, transport: Transport = "gloo") -> Simulated:

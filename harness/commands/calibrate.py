@@ -66,7 +66,7 @@ def _memory(output: Path, name: str) -> int:
     from harness.calibration.files import check_folder, write  # noqa: PLC0415
 
     check_folder(output)  # refuse a bad folder before anything is measured
-    topology = put_idle_cores_first(read_topology().choose_cores())
+    topology = put_idle_cores_first(read_topology().choose_cores().group_nodes())
     found = list[Constant]()
     memory.pairs(topology)
     memory.check_system()

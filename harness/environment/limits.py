@@ -4,12 +4,15 @@ Linux keeps limits of containers and jobs in control groups. A container with `-
 on each of them, but has to wait once it has used two seconds of processor time in a second.
 """
 
+import math
 import resource
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
 import psutil
+
+from harness.environment.system import allowed_cpus
 
 GROUPS = Path("/sys/fs/cgroup")
 PROC = Path("/proc")
@@ -33,6 +36,11 @@ def cpu_quota() -> float | None:
         if len(most) == 2
     ]
     return min(quotas, default=None)
+
+
+def count_usable_cores(rounding: Callable[[float], int] = math.floor) -> int:
+    """Return how many CPUs this process may keep busy, by its affinity and its quota. That is at least one."""
+    return max(1, rounding(min(len(allowed_cpus()), cpu_quota() or math.inf)))
 
 
 def memory_limit() -> int | None:

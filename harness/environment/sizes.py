@@ -8,8 +8,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from harness.environment.limits import cpu_quota
-from harness.environment.system import allowed_cpus
+from harness.environment.limits import count_usable_cores
 from harness.errors import UserError
 
 
@@ -106,7 +105,6 @@ def check_model_config(config: Mapping[str, Any], source: str) -> None:
 
 def check_on_cores(limit: Limit, count: int, cause: str, fix: str) -> None:
     """Refuse more `PROCESSES` or `THREADS` than the limit per core allows on this process's cores."""
-    cores = len(allowed_cpus())
-    cores = min(cores, math.ceil(cpu_quota() or cores))
+    cores = count_usable_cores(math.ceil)
     what = f"{limit.what} on {cores} core{'s' if cores > 1 else ''}"
     Limit(limit.most * cores, what).check(count, cause, f"{fix} ({limit.most:,} for each core at most)")

@@ -3,6 +3,9 @@
 The file is named after the processor, the CPUs that this process may use and the version of torch, so that a change of
 one of them needs a new calibration. The environment variable TWINCLOCK_CALIBRATION may name another file instead, such
 as another machine's calibration. `harness/calibration/in_use.py` decides when the stored file changes.
+
+Jobs with other cores may share the stored file, so the numbers of sockets and cores come from the current topology.
+Those in a file count only if it is named, or is the copy of a sweep.
 """
 
 import math
@@ -19,10 +22,11 @@ from omegaconf import DictConfig, OmegaConf
 from omegaconf.errors import OmegaConfBaseException
 from yaml import YAMLError
 
+from hardware.real.cores.topology import Topology, read_topology
 from hardware.real.transport.choice import TransportSetting, find_default_transport
 from harness.data_files import cache_folder
 from harness.environment.core_speeds import find_slow_cpus
-from harness.environment.limits import cpu_quota
+from harness.environment.limits import count_usable_cores, cpu_quota
 from harness.environment.system import allowed_cpus, processor
 from harness.errors import UserError, require
 from harness.terminal.commands import typed
@@ -33,6 +37,7 @@ FORMAT = 6  # the file format; increase it when a constant is added, or when wor
 SHARED: Final = "shared_memory"  # the transport whose network and protocol have a group of their own in the file
 REFERENCE = "${calibrated:"  # the prefix with which settings refer to the constants
 ASSUMED = "assumed until a command needs it"  # the comment of a placeholder
+LAYOUT = ("memory.sockets", "memory.cores_per_socket", "machine.cores")  # the keys of the fields of `Layout`
 _GROUPS = ("memory", "compute", "network", "protocol", "machine")
 
 
@@ -96,11 +101,33 @@ def set_variable(variable: str, file: Path) -> Iterator[None]:
             os.environ[variable] = before
 
 
+def read_layout() -> dict[str, int]:
+    """Return the numbers of sockets and cores that this process may use now, by their keys in a calibration."""
+    layout = _read_cores(frozenset(allowed_cpus())).find_layout(count_usable_cores())
+    return dict(zip(LAYOUT, layout, strict=True))
+
+
+def copy_with_layout(copy: Path) -> None:
+    """Copy the stored calibration, with the current numbers of sockets and cores."""
+    text = path().read_text(encoding="utf-8")
+    for key, count in read_layout().items():
+        text = re.sub(rf"(?m)^(  {key.partition('.')[2]}:) (?!{count}\b).*", rf"\1 {count}", text)
+    copy.write_text(text, encoding="utf-8")
+
+
+@cache
+def _read_cores(allowed: frozenset[int]) -> Topology:
+    return read_topology(allowed=allowed).choose_cores()
+
+
 @cache  # cached, because this is the slowest part of looking up a constant
 def _name(allowed: frozenset[int]) -> str:
     cpus = min(len(allowed), cpu_quota() or math.inf)
     slow = find_slow_cpus(allowed)
     kinds = f" {len(slow)} slow" if slow else ""  # a file without these words has measured the slow cores too
+    nodes = {core.node: core.package for core in _read_cores(allowed).cores}
+    if len(nodes) > 1:  # cores of one node cannot measure the times between sockets
+        kinds += f" {len(nodes)} nodes {len(set(nodes.values()))} processors"
     machine = re.sub(r"[^\w.]+", "-", f"{processor()} {cpus:g} cpus{kinds} torch {version('torch')}").lower()
     return f"{machine}-{FORMAT}.yaml"
 
@@ -118,6 +145,8 @@ def value(name: str, default: Any = None) -> Any:
     if not file.is_file():
         raise UserError(f"this machine is not calibrated ({file} is not there): run `{typed('calibrate')}`")
     content = _read(file, file.stat().st_mtime_ns)
+    if name in LAYOUT and not is_fixed():
+        return read_layout()[name]
     group, _, rest = name.partition(".")
     if group == "transport":
         return _choose_transport(rest, content)

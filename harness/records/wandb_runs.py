@@ -149,7 +149,7 @@ def _find_present(api: wandb.Api, entity: str, project: str, ids: Sequence[str])
     for start in range(0, len(ids), IDS_PER_QUERY):
         filters = json.dumps({"name": {"$in": ids[start : start + IDS_PER_QUERY]}})
         variables = {"entity": entity, "project": project, "filters": filters, "count": IDS_PER_QUERY}
-        answer = api._service_api.execute_graphql(PRESENT_RUNS, variables)
+        answer: dict[str, Any] = api._service_api.execute_graphql(PRESENT_RUNS, variables)
         if answer and answer.get("project"):  # the first run creates the project
             present.update(edge["node"]["name"] for edge in answer["project"]["runs"]["edges"])
     return present

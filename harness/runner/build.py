@@ -1,11 +1,14 @@
 """Step 1 of a run: builds its `Setup` from the composed configuration."""
 
+import os
 from collections.abc import Collection
 from dataclasses import replace
 
+import torch
 from omegaconf import DictConfig
 
 from harness.environment.interrupts import remember_interrupts
+from harness.environment.limits import count_usable_cores, cpu_quota
 from harness.environment.wandb_routing import EARLY, send_calls_to
 from harness.errors import require
 from harness.runner.building.components import build_unscaled_setup, rebuild_components
@@ -25,6 +28,7 @@ def build_setup(config: DictConfig, kept: Collection[str] = ()) -> Setup:
         UserError: naming the field that cannot be built.
     """
     EARLY.clear()
+    _limit_threads()
     try:
         setup = build_unscaled_setup(config, kept)
         return _scale_setup(setup, _find_scaling(setup))
@@ -37,6 +41,12 @@ def build_setup(config: DictConfig, kept: Collection[str] = ()) -> Setup:
 def rebuild_setup(config: DictConfig, earlier: Setup) -> Setup:
     """Build the components after `config` has got the stored values of a resumed run. No value gives way."""
     return _scale_setup(rebuild_components(config, earlier), earlier.scaling)
+
+
+def _limit_threads() -> None:
+    """Keep torch's threads within a CPU quota, which torch does not read, unless the user has chosen their number."""
+    if cpu_quota() and not os.environ.get("OMP_NUM_THREADS") and torch.get_num_threads() > count_usable_cores():
+        torch.set_num_threads(count_usable_cores())
 
 
 def _scale_setup(setup: Setup, scaling: Scaling) -> Setup:

@@ -14,8 +14,7 @@ from hardware.base import Hardware
 from harness.budget import MOST_SAMPLES, USUAL_EPOCHS, USUAL_OBSERVATIONS, Budget, drop_tiny_last_step
 from harness.core.program.program import RoundLimit
 from harness.core.worker.samples.index_sampler import chunk_size
-from harness.environment.limits import cpu_quota
-from harness.environment.system import allowed_cpus
+from harness.environment.limits import count_usable_cores
 from harness.problems.base import Problem
 from harness.problems.recipe import Recipe
 from harness.records.canonical import digest
@@ -204,7 +203,7 @@ class Setup:
         return Work(
             problem=digest([*map(describe_component, reading)]),
             is_native=algorithm.releases_gil(self.problem),
-            cores=min(self.num_workers, len(allowed_cpus()), math.ceil(cpu_quota() or self.num_workers)),
+            cores=min(self.num_workers, count_usable_cores(math.ceil)),
             batch_size=algorithm.count_batch_samples(self.problem),
             settings=digest(settings),
         )

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Set
 from dataclasses import dataclass, replace
 from itertools import count, islice
 from pathlib import Path
+from typing import NamedTuple
 
 from harness.environment.core_speeds import SYSFS, find_slow_cpus
 from harness.environment.system import allowed_cpus, parse_cpu_list
@@ -47,6 +48,14 @@ class Seat:
     socket: int
 
 
+class Layout(NamedTuple):
+    """The sizes of a simulated twin. If the sockets do not divide the cores, `cores_per_socket` is rounded up."""
+
+    sockets: int
+    cores_per_socket: int
+    cores: int
+
+
 @dataclass(frozen=True)
 class Topology:
     """The cores workers may run on, by socket.
@@ -70,6 +79,22 @@ class Topology:
     def num_cores(self) -> int:
         """The number of distinct physical cores, which several virtual sockets may share."""
         return len({core.cpus for core in self.cores})
+
+    def count_real_sockets(self) -> int:
+        """Return the number of processors. One processor with several NUMA nodes counts as two, as in `numa2`."""
+        packages = {core.node if core.package is None else core.package for core in self.cores}
+        nodes = {core.node for core in self.cores}
+        return max(len(packages), min(len(nodes), 2))
+
+    def group_nodes(self) -> "Topology":
+        """Return the same machine with its real sockets, each of which may have several NUMA nodes."""
+        return self.with_sockets(self.count_real_sockets())
+
+    def find_layout(self, most_cores: int) -> Layout:
+        """Return the layout of the workers that are spread over the real sockets, one on each usable core."""
+        cores = min(self.num_cores, most_cores)
+        sockets = min(self.count_real_sockets(), cores)
+        return Layout(sockets, -(-cores // sockets), cores)
 
     def choose_cores(self, num_places: int = FEWEST_PLACES, policy: str = "spread") -> "Topology":
         """Return the fast cores, and as many slow ones as it takes to have `num_places`. None of them is spare."""

@@ -11,6 +11,7 @@ from harness.commands.plan.layouts import Layout
 from harness.commands.plan.question import Question
 from harness.commands.plan.simulation import Prediction, predict
 from harness.environment.importing import rare_full_collections
+from harness.environment.limits import count_usable_cores
 from harness.environment.process_pool import ProcessPool
 from harness.environment.system import allowed_cpus, is_linux
 from harness.problems.without_values import make_rebuilder
@@ -24,7 +25,7 @@ _DIED = "a process of the planner {}: give it fewer cores, as with `taskset -c 0
 
 def cores() -> list[int]:
     """Return the cores for workers; none off Linux, where each would have to import torch."""
-    return sorted(allowed_cpus())[:MOST_WORKERS] if is_linux() else []
+    return sorted(allowed_cpus())[: min(MOST_WORKERS, count_usable_cores())] if is_linux() else []
 
 
 @contextmanager

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 from omegaconf import DictConfig, OmegaConf
 
-from harness.environment.system import allowed_cpus
+from harness.environment.limits import count_usable_cores
 from harness.records import stored_calibration
 from harness.settings.invocation import Invocation
 
@@ -23,7 +23,7 @@ def start_workers_early(config: DictConfig) -> Iterator[None]:
     Without that wait, its imports would disturb the calibration. A sweep starts the same server by itself.
     """
     is_new_run = Invocation.current().has_own_directory
-    if not (is_new_run and len(allowed_cpus()) > 1 and may_time_step(config)):
+    if not (is_new_run and count_usable_cores() > 1 and may_time_step(config)):
         yield
         return
     from harness.commands.job_server import start_job_server, wait_for_job_server  # noqa: PLC0415 - few runs need it

@@ -8,7 +8,7 @@ import psutil
 from omegaconf import DictConfig
 
 from harness.environment.busy_cpus import find_busy_cpus
-from harness.environment.limits import cpu_quota
+from harness.environment.limits import count_usable_cores
 from harness.environment.system import allowed_cpus, is_linux
 from twinclock_imports import ROOT
 
@@ -28,7 +28,7 @@ def may_run_side_by_side(config: DictConfig, is_our_task: bool = False, holds_de
         return False
     if hydra.job.chdir or not (is_our_task or _is_run_py()) or not is_linux():
         return False
-    return holds_devices or (hydra.sweeper.get("n_jobs") or len(allowed_cpus())) != 1
+    return holds_devices or (hydra.sweeper.get("n_jobs") or count_usable_cores()) != 1
 
 
 def choose_cores(config: DictConfig, num_jobs: int) -> list[int]:
@@ -39,7 +39,7 @@ def choose_cores(config: DictConfig, num_jobs: int) -> list[int]:
     if wanted := config.hydra.sweeper.get("n_jobs"):
         return [cores[number % len(cores)] for number in range(min(wanted, num_jobs))]
     free = sorted({*cores} - find_busy_cpus())
-    return free[: int(min(num_jobs, cpu_quota() or len(free)))]
+    return free[: min(num_jobs, count_usable_cores())]
 
 
 def choose_one_core() -> int:

@@ -26,6 +26,7 @@ from harness.commands.tune.repeats import Repeats
 from harness.commands.tune.scaling import Scaling, scalings
 from harness.commands.tune.study import grouped, study
 from harness.commands.unneeded_devices import hide_devices_from_runs, needs_devices
+from harness.environment.limits import count_usable_cores
 from harness.environment.system import allowed_cpus
 from harness.environment.whole_files import explain_unwritable, replace_text
 from harness.errors import UserError
@@ -133,7 +134,7 @@ def _answers(rows: Sequence[Row], given: Namespace, folder: Path, progress: Prog
     on_gpu = any(needs_devices(row.case.config()) for row in rows if not row.case.is_real)
     of_launcher = [each for each in given.settings if of_hydra(each)]
     with (
-        pool.processes(given.jobs or len(cores), cores, on_gpu) as own,
+        pool.processes(given.jobs or count_usable_cores(), cores, on_gpu) as own,
         progress.phase("tuning", None, "expected trials", "") as update,
     ):
 

@@ -13,6 +13,7 @@ from harness.compare.text.conclusion import conclude, conclude_clock, conclude_f
 from harness.compare.text.limits import describe_limits
 from harness.compare.text.optimum import find_main_sweep
 from harness.compare.text.partners import described, name_algorithm, name_hardware
+from harness.compare.text.placements import describe_placements
 from harness.compare.text.sentences import (
     counted,
     describe_interval,
@@ -81,6 +82,7 @@ def list_details(table: Table) -> list[tuple[str, str]]:
         if is_predicted or not sentences:
             details += _name_fastest(table, kind)
     details += describe_versions(table)
+    details += describe_placements(table)
     for baseline in table.baselines:
         details.append((f"{baseline.cell.kind} baseline", _describe_baseline(table, baseline)))
     details.append(("simulator", judge_simulator(table)))

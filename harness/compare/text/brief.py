@@ -11,6 +11,7 @@ from harness.compare.text.answer import describe_versions, summarize
 from harness.compare.text.caveats import explain_marks
 from harness.compare.text.conclusion import conclude_family
 from harness.compare.text.deciding import list_deciding_steps
+from harness.compare.text.placements import describe_placements
 from harness.compare.text.run_caveats import describe_run_caveats
 from harness.compare.text.simulator import list_true_twins
 from harness.compare.text.table import drop_spare_columns, parts, print_heading, show_labelled, show_omissions, title
@@ -53,6 +54,7 @@ def _list_caveats(ranked: Sequence[Table]) -> Iterator[tuple[str, str]]:
     yield from describe_run_caveats([line for table in ranked for line in table.lines])
     for table in ranked:
         yield from describe_versions(table)
+        yield from describe_placements(table)
         yield from explain_marks(table)
         if not all(baseline.is_tuned or baseline.is_from_recipe for baseline in table.baselines):
             yield "baseline", "it is not tuned, so the speedups may be too large: baseline=tuned tunes it"

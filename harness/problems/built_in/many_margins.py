@@ -15,7 +15,7 @@ from llvmlite import ir
 from numba import njit, types
 from numba.extending import intrinsic
 
-from harness.environment.system import allowed_cpus
+from harness.environment.limits import count_usable_cores
 from harness.kernels.native import LINE_BYTES, prefetch
 from harness.kernels.sparse_rows import SparseRows
 
@@ -39,7 +39,7 @@ def compute_margins(sets: Sequence[SparseRows], models: Sequence[torch.Tensor]) 
     table = torch.zeros(sets[0].num_features, count_lanes(dtype), dtype=dtype)
     table[:, : len(models)] = torch.stack([*models]).T
     margins = [table.new_empty(len(models), len(rows)) for rows in sets]
-    threads = min(_MOST_THREADS, len(allowed_cpus()))
+    threads = min(_MOST_THREADS, count_usable_cores())
 
     def fill_share(thread: int) -> None:
         sums = table.new_empty(_SUMS, count_lanes(dtype))

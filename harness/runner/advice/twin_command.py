@@ -77,7 +77,9 @@ def _is_on_one_host(hardware: Torchrun) -> bool:
 def _list_seat_settings(machine: RealMachine) -> Iterator[str]:
     """Yield the overrides by which `sim_here`, the twin of `hardware=cpu`, gets a machine's sockets and policies."""
     topology = machine.topology
-    if topology != read_topology():
+    # Under a quota, `sim_here` has only as many cores as workers, which every policy would spread over all sockets.
+    fills_sockets = topology.num_sockets > 1 and machine.pin_policy != "spread"
+    if fills_sockets or topology != read_topology().group_nodes():
         yield f"hardware.memory.sockets={topology.num_sockets}"
         yield f"hardware.memory.cores_per_socket={-(-topology.num_cores // topology.num_sockets)}"
         if topology.num_cores < topology.num_sockets:

@@ -12,6 +12,7 @@ from hardware.base import Hardware
 from harness.core.contract import interleaving
 from harness.environment.sizes import SIMULATED_RANKS
 from harness.errors import UserError
+from harness.records import stored_calibration
 from harness.runner.defaults.keys import replace_setting_
 from harness.runner.settings import WORKERS
 from harness.runner.setup import Setup
@@ -22,6 +23,7 @@ from harness.settings.defaults import USERS_MARK, Defaults
 CLIENTS = "algorithm.num_clients"
 NAMES_USERS = "algorithm.availability.names_users"
 PARTICIPATION = "algorithm.participation"
+CALIBRATED_SIZES = {"hardware.memory.sockets", "hardware.memory.cores_per_socket"}
 FEWEST_SAMPLED = 10  # the clients of a round in McMahan et al. (AISTATS 2017), and with our files' defaults
 MOST_SAMPLED = 100  # a simulated cluster gets a worker for each of them
 
@@ -73,6 +75,9 @@ def choose_workers_(defaults: Defaults, setup: Setup) -> Setup:
     # The checks leave out the workers among which a model cannot be split, since that takes dry runs.
     setup = replace(setup, has_default_workers=setup.algorithm.splits_model and not hardware.joins_world)
     offered = hardware.num_workers
+    cores = _count_uneven_cores(defaults, setup)
+    if offered is None and cores:
+        return _replace_workers_(defaults, setup, cores, "a real run has this number of cores")
     if offered is None or hardware.known_settings.network is None:
         return setup
     if setup.algorithm.needs_shared_memory and not hardware.shares_memory and hardware.how_to_share_memory:
@@ -83,6 +88,15 @@ def choose_workers_(defaults: Defaults, setup: Setup) -> Setup:
         reason = "the network has no further place for a server"
         return _replace_workers_(defaults, setup, offered - num_servers, reason)
     return setup
+
+
+def _count_uneven_cores(defaults: Defaults, setup: Setup) -> int | None:
+    """Return the cores of a calibrated machine whose sockets do not divide them, so that its model has more."""
+    calibrated = {*setup.calibration.get("settings", ())}
+    if not calibrated >= CALIBRATED_SIZES or defaults.config.hardware.memory.pin_policy == "siblings":
+        return None
+    cores = stored_calibration.value("machine.cores", 0)
+    return cores if cores % defaults.config.hardware.memory.sockets else None
 
 
 def check_sampled_clients(defaults: Defaults, setup: Setup) -> Setup:

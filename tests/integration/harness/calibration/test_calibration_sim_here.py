@@ -89,13 +89,13 @@ def test_an_unwritable_file_is_reported_before_anything_is_measured(uncalibrated
     assert uncalibrated[1] == []
 
 
-@pytest.mark.parametrize(("cores", "found"), [((2, 2), (2, 2)), ((3, 2), (1, 5)), ((3,), (1, 3))])
+@pytest.mark.parametrize(("cores", "found"), [((2, 2), (2, 2)), ((3, 2), (2, 3)), ((3,), (1, 3))])
 def test_sim_here_has_as_many_workers_as_hardware_cpu_starts(cores, found):
     nodes = [node for node, number in enumerate(cores) for _ in range(number)]
     topology = Topology(tuple(Core((cpu,), node, node) for cpu, node in enumerate(nodes)))
     machine = twins.real(None)
     machine.__dict__.update(topology=topology, _quota=64.0)
-    assert tuple(constant.value for constant in everything.seats(machine)) == (*found, found[0] * found[1])
+    assert tuple(constant.value for constant in everything.seats(machine)) == (*found, sum(cores))
 
 
 @pytest.mark.slow

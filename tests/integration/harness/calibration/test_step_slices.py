@@ -23,8 +23,7 @@ DRIFT_S = 1.0  # in this time the machine becomes e times as slow
 
 @pytest.fixture(autouse=True)
 def _two_cores(monkeypatch):
-    monkeypatch.setattr("harness.runner.setup.allowed_cpus", lambda: {0, 1})
-    monkeypatch.setattr("harness.runner.setup.cpu_quota", lambda: None)
+    monkeypatch.setattr("harness.runner.setup.count_usable_cores", lambda rounding: 2)
     monkeypatch.setattr(timing, "ROUNDS", 1)
 
 

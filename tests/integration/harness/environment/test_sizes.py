@@ -58,7 +58,7 @@ def test_a_setting_beyond_its_limit_is_refused(settings, words):
 
 def test_real_workers_are_limited_by_the_cores_and_predictions_are_not(monkeypatch):
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: {0, 1}, raising=False)
-    monkeypatch.setattr(sizes, "cpu_quota", lambda: None)
+    monkeypatch.setattr("harness.environment.limits.cpu_quota", lambda: None)
     real = "problem=digits_mlp", "hardware=cpu", "algorithm=ddp"
     with pytest.raises(UserError, match=r"5,000 processes.* 512"):
         check_ranks(unchecked(*real, "hardware.num_workers=5000"))

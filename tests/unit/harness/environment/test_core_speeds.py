@@ -41,6 +41,7 @@ def use_tree(root, build_machine, monkeypatch):
     def use(allowed):
         topology = read_topology(root, set(allowed))
         build_machine(topology)
+        monkeypatch.setattr("hardware.real.cores.idle_cores.find_busy_cpus", lambda *interval_s: set())
         monkeypatch.setattr("harness.runner.advice.twin_command.read_topology", lambda: topology)
         return topology
 

@@ -1,10 +1,12 @@
 """What the machine, the shell and control groups leave, as Linux shows it on hosts and in containers."""
 
 import resource
+from functools import partial
 from types import SimpleNamespace
 
 import psutil
 import pytest
+import torch
 
 from hardware.real.cores.topology import Core, Topology
 from harness.environment import limits
@@ -129,3 +131,15 @@ def test_the_default_number_of_workers_follows_the_cpu_quota(build_machine):
     notices = setup("hardware=cpu", "hardware.num_workers=2").hardware.check()
     (notice,) = (each for each in notices if OFF_LINUX not in each)
     assert "hardware.num_workers=2" in notice and "1.5 CPUs" in notice
+
+
+@pytest.mark.parametrize(("quota", "chosen", "threads"), [(0.5, "", 1), (1.5, "", 1), (1.5, "3", 3), (None, "", 3)])
+def test_the_threads_of_torch_follow_the_cpu_quota(build_machine, monkeypatch, request, quota, chosen, threads):
+    from composed import unchecked
+
+    request.addfinalizer(partial(torch.set_num_threads, torch.get_num_threads()))
+    torch.set_num_threads(3)
+    monkeypatch.setenv("OMP_NUM_THREADS", chosen)
+    build_machine(quota=quota)
+    unchecked("hardware=cpu")
+    assert torch.get_num_threads() == threads

@@ -273,7 +273,7 @@ def test_a_job_that_measures_the_host_or_saves_checkpoints_runs_alone(setting):
 def test_jobs_take_the_free_cores_unless_the_user_decides(change, script, chosen, monkeypatch):
     monkeypatch.setattr("__main__.__file__", str(ROOT / script), raising=False)
     monkeypatch.setattr(cores, "allowed_cpus", lambda: {0, 1, 2, 3})
-    monkeypatch.setattr(cores, "cpu_quota", lambda: None)
+    monkeypatch.setattr(cores, "count_usable_cores", lambda: 4)
     monkeypatch.setattr(cores.psutil, "cpu_percent", lambda interval, percpu: [3.0, 100.0, 0.0, 10.0])
     hydra = {"sweeper": {}, "callbacks": {"report": {}}, "launcher": {"_target_": "hydra.BasicLauncher"}}
     hydra["job"] = {"chdir": None}

@@ -50,8 +50,7 @@ def cores(stored, monkeypatch):
 
     monkeypatch.setattr(timing, "_time_slices", lambda timers: [*map(time_step, timers)])
     monkeypatch.setattr(timing, "ROUNDS", 1)
-    monkeypatch.setattr("harness.runner.setup.allowed_cpus", lambda: {0, 1})
-    monkeypatch.setattr("harness.runner.setup.cpu_quota", lambda: None)
+    monkeypatch.setattr("harness.runner.setup.count_usable_cores", lambda rounding: 2)
     return found
 
 

@@ -19,7 +19,7 @@ def events(monkeypatch):
     """Return the list of the calls to the server, for a new run on two cores with the stored calibration."""
     calls = []
     monkeypatch.delenv(stored_calibration.VARIABLE)
-    monkeypatch.setattr(early_workers, "allowed_cpus", lambda: {0, 1})
+    monkeypatch.setattr(early_workers, "count_usable_cores", lambda: 2)
     monkeypatch.setattr(Invocation, "current", lambda: SimpleNamespace(has_own_directory=True))
     monkeypatch.setattr(job_server, "start_job_server", calls.append)
     monkeypatch.setattr(job_server, "wait_for_job_server", lambda: calls.append("wait"))
