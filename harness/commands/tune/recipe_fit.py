@@ -26,6 +26,7 @@ RESERVE = 3.0  # the budget is this multiple of the epochs of tuned all-reduce, 
 UNTUNED_EPOCHS_FACTOR = 2.0  # stale and local steps have needed up to four times the epochs of tuned all-reduce
 # From this multiple of the critical batch on, twice the batch saves at most an eighth of the steps.
 SATURATED = 3.0
+WASTEFUL = 8.0  # beyond this multiple, half the batch needs at most a ninth more steps
 
 
 @dataclass(frozen=True)
@@ -100,13 +101,14 @@ class Findings:
     def largest_batch(self) -> int:
         """The global batch beyond which a larger one hardly saves steps, or was not tuned.
 
-        It is no smaller than the fastest sequential batch, which pays even on one worker.
+        A tuned batch is preferred, since its rate and its steps are measured. The fastest sequential batch always pays.
         """
         with_fewest_steps = min(self.steps, key=lambda batch: self.steps[batch])
-        batch = self.best.global_batch
-        while batch < min(SATURATED * self.law.batch, with_fewest_steps):
-            batch = min(2 * batch, with_fewest_steps)
-        return batch
+        saturated = [batch for batch in self.steps if batch >= SATURATED * self.law.batch]
+        batch = min([with_fewest_steps, *saturated])
+        while batch > WASTEFUL * self.law.batch:
+            batch //= 2
+        return max(batch, self.best.global_batch)
 
 
 def fit_recipe(contest: Contest) -> Findings:

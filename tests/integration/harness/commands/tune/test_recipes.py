@@ -191,10 +191,12 @@ def test_steps_that_do_not_follow_the_law_get_a_budget_that_covers_them(study):
         assert run.epochs >= 0.95 * 3 * count * batch / 4096  # the budget has two digits
 
 
-def test_many_workers_share_the_largest_global_batch_that_saves_steps(study, capsys):
-    write_recipes(Terminal(), [plant_contest(study, steps=lambda batch: 20 * (1 + 140 / batch))], study)
-    assert "share a global batch of 512" in capsys.readouterr().out
-    assert set_up(study, "problem=line_recipe", "algorithm=all_reduce", "hardware.num_workers=8").step_samples == 512
+@pytest.mark.slow(except_for=["70-256"])
+@pytest.mark.parametrize(("critical", "limit"), [(70, 256), (100, 512)])
+def test_many_workers_share_the_largest_global_batch_that_saves_steps(study, capsys, critical, limit):
+    write_recipes(Terminal(), [plant_contest(study, steps=lambda batch: 20 * (1 + critical / batch))], study)
+    assert f"share a global batch of {limit}" in capsys.readouterr().out
+    assert set_up(study, "problem=line_recipe", "algorithm=all_reduce", "hardware.num_workers=8").step_samples == limit
 
 
 def test_measured_settings_are_called_neither_untuned_nor_unfair(study):
