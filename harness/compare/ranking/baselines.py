@@ -52,7 +52,7 @@ _TIME = "target/time_s"
 _RESULT = ("speedup/baseline_name", "speedup/baseline_s", "speedup/throughput", "stat/efficiency_ratio")
 _OF_ANY_BASELINE: tuple[str, ...] = ("speedup/self", "speedup/self_over", OWN_ID)
 _OF_ANY_BASELINE += ("speedup/tune_command", "speedup/recipe_command", "speedup/baseline_age_s")
-_OF_ANY_BASELINE += ("speedup/self_extent", "speedup/self_limit", *TIMING_KEYS)
+_OF_ANY_BASELINE += ("speedup/self_extent", "speedup/self_limit", "speedup/self_margin_frac", *TIMING_KEYS)
 _FREE_SETTINGS = ("algorithm.learning_rate", "algorithm.schedule")  # they do not change what a step costs
 
 
