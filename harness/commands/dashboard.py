@@ -25,20 +25,20 @@ from harness.records.canonical import digest
 from harness.records.manifest import LABEL
 from harness.records.record import Record
 from harness.records.tracking import WandB
-from harness.records.wandb_comparison import write_comparison
-from harness.records.wandb_content import POSITION, shorten_name
-from harness.records.wandb_destination import Destination
-from harness.records.wandb_leet import link_runs
-from harness.records.wandb_offline import folders as wandb_folders
-from harness.records.wandb_offline import is_in_project, list_offline, read_name, unsent
-from harness.records.wandb_revisions import Revision, revise
+from harness.records.tracking.wandb_comparison import write_comparison
+from harness.records.tracking.wandb_content import POSITION, shorten_name
+from harness.records.tracking.wandb_destination import Destination
+from harness.records.tracking.wandb_leet import link_runs
+from harness.records.tracking.wandb_offline import folders as wandb_folders
+from harness.records.tracking.wandb_offline import is_in_project, list_offline, read_name, unsent
+from harness.records.tracking.wandb_revisions import Revision, revise
 from harness.settings.folders import shown
 from harness.settings.from_environment import with_tracking
 from harness.terminal.commands import typed
 from harness.terminal.console import status_of
 
 if TYPE_CHECKING:
-    from harness.records.wandb_workspace import ShownReport, Workspace
+    from harness.records.tracking.wandb_workspace import ShownReport, Workspace
 
 START_TIME = re.compile(r"\d{4}-\d\d-\d\d_\d\d-\d\d-\d\d-\d{6}")  # the default name of a sweep, which no other one has
 
@@ -188,7 +188,7 @@ def _upload_or_keep(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterat
 
 
 def _upload(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterator[str]:
-    from harness.records import wandb_runs  # noqa: PLC0415 - wandb takes a second to import
+    from harness.records.tracking import wandb_runs  # noqa: PLC0415 - wandb takes a second to import
 
     settings = replace(tracked[0].settings.direct_upload(), mode="online")
     with wandb_runs.uploading(settings, "the dashboard"):
@@ -268,11 +268,11 @@ def _offer_leet(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterator[s
 def _write_report(tracked: Sequence[_Tracked]) -> "ShownReport | None":
     """Write the report's figures and table as an offline run of W&B; None if no run can be compared."""
     try:
-        from harness.records.wandb_workspace import ShownReport  # noqa: PLC0415 - imports wandb
+        from harness.records.tracking.wandb_workspace import ShownReport  # noqa: PLC0415 - imports wandb
     except ImportError as error:
         raise UserError(f"a dashboard needs wandb-workspaces ({error}): pip install 'wandb-workspaces<0.5'") from error
     from harness.compare.reports.upload import TABLE, describe_comparison  # noqa: PLC0415 - imports Plotly
-    from harness.records.wandb_runs import contained  # noqa: PLC0415 - imports wandb
+    from harness.records.tracking.wandb_runs import contained  # noqa: PLC0415 - imports wandb
 
     runs, _ = with_readable_rows([each.run for each in tracked if each.is_compared])
     if not runs:
@@ -353,7 +353,7 @@ def _workspace(
     new_ids: Mapping[str, str],
 ) -> "Workspace":
     """Return the workspace of some runs. `new_ids` has the ids of baselines on the server, where these differ."""
-    from harness.records.wandb_workspace import ShownBaseline, ShownRun, build_workspace  # noqa: PLC0415 - slow
+    from harness.records.tracking.wandb_workspace import ShownBaseline, ShownRun, build_workspace  # noqa: PLC0415
 
     with_ratios = not any(map(_has_outdated_curves, tracked))  # the report's figures have the right curves
     has_one_algorithm = len({job.run.option for job in tracked}) == 1

@@ -24,7 +24,7 @@ import torch
 from torch import nn
 
 from harness.environment.torch_private import FakeTensor, _disable_current_modes, preload
-from harness.environment.wandb_routing import EARLY, send_calls_to
+from harness.environment.wandb_calls.routing import EARLY, send_calls_to
 from harness.inspection.eager import eager
 from harness.inspection.gradients import backward_without_memory
 from harness.inspection.traits import DRY_RUN_SAMPLES

@@ -9,7 +9,7 @@ from typing import Any
 
 import torch
 
-from harness.environment.wandb_routing import EARLY, send_calls_to
+from harness.environment.wandb_calls.routing import EARLY, send_calls_to
 from harness.problems.base import Problem
 from harness.problems.dry_runs import cached_on_problem, get_dry_run_results
 from harness.state.random_streams import forked_generators

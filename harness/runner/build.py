@@ -9,7 +9,7 @@ from omegaconf import DictConfig
 
 from harness.environment.interrupts import remember_interrupts
 from harness.environment.limits import count_usable_cores, cpu_quota
-from harness.environment.wandb_routing import EARLY, send_calls_to
+from harness.environment.wandb_calls.routing import EARLY, send_calls_to
 from harness.errors import require
 from harness.runner.building.components import build_unscaled_setup, rebuild_components
 from harness.runner.scaling import Scaling, read_collectives, read_stored_scaling

@@ -1,7 +1,7 @@
 """Step 2 of a run: refuses what cannot work before a worker starts. `checks/order.py` lists the checks."""
 
 from harness.environment.interrupts import remember_interrupts
-from harness.environment.wandb_routing import EARLY, send_calls_to
+from harness.environment.wandb_calls.routing import EARLY, send_calls_to
 from harness.runner.checks import apply_checks
 from harness.runner.kinds import choose_kind
 from harness.runner.setup import Setup

@@ -25,7 +25,7 @@ from harness.records.outcome import Outcome
 from harness.records.record import Record, Status
 from harness.records.tracker import reporting_errors
 from harness.records.tracking import Tracker
-from harness.records.wandb_baseline import BaselineTracker, find_record
+from harness.records.tracking.wandb_baseline import BaselineTracker, find_record
 from harness.runner.baselines.origin import Origin
 from harness.runner.baselines.references import References
 from harness.runner.evaluation.curves import Curves

@@ -57,8 +57,8 @@ ASK_FOR_FAKE_TENSORS = (
     "harness/runner/twin/measuring.py",  # a prediction times no step on real cores
 )
 ONLY_IN = {
-    "wandb": ("harness/records/wandb_runs.py", "harness/core/user_logs/wandb_media.py"),
-    "wandb_workspaces": "harness/records/wandb_workspace.py",
+    "wandb": ("harness/records/tracking/wandb_runs.py", "harness/core/user_logs/wandb_media.py"),
+    "wandb_workspaces": "harness/records/tracking/wandb_workspace.py",
     "simpy": "hardware/simulated/",
     "hydra": ("harness/", "run.py"),
 }

@@ -31,7 +31,7 @@ from omegaconf import OmegaConf
 ROOT = Path(__file__).parents[2]
 IMPORTED = (
     "warm_imports",
-    "harness.records.wandb_runs",
+    "harness.records.tracking.wandb_runs",
     "harness.compare.reports.report",
     "hardware.simulated.machine",
     "harness.commands.launch.launch",

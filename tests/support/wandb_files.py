@@ -6,7 +6,7 @@ from pathlib import Path
 
 from wandb.proto.wandb_internal_pb2 import Record
 
-from harness.records.wandb_log import read_records
+from harness.records.tracking.wandb_log import read_records
 
 
 @dataclass(frozen=True)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from wandb_files import read_offline
 from wandb_server import streamed
 
-from harness.records import wandb_workspace
+from harness.records.tracking import wandb_workspace
 
 
 @dataclass(frozen=True)

@@ -36,8 +36,8 @@ from harness.environment.child_signals import ignore_sigterm
 from harness.environment.parent import die_with_parent
 from harness.environment.processes import describe_exit, find_open_files
 from harness.environment.system import allowed_cpus, pin
-from harness.environment.wandb_receivers import RefusingReceiver
-from harness.environment.wandb_routing import send_calls_to
+from harness.environment.wandb_calls.receivers import RefusingReceiver
+from harness.environment.wandb_calls.routing import send_calls_to
 from harness.errors import RanOutOfMemory, TwinclockError, WorkerFailed
 from harness.problems.base import Problem
 from harness.problems.streams.part import Chunk, Part

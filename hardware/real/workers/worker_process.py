@@ -49,7 +49,7 @@ from harness.environment.devices import hide_devices
 from harness.environment.parent import die_with_parent
 from harness.environment.processes import read_peak_bytes
 from harness.environment.system import allowed_cpus, is_linux, pin
-from harness.environment.wandb_routing import EARLY, send_calls_to
+from harness.environment.wandb_calls.routing import EARLY, send_calls_to
 from harness.kernels.minibatch import allowing_passes
 from harness.problems.sample_sketch import warn_about_other_samples
 from harness.state.random_streams import RandomStream

@@ -30,7 +30,7 @@ from harness.errors import UserError, require
 from harness.records.canonical import digest
 from harness.records.manifest import RunInfo, new_run_id, run_name
 from harness.records.tracking import Tracking
-from harness.records.users_tracker import as_tracking
+from harness.records.tracking.users_tracker import as_tracking
 from harness.settings.build import build
 from harness.settings.composing import composed
 from harness.settings.from_environment import recorded_config, settings_from_environment, with_types

@@ -249,7 +249,7 @@ def _upload(tracking: WandB, answers: Sequence[Answered], settings: Sequence[str
     """Make one run on W&B with the figures as panels, and the numbers of each row as columns."""
     from harness.commands.tune.page import figures  # noqa: PLC0415
     from harness.compare.reports.upload import as_key  # noqa: PLC0415
-    from harness.records.wandb_runs import upload_comparison  # noqa: PLC0415 - wandb takes 0.5 s to import
+    from harness.records.tracking.wandb_runs import upload_comparison  # noqa: PLC0415 - wandb takes 0.5 s to import
 
     drawn = dict[str, Any]()
     summary = dict[str, Any]()

@@ -14,9 +14,9 @@ from harness.compare.reports.frames import list_ranked_runs, list_rows
 from harness.compare.reports.records import Record, records
 from harness.compare.text.answer import headlines
 from harness.records.tracking import WandB
-from harness.records.wandb_comparison import ComparisonRun
-from harness.records.wandb_content import shorten_name
-from harness.records.wandb_runs import publish_comparison
+from harness.records.tracking.wandb_comparison import ComparisonRun
+from harness.records.tracking.wandb_content import shorten_name
+from harness.records.tracking.wandb_runs import publish_comparison
 from harness.settings.from_environment import with_tracking
 
 COLUMNS = re.compile(

@@ -20,7 +20,7 @@ from harness.core.program.attendance import Attendance
 from harness.core.program.feedback import Patience
 from harness.core.program.in_flight import InFlight
 from harness.core.program.warm_up import ignore_users_errors, load_data, pass_of_one_layer, whole_pass
-from harness.environment.wandb_routing import EARLY, send_calls_to
+from harness.environment.wandb_calls.routing import EARLY, send_calls_to
 from harness.problems.base import Problem
 from harness.problems.streams.part import Division
 from harness.sampling.policies import DataPolicy

@@ -16,8 +16,8 @@ from typing import Any
 
 from typing_extensions import override
 
-from harness.environment.wandb_receivers import SUMMARY, Receiver, flatten_values, is_nested, print_note
-from harness.environment.wandb_routing import get_receiver, send_calls_to
+from harness.environment.wandb_calls.receivers import SUMMARY, Receiver, flatten_values, is_nested, print_note
+from harness.environment.wandb_calls.routing import get_receiver, send_calls_to
 
 FOLDER = "logged"
 

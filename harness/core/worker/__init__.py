@@ -46,7 +46,7 @@ from harness.core.worker.timing import Timing
 from harness.core.worker.untimed.compile_pauses import CompilePauses
 from harness.core.worker.untimed.start import ClockWithSetup
 from harness.environment.torch_private import _disable_current_modes
-from harness.environment.wandb_routing import EARLY, send_calls_to
+from harness.environment.wandb_calls.routing import EARLY, send_calls_to
 from harness.errors import UserError, require
 from harness.inspection.losses.graph import collect_warnings
 from harness.problems.base import Problem

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 from typing_extensions import override
 
 from harness.core.measuring.measures import USERS_SUMMARY, Conclusion
-from harness.environment.wandb_receivers import SUMMARY, Receiver
+from harness.environment.wandb_calls.receivers import SUMMARY, Receiver
 
 if TYPE_CHECKING:
     from harness.core.worker import Worker

@@ -3,8 +3,8 @@
 from pathlib import Path
 
 from harness.core.user_logs.logged import read_logged
-from harness.environment.wandb_receivers import PLACES
-from harness.environment.wandb_routing import EARLY
+from harness.environment.wandb_calls.receivers import PLACES
+from harness.environment.wandb_calls.routing import EARLY
 from harness.records.metrics import Summary
 from harness.records.record import has_run
 

@@ -21,7 +21,7 @@ from harness.core.contract.loading import Loader
 from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.records.tracking import Tracking
-from harness.records.users_tracker import as_tracking
+from harness.records.tracking.users_tracker import as_tracking
 from harness.runner.defaults import apply_rules_
 from harness.runner.defaults.batch import find_num_workers
 from harness.runner.kinds import choose_kind

@@ -6,7 +6,7 @@ from pathlib import Path
 from harness.records.metrics import Row
 from harness.records.record import PROBES, Record
 from harness.records.tracking import Tracker
-from harness.records.wandb_baseline import BaselineTracker
+from harness.records.tracking.wandb_baseline import BaselineTracker
 
 
 class Curves:

@@ -135,7 +135,7 @@ def test_simulated_gpus_compute_at_the_rate_of_tf32():
     ],
 )
 def test_wandb_records_system_metrics_only_on_real_gpus(kind, hardware, has_charts):
-    from harness.records.wandb_content import is_on_gpus
+    from harness.records.tracking.wandb_content import is_on_gpus
 
     info = RunInfo("id", "name", kind, "wall", 1, 0, "pair", "problem", None, [], {"hardware": hardware})
     assert is_on_gpus(info) == has_charts

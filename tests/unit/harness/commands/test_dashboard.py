@@ -19,9 +19,8 @@ from harness.compare.reading.runs import read_runs
 from harness.compare.reports.records import records
 from harness.compare.text.answer import headlines
 from harness.errors import UserError
-from harness.records import wandb_log
 from harness.records.record import Record
-from harness.records.tracking import WandB
+from harness.records.tracking import WandB, wandb_log
 from harness.settings.build import instantiate
 from harness.terminal.commands import typed
 
@@ -180,7 +179,7 @@ def test_an_interrupt_during_the_report_says_that_the_jobs_are_kept(tmp_path, mo
 
 def test_a_failure_to_draw_does_not_fail_a_sweep(tmp_path, capsys, monkeypatch):
     sweep = write_sweep(tmp_path, {0.1: [2]}, tracked(tmp_path))
-    for name in ("harness.compare.reports.report", "harness.records.wandb_workspace"):
+    for name in ("harness.compare.reports.report", "harness.records.tracking.wandb_workspace"):
         monkeypatch.setitem(sys.modules, name, None)
     assert conclude(sweep) == 0
     said = capsys.readouterr().out
@@ -190,6 +189,6 @@ def test_a_failure_to_draw_does_not_fail_a_sweep(tmp_path, capsys, monkeypatch):
 def test_a_missing_extra_is_reported_with_what_to_install(tmp_path, monkeypatch):
     write_twins(tmp_path / "runs")
     monkeypatch.setitem(sys.modules, "wandb_workspaces", None)
-    monkeypatch.delitem(sys.modules, "harness.records.wandb_workspace", raising=False)
+    monkeypatch.delitem(sys.modules, "harness.records.tracking.wandb_workspace", raising=False)
     with pytest.raises(UserError, match=r"pip install 'wandb-workspaces"):
         list(dashboard([str(tmp_path / "runs")]))

@@ -11,7 +11,7 @@ from workspace_keys import check_workspace, list_panels, read_offline_runs, sele
 from harness.commands.dashboard import dashboard, update_runs
 from harness.records.record import Record
 from harness.records.speedup_curves import EFFICIENCY, SPEEDUP
-from harness.records.wandb_baseline import read_info
+from harness.records.tracking.wandb_baseline import read_info
 
 RATIOS = ["speedup/time_to_target", "speedup/throughput", "stat/efficiency_ratio"]
 

@@ -13,7 +13,7 @@ from harness.commands.sweeps.ending import conclude
 from harness.records.record import Record
 from harness.records.tracker import report_record
 from harness.records.tracking import WandB
-from harness.records.wandb_revisions import Revision
+from harness.records.tracking.wandb_revisions import Revision
 from harness.terminal.caveats import KINDS, WARNING_KINDS, Caveat, list_caveats, store_caveats_
 from harness.terminal.console import Terminal
 from harness.terminal.summary import show

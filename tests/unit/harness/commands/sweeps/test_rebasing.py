@@ -21,7 +21,7 @@ from pathlib import Path
 from harness.commands.sweeps.ending import conclude
 from harness.records.record import Record
 from harness.records.tracking import WandB
-from harness.records.wandb_revisions import Revision
+from harness.records.tracking.wandb_revisions import Revision
 
 for job in map(Record, Path("runs/sweeps/one").glob("0.*")):
     run = Revision.of_record(WandB.recorded_in(job.manifest()["config"]), job)

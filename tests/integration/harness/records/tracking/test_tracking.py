@@ -24,15 +24,14 @@ from wandb_server import environment, serving, streamed, summary_on
 
 from harness.core.user_logs.logged import catch_logs
 from harness.errors import UserError
-from harness.records import wandb_log, wandb_runs, wandb_tracker
 from harness.records.manifest import RunInfo, manifest
 from harness.records.record import Record
 from harness.records.tracker import report_record, reporting_errors
-from harness.records.tracking import Files, Nothing, WandB
-from harness.records.wandb_content import COUNTERS, run_fields
-from harness.records.wandb_offline import folders, unsent
-from harness.records.wandb_revisions import Revision, revise
-from harness.records.wandb_runs import thin, upload_comparison
+from harness.records.tracking import Files, Nothing, WandB, wandb_log, wandb_runs, wandb_tracker
+from harness.records.tracking.wandb_content import COUNTERS, run_fields
+from harness.records.tracking.wandb_offline import folders, unsent
+from harness.records.tracking.wandb_revisions import Revision, revise
+from harness.records.tracking.wandb_runs import thin, upload_comparison
 from harness.settings.build import build
 
 INFO = RunInfo(
@@ -208,7 +207,7 @@ def test_wandb_leaves_nothing_behind_but_its_files(tmp_path):
 
 
 def test_an_offline_run_needs_neither_wandbs_library_nor_a_process(tmp_path, monkeypatch):
-    for name in ("wandb", "harness.records.wandb_tracker"):
+    for name in ("wandb", "harness.records.tracking.wandb_tracker"):
         monkeypatch.setitem(sys.modules, name, None)
     with wandb(tmp_path).open(INFO) as tracker:
         tracker.log(ROWS)

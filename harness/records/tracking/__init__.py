@@ -1,4 +1,19 @@
-"""The services that a run is reported to, besides its own files: Weights & Biases, or none."""
+"""The services that a run is reported to, besides its own files: Weights & Biases, or none.
+
+users_tracker      wraps a user's own tracker
+wandb_content      decides what W&B gets of a run
+wandb_log          encodes W&B's file format
+wandb_offline      writes a run without W&B's library
+wandb_tracker      reports a run through W&B's service
+wandb_baseline     adds a run's baseline, and the curves against it
+wandb_revisions    updates runs that have ended
+wandb_comparison   writes a report as a run
+wandb_workspace    lays out a dashboard
+wandb_leet         links the runs of a sweep for W&B's terminal viewer
+wandb_runs         calls W&B's library
+wandb_destination  decides which runs a project lacks
+wandb_sync         uploads them with `wandb sync`
+"""
 
 import logging
 import os
@@ -14,9 +29,9 @@ from harness.errors import require
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary
 from harness.records.tracker import Tracker
-from harness.records.wandb_baseline import BaselineTracker
-from harness.records.wandb_content import MAX_TAG, is_on_gpus
-from harness.records.wandb_offline import OfflineTracker
+from harness.records.tracking.wandb_baseline import BaselineTracker
+from harness.records.tracking.wandb_content import MAX_TAG, is_on_gpus
+from harness.records.tracking.wandb_offline import OfflineTracker
 from harness.rules import optional
 
 logger = logging.getLogger(__name__)
@@ -150,7 +165,7 @@ class WandB(Tracking):
         if self.mode == "offline" and not is_on_gpus(info):  # only W&B's service can chart the use of GPUs
             return BaselineTracker(OfflineTracker(self, info), self, info, started)
         try:
-            from harness.records.wandb_tracker import RunTracker  # noqa: PLC0415 - wandb takes 0.5 s to import
+            from harness.records.tracking.wandb_tracker import RunTracker  # noqa: PLC0415 - wandb takes 0.5 s to import
         except ImportError as error:
             logger.warning("W&B could not be imported, the run goes on without it: %s", error)
             return _Silent()

@@ -28,8 +28,8 @@ from harness.records.record import Record
 from harness.records.speedup import Speedup
 from harness.records.time_scale import ID, get_factor, scale_rows, scale_times
 from harness.records.tracker import Tracker
-from harness.records.wandb_content import BASELINE_JOB, COMPARED_UP_TO, POSITION, running_summary
-from harness.records.wandb_offline import (
+from harness.records.tracking.wandb_content import BASELINE_JOB, COMPARED_UP_TO, POSITION, running_summary
+from harness.records.tracking.wandb_offline import (
     OfflineRun,
     folders,
     is_baseline,

@@ -10,7 +10,7 @@ import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from harness.records.wandb_content import shorten_name
+from harness.records.tracking.wandb_content import shorten_name
 
 LABEL_WIDTH = 28  # a label is padded to this width, so that leet cuts off the rest of the name
 MAX_LABEL = 80

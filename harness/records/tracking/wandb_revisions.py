@@ -22,7 +22,7 @@ from harness.records.record import Record
 from harness.records.time_scale import OWN_ID
 from harness.records.tracker import exit_code_of
 from harness.records.tracking import WandB
-from harness.records.wandb_baseline import (
+from harness.records.tracking.wandb_baseline import (
     add_points,
     find_baseline,
     read_evaluations,
@@ -30,9 +30,9 @@ from harness.records.wandb_baseline import (
     scale_baseline,
     write_baseline,
 )
-from harness.records.wandb_content import COMPARED_UP_TO, Axes
-from harness.records.wandb_offline import OfflineRun, folders, mark_latest, unsent
-from harness.records.wandb_sync import sync_folders
+from harness.records.tracking.wandb_content import COMPARED_UP_TO, Axes
+from harness.records.tracking.wandb_offline import OfflineRun, folders, mark_latest, unsent
+from harness.records.tracking.wandb_sync import sync_folders
 
 
 @dataclass(frozen=True)
@@ -130,7 +130,7 @@ def _write_baselines(revisions: Sequence[Revision]) -> list[Path]:
 
 def _write_online(revisions: Sequence[Revision], done: set[str], baselines: Sequence[Path]) -> None:
     """Write revisions through one W&B service, and add their ids to `done`. Then upload the folders of baselines."""
-    from harness.records import wandb_runs, wandb_tracker  # noqa: PLC0415 - wandb takes a second to import
+    from harness.records.tracking import wandb_runs, wandb_tracker  # noqa: PLC0415 - wandb takes a second to import
 
     with wandb_runs.uploading(revisions[0].settings, "the new summaries"):
         for each in revisions:

@@ -21,9 +21,9 @@ from urllib.parse import quote
 from harness.environment.patching import patch
 from harness.errors import UserError
 from harness.records.metrics import Row
-from harness.records.wandb_comparison import ComparisonRun, write_comparison
-from harness.records.wandb_destination import Destination
-from harness.records.wandb_offline import LATEST, describe_offline, mark_latest, unsent
+from harness.records.tracking.wandb_comparison import ComparisonRun, write_comparison
+from harness.records.tracking.wandb_destination import Destination
+from harness.records.tracking.wandb_offline import LATEST, describe_offline, mark_latest, unsent
 
 if TYPE_CHECKING:
     from plotly.graph_objects import Figure

@@ -13,14 +13,13 @@ from trained_runs import curve, write_baseline, write_trained
 from wandb_files import read_offline
 from wandb_server import environment, serving, streamed, summary_on
 
-from harness.records import wandb_runs
 from harness.records.record import Record
 from harness.records.speedup_curves import EFFICIENCY, PREFIX, SPEEDUP
 from harness.records.tracker import report_record
-from harness.records.tracking import WandB
-from harness.records.wandb_baseline import read_evaluations, read_info
-from harness.records.wandb_offline import folders, read_start, unsent
-from harness.records.wandb_revisions import Revision, revise
+from harness.records.tracking import WandB, wandb_runs
+from harness.records.tracking.wandb_baseline import read_evaluations, read_info
+from harness.records.tracking.wandb_offline import folders, read_start, unsent
+from harness.records.tracking.wandb_revisions import Revision, revise
 from harness.target import Target
 
 # The run needs twice the baseline's epochs, and its epochs take an eighth of the time.
@@ -33,7 +32,7 @@ EPOCHS = [row["progress/epoch"] for row in ROWS[1:]]
 def server(monkeypatch, tmp_path):
     for name in [name for name in os.environ if name.startswith("WANDB_")]:
         monkeypatch.delenv(name)
-    monkeypatch.setattr("harness.records.wandb_tracker.BASELINE_WAIT_S", 240.0)  # the machine may be busy
+    monkeypatch.setattr("harness.records.tracking.wandb_tracker.BASELINE_WAIT_S", 240.0)  # the machine may be busy
     with serving() as server:
         for name, value in environment(server, tmp_path).items():
             monkeypatch.setenv(name, value)
@@ -218,7 +217,7 @@ def test_a_baseline_is_no_trial_of_an_agents_sweep(server, settings, run, baseli
 
 @pytest.mark.slow
 def test_a_baseline_is_uploaded_if_the_server_answers_only_after_the_run(server, settings, run, baseline, monkeypatch):
-    monkeypatch.setattr("harness.records.wandb_tracker.START_WAIT_S", 0.0)
+    monkeypatch.setattr("harness.records.tracking.wandb_tracker.START_WAIT_S", 0.0)
     server.is_answering.clear()
     with replace(settings, mode="online").open(read_info(run)) as tracker:
         tracker.set_baseline(read_evaluations(baseline), baseline, Target(0.5))
@@ -230,7 +229,7 @@ def test_a_baseline_is_uploaded_if_the_server_answers_only_after_the_run(server,
 
 @pytest.mark.slow
 def test_a_baseline_that_is_not_uploaded_in_time_is_in_the_hint(server, settings, run, baseline, monkeypatch):
-    monkeypatch.setattr("harness.records.wandb_tracker.BASELINE_WAIT_S", 1e-9)
+    monkeypatch.setattr("harness.records.tracking.wandb_tracker.BASELINE_WAIT_S", 1e-9)
     hint = track(replace(settings, mode="online"), run, baseline)
     (folder,) = unsent(settings, get_id(baseline))
     assert hint.startswith("http") and hint.endswith(f"; to upload: wandb sync wandb/{folder.name}")

@@ -17,11 +17,11 @@ from typing_extensions import override
 
 from harness.core.user_logs.logged import copy_logged_files
 from harness.errors import UserError
-from harness.records import wandb_runs
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary
 from harness.records.tracker import Tracker
-from harness.records.wandb_content import (
+from harness.records.tracking import wandb_runs
+from harness.records.tracking.wandb_content import (
     COMPARED_UP_TO,
     POSITION,
     Axes,
@@ -34,9 +34,9 @@ from harness.records.wandb_content import (
     run_fields,
     running_summary,
 )
-from harness.records.wandb_offline import OfflineRun, folders
-from harness.records.wandb_runs import contained, reason
-from harness.records.wandb_sync import sync_folders
+from harness.records.tracking.wandb_offline import OfflineRun, folders
+from harness.records.tracking.wandb_runs import contained, reason
+from harness.records.tracking.wandb_sync import sync_folders
 
 if TYPE_CHECKING:
     from harness.records.tracking import WandB

@@ -11,8 +11,8 @@ from commands import ROOT, command
 from small_study import run_study, write_study
 
 from harness.core.user_logs.logged import read_logged
-from harness.environment.wandb_receivers import EarlyReceiver, print_note
-from harness.environment.wandb_routing import EARLY, send_calls_to
+from harness.environment.wandb_calls.receivers import EarlyReceiver, print_note
+from harness.environment.wandb_calls.routing import EARLY, send_calls_to
 from harness.errors import UserError
 
 SMALL = ["hardware.num_workers=2", "budget.steps=4", "budget.observations=2"]

@@ -13,11 +13,11 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 
 from harness.errors import UserError, unwritable
-from harness.records import wandb_log
 from harness.records.canonical import digest, plain
 from harness.records.manifest import find_working_git
-from harness.records.wandb_content import shorten_name
-from harness.records.wandb_offline import folders, name_folder
+from harness.records.tracking import wandb_log
+from harness.records.tracking.wandb_content import shorten_name
+from harness.records.tracking.wandb_offline import folders, name_folder
 
 if TYPE_CHECKING:
     from plotly.graph_objects import Figure

@@ -16,8 +16,8 @@ from typing import Any
 from harness.records import speedup_curves
 from harness.records.manifest import LABEL
 from harness.records.metrics import Summary
-from harness.records.wandb_content import shorten_name
-from harness.records.wandb_runs import contained
+from harness.records.tracking.wandb_content import shorten_name
+from harness.records.tracking.wandb_runs import contained
 
 with contained("offline"), warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # of pydantic
     from wandb_workspaces import expr

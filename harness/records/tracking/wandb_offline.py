@@ -19,11 +19,11 @@ from typing_extensions import override
 
 from harness.core.user_logs.logged import copy_logged_files
 from harness.environment.working_directory import typed_in
-from harness.records import wandb_log
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary
 from harness.records.tracker import Tracker
-from harness.records.wandb_content import (
+from harness.records.tracking import wandb_log
+from harness.records.tracking.wandb_content import (
     BASELINE_JOB,
     COMPARED_UP_TO,
     POSITION,

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from harness.records.wandb_sync import find_marker, sync_folders
+from harness.records.tracking.wandb_sync import find_marker, sync_folders
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
 

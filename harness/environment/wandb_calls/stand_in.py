@@ -7,7 +7,7 @@ from typing import Any, Self
 
 from typing_extensions import override
 
-from harness.environment.wandb_receivers import PLACES, Receiver, flatten_values
+from harness.environment.wandb_calls.receivers import PLACES, Receiver, flatten_values
 from harness.errors import UserError
 
 WORKS = f"wandb.log and wandb.summary work {PLACES}"

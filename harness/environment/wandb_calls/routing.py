@@ -16,8 +16,8 @@ from types import ModuleType
 from typing import Any
 
 from harness.environment.after_import import after_import
-from harness.environment.wandb_receivers import EarlyReceiver, Receiver, RefusingReceiver, flatten_values
-from harness.environment.wandb_stand_in import WITHOUT_EFFECT, StandInRun
+from harness.environment.wandb_calls.receivers import EarlyReceiver, Receiver, RefusingReceiver, flatten_values
+from harness.environment.wandb_calls.stand_in import WITHOUT_EFFECT, StandInRun
 
 EARLY = EarlyReceiver()
 _FUNCTIONS = ("log", "use_artifact", "use_model", *WITHOUT_EFFECT)  # `wandb.finish` goes through `wandb.run` by itself

@@ -26,7 +26,7 @@ with settings.open(info) as tracker:
     tracker.finish({"train/loss": 0.25}, exit_code=0)
     print(tracker.hint)
 
-from harness.records.wandb_runs import upload_comparison
+from harness.records.tracking.wandb_runs import upload_comparison
 
 figures = {"loss_over_time": Figure(Scatter(x=[0, 1], y=[2, 1]))}
 print(upload_comparison(settings, "twins", {"runs": ["ab12"]}, {"error/time": -0.1}, figures))
