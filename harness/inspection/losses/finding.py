@@ -21,7 +21,14 @@ from torch import nn
 
 from harness.inspection.losses.counts import Rule, agree, candidates, fitting
 from harness.inspection.losses.dry_runs import DryRuns, Inspected, Pass
-from harness.inspection.losses.graph import Size, collect_sizes, find_reductions
+from harness.inspection.losses.graph import (
+    Reduced,
+    Size,
+    collect_sizes,
+    find_reductions,
+    list_factors,
+    list_growing_sums,
+)
 from harness.inspection.losses.reductions import Reduction
 from harness.inspection.losses.samples import InspectedSamples
 from harness.inspection.losses.sites import Site
@@ -111,6 +118,8 @@ class _DryRun:
         """Yield candidates for the loss's terms, likeliest first. A term may be too small to detect at first."""
         branches = any(each.code in seen.watcher.branching for seen in self._seen for each in seen.found.values())
         is_plain = not (terms.counted or branches or _has_free_sums(terms))
+        if self._has_values and self._has_sum_in_model():
+            yield self._read_inside_model()
         if is_plain:
             yield terms
         yield replace(terms, is_weighted=True)
@@ -118,10 +127,21 @@ class _DryRun:
             if not is_plain:
                 yield terms
             yield replace(terms, terms={}, is_weighted=True, is_sum=True)
+        yield self._read_inside_model()
+
+    def _has_sum_in_model(self) -> bool:
+        """Return whether the model sums over its samples. No gradient shows that while an annealed weight is 0."""
+        if not list_growing_sums(*map(_find_unwatched, self._seen[1:])):
+            return False
+        passes = map(self._passes.forward, self._batches[1:])  # the earlier passes have freed their factors
+        sums = list_growing_sums(*map(_find_unwatched, passes))
+        return any(list_factors(half) == list_factors(whole) for half, whole in sums)
+
+    def _read_inside_model(self) -> LossTerms:
         injected = self._passes.injected(self._batches[2])
         inside = self._terms([self._passes.forward(batch, in_model=True) for batch in self._batches])
         marked = {site: replace(term, is_injected=site in injected) for site, term in inside.terms.items()}
-        yield replace(inside, terms=marked, is_weighted=True, in_model=True)
+        return replace(inside, terms=marked, is_weighted=True, in_model=True)
 
     def _difference(self, terms: LossTerms) -> float:
         found = self._passes.in_halves(self._batches[:2], terms)[1] if terms.is_weighted else self._by_samples
@@ -200,6 +220,12 @@ class _DryRun:
                 break
             sample = self._inspected.indices[int(telling.nonzero()[0])]
         return [*rules]
+
+
+def _find_unwatched(seen: Pass) -> list[Reduced]:
+    return find_reductions(
+        seen.loss, {reduction.node for reduction in seen.found.values() if reduction.kind != "divisor"}
+    )
 
 
 def _shows_something(gradient: Sequence[torch.Tensor]) -> bool:

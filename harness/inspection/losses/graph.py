@@ -68,6 +68,18 @@ def collect_sizes(passes: Iterable[tuple[list[Reduced], int]]) -> frozenset[Size
     return frozenset(size for size, seen_with in batch_sizes.items() if len(seen_with) > 1)
 
 
+def list_growing_sums(of_half: list[Reduced], of_whole: list[Reduced]) -> list[tuple[Reduced, Reduced]]:
+    """Return the sums that have more elements in a batch than in its half, each as it is in both."""
+    pairs = zip(of_half, of_whole, strict=False)
+    return [(half, whole) for half, whole in pairs if half.kind == whole.kind == "sum" and half.shape != whole.shape]
+
+
+def list_factors(reduced: Reduced) -> list[float | None]:
+    """Return the numbers by which a reduction is multiplied or divided. Call it before the backward pass."""
+    nodes = (*reduced.path, *_list_operations_before(reduced.node))
+    return [_read_operand(node) for node in nodes if node.name().startswith(("MulBackward", "DivBackward"))]
+
+
 class ReductionWatch:
     """Judges the reductions of one worker's losses, until one seems to lack a weight.
 

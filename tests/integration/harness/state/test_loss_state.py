@@ -47,3 +47,29 @@ def test_a_resumed_run_goes_on_with_the_state_of_its_loss(tmp_path: Path) -> Non
     settings = "algorithm=all_reduce budget.epochs=2 checkpoint.every_epochs=1 tracking=files target.loss=null"
     setup, _ = checked(problem_of(tagger(), padded(), Annealed()), *settings.split())
     assert_same(*saved_and_resumed(setup, tmp_path))
+
+
+class Summing(nn.Sequential):
+    def forward(self, inputs: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+        scores = super().forward(inputs)
+        return scores, scores.square().sum()
+
+
+class FromZero(nn.Module):
+    calls = -1
+
+    def __init__(self, is_mean: bool) -> None:
+        super().__init__()
+        self.is_mean = is_mean
+
+    def forward(self, outputs: tuple[torch.Tensor, torch.Tensor], labels: torch.Tensor) -> torch.Tensor:
+        self.calls += 1
+        penalty = outputs[1] * (1 / len(labels)) if self.is_mean else outputs[1]
+        return tokens(outputs[0], labels) + 0.01 * self.calls * penalty
+
+
+@pytest.mark.parametrize("is_mean", [False, True])
+def test_a_sum_in_the_model_gets_its_weight_although_it_is_annealed_from_zero(is_mean: bool) -> None:
+    parts = Summing(*tagger()), padded()
+    trained = by_twinclock(problem_of(*parts, FromZero(is_mean)), "algorithm=all_reduce")
+    torch.testing.assert_close(trained, by_pytorch(*parts, FromZero(is_mean)))
