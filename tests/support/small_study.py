@@ -3,6 +3,7 @@
 import json
 from pathlib import Path
 
+import yaml
 from commands import command
 
 OPTION = """
@@ -15,10 +16,10 @@ CHOICES = ["--config-dir", "study", "problem=mine", "hardware.num_workers=2", "t
 
 
 def write_study(folder: Path, code: str, settings: str = "") -> None:
-    """Write a study whose code defines `Net`, `dataset` and `criterion`, with further lines for its YAML file."""
+    """Write a study whose code defines `Net`, `dataset` and `criterion`, with lines that change its YAML file."""
     (folder / "study/problem").mkdir(parents=True)
     (folder / "study/script.py").write_text(code)
-    (folder / "study/problem/mine.yaml").write_text(OPTION + settings)
+    (folder / "study/problem/mine.yaml").write_text(yaml.safe_dump(yaml.safe_load(OPTION + settings)))
 
 
 def run_study(folder: Path, settings: str, name: str = "run") -> dict:
