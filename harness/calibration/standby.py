@@ -50,7 +50,6 @@ class StandbyTimer(SGD):
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         loop = self.timer.start_loop(worker, problem)
-        _time_slice(loop)  # the first steps also allocate memory
         with _open_pipe(self.requests) as requests, _open_pipe(self.answers) as answers:
             for cpu in iter(requests.recv, "end"):
                 if cpu is not None:
@@ -101,6 +100,7 @@ def start_standby(program: Program, machine: Hardware, is_cancelled: threading.E
         thread = threading.Thread(target=execute, name="standby", daemon=True)
         thread.start()
         try:
+            time_slice(None)  # the first steps also allocate memory
             yield time_slice
         finally:
             is_over.set()

@@ -26,7 +26,7 @@ class PauseFlag:
     """A flag in shared memory that tells workers to pause, with the total length of their pauses so far."""
 
     def __init__(self, segment: Segment | None = None) -> None:
-        self._segment = segment or Segment(24)
+        self._segment = segment or Segment(32)
         self._values = memoryview(self._segment.map()).cast("d")
 
     def __reduce__(self) -> tuple:
@@ -54,6 +54,10 @@ class PauseFlag:
         """Ask the workers to stop."""
         self._values[0] = 1.0
 
+    def hold(self, seconds: float) -> None:
+        """Tell paused workers on this host that they may sleep for this long. Their checks would slow other work."""
+        self._values[3] = time.perf_counter() + seconds
+
     def lower(self, stopped_s: float) -> None:
         """Let the workers continue, after a pause of `stopped_s` seconds."""
         self._values[1] += stopped_s
@@ -68,7 +72,7 @@ class PauseFlag:
         counters.add("paused", 1)
         while self.is_raised:
             look()
-            time.sleep(SLEEP_S)
+            time.sleep(max(SLEEP_S, self._values[3] - time.perf_counter()))
 
     def close(self) -> None:
         """Close the file; the memory stays valid."""
@@ -146,7 +150,7 @@ class Pauses:
         timer.start()
         try:
             if interlude.is_due():  # the threads of an evaluation would go on spinning beside it
-                interlude.run(processed(self._counters))
+                interlude.run(processed(self._counters), self._flag.hold)
             if evaluates:
                 self._hand_over()
                 self._monitor.evaluate()

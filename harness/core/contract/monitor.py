@@ -26,8 +26,12 @@ class Interlude:
         """Return whether the hardware should stop its workers and its clock, and call `run`."""
         return False
 
-    def run(self, samples: float) -> None:
-        """Do the work of one pause, which comes after this many samples."""
+    def run(self, samples: float, hold: Callable[[float], None]) -> None:
+        """Do the work of one pause, which comes after this many samples.
+
+        Args:
+            hold: keeps the workers asleep for some seconds, which the work must outlast.
+        """
 
     def cancel(self) -> None:
         """Make `run` return soon, and ask for no further pause. Any thread may call this."""

@@ -13,7 +13,7 @@ import math
 import statistics
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import asdict
 from itertools import chain, zip_longest
@@ -109,10 +109,10 @@ class Slices(Interlude):
         return time.perf_counter() >= self._due_s and not self._is_cancelled.is_set()
 
     @override
-    def run(self, samples: float) -> None:
-        step_s = self._take_slice(samples)
+    def run(self, samples: float, hold: Callable[[float], None]) -> None:
+        step_s = self._take_slice(samples, hold)
         if step_s < SLICE_S:
-            self._take_slice(samples)
+            self._take_slice(samples, hold)
         now_s = time.perf_counter()
         self._due_s = now_s + max(GAP_S, GAP_FRAC * (now_s - self._began_s), GAP_STEPS * step_s)
 
@@ -141,14 +141,16 @@ class Slices(Interlude):
         sample_s, margin = average_slices(counted)
         return {SAMPLE_S: sample_s, MARGIN: margin, COUNT: len(counted), STEP: self.step_id}
 
-    def _take_slice(self, samples: float) -> float:
+    def _take_slice(self, samples: float, hold: Callable[[float], None] = lambda seconds: None) -> float:
         """Take a slice on the next CPU, and return the seconds of a step; infinity once the slices have ended."""
         if self._is_cancelled.is_set():
             return math.inf
         begin_s = time.perf_counter()
         cpu = self.cpus[len(self._taken) % len(self.cpus)]
         try:
-            step_s = self._find_worker(cpu)(cpu)
+            time_slice = self._find_worker(cpu)
+            hold(SLICE_S)
+            step_s = time_slice(cpu)
         except Exception as error:
             if not self._is_cancelled.is_set():
                 self._progress.say(
