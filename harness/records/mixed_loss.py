@@ -1,7 +1,7 @@
 """Records how a run has evaluated a loss that mixes means and sums, so that two definitions are never compared.
 
 Such a loss is averaged over batches. Releases up to 0.12 pooled all evaluated samples into one batch, and their runs
-go on doing so when they are resumed.
+and tunings go on doing so when they are resumed.
 """
 
 from collections.abc import Mapping

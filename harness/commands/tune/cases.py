@@ -12,6 +12,7 @@ from harness.commands.sweeps.fitting import explain_omissions, fit_settings
 from harness.commands.sweeps.plan import combinations
 from harness.errors import UserError, require
 from harness.records.canonical import digest
+from harness.records.mixed_loss import AVERAGED
 from harness.runner.baselines.origin import describe_hardware
 from harness.runner.baselines.setups import make_matching_baseline
 from harness.runner.baselines.trials import compute_step_epochs, why_not_tunable
@@ -44,6 +45,7 @@ class Case:
         is_real: whether the run uses real hardware, and so needs this machine for itself.
         folder: the folder of the run's record; "" for a trial.
         steps: if not 0, the run only times this many steps, and has no target.
+        mixed_loss: how the tuning evaluates a loss of means and sums (harness/records/mixed_loss.py).
     """
 
     overrides: tuple[str, ...]
@@ -53,6 +55,7 @@ class Case:
     is_real: bool = False
     folder: str = ""
     steps: int = 0
+    mixed_loss: str | None = AVERAGED
 
     def config(self, *more: str) -> DictConfig:
         """Compose the run's configuration with further overrides, and make it Hydra's current configuration.

@@ -181,9 +181,10 @@ def _run_trials(
     real = [trial for trial in missing if isinstance(trial.case, Case) and trial.case.is_real]
     simulated = sorted((each for each in missing if each not in real), key=lambda trial: -trial.stop_epochs)
     for run, own in ((parallel, simulated), (pool.here, sorted(real, key=lambda trial: trial.seed))):
-        for trial, result in run(own) if own else ():
-            journal.add(trial, result)
-            forecast.end(trial)
+        asked = {journal.keep_definition(trial): trial for trial in own}
+        for trial, result in run([*asked]) if asked else ():
+            journal.add(asked[trial], result)
+            forecast.end(asked[trial])
             show_progress()
     return [each for each in map(journal.get, trials) if each is not None]
 

@@ -12,6 +12,7 @@ from harness.commands.tune.cases import Case, set_up_trial
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError
 from harness.records.index import RunIndex
+from harness.records.mixed_loss import KEY, keep_definition
 from harness.records.tracking import Files
 from harness.runner.baselines.training import measure_baseline
 from harness.runner.baselines.trials import score_trial, stop_at_target, try_setup
@@ -48,6 +49,7 @@ def run_trial(trial: Trial) -> Result:
     try:
         config = case.config(*own)
         setup, notices = set_up_trial(config)
+        setup = replace(setup, problem=keep_definition(setup.problem, {KEY: case.mixed_loss}))
         setup = recall_own_steps(setup)
         baseline = make_baseline_with(setup, trial.settings) if case.is_sequential else None
     except UserError as error:

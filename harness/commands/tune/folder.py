@@ -6,6 +6,7 @@ from datetime import datetime
 from pathlib import Path
 
 from harness.errors import UserError, require, unwritable
+from harness.records import mixed_loss
 from harness.records.canonical import to_json
 from harness.records.places import places_entry
 from harness.settings.folders import folders
@@ -24,7 +25,8 @@ def begin(runs_dir: Path, arguments: Sequence[str]) -> Path:
     try:
         folder.mkdir(parents=True)
         values = (each.partition("=")[2] for each in arguments)
-        content = {"arguments": list(arguments)} | places_entry(folder, folders(arguments)[1:], values)
+        content = {"arguments": list(arguments), mixed_loss.KEY: mixed_loss.AVERAGED}
+        content |= places_entry(folder, folders(arguments)[1:], values)
         (folder / ARGUMENTS).write_text(to_json(content, indent=2) + "\n", encoding="utf-8")
     except OSError as error:
         raise UserError(unwritable(folder, error)) from error
@@ -34,6 +36,11 @@ def begin(runs_dir: Path, arguments: Sequence[str]) -> Path:
 def began_with(folder: Path, flag: str) -> bool:
     """Return whether the command that began the tuning in a folder had a flag."""
     return flag in json.loads((folder / ARGUMENTS).read_text(encoding="utf-8"))["arguments"]
+
+
+def read_mixed_loss(folder: Path) -> str | None:
+    """Return how the tuning in a folder has evaluated a loss of means and sums since its first trial."""
+    return mixed_loss.read_definition(json.loads((folder / ARGUMENTS).read_text(encoding="utf-8")))
 
 
 def continued(arguments: Sequence[str]) -> tuple[list[str], Path | None]:

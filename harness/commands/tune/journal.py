@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from harness.commands.tune.cases import Case
-from harness.commands.tune.folder import ARGUMENTS, MAY_CHANGE
+from harness.commands.tune.folder import ARGUMENTS, MAY_CHANGE, read_mixed_loss
 from harness.environment.json_lines import append_line, read_lines
 from harness.errors import UserError, unwritable
 from harness.records.canonical import to_json
@@ -47,6 +47,12 @@ class Journal:
     def get(self, trial: Trial) -> Result | None:
         """Return the result of a trial, or None if it has not run."""
         return self._results.get(_drop_locations(self._restore_paths(trial)))
+
+    def keep_definition(self, trial: Trial) -> Trial:
+        """Return a trial that evaluates its loss as the earlier trials of this tuning did."""
+        if self._command is None or not isinstance(trial.case, Case):
+            return trial
+        return replace(trial, case=replace(trial.case, mixed_loss=read_mixed_loss(self._path.parent)))
 
     def add(self, trial: Trial, result: Result) -> None:
         """Append a trial's result to the journal.

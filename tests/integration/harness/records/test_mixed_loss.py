@@ -1,11 +1,12 @@
 """A loss of means and sums is averaged over batches, and never compared with the pooled one of earlier releases."""
 
 import json
+import re
 from pathlib import Path
 
 import pytest
 import torch
-from commands import command
+from commands import command, python
 from own_losses import each_token, padded, problem_of, tagger, tokens
 from small_study import CHOICES, run_study, write_study
 
@@ -56,3 +57,19 @@ def test_an_earlier_run_resumes_with_its_definition_and_is_kept_apart(tmp_path: 
     assert runs.sort_values("seed")["problem.code_version"].tolist() == [1, 2]
     named = ["algorithm=all_reduce", "hardware=sim_ethernet", f"baseline='{old['run/id']}'"]
     assert "means and sums" in command(*CHOICES, *named, cwd=tmp_path).stderr
+
+
+@pytest.mark.slow
+def test_an_earlier_tuning_resumes_with_its_definition(tmp_path: Path) -> None:
+    write_study(tmp_path, CODE)
+    settings = ["algorithm=sgd", "hardware=sim_ethernet", "target.loss=1000", "--jobs", "1"]
+    # The first trial ends the tuning with an error that quotes the initial loss.
+    initial = r"initial model's train/loss, (\d+)"
+    new = python("-m", "harness.commands.tune", *CHOICES, *settings, cwd=tmp_path)
+    assert 32 <= int(re.findall(initial, new.stderr)[0]) < 64
+    (file,) = tmp_path.glob("runs/tunings/*/arguments.json")
+    arguments = json.loads(file.read_text())
+    del arguments["mixed_loss"]
+    file.write_text(json.dumps(arguments))
+    old = python("-m", "harness.commands.tune", "resume=last", cwd=tmp_path)
+    assert int(re.findall(initial, old.stderr)[0]) >= 128
