@@ -88,6 +88,16 @@ def _unmet_need(marker):
 
 
 @pytest.fixture(autouse=True)
+def keeps_gpus_visible():
+    """Undo that a command in the test's process has hidden the GPUs, which would change later tests."""
+    visible = os.environ.get("CUDA_VISIBLE_DEVICES")
+    yield
+    os.environ.pop("CUDA_VISIBLE_DEVICES", None)
+    if visible is not None:
+        os.environ["CUDA_VISIBLE_DEVICES"] = visible
+
+
+@pytest.fixture(autouse=True)
 def leaves_nothing_behind():
     before, affinity = _belongings(), allowed_cpus()
     yield
