@@ -112,10 +112,10 @@ class Retiming:
         whole = keep_one_worker(self.setup)
         span = Span.of(keep_first_steps(whole) or whole, alone.summary, "run")
         slowdown = None
-        if span.is_short and can_repeat_reference(whole) and not alone.limit:
-            slowdown = self._repeat_alone(span, alone.is_reused)
-        elif alone.summary.get(STEP) == self.slices.step_id:
+        if alone.summary.get(STEP) == self.slices.step_id:
             slowdown = self._compare_slices(self.slices, alone)
+        elif span.is_short and can_repeat_reference(whole) and not alone.limit:
+            slowdown = self._repeat_alone(span, alone.is_reused)
         if slowdown is None:
             return alone, {}
         rows = scale_rows(alone.rows, slowdown.factor)
