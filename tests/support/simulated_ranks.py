@@ -36,7 +36,6 @@ def samples(number):
         training_stream=None,
         has_rows=False,
         runs_user_code=False,
-        _build_rank_loss=lambda device: None,
         traits=Traits(),
         loss_terms=LossTerms(),
         build_model=lambda device, seed: torch.nn.Linear(1, 1),

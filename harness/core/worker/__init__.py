@@ -99,7 +99,7 @@ class Worker:
         with _disable_current_modes():  # copying a part's tensors is no work of the simulated device
             self.program = replace(program, algorithm=copy_algorithm(program.algorithm))
             with send_calls_to(EARLY):
-                self._loss = program.problem._build_rank_loss(place.device)
+                self._loss = program.problem._build_rank_loss(place.device) if program.problem.runs_user_code else None
 
         parts = build_parts(place, program) if self.sees_values else build_prediction_parts(place, program)
         self.watch = parts.watch
