@@ -130,4 +130,5 @@ def test_real_workers_record_a_timeline(algorithm, lanes, tmp_path):
     assert len({event["cat"] for event in slices} - {"wait"}) == lanes
     steps = [event for event in slices if event["name"].startswith("step ")]
     ends_s = [done.workers[event["pid"]].finish_s for event in steps]  # on busy cores Hogwild may leave one no batch
-    assert max(event["ts"] + event["dur"] for event in steps) == pytest.approx(1e6 * max(ends_s))
+    # The file rounds both microsecond values to nanoseconds, which shows in a run of under a millisecond.
+    assert max(event["ts"] + event["dur"] for event in steps) == pytest.approx(1e6 * max(ends_s), rel=1e-6, abs=1e-3)
