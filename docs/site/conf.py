@@ -16,9 +16,9 @@ project = html_title = "Twinclock"
 extensions = ["myst_parser", "sphinx.ext.autodoc", "manual"]
 root_doc = "README"
 source_suffix = {".md": "markdown", ".yaml": "markdown"}
-include_patterns = ["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "docs/**.md", "experiments/**.md"]
+include_patterns = ["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "tests/README.md", "docs/**.md", "experiments/**.md"]
 include_patterns += [f"conf/{group}/*.yaml" for group in GROUPS]
-exclude_patterns = [".*", "build", "runs", "tests", "**/runs"]
+exclude_patterns = [".*", "build", "runs", "tests/*/*", "**/runs"]
 
 myst_heading_anchors = 4  # the same anchors as on git hosts
 smartquotes = False  # they would turn the two hyphens of a flag into a dash
