@@ -1,4 +1,4 @@
 # @package _global_
-# The older name of experiment=digits_adamw. The tutorial uses experiment=mnist1d.
+# Another name for experiment=digits_adamw. The tutorial uses experiment=mnist1d.
 defaults:
   - digits_adamw

@@ -1,7 +1,7 @@
 """Sphinx's settings for `make docs`, which builds build/site from the project's Markdown files.
 
 The pages have no markup of Sphinx, so that they read as well on a git host. `manual.py` adds the navigation, and
-`generated.py` the parts of the reference that the code knows. The YAML file of each option counts as a page too, whose
+`generated.py` the help of commands, settings and public names. The YAML file of each option counts as a page too, whose
 text `option_pages.py` writes. So a link to such a file leads to that page.
 """
 

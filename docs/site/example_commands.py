@@ -22,7 +22,7 @@ class Example(NamedTuple):
 
 _CLUSTER = "hardware=sim_ethernet hardware.num_workers=4"
 _HOST = "hardware=sim_dgx hardware.num_workers=8"
-_DOWNLOADED = "its data, which the command downloads once"
+DOWNLOADED = "its data, which the command downloads once"
 _ROWS = "algorithm=hogwild hardware=sim_cpu"
 USUAL = {
     "algorithm": Example(f"{_CLUSTER} problem=digits_mlp"),
@@ -69,9 +69,9 @@ SPECIAL = {  # the keys are names with spaces between them
     "problem": {
         "least_squares logistic_regression svm matrix_completion": Example(_ROWS),
         "word2vec": Example("algorithm=hogwild hardware=cpu"),
-        "a9a rcv1 movielens": Example(f"problem.download=true {_ROWS}", _DOWNLOADED),
+        "a9a rcv1 movielens": Example(f"problem.download=true {_ROWS}", DOWNLOADED),
         "cifar10 fashion_mnist mnist shakespeare": Example(
-            "problem.download=true algorithm=ddp hardware=cpu", _DOWNLOADED
+            "problem.download=true algorithm=ddp hardware=cpu", DOWNLOADED
         ),
         "resnet50 vgg16": Example("algorithm=ddp hardware=sim_gpu_ethernet"),
         "sized": Example("problem.parameters=25.6e6 measured.step_s=0.2 algorithm=ddp hardware=sim_gpu_ethernet"),

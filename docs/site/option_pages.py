@@ -1,4 +1,4 @@
-"""The page of each option, which Sphinx reads in place of its YAML file, and the overviews that lead to these pages."""
+"""The page of each option, which Sphinx reads in place of its YAML file, and the settings of every run."""
 
 import re
 import textwrap
@@ -39,7 +39,7 @@ def write_page(page: str) -> str:
     group, _, name = page.removeprefix("conf/").rpartition("/")
     # Orphans stay out of the sidebar, which would otherwise have some 250 entries.
     parts = ["---\norphan: true\n---", f"# `{group}={name}`"]
-    for comment in _read_header(list_files(group)[name]):
+    for comment in read_header(list_files(group)[name]):
         parts.append(f"<p>{prose(comment, page)}</p>")
     parts.append(f"<p>{_describe_relatives(group, name, page)}</p>")
     if group in USUAL:
@@ -52,7 +52,7 @@ def write_page(page: str) -> str:
     return "\n\n".join(parts) + "\n"
 
 
-def _read_header(path: Path) -> list[str]:
+def read_header(path: Path) -> list[str]:
     """Return the comments with which a YAML file begins: its description, and perhaps a paragraph of further lines."""
     comments = []
     for line in takewhile(lambda line: line.startswith("#"), path.read_text("utf-8").splitlines()):
@@ -70,7 +70,7 @@ def _link_option(group: str, name: str, page: str) -> str:
 
 
 @cache
-def _find_base(group: str, name: str) -> str | None:
+def find_base(group: str, name: str) -> str | None:
     """Return the option that another one extends. Files of shared settings are no options."""
     for base in option_files.list_bases(group, name):
         if base in list_files(group):
@@ -80,12 +80,12 @@ def _find_base(group: str, name: str) -> str | None:
 
 def _describe_relatives(group: str, name: str, page: str) -> str:
     """Return sentences that link the options which this one extends, which extend it, and which run the same class."""
-    base = _find_base(group, name)
+    base = find_base(group, name)
     target = find_target(group, name)
     extending = []
     sharing = []
     for other in list_files(group):
-        if _find_base(group, other) == name:
+        if find_base(group, other) == name:
             extending.append(_link_option(group, other, page))
         elif other not in (name, base) and target and find_target(group, other) == target:
             sharing.append(_link_option(group, other, page))
@@ -108,7 +108,7 @@ def _explain(group: str, name: str, page: str) -> list[str]:
     targets = {other: find_overview(other) for other in GROUPS if "/" in other}
     for other in list_files(group).keys() - {name}:
         targets[other] = targets[f"{group}={other}"] = f"conf/{group}/{other}"
-    base = _find_base(group, name)
+    base = find_base(group, name)
     parts = [f"## How `{base}` works" if base and group == "algorithm" else "## How it works"]
     for text, is_preformatted in paragraphs:
         parts.append(fenced(textwrap.dedent(text)) if is_preformatted else f"<p>{prose(text, page, targets)}</p>")
@@ -136,7 +136,7 @@ def _describe_settings(group: str, name: str, page: str) -> list[str]:
     if any("${" in (value or "") for value, _ in rows.values()):
         giving_way = link("change a default", f"{OPTIONS}#defaults-that-give-way", page)
         parts.append(f"<p>A default in {code('${...}')} follows other values. A run may also {giving_way}.</p>")
-    base = _find_base(group, name)
+    base = find_base(group, name)
     if base is None:
         return [*parts, tabulate_settings(rows, page)]
     of_base = _list_shown_settings(group, base)
@@ -165,65 +165,10 @@ def tabulate_settings(rows: Rows, page: str) -> str:
     return table("settings", ["setting", "default", "meaning"], cells)
 
 
-def _tabulate_options(group: str, names: list[str], page: str) -> str:
-    rows = []
-    for name in names:
-        rows.append([_link_option(group, name, page), prose(_read_header(list_files(group)[name])[0], page)])
-    return table("options", [code(f"{group}="), "description"], rows)
-
-
-def _list_groups(page: str) -> list[str]:
-    """Return a section for each of the smaller groups that a page lists."""
-    parts = []
-    for group in GROUPS:
-        if find_overview(group).startswith(f"{page}#"):
-            parts += [f"### {group}", _tabulate_options(group, list(list_files(group)), page)]
-    return parts
-
-
-def _read_families() -> dict[str, list[str]]:
-    """Return the algorithms of each family in the README's table. An option has the family of the one it extends."""
-    family_of = {}
-    for rows in re.findall(r"^\| family \| .*?\n\n", (ROOT / "README.md").read_text("utf-8"), re.M | re.S):
-        for row in rows.strip().splitlines()[2:]:
-            cells = row.strip("| ").split(" | ")
-            family_of |= dict.fromkeys(re.findall(r"`(\w+)`", cells[-1]), cells[0])
-    for name in list_files("algorithm"):
-        family_of.setdefault(name, family_of.get(_find_base("algorithm", name) or "", "other"))
-    families: dict[str, list[str]] = {}
-    for name, family in family_of.items():
-        families.setdefault(family, []).append(name)
-    return families
-
-
-def algorithms() -> str:
-    """Return the overview of the algorithms, by family, and of their parts."""
-    page = OVERVIEWS["algorithm"]
-    parts = []
-    for family, names in _read_families().items():
-        parts += [f"## {family.capitalize()}", _tabulate_options("algorithm", names, page)]
-    return "\n\n".join([*parts, "## Parts of algorithms", *_list_groups(page)])
-
-
-def hardware() -> str:
-    """Return the overview of real and simulated hardware, and of the parts of the latter."""
-    page = OVERVIEWS["hardware"]
-    simulated = [name for name in list_files("hardware") if ".simulated." in (find_target("hardware", name) or "")]
-    real = [name for name in list_files("hardware") if name not in simulated]
-    parts = ["## Real", _tabulate_options("hardware", real, page)]
-    parts += ["## Simulated", _tabulate_options("hardware", simulated, page)]
-    return "\n\n".join([*parts, "## Parts of simulated hardware", *_list_groups(page)])
-
-
-def problems() -> str:
-    """Return the overview of the problems."""
-    return _tabulate_options("problem", list(list_files("problem")), OVERVIEWS["problem"])
-
-
-def options() -> str:
-    """Return the settings of every run, and the groups that have no overview of their own."""
+def tabulate_common_settings() -> str:
+    """Return the table of the settings that every run has."""
     rows: Rows = {}
     for setting in settings((CONF / "config.yaml").read_text("utf-8")):
         if not setting.name.startswith("hydra"):
             rows[setting.name] = setting.value, setting.comment
-    return "\n\n".join(["### Settings of every run", tabulate_settings(rows, OPTIONS), *_list_groups(OPTIONS)])
+    return tabulate_settings(rows, OPTIONS)

@@ -1,4 +1,4 @@
-"""What docs/site generates: a page for every option, the nested public members, and the environment variables."""
+"""What docs/site generates: the catalogues, a page for every option, and the nested public members."""
 
 import html
 import re
@@ -12,6 +12,8 @@ from urllib.parse import unquote
 
 import pytest
 from composed import config, setup
+
+from harness.settings.folders import GROUPS
 
 ROOT = Path(__file__).parents[2]
 OPTIONS = [
@@ -48,11 +50,29 @@ def find_variables():
     return names - NO_VARIABLES
 
 
-def test_the_page_of_environment_variables_has_all_that_the_source_uses(site_module):
+def test_the_committed_catalogues_are_current(site_module):
+    catalogues = site_module("catalogues")
+    for page in catalogues.PAGES:
+        assert page.read_text() == catalogues.update_text(page), "run `python docs/site/catalogues.py`"
+
+
+def test_every_option_has_one_row_in_the_catalogues(site_module):
     listed = []
-    for rows in site_module("environment_variables").SECTIONS.values():
-        for names, _, _ in rows:
-            listed += names.split()
+    for page in site_module("catalogues").PAGES:
+        listed += re.findall(r"^\| \[`\w+`\]\(\.\./\.\./(\S+)\) \| \S", page.read_text(), re.M)
+    files = [path for group in GROUPS for path in ROOT.glob(f"conf/{group}/*.yaml")]
+    assert sorted(ROOT / name for name in listed) == sorted(files)
+
+
+def test_a_description_is_not_read_as_markdown(site_module):
+    escaped = site_module("catalogues").escape_text("|w_i| * <b> _a_ `_target_`")
+    assert escaped == r"\|w_i\| \* \<b> \_a\_ `_target_`"
+
+
+def test_the_page_of_environment_variables_has_all_that_the_source_uses():
+    listed = []
+    for names in re.findall(r"^\| `(.+?)` \|", (ROOT / "docs/reference/environment.md").read_text(), re.M):
+        listed += names.split("`, `")
     used = find_variables()
     assert {"TWINCLOCK_DATA", "NUMBA_CACHE_DIR", "SLURM_PROCID", "WANDB_TAGS", "CXX"} <= used
     assert [name for name in sorted(used) if not any(fnmatch(name, pattern) for pattern in listed)] == []
