@@ -3,6 +3,9 @@
 A measurement consists of a few rounds, and each round times every step with new workers. On a shared host, some
 workers take twice as long as others for the same step, although no other program is seen on their cores. Such
 influences only ever add time. So a time is doubted if it lies far above one that the same step has been seen to take.
+
+Workers are not compared with each other if they share cores, or if some have slow cores. A native kernel is timed again
+in new threads, but not in a new process.
 """
 
 from collections.abc import Sequence

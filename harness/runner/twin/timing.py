@@ -3,6 +3,9 @@
 A machine's speed changes within seconds. So the steps of a run and of its baselines take turns in short slices
 (`step_slices.py`), in a few rounds with new workers. Steps that cannot share workers follow each other in a round.
 If `rounds.py` doubts the result, all rounds are repeated.
+
+Steps cannot share workers if only one of them is a native kernel, or with loaders, streams, large models, data policies
+that move rows, or losses that communicate. The speedup is then less certain.
 """
 
 import time
