@@ -18,8 +18,7 @@ def commands() -> str:
     with ThreadPoolExecutor() as pool:
         texts = pool.map(_help, COMMANDS)
     return "\n".join(
-        f"### twinclock {word}\n{folded('Its help', fenced(text))}"
-        for word, text in zip(COMMANDS, texts, strict=True)
+        f"### twinclock {word}\n{folded('Its help', fenced(text))}" for word, text in zip(COMMANDS, texts, strict=True)
     )
 
 
