@@ -131,6 +131,11 @@ class Target(Component):
         crossing = self._find_crossing(self._join([initial], probes))
         return crossing is not None and crossing.is_decided
 
+    def find_deciding_samples(self, initial: _Row, probes: Sequence[_Row]) -> float:
+        """Return the samples at which the crossing of the probes so far is decided; infinity if they have none."""
+        crossing = self._find_crossing(self._join([initial], probes))
+        return math.inf if crossing is None else DECIDING_GROWTH * crossing.samples
+
     def _interpolate(self, curve: Sequence[_Row], crossing: Crossing, has_probes: bool) -> dict[str, Any]:
         """Return the time, epochs, steps and bytes at a crossing. A target met by the initial model has no rate."""
         number = math.ceil(crossing.position)

@@ -41,6 +41,7 @@ class Fabric:
         sent_bytes: payload that each rank has handed in for others.
         repeated_bytes: the part of `sent_bytes` that an execution before a restart has counted already.
         sent: the payload by rank and step, for ranks whose steps are counted.
+        group_sizes: the numbers of ranks that have taken part in one exchange.
         host_bytes: the part of `sent_bytes` that has passed from a GPU through the host.
         direct_pairs: the ranks whose messages go over NCCL, while others pass through the host; None if there is no
             such choice, as between CPUs and in a user's script.
@@ -56,6 +57,7 @@ class Fabric:
         self.host_bytes = [0] * num_ranks
         self.repeated_bytes = [0] * num_ranks
         self.sent = defaultdict[int, SentLog](SentLog)
+        self.group_sizes: set[int] = set()
         self.direct_pairs: Pairs | None = None
         self.has_timeouts = True  # False if ranks may wait for an absent worker, which takes any time
         self.sizing: Sizing | None = None
@@ -89,6 +91,7 @@ class Fabric:
         """Count the payload that a rank contributes; see `SentLog.add`."""
         self.sent_bytes[rank] += size_bytes
         self.sent[rank].add(size_bytes, group)
+        self.group_sizes.add(len(group or ()))
 
     def simulated(self, ranks: np.ndarray) -> np.ndarray:
         """Return the simulated ranks of a group, as ranks in the group. This class simulates all of them."""

@@ -100,6 +100,20 @@ class SimulatedPlace(MemoryPlace):
         return self._machine.monitor.probes_from
 
     @override
+    def wait_for_probe(self, step: int, probe_samples: int | None) -> None:
+        """Wait for the probe, unless that might change the time to the target.
+
+        If every exchange needs all ranks, it waits for the slowest one anyway. Otherwise the worker waits only for a
+        probe that may confirm a crossing, whose time is known by then.
+        """
+        machine = self._machine
+        machine.probe_wait.count_arrival(step)
+        if probe_samples is None or self.probes_from > probe_samples or self.mortal_ranks:
+            return
+        if machine.fabric.group_sizes == {machine.num_ranks} or probe_samples >= machine.monitor.decides_from:
+            machine.probe_wait.wait(step, lambda: self.probes_from > probe_samples)
+
+    @override
     def add(self, counter: str, amount: int) -> int:
         self._machine.engine.sync()
         before = self._machine.counters.get(counter, 0)

@@ -15,6 +15,7 @@ from hardware.simulated.engine.engine import Engine
 from hardware.simulated.engine.pause import Pause
 from hardware.simulated.engine.turns import Locks, Meeting
 from hardware.simulated.execution.clock_start import ClockStart
+from hardware.simulated.execution.probe_wait import ProbeWait
 from hardware.simulated.execution.real_values import RealValues
 from hardware.simulated.shared_memory.memory import SharedMemory
 from hardware.simulated.shared_memory.shared_models import SharedModels
@@ -77,6 +78,7 @@ class Machine:
         self.store = SimulatedStore(self.engine)
         self.start = ClockStart(self.engine)
         self.meeting = Meeting(self.engine)
+        self.probe_wait = ProbeWait(self.engine, self.num_ranks - self.num_servers)
         self.wake_up = Signal()  # the next call of `Place.wake_resting`
         self.untimed = UntimedCollectives(self.engine)
         self.locks = Locks(self.engine, self.transfer_s)

@@ -1,5 +1,6 @@
 """The interface through which hardware passes progress and snapshots to the runner during a run."""
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
@@ -65,6 +66,11 @@ class Monitor:
     def probes_from(self) -> float:
         """The sample count from which probes are still needed; infinite once the target is met. It never falls."""
         return 0.0
+
+    @property
+    def decides_from(self) -> float:
+        """The sample count from which a probe may confirm that the target was met; infinite until it seems met."""
+        return math.inf
 
     @property
     def is_stopping(self) -> bool:

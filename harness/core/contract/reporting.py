@@ -34,6 +34,14 @@ class PlaceReporting(ABC):
         """The last value of `Monitor.probes_from` that this worker knows. Reading it takes no run time."""
         return 0.0
 
+    def wait_for_probe(self, step: int, probe_samples: int | None) -> None:  # noqa: B027 - real workers go on
+        """Wait until the probe of the previous step is evaluated, since it may end the run. This takes no run time.
+
+        Args:
+            step: the number of the step that this worker in lockstep is about to take.
+            probe_samples: the sample count of that probe; None if the previous step has reached none.
+        """
+
     def write_rows(self) -> None:  # noqa: B027 - real workers would have to pause for it
         """Evaluate and record the snapshots taken so far, since a resumed run cannot take them again."""
 

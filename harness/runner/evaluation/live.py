@@ -125,6 +125,11 @@ class Live(Monitor):
 
     @property
     @override
+    def decides_from(self) -> float:
+        return self.probes.decides_from
+
+    @property
+    @override
     def is_stopping(self) -> bool:
         return self._is_stopping
 
@@ -356,19 +361,20 @@ class Live(Monitor):
         point = self._waiting[0]
         if not self._is_on_workers:
             self._cancelling.check()
-        if point is self._initial:
-            values = self.initial_metrics()
-        else:
-            coming = [waiting for waiting in self._waiting if waiting is not self._initial]
-            self.evaluator.look_ahead(self._points.drop_known(coming))
-            metrics, spread = self._points.evaluate(point, self.evaluator.metrics)
-            are_own = self._setup.algorithm.known_settings.evaluate != "outer"
-            values = {**metrics, **spread} if are_own else {**metrics}
-            if spread and self._setup.settings.evaluate_replicas:
-                values |= evaluate_replicas(self._setup, point, self.evaluator.metrics)
+        values = self.initial_metrics() if point is self._initial else self._evaluate_row(point)
         self._metrics[_make_key(point)] = values
         del self._waiting[0]
         return stamp_point(point)
+
+    def _evaluate_row(self, point: Point) -> dict[str, float]:
+        coming = [waiting for waiting in self._waiting if waiting is not self._initial]
+        self.evaluator.look_ahead(self._points.drop_known(coming))
+        metrics, spread = self._points.evaluate(point, self.evaluator.metrics)
+        are_own = self._setup.algorithm.known_settings.evaluate != "outer"
+        values = {**metrics, **spread} if are_own else {**metrics}
+        if spread and self._setup.settings.evaluate_replicas:
+            values |= evaluate_replicas(self._setup, point, self.evaluator.metrics)
+        return values
 
     def _make_row(self, before: Row | None, stamp: Observation) -> Row:
         values = self._metrics.get(_make_key([stamp]), {})

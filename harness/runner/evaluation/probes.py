@@ -31,6 +31,7 @@ class Probes:
     Attributes:
         rows: the evaluated probes, with the same keys as the rows of a history.
         wanted_from: the sample count from which probes are still needed; infinite once they have decided.
+        decides_from: see `Monitor.decides_from`.
     """
 
     def __init__(
@@ -61,6 +62,7 @@ class Probes:
         self.rows = [*rows]
         self._earlier = len(rows)
         self.wanted_from = math.inf if rows and self._have_decided() else 0.0
+        self.decides_from = self._find_deciding_samples()
         self._open: dict[int, Point] = {}  # the probes that some worker has not reached yet, by index
         self._waiting: dict[int, Point] = {}
         self._evaluated: dict[int, Metrics] = {}
@@ -91,6 +93,7 @@ class Probes:
                 values = self._evaluated[number] = {**metrics, **spread}
                 self.rows.append(self._row_of(stamp_point(point), values))
                 self.wanted_from = math.inf if self._have_decided() else self._grid[number] + 1
+                self.decides_from = self._find_deciding_samples()
             del self._waiting[number]
         for number in [each for each in [*self._open] if self._grid[each] < self.wanted_from]:
             self._open.pop(number, None)
@@ -109,6 +112,15 @@ class Probes:
     def describe_stall(self) -> str:
         """Return why the run is given up; "" if it is not."""
         return describe_stall(self._target, self._initial(), self.rows) if self._may_give_up and self.rows else ""
+
+    def _find_deciding_samples(self) -> float:
+        """Return the last point of the grid up to the samples that decide, since a step may end beyond its point."""
+        if not (self._may_give_up and self.rows):
+            return math.inf
+        samples = self._target.find_deciding_samples(self._initial(), self.rows)
+        if samples == math.inf:
+            return math.inf
+        return max((point for point in self._grid if point <= samples), default=0)
 
     def _have_decided(self) -> bool:
         """Return whether the probes so far have decided the crossing, or show that the run has stalled."""

@@ -18,6 +18,7 @@ from harness.core.checkpoints.named import NamedState
 from harness.core.contract.place import Place
 from harness.core.program.program import Program
 from harness.core.worker.observing.observer import Observer
+from harness.core.worker.observing.points import Points
 from harness.core.worker.saving.checkpointer import Checkpointer
 from harness.core.worker.saving.limits import Limits
 from harness.core.worker.saving.tracked import Tracked
@@ -37,12 +38,25 @@ class _StepVote:
         self._place = place
         self._last = 0
 
+    @property
+    def next_step(self) -> int:
+        """The number of this worker's next step."""
+        return self._last // 2 + 1
+
     def decide_next(self, wish: bool) -> bool:
         """Return whether the interval ends before this worker's next step. Its wish counts if it comes first."""
-        step = self._last // 2 + 1
+        step = self.next_step
         ends = self._place.swap("step", self._last, 2 * step + wish) == 2 * step + 1
         self._last = 2 * step + ends
         return ends
+
+
+def _list_awaited_probes(program: Program) -> Points | None:
+    """Return the probes that may end the run; None if none does, or if waiting would change what the workers do."""
+    ends_at_probe = program.ending is not None and program.ending.at_target
+    if not ends_at_probe or program.algorithm.needs_shared_memory or program.timetable is not None:
+        return None
+    return Points(program.probes, reports_all=True)
 
 
 class State:
@@ -69,6 +83,8 @@ class State:
         self._runtime = self._tracked.runtime
         self._limits = Limits(place, program, observer.feedback)
         self._vote = _StepVote(place)
+        self._observer = observer
+        self._awaited_probes = _list_awaited_probes(program)
         self._checkpointer: Checkpointer | None = None
         if attempt.folder is not None:
             self._checkpointer = Checkpointer(place, program, attempt.folder, self._tracked)
@@ -157,8 +173,7 @@ class State:
         if self._checkpointer is not None:
             self._epochs = self._checkpointer.begin()
         while True:
-            self._is_in_interval = True
-            self._has_stepped = False
+            self._begin_interval()
             try:
                 yield
             finally:
@@ -182,6 +197,10 @@ class State:
         if is_due:
             self._place.add("cuts", 1)
         return is_due
+
+    def _begin_interval(self) -> None:
+        self._is_in_interval = True
+        self._has_stepped = False
 
     def _end_interval(self) -> bool:
         """Wait for all ranks, save a checkpoint if one is due, and return whether the interval was the last."""
@@ -257,12 +276,20 @@ class State:
         self._epochs = epochs
         if self._keeps_last:
             self._is_at_last_step = self._is_last_step(epochs, step_samples or self._tracked.step_samples)
+        if self._awaited_probes is not None:
+            self._wait_for_probe(self._awaited_probes)
         wish = self._has_stepped and (self._wants(lambda: epochs) or self._is_at_last_step)
         self._has_stepped = True
         is_due = self._vote.decide_next(wish)
         if is_due:
             self._place.add("cuts", 1)
         return is_due
+
+    def _wait_for_probe(self, probes: Points) -> None:
+        """Let the hardware wait for the last step's probe, so that it ends the run whichever worker is the fastest."""
+        passed = probes.pass_until(self._observer.curves.samples)
+        probe_samples = probes.samples[passed[-1]] if passed and self._has_stepped else None
+        self._place.wait_for_probe(self._vote.next_step, probe_samples)
 
     def _is_last_step(self, epochs: float, step_samples: int) -> bool:
         """Return whether this step may differ in a run with a larger budget, and so needs a checkpoint before it."""
