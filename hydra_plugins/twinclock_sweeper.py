@@ -21,6 +21,7 @@ class TwinclockSweeper(Sweeper):
         resume: whether the folder holds a sweep to continue or to extend.
         n_jobs: the most simulated jobs that run at once; None for one on each free core.
         only_like: the numbers of the jobs that an extension repeats with further seeds; None to add all new jobs.
+        train_once: whether jobs that differ only in their timing share one training; "auto" if all code is built in.
     """
 
     def __init__(
@@ -30,6 +31,7 @@ class TwinclockSweeper(Sweeper):
         resume: bool,
         n_jobs: int | None = None,
         only_like: Sequence[int] | None = None,
+        train_once: bool | str = "auto",
     ) -> None:
         self._max_batch_size = max_batch_size
         self._params = params or {}

@@ -14,7 +14,8 @@ torch_backend/  the `torch.distributed` backend, through which ranks call the ea
 execution/      builds these parts from the settings, and runs a program on them
 prediction/     the time and memory of a step with fake tensors
 timed_as/       trains a small model with the predicted times of a large one
-machine.py      chooses between the last three
+tapes/          records a training, and times it on other machines
+machine.py      chooses between training, a prediction and `timed_as`
 
-An ordinary run imports neither `prediction/` nor `timed_as/`.
+An ordinary run imports none of `prediction/`, `timed_as/` and `tapes/`.
 """

@@ -75,10 +75,9 @@ class Dependencies:
     def __init__(self, components: Sequence[Any], runs_dir: Path, inputs: Sequence[tuple[str, Path]] = ()) -> None:
         self._components = components
         self._runs_dir = os.path.abspath(runs_dir)
-        named = [module for each in components for module in _modules_of(each) if reads.is_users(module)]
-        for module in named:
+        for module in _list_users_modules(components):
             reads.watch(module)
-        self.has_user_code = bool(named) or components[0].runs_user_code
+        self.has_user_code = has_user_code(components)
         self._first: dict[str, str] = {}
         self._input_trees = set()  # an input needs no second stamp for being mentioned
         for setting, path in inputs:
@@ -280,6 +279,18 @@ def users_sources() -> dict[str, str]:
     return {file: stamp for file, stamp in files.items() if stamp and _is_loose(file)}
 
 
+def has_user_code(components: Sequence[Any]) -> bool:
+    """Return whether any of a run's components, of which the problem is the first, is not all built in."""
+    return bool(_list_users_modules(components)) or components[0].runs_user_code
+
+
+def _list_users_modules(components: Sequence[Any]) -> list[str]:
+    modules: list[str] = []
+    for component in components:
+        modules += filter(reads.is_users, _modules_of(component))
+    return modules
+
+
 def _modules_of(component: Any) -> Iterator[str]:
     """Yield the modules of a component's class, of its parts, and of the imported classes that its settings name."""
     yield type(component).__module__
@@ -312,7 +323,7 @@ def _loaded_code() -> Iterator[tuple[str, str]]:
 
 def _mentioned(components: Sequence[Any], sources: list[str]) -> Iterator[str]:
     """Yield an entry for each path and environment variable that the components or the user's code mention."""
-    named = {module for each in components for module in _modules_of(each) if reads.is_users(module)}
+    named = set(_list_users_modules(components))
     settings = texts_in([*map(asdict, components)]) - {".", ".."}
     paths = {*existing(texts_in(components) - {".", ".."}, [Path()])}
     for file in {*sources, *(file for name, file in _module_files() if name in named)}:

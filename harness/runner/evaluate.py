@@ -70,7 +70,7 @@ def evaluate_run(executed: Executed, info: RunInfo) -> Outcome:
         live.trains and execution.failure is None and not find_missing_model(execution.observations, setup.num_workers)
     )
     has_weights = is_trained and setup.settings.weights.save and live.last and not program.evaluates_on_workers
-    write_weights = partial(_write_weights, setup, live.last, home) if has_weights else None
+    write_weights = partial(write_final_weights, setup, live.last, home) if has_weights else None
     saving_failure = _save_weights(write_weights, home) if write_weights and home else None
     if execution.may_hold_locks:
         live.forgo_evaluations()
@@ -221,7 +221,8 @@ def _lift_other_limits(advice: Summary, setup: Setup) -> Summary:
     return {key: text.replace("budget.epochs=", f"{lifted}budget.epochs=") for key, text in advice.items()}
 
 
-def _write_weights(setup: Setup, last: Point, home: Path | None, folder: Path) -> None:
+def write_final_weights(setup: Setup, last: Point, home: Path | None, folder: Path) -> None:
+    """Write the model of the last snapshots into `folder`, whose files are then moved to `home`."""
     seen = join_snapshots(last)[0]
     models = Evaluator(setup.problem, setup.settings.seed).models(seen)
     write_models(setup.problem, models, {name for each in seen.buffers.values() for name in each}, home, folder)

@@ -18,7 +18,7 @@ from harness.runner.evaluation.live import Live
 from harness.runner.kinds import choose_kind
 from harness.runner.program.making import make_program
 from harness.runner.program.timed_as import why_untimed
-from harness.runner.resume.attempts import Attempts
+from harness.runner.resume.attempts import Attempts, Execute
 from harness.runner.setup import Setup
 from harness.state.part_states import fingerprint_classes
 from harness.state.parts import find_users_parts
@@ -32,6 +32,7 @@ def execute_run(
     curves: Curves,
     watch: Callable[[int], None] | None = None,
     interlude: Interlude | None = None,
+    execute: Execute | None = None,
 ) -> Executed:
     """Start the workers, and wait until they have returned. A failure of theirs is returned in the execution.
 
@@ -40,6 +41,7 @@ def execute_run(
         curves: receives new rows during the run.
         watch: a callback for the number of samples processed. It may end the run by raising `KeyboardInterrupt`.
         interlude: other work for which real workers pause, such as the slices of `baselines/slices.py`.
+        execute: takes the place of `Hardware.execute`.
     """
     free_earlier_runs()
     home = curves.folder if setup.settings.weights.save else None
@@ -61,7 +63,7 @@ def execute_run(
         initial = fingerprint_classes(parts)
         live.interlude = interlude or Interlude()
         with closing(live.interlude):
-            execution = attempts.execute(program, live, progress.say)
+            execution = attempts.execute(program, live, progress.say, execute)
             if execution.failure is None:
                 try:
                     live.interlude.finish()

@@ -1,10 +1,12 @@
 """Carries out one run in six steps: build, check, baselines, execute, evaluate, record."""
 
+from collections.abc import Callable
 from pathlib import Path
 
 from omegaconf import DictConfig
 from rich.console import Console
 
+from harness.core.contract.monitor import Interlude
 from harness.data_files.phases import show_phases
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Summary
@@ -24,14 +26,19 @@ from harness.runner.twin.measuring import add_own_steps
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
 
+Train = Callable[[Setup, RunInfo, Progress, Curves, Interlude | None], Outcome]
 
-def run_config(config: DictConfig, screen: Console | None = None, resumes: bool = False) -> Summary:
+
+def run_config(
+    config: DictConfig, screen: Console | None = None, resumes: bool = False, train: Train | None = None
+) -> Summary:
     """Do one run, with its baselines, leave its record in Hydra's output directory, and return its summary.
 
     Args:
         screen: a terminal for progress bars, if everything else is printed to a log.
         resumes: whether to continue the run in that directory, as the setting `resume` does. A run with checkpoints
             also continues if its command is repeated (docs/guides/checkpoints.md).
+        train: takes the place of `train_and_evaluate`, for a job that may reuse the training of another.
 
     Raises:
         TwinclockError: if the run fails; the record then has the error and the results up to it.
@@ -56,8 +63,7 @@ def run_config(config: DictConfig, screen: Console | None = None, resumes: bool 
                 baselines = find_baselines(setup, progress, curves.folder)  # 3. baselines
                 recording.track_baseline(baselines.references)
                 curves.estimate_factor = baselines.estimate_factor
-                executed = execute_run(setup, info.name, progress, curves, interlude=baselines.slices)  # 4. execute
-                outcome = evaluate_run(executed, info)  # 5. evaluate
+                outcome = (train or train_and_evaluate)(setup, info, progress, curves, baselines.slices)  # 4 and 5
             except (Exception, KeyboardInterrupt) as failure:
                 outcome = make_failed_outcome(info, failure)
             else:
@@ -66,6 +72,14 @@ def run_config(config: DictConfig, screen: Console | None = None, resumes: bool 
                 references = baselines.references
             recording.finish(outcome, references)  # 6. record
         return recording.show_summary(outcome, console)
+
+
+def train_and_evaluate(
+    setup: Setup, info: RunInfo, progress: Progress, curves: Curves, interlude: Interlude | None
+) -> Outcome:
+    """Do steps 4 and 5 of a run. A failure of the workers is in the outcome."""
+    executed = execute_run(setup, info.name, progress, curves, interlude=interlude)  # 4. execute
+    return evaluate_run(executed, info)  # 5. evaluate
 
 
 def execute_and_record(

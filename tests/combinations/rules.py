@@ -10,6 +10,7 @@ import pytest
 import torch
 from omegaconf import OmegaConf
 from safetensors.torch import load_file
+from taped_runs import read_results
 
 from harness.commands.tune.arguments import parsed
 from harness.commands.tune.cases import rows_of
@@ -176,6 +177,14 @@ def check_job_of_sweep_equals_run_alone(case: Case) -> None:
     assert job.config == case.first.config
     for of_job, alone in zip([job.summary, *job.rows], [case.first.summary, *case.first.rows], strict=True):
         assert _keep_results(of_job) == _keep_results(alone)
+
+
+def check_played_job_equals_true_run(case: Case) -> None:
+    """A job that times the training of another network has the results of its own training, bit for bit."""
+    if case.trains and case.is_simulated and case.draw.dice.happens("tape", 0.5):
+        played = case.run_from_tape()
+        if played is not None:
+            assert read_results(played.folder) == read_results(case.timed.folder)
 
 
 def check_run_that_blew_up_has_no_speedup(case: Case) -> None:

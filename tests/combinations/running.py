@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from commands import CALIBRATION
+from taped_runs import SharedTape
 
 from tests.combinations.drawing import DEATH, Draw
 from tests.combinations.options import Settings, find_class, format_overrides, is_simulated
@@ -71,6 +72,13 @@ class Case:
         folders = [*self._directory.glob("sweep/1-*")]
         assert folders, done.output
         return replace(done, folder=folders[0], summary=json.loads((folders[0] / "summary.json").read_text()))
+
+    def run_from_tape(self) -> Run | None:
+        """Return `timed` as it is played from a training on the draw's own network; None if it has to train."""
+        changes = {"baseline": "none"} | self.choose_target()
+        self.script.append("# the run on the slower network was also played from a tape of the drawn network")
+        tape = SharedTape(self._format_draw(changes), self._directory)
+        return tape.play(self._format_draw(changes | self.choose_other_times()))
 
     def read_baseline(self, run: Run) -> dict[str, Any]:
         """Return the summary of a run's sequential baseline."""

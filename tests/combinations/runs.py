@@ -16,7 +16,7 @@ from commands import command
 from omegaconf import OmegaConf
 
 from harness.errors import TwinclockError
-from harness.runner.run import run_config
+from harness.runner.run import Train, run_config
 from harness.settings.composing import composed
 from harness.settings.invocation import Invocation, restored
 from harness.settings.mistakes import say
@@ -91,7 +91,7 @@ def run_in_new_process(arguments: Sequence[str], directory: Path) -> Run:
     return _read_run(arguments, done.returncode, done.stdout + done.stderr, folder)
 
 
-def run_in_this_process(overrides: Sequence[str], directory: Path) -> Run:
+def run_in_this_process(overrides: Sequence[str], directory: Path, train: Train | None = None) -> Run:
     """Do what the command does for a new single run, without loading modules and kernels again."""
     folder = Path(tempfile.mkdtemp(prefix="run-", dir=directory))
     output = io.StringIO()
@@ -100,7 +100,7 @@ def run_in_this_process(overrides: Sequence[str], directory: Path) -> Run:
         config = composed(overrides, as_hydra=True)
         Invocation.current().move_to(folder)
         try:
-            run_config(OmegaConf.masked_copy(config, [key for key in config if key != "hydra"]))
+            run_config(OmegaConf.masked_copy(config, [key for key in config if key != "hydra"]), train=train)
         except TwinclockError as error:
             say(str(error), getattr(error, "details", ""))
             status = 1

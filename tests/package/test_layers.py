@@ -26,10 +26,15 @@ CORE = (
 )
 SIMULATOR = (  # each part of hardware/simulated imports only from those before it
     *("engine", "torch_tools", "watchdog", "network", "costs", "communication", "devices", "shared_memory"),
-    *("torch_backend", "execution", "prediction", "timed_as", "machine.py"),
+    *("torch_backend", "execution", "prediction", "timed_as", "tapes", "machine.py"),
 )
 REAL = ("cores", "timing", "transport", "backend", "control", "workers", "world")  # the folders of hardware/real
-OPTIONAL = ("hardware.simulated.prediction", "hardware.simulated.timed_as", "hardware.launcher")
+OPTIONAL = (
+    "hardware.simulated.prediction",
+    "hardware.simulated.timed_as",
+    "hardware.simulated.tapes",
+    "hardware.launcher",
+)
 ABOVE_FLOOR = (*(f"harness.{folder}" for folder in (*BETWEEN, *ROOF)), "experiments", "tests")
 FORBIDDEN = {  # package -> what of this project it may not import
     "algorithms": (*ABOVE_FLOOR, "hardware"),
@@ -172,7 +177,9 @@ def test_an_ordinary_run_imports_no_optional_part_of_the_hardware():
     for package in ("algorithms", "hardware", "harness"):
         for path in sources(package):
             name = ".".join(path.relative_to(ROOT).with_suffix("").parts)
-            if path != chooser and not within(name, [*OPTIONAL, *commands, "harness.deprecated"]):
+            if path != chooser and not within(
+                name, [*OPTIONAL, *commands, "harness.commands.sweeps.taped_job", "harness.deprecated"]
+            ):
                 assert not [module for module in imports(path) if within(module, [*OPTIONAL, *commands])], path
     at_import = [node.module for node in parsed(chooser).body if isinstance(node, ast.ImportFrom)]
     assert not [module for module in at_import if within(module, OPTIONAL)]

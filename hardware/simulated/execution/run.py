@@ -78,7 +78,7 @@ def run_program(
             if hardware.start_s:
                 place.spend(hardware.start_s, idle=True)
             with reporting_death(workers[-1], machine):
-                program.run(workers[-1])
+                follower.run_worker(workers[-1], program, place)
 
     def look() -> None:
         progress(max(follower.count_samples(machine), machine.counters["advanced"]))

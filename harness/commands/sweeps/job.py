@@ -15,6 +15,7 @@ from harness.commands.sweeps.journal import Ended, Status
 from harness.commands.sweeps.lines import print_job
 from harness.commands.sweeps.log import LOG, redirect_output, terminal
 from harness.commands.sweeps.objective import DEFAULT, get_worst_objective, read_objective
+from harness.commands.sweeps.tape_folder import begin_job
 from harness.compare.grouping.quantities import step_samples
 from harness.environment.claims import are_claims_shared
 from harness.environment.hidden import scrubbed
@@ -44,7 +45,7 @@ def _run_job(config: DictConfig, key: str, raises: bool) -> float:
     directory = Invocation.current().directory
     try:
         with _screen() as screen, redirect_output(directory / LOG), _failure_in_log():
-            summary = run_config(config, screen)
+            summary, trained_by = _run_or_reuse(config, screen)
             value = read_objective(summary, key)
     except KeyboardInterrupt:
         _end("interrupted", start_s, directory, "")
@@ -54,8 +55,27 @@ def _run_job(config: DictConfig, key: str, raises: bool) -> float:
         if raises:
             raise
         return get_worst_objective()
-    _end("finished", start_s, directory, _result(summary, key))
+    origin = "" if trained_by is None else f" (trained by job {trained_by})"
+    _end("finished", start_s, directory, _result(summary, key) + origin)
     return value
+
+
+def _run_or_reuse(config: DictConfig, screen: Console | None) -> tuple[Summary, int | None]:
+    """Return the summary of a job, and the number of the job whose training it has timed, if it has not trained."""
+    number = _get_number(Invocation.current().hydra)
+    waiting = begin_job(number)
+    if waiting is None:
+        return run_config(config, screen), None
+    from harness.commands.sweeps.taped_job import TapedJob  # noqa: PLC0415 - other jobs need no tapes
+
+    job = TapedJob(number, waiting)
+    summary = run_config(config, screen, train=job.train)
+    return summary, job.trained_by
+
+
+def _get_number(hydra: Any) -> int:
+    report = hydra.callbacks.report
+    return hydra.job.num if report.get("number") is None else report.number
 
 
 @contextmanager
@@ -80,7 +100,7 @@ def _failure_in_log() -> Iterator[None]:
 def _end(status: Status, start_s: float, directory: Path, result: str) -> None:
     hydra = Invocation.current().hydra
     report = hydra.callbacks.report
-    number = hydra.job.num if report.get("number") is None else report.number
+    number = _get_number(hydra)
     varies = label(parsed(unless_read(hydra.overrides.task)), report.varies)
     folder = os.path.relpath(directory, report.directory)
     ended = Ended(number, varies, folder, status, time.monotonic() - start_s, result)

@@ -22,6 +22,7 @@ from harness.commands.sweeps.fitting import Fitted, explain_omissions, fit_setti
 from harness.commands.sweeps.log import terminal
 from harness.commands.sweeps.matching import Matcher, Settings, read_settings
 from harness.commands.sweeps.saved import ONLY_LIKE, SavedJob, SavedSweep
+from harness.commands.sweeps.shared_training import Training, identify_training
 from harness.commands.sweeps.typed_values import read_values
 from harness.commands.unneeded_devices import needs_devices
 from harness.environment.sizes import JOBS
@@ -53,6 +54,7 @@ class Job:
         runs_alone: whether no other job may run beside it.
         is_new: whether the sweep's folder does not know the job yet.
         avoids_devices: whether the job leaves the sweep's process if that sees the GPUs.
+        training: what the job may share with others; None if it always trains by itself.
     """
 
     number: int
@@ -63,6 +65,7 @@ class Job:
     runs_alone: bool = True
     is_new: bool = True
     avoids_devices: bool = False
+    training: Training | None = None
 
     def for_launcher(self) -> list[str]:
         """Return the job's overrides with its folder and number, since launchers number their jobs anew."""
@@ -89,6 +92,7 @@ class JobChecks:
         self.folders: dict[tuple[str, ...], tuple[int, str]] = {}  # the number in its check, and the folder for that
         self.runs_alone: dict[tuple[str, ...], bool] = {}
         self.avoids_devices: dict[tuple[str, ...], bool] = {}
+        self.trainings: dict[tuple[str, ...], Training | None] = {}
         self.settings: dict[tuple[str, ...], Settings] = {}
         self._options: dict[tuple[str, ...], Mapping[str, str]] = {}
 
@@ -333,6 +337,7 @@ def _check_job(checks: JobChecks, overrides: tuple[str, ...], number: int) -> Ma
             if isinstance(setup.problem, Supervised):
                 with suppress(UserError):  # the job reports that
                     setup.problem.import_code()  # `find_overwritten_file` looks at the files that this opens
+            checks.trainings[overrides] = identify_training(setup)
     except MISTAKES:
         raise
     except Exception:
@@ -381,7 +386,8 @@ def _make_job(checks: JobChecks, number: int, fitted: Fitted, folder: str = "") 
     folder = folder or checks.find_folder(fitted.overrides, number) or usual
     runs_alone = checks.runs_alone.get(fitted.overrides, True)
     job = Job(number, [*fitted.overrides], folder, label(given, varies), fitted.refusal, runs_alone)
-    return replace(job, avoids_devices=checks.avoids_devices.get(fitted.overrides, False))
+    avoids_devices = checks.avoids_devices.get(fitted.overrides, False)
+    return replace(job, avoids_devices=avoids_devices, training=checks.trainings.get(fitted.overrides))
 
 
 def choices(sweep: DictConfig, overrides: Sequence[str]) -> Mapping[str, Any]:

@@ -31,9 +31,13 @@ _DIED = "its process {}: see its log.txt, or resume the sweep with hydra.sweeper
 
 
 def run_side_by_side(
-    config: DictConfig, launch_job: LaunchJob, jobs: Sequence[Job], cores: list[int]
+    config: DictConfig, launch_job: LaunchJob, jobs: Sequence[Job], cores: list[int], order: Sequence[int] = ()
 ) -> list[JobReturn]:
-    """Run jobs on these cores, print their lines in their order, and return the results of those that did not die."""
+    """Run jobs on these cores, print their lines in their order, and return the results of those that did not die.
+
+    Args:
+        order: the numbers of the jobs in the order in which they begin, if that is another one.
+    """
     directory = Path(config.hydra.sweep.dir)
     returned: list[JobReturn] = []
     console = Terminal()
@@ -46,10 +50,11 @@ def run_side_by_side(
         progress.phase(title, len(jobs), of="jobs", rate="") as update,
     ):
         update(0)
-        results = pool.run_in_order(jobs)
+        by_number = {job.number: job for job in jobs}
+        results = {number: pool.run_in_order([by_number[number]]) for number in order or by_number}
         for num_ended, job in enumerate(jobs, start=1):
             try:
-                returned.append(next(results))
+                returned.append(next(results[job.number]))
             except ProcessDied as death:
                 _record_death(directory, job, death)
             if ended := journal.read(directory).get(job.number):

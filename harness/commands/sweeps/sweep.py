@@ -12,7 +12,7 @@ from omegaconf import DictConfig, OmegaConf
 
 from harness.calibration.in_use import share_calibration
 from harness.commands.job_server import wait_for_job_server
-from harness.commands.sweeps import journal
+from harness.commands.sweeps import journal, shared_training
 from harness.commands.sweeps.changed_files import explain_changed_files
 from harness.commands.sweeps.cores import choose_cores, choose_one_core, find_overwritten_file
 from harness.commands.sweeps.job import is_local
@@ -22,6 +22,7 @@ from harness.commands.sweeps.plan import Job, choices, plan
 from harness.commands.sweeps.resume import begin, extend, how_to_continue
 from harness.commands.sweeps.saved import HYDRA_FILE, SavedJob, SavedSweep
 from harness.commands.sweeps.side_by_side import LaunchJob, run_side_by_side
+from harness.commands.sweeps.tape_folder import open_tape_folder
 from harness.errors import require
 from harness.records.record import Record
 from harness.runner.resume.lock import lock_folder
@@ -59,6 +60,7 @@ def sweep(
     n_jobs = config.hydra.sweeper.get("n_jobs")
     is_count = n_jobs is None or (type(n_jobs) is int and n_jobs > 0)
     require(is_count, "hydra.sweeper.n_jobs", "must be > 0, or null for the free cores", n_jobs)
+    shared_training.read_setting(config)  # this refuses a wrong value before the folder exists
     directory = Path(config.hydra.sweep.dir)
     continues = config.hydra.sweeper.resume
     with ExitStack() as lock:
@@ -135,7 +137,11 @@ def _launched(
             _refuse(config, job)
     left = [job for job in jobs if job.number not in finished and not job.refusal]
     returned: list[JobReturn] = []
-    with _continuable(directory):
+    trainings = {job.number: job.training for job in left}
+    train_once = shared_training.read_setting(config)
+    keys = shared_training.group_jobs(trainings, train_once)
+    num_cores = 1
+    with _continuable(directory), open_tape_folder(directory, keys):
         shared = [job for job in left if not job.runs_alone]
         cores = choose_cores(config, len(shared))[:at_once]
         if launch_job is not None and len(cores) > 1:
@@ -143,7 +149,9 @@ def _launched(
                 fix = 'open it with "a" to let them run side by side'
                 Terminal().say(f'note: jobs run in turn, since your code keeps {file} open with the mode "w": {fix}')
             else:
-                returned += run_side_by_side(config, launch_job, shared, cores)
+                num_cores = len(cores)
+                order = shared_training.order_jobs([job.number for job in shared], keys, num_cores)
+                returned += run_side_by_side(config, launch_job, shared, cores, order)
                 left = [job for job in left if job.runs_alone]
         apart = [job for job in left if job.avoids_devices]
         if launch_job is not None and apart and holds_devices and not find_overwritten_file():
@@ -153,6 +161,10 @@ def _launched(
             while left:
                 some, left = left[:at_once], left[at_once:] if at_once else []
                 returned += launcher.launch([job.for_launcher() for job in some], initial_job_idx=some[0].number)
+    if train_once == "auto":
+        note = shared_training.suggest_setting(directory, trainings, num_cores)
+        if note:
+            Terminal().say(f"note: {note}")
     for each in returned:
         _ = each.return_value  # raises the job's error, if the user asked for tracebacks
     return returned

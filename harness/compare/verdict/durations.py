@@ -12,10 +12,25 @@ JOURNAL = "jobs.jsonl"  # a sweep's file with a line for each job that has ended
 
 
 def read_durations_s(runs: Sequence[Run]) -> dict[Path, float]:
-    """Return the wall time of each run by its folder, or 0 if unknown. That of a job includes its baselines."""
+    """Return the wall time of each run by its folder, or 0 if unknown. That of a job includes its baselines.
+
+    If some runs have timed the training of a job that is not among them, the first of them gets that job's time.
+    """
     jobs_s = {}
+    folders = {}
     for sweep in find_sweep_folders(runs):
         with suppress(OSError, LookupError, TypeError):  # a comparison needs no journal
             for job in read_lines(sweep / JOURNAL).entries:
                 jobs_s[sweep / job["folder"]] = job["took_s"]
-    return {run.directory: jobs_s.get(run.directory.absolute(), run.summary.get("time/wall_s", 0.0)) for run in runs}
+                folders[sweep, job.get("number")] = sweep / job["folder"]
+    counted = {run.id for run in runs}
+    durations_s = {}
+    for run in runs:
+        folder = run.directory.absolute()
+        trainer = run.manifest.get("facts", {}).get("trained_by")
+        if trainer and trainer["id"] not in counted:
+            counted.add(trainer["id"])
+            for sweep in find_sweep_folders([run])[:1]:
+                folder = folders.get((sweep, trainer["job"]), folder)
+        durations_s[run.directory] = jobs_s.get(folder, run.summary.get("time/wall_s", 0.0))
+    return durations_s

@@ -18,6 +18,8 @@ from harness.runner.evaluation.live import Live
 from harness.runner.resume.counts import add_counts_, restore_counts
 from harness.runner.setup import Setup
 
+Execute = Callable[[Program, Live], Execution]
+
 
 class Attempts:
     """The executions of one run.
@@ -42,18 +44,21 @@ class Attempts:
         self._fault = next((each for each in self._schedule if each.time_s > self.spent.total_s), None)
         self.attempt = Attempt(setup.settings.checkpoint, folder, start, self.spent, self._fault)
 
-    def execute(self, program: Program, live: Live, say: Callable[[str], None]) -> Execution:
+    def execute(
+        self, program: Program, live: Live, say: Callable[[str], None], execute: Execute | None = None
+    ) -> Execution:
         """Execute the program until no fault ends it, and return that execution. `live` has the earlier rows.
 
         Args:
             say: prints a line.
+            execute: takes the place of `Hardware.execute`.
         """
         with self._saving_on_sigterm(live):
             while True:
                 self.attempt = restore_counts(self.attempt, program, self._setup.machine.workers_offered)
                 live.begin(self.attempt)
                 program = replace(program, attempt=self.attempt, knows_initial_metrics=live.knows_initial_metrics)
-                execution = self._setup.machine.execute(program, live)
+                execution = (execute or self._setup.machine.execute)(program, live)
                 ended_host_s = time.perf_counter()
                 before = self.attempt.before(live.began_host_s)
                 load_s = execution.metrics.pop(LOAD_S, None)

@@ -1,0 +1,142 @@
+"""Plays a tape on a simulated machine. Each rank is an ordinary `Worker`, whose track takes the algorithm's place."""
+
+import struct
+from collections import Counter, deque
+from functools import lru_cache
+from typing import Any
+
+import torch
+from typing_extensions import override
+
+from hardware.simulated.communication import values
+from hardware.simulated.communication.channel import Channel
+from hardware.simulated.communication.exchange import Part
+from hardware.simulated.devices.device import ExchangeWork
+from hardware.simulated.devices.streams import Stream
+from hardware.simulated.engine.activity import Signal
+from hardware.simulated.execution.follower import Follower
+from hardware.simulated.execution.place import SimulatedPlace
+from hardware.simulated.execution.simulation import Simulation
+from hardware.simulated.tapes.tape import KEPT_MARKS, Handle, Request, Shape, Tape, Track, get_sender, list_objects
+from harness.core.program.program import Program
+from harness.core.worker import Worker
+
+# The snapshots of a play have times and counts, and this shard in place of a model.
+_PARAMETERS = torch.zeros(1)
+_INDICES = torch.zeros(1, dtype=torch.int64)
+
+
+class Player(Follower):
+    """Makes the requests of a tape. The run fails at the first answer that differs from the recorded one."""
+
+    def __init__(self, tape: Tape) -> None:
+        self._tape = tape
+
+    @override
+    def begin(self, simulation: Simulation) -> None:
+        simulation.machine.repeats._unpriced.append(self._tape.unpriced)
+
+    @override
+    def run_worker(self, worker: Worker, program: Program, place: SimulatedPlace) -> None:
+        track = self._tape.tracks[place.rank]
+        player = RankPlayer(worker, place, track)
+        for position, request in enumerate(track.requests):
+            if player.make_request(request) != request.answer:
+                when = f"after {position / len(track.requests):.0%} of its requests"
+                message = f"rank {place.rank} gets another answer from `{request.method}` {when}"
+                place._machine.engine.fail(message, placed=True)
+        place.measures = track.measures | place.measures
+        place.interleaving = track.interleaving
+
+
+class RankPlayer:
+    """Makes the requests of one rank. Those that had tensors get meta tensors, which have a shape and no values."""
+
+    def __init__(self, worker: Worker, place: SimulatedPlace, track: Track) -> None:
+        self._worker = worker
+        self._place = place
+        self._activity = place._machine.engine.current
+        self._objects = list_objects(worker)
+        self._marks: deque[Signal] = deque(maxlen=KEPT_MARKS)
+        self._works: deque[ExchangeWork] = deque(maxlen=track.kept_exchanges)
+        self._num_collectives = Counter[Channel]()
+        self._part: Part | None = None  # the result of the last `meet` or `post`, which `start` takes
+
+    def make_request(self, request: Request) -> object:
+        """Make a request, and return its answer."""
+        target = self if request.target is None else self._decode(request.target)
+        self._activity.uncharged = request.uncharged
+        result = getattr(target, request.method)(*map(self._decode, request.arguments), **dict(request.options))
+        self._activity.uncharged = 0
+        if isinstance(result, Signal):
+            self._marks.append(result)
+            return None
+        if isinstance(result, Channel | Stream):
+            self._objects.append(result)
+            return None
+        return result
+
+    def compute(self, charges: bytes) -> None:
+        """Charge operators one by one, so that each gets its own jitter and the sums round as in a true run."""
+        charge = self._place.timelines.charge
+        for launch_s, run_s in struct.iter_unpack("dd", charges):
+            charge(launch_s, run_s)
+
+    def pay(self) -> None:
+        """Pay a deferred charge."""
+        self._activity.now()
+
+    def meet(self, channel: Channel, rank: int, described: tuple, *rest: Any) -> None:
+        """Call the next collective of a group."""
+        operation, shapes, input_bytes, gives, targets = described
+        inputs = [_make_tensor(Shape(torch.uint8, (size_bytes,))) for size_bytes in input_bytes]
+        call = values.Call(operation, [*map(_make_tensor, shapes)], inputs, gives=gives, targets=targets)
+        self._part = channel.meet(self._num_collectives[channel], rank, call, values.nothing, *rest)
+        self._num_collectives[channel] += 1
+
+    def post(
+        self, channel: Channel, sends: bool, rank: int, peer: int | None, tag: int, shape: Shape, *rest: Any
+    ) -> None:
+        """Post a send or a receive."""
+        self._part = channel.post(sends, rank, peer, tag, _make_tensor(shape), *rest).part
+
+    def start(self, method: str, *rest: Any) -> None:
+        """Pass the last collective or message to the device's method `work` or `host_work`."""
+        self._works.append(getattr(self._place.timelines, method)(self._part, (), None, *rest))
+
+    def wait(self, position: int, timeout_s: float) -> int | None:
+        """Wait for one of the latest exchanges, and return its sender if any rank could have been that."""
+        work: Any = self._works[position]
+        work._block(timeout_s)
+        return get_sender(work._part)
+
+    def has_ended(self, position: int) -> bool:
+        """Return whether one of the latest exchanges is known to have ended by the rank's time."""
+        return self._works[position]._part.ended.at_s <= self._activity.local_s
+
+    def add_unread(self, counter: str, amount: int) -> None:
+        """Add to a counter whose value does not affect the training."""
+        self._place.add(counter, amount)
+
+    def observe(self, samples: int, updates: int) -> tuple[int, int]:
+        """Count a step, take the snapshots that are due, and return the run's counts."""
+        observer = self._worker._observer
+        observer.observe(_PARAMETERS, samples, updates, _INDICES)
+        return observer.samples, observer.updates
+
+    def end_interval(self) -> tuple[bool, bool]:
+        """End an interval of training. Return whether it was the last, and whether the run has ended early."""
+        state = self._worker.state
+        is_last = state._end_interval()
+        return is_last, state.has_ended
+
+    def _decode(self, value: Any) -> Any:
+        if type(value) is not Handle:
+            return value
+        return self._marks[value.position] if value.position < 0 else self._objects[value.position]
+
+
+@lru_cache(4096)
+def _make_tensor(shape: Shape) -> torch.Tensor:
+    with values.unwatched(()):
+        return torch.empty(shape.sizes, dtype=shape.dtype, device="meta")

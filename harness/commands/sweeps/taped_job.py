@@ -1,0 +1,196 @@
+"""Lets a job time the training of an earlier job, or record its own for later ones; see `hardware/simulated/tapes/`.
+
+A play writes no row and logs nothing to W&B, until it has held to the end. If it fails, the job trains as usual.
+"""
+
+import pickle
+import shutil
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import Any, cast
+
+from hardware.base import Execution
+from hardware.simulated.machine import Simulated
+from hardware.simulated.tapes.playing import Player
+from hardware.simulated.tapes.recording import Recorder
+from hardware.simulated.tapes.tape import Tape
+from harness.commands.sweeps.shared_training import identify_training
+from harness.core.contract.monitor import Interlude
+from harness.core.measuring.measures import SHARED_STATE
+from harness.core.program.program import Program
+from harness.environment.hidden import scrubbed
+from harness.errors import UserError, WorkerFailed
+from harness.records.dependencies import Dependencies
+from harness.records.index import key
+from harness.records.manifest import RunInfo
+from harness.records.outcome import Outcome
+from harness.records.record import Record
+from harness.runner.evaluate import evaluate_run, write_final_weights
+from harness.runner.evaluation.curves import Curves
+from harness.runner.evaluation.live import Live
+from harness.runner.evaluation.snapshots import Point, join_snapshots
+from harness.runner.execute import execute_run
+from harness.runner.input_files import collect_dependencies
+from harness.runner.run import train_and_evaluate
+from harness.runner.setup import Setup
+from harness.terminal.progress import Progress
+
+FILE = "training.pickle"  # only the command that has written it reads it
+
+
+@dataclass
+class RecordedTraining:
+    """All that later jobs need of a training.
+
+    Args:
+        job, run_id: the number of the job that has trained, and the id of its run.
+        evaluations: the results of its evaluations, by the keys of `_intercept_evaluations`.
+        final_model: its last snapshot; empty if the weights are not saved.
+    """
+
+    job: int
+    run_id: str
+    tape: Tape
+    evaluations: dict[Hashable, Any] = field(default_factory=dict)
+    final_model: Point = field(default_factory=list)
+
+
+class TapedJob:
+    """A job that shares its training with others.
+
+    Args:
+        waiting: the folder with a file for each of these that has not begun.
+
+    Attributes:
+        trained_by: the number of the job whose training this one has timed; None if it has trained itself.
+    """
+
+    def __init__(self, number: int, waiting: Path) -> None:
+        self._number = number
+        self._waiting = waiting
+        self.trained_by: int | None = None
+
+    def train(
+        self, setup: Setup, info: RunInfo, progress: Progress, curves: Curves, interlude: Interlude | None
+    ) -> Outcome:
+        """Return what `train_and_evaluate` would, from a tape if there is one that holds."""
+        folder = self._waiting.parents[1] / f"{self._waiting.name}-{_name_tape(setup)}"
+        if folder.is_dir():
+            recorded = pickle.loads((folder / FILE).read_bytes())
+            changed = collect_dependencies(setup).changed(Record(folder))
+            if changed:
+                recorded.tape.spoil(f"{scrubbed(changed[0])} may have changed")
+            try:
+                outcome = play_training(recorded, setup, info, progress, curves.folder)
+            except WorkerFailed as failure:
+                progress.say(f"note: this job cannot reuse the training of job {recorded.job}, since {failure}")
+            else:
+                self.trained_by = recorded.job
+                return outcome
+        elif any(self._waiting.glob("*")):
+            dependencies = collect_dependencies(setup)
+            outcome, recorded = record_training(self._number, setup, info, progress, curves)
+            if outcome.failure is None:
+                _publish_training(recorded, dependencies, folder, progress)
+            return outcome
+        return train_and_evaluate(setup, info, progress, curves, interlude)
+
+
+def record_training(
+    number: int, setup: Setup, info: RunInfo, progress: Progress, curves: Curves
+) -> tuple[Outcome, RecordedTraining]:
+    """Train and evaluate the job with this number as usual, and record both."""
+    recorder = Recorder()
+    recorded = RecordedTraining(number, info.id, recorder.tape)
+
+    def keep_result(name: Hashable, evaluate: Callable[[], Any]) -> Any:
+        recorded.evaluations[name] = evaluate()
+        return recorded.evaluations[name]
+
+    def execute(program: Program, live: Live) -> Execution:
+        _intercept_evaluations(live, keep_result)
+        return cast(Simulated, setup.machine).followed(program, live, recorder)
+
+    executed = execute_run(setup, info.name, progress, curves, execute=execute)
+    outcome = evaluate_run(executed, info)
+    if SHARED_STATE in executed.execution.metrics:
+        recorded.tape.spoil("its ranks share the state of a class")
+    if outcome.weights is not None and not recorded.tape.why_spoiled:
+        recorded.final_model = [join_snapshots(executed.live.last)[0]]
+    return outcome, recorded
+
+
+def play_training(
+    recorded: RecordedTraining, setup: Setup, info: RunInfo, progress: Progress, folder: Path | None
+) -> Outcome:
+    """Return the outcome that a recorded training has on the machine of `setup`. Nothing is written to `folder` yet.
+
+    Raises:
+        WorkerFailed: if a true run might have another outcome. Its message is the reason, as a clause.
+    """
+    if recorded.tape.why_spoiled:
+        raise WorkerFailed(recorded.tape.why_spoiled)
+
+    def get_result(name: Hashable, evaluate: Callable[[], Any]) -> Any:
+        if name not in recorded.evaluations:
+            raise WorkerFailed("it needs an evaluation which that job has not made")
+        return recorded.evaluations[name]
+
+    def execute(program: Program, live: Live) -> Execution:
+        _intercept_evaluations(live, get_result)
+        return cast(Simulated, setup.machine).followed(program, live, Player(recorded.tape))
+
+    label = f"{info.name}, timing the training of job {recorded.job}"
+    executed = execute_run(setup, label, progress, Curves(), execute=execute)
+    outcome = evaluate_run(executed, info)
+    if isinstance(outcome.failure, KeyboardInterrupt):
+        raise outcome.failure
+    if outcome.failure is not None:
+        raise WorkerFailed(str(outcome.failure)) from outcome.failure
+    weights = partial(write_final_weights, setup, recorded.final_model, folder) if recorded.final_model else None
+    facts = outcome.facts | {"trained_by": {"job": recorded.job, "id": recorded.run_id}}
+    return replace(outcome, weights=weights, facts=facts)
+
+
+def _intercept_evaluations(live: Any, evaluate: Callable[[Hashable, Callable[[], Any]], Any]) -> None:
+    """Pass each evaluation of a run to `evaluate`, with a key that does not depend on any time."""
+
+    def evaluate_point(method: Callable[..., Any], point: Point, *rest: Any) -> Any:
+        snapshots = frozenset((seen.member, seen.is_probe, seen.milestone, seen.samples) for seen in point)
+        return evaluate((method.__name__, snapshots), partial(method, point, *rest))
+
+    def evaluate_initial(method: Callable[..., Any], seeds: list[int]) -> Any:
+        return evaluate("initial", partial(method, seeds))
+
+    live._evaluate_row = partial(evaluate_point, live._evaluate_row)
+    live._points.evaluate = partial(evaluate_point, live._points.evaluate)
+    live.evaluator.initial_metrics = partial(evaluate_initial, live.evaluator.initial_metrics)
+
+
+def _name_tape(setup: Setup) -> str:
+    """Return the key of a checked job's training. An algorithm may read the ranks' hosts, which the network decides."""
+    return key(
+        {
+            "training": identify_training(setup),
+            "hosts": [*setup.machine.hosts],
+            "data": [setup.problem.data_version(), *setup.settings.weights.version()],
+            "own_step": repr(setup.own_step),
+        }
+    )
+
+
+def _publish_training(recorded: RecordedTraining, dependencies: Dependencies, folder: Path, progress: Progress) -> None:
+    """Give later jobs a whole recording or none. Of jobs that have recorded side by side, the first one counts."""
+    unfinished = folder.with_name(f"job-{recorded.job}")
+    try:
+        unfinished.mkdir()
+        with (unfinished / FILE).open("wb") as file:
+            pickle.dump(recorded, file)
+        dependencies.write(Record(unfinished))
+        unfinished.rename(folder)
+    except (OSError, UserError, pickle.PicklingError, AttributeError, TypeError) as error:
+        shutil.rmtree(unfinished, ignore_errors=True)
+        if not folder.is_dir():
+            progress.say(f"note: later jobs cannot reuse this training, since its tape was not written: {error}")
