@@ -11,8 +11,7 @@ Each run is followed by its sequential baseline. `speedup_error` and `speedup_by
 throughput speedup over that baseline. Synchronous twins take the same steps, so their speedup to a target has the
 same error. Twins with a `warning` count here, although a comparison leaves them out.
 
-On a Xeon (2.0 GHz), single real runs scattered by 10% (`real_spread`). So the error against one run is larger than
-the error against the median.
+Single real runs scatter by `real_spread`. So the error against one run is larger than the error against the median.
 
 The twins use your stored calibration, however old it is. It needs idle cores, and about twenty minutes.
 """

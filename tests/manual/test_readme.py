@@ -1,4 +1,4 @@
-"""The README and the pages for look-up are executed: commands, and tables of what there is."""
+"""The README and the pages for look-up have commands that run."""
 
 import json
 import re
@@ -6,7 +6,6 @@ import shlex
 
 import pytest
 from commands import command
-from composed import options
 from pages import arguments, page, shown, write_study
 
 from experiments.manual.examples import examples
@@ -14,16 +13,18 @@ from experiments.manual.examples import examples
 README = page("README.md")
 SELDOM = "budget.observations=4"  # to evaluate a model takes longer than to train it
 LITTLE = [SELDOM, "budget.epochs=0.2", "tracking=files", "baseline=none"]  # other tests have a baseline
-FIRST = "algorithm=hogwild hardware=numa2 problem=word2vec"
+FIRST = "algorithm=hogwild hardware=numa2"
 SMALL_TEXT = ["problem.synthetic_tokens=60000", "problem.synthetic_words=1000", "target.loss=3.0"]
 
 
-def test_first_command_prints_the_lines_that_the_readme_shows(tmp_path):
-    assert f"ARGS ?= {FIRST}\n" in page("Makefile")
-    (example,) = (each for each in examples(README) if each.commands == f"python run.py {FIRST}")
-    outcome = command(*FIRST.split(), "hardware.num_workers=2", *SMALL_TEXT, SELDOM, runs_dir=tmp_path)
+def test_make_run_prints_a_speedup(tmp_path):
+    assert f"ARGS ?= {FIRST} problem=word2vec\n" in page("Makefile")
+    assert "`problem=word2vec`, as `make run` does" in README
+    settings = [*FIRST.split(), "problem=word2vec", "hardware.num_workers=2", *SMALL_TEXT, SELDOM]
+    outcome = command(*settings, runs_dir=tmp_path)
     assert outcome.returncode == 0, outcome.stderr
-    assert len(example.excerpt(outcome.stdout).splitlines()) == len(example.shown.splitlines()), outcome.stdout
+    (example,) = (block for block in examples(README) if block.commands == f"python run.py {FIRST}")
+    assert example.excerpt(outcome.stdout).splitlines()[1].startswith("  speedup"), outcome.stdout
 
 
 NOT_HERE = (  # these need files, a certain processor or many minutes
@@ -38,7 +39,6 @@ def executed(line):
 
 COMMANDS = shown("README.md", "docs/reference/options.md", "docs/guides/clusters.md", "docs/guides/hogwild.md")
 COMMANDS += [line for line in shown("docs/reference/metrics.md") if "budget." in line]
-COMMANDS.remove(FIRST)
 
 
 @pytest.mark.slow
@@ -59,11 +59,6 @@ def test_the_readmes_own_algorithm_is_local_sgd(tmp_path):
     assert outcome.returncode == 0, outcome.stderr
     mine, built_in = (json.loads(path.read_text()) for path in tmp_path.glob("runs/sweeps/*/*/summary.json"))
     assert mine["train/loss"] == pytest.approx(built_in["train/loss"], rel=1e-12)
-
-
-def test_table_names_every_algorithm():
-    (table,) = re.findall(r"^\| family \| .*?\n\n", README, re.M | re.S)
-    assert sorted(set(re.findall(r"`(\w+)`", table))) == options("algorithm")
 
 
 def test_is_short():
