@@ -35,7 +35,7 @@ SERVER = ("algorithm=parameter_server", "hardware.compute.jitter=exponential", "
 
 
 class Cost(NamedTuple):
-    """What a sweep has taken, and how many of its jobs were played."""
+    """The seconds of a sweep, and the number of its jobs that were played."""
 
     wall_s: float
     cpu_s: float

@@ -26,7 +26,7 @@ WORTH_A_NOTE_S = 120.0  # a sweep names the setting if it may have saved this mu
 
 
 class Training(NamedTuple):
-    """What a job trains, apart from its network, stragglers, slowdowns and jitter.
+    """The identity of a job, apart from its network, stragglers, slowdowns and jitter.
 
     Args:
         key: a hash of all other settings.
