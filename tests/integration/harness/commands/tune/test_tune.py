@@ -80,6 +80,8 @@ def test_the_report_begins_with_the_panels_of_a_comparison_and_has_the_speedup_o
         "Throughput",
         "Statistical efficiency",
         "Loss over run time",
+        "Speedup over the loss reached",
+        "Statistical efficiency over the loss reached",
     ]
     assert figure_of(report, "Speedup").data[0].x == (pytest.approx(entry["speedup"], rel=1e-4),)
     assert "baseline" in {line.name for line in figure_of(report, "Loss over run time").data}

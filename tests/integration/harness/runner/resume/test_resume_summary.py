@@ -82,5 +82,7 @@ def test_a_real_run_that_went_back_to_a_checkpoint_has_an_equal_summary(case, tm
     (whole := outcome_of(setup, tmp_path)).keep(Record(tmp_path))
     Record(tmp_path).finish({}, "interrupted")
     resumed = outcome_of(setup, tmp_path).summary
+    for summary in (whole.summary, resumed):  # how much other programs have disturbed a run is a matter of time
+        summary["run/caveats"] = [caveat for caveat in summary.get("run/caveats", ()) if caveat["kind"] != "disturbed"]
     differing = {key for key in {**whole.summary, **resumed} if whole.summary.get(key) != resumed.get(key)}
     assert {key: (whole.summary.get(key), resumed.get(key)) for key in differing if not TIMED.search(key)} == {}

@@ -1,5 +1,6 @@
 """A run that stopped before the leader's time has not lost."""
 
+import re
 import shlex
 from html import unescape
 
@@ -95,4 +96,5 @@ def test_running_the_printed_command_decides_the_winner(tmp_path, schedule):
     done = command(*words[words.index("algorithm=local_sgd") :], runs_dir=tmp_path)
     assert done.returncode == 0, done.stderr
     comparison = twinclock.compare(tmp_path)
-    assert not comparison.undecided and "conclusion: On sim_wan, local_sgd does best" in repr(comparison)
+    assert not comparison.undecided
+    assert re.search(r"conclusion: On sim_wan, local_sgd\S* is the fastest", repr(comparison))
