@@ -7,6 +7,7 @@ from taped_runs import SharedTape, read_results
 from timed_algorithms import write_option
 
 from hardware.simulated.tapes import writer
+from harness.records.dependencies import Dependencies
 from tests.combinations.runs import run_in_this_process
 
 COMMON = ["hardware.num_workers=4", "baseline=none", "tracking=files", "budget.observations=3"]
@@ -81,7 +82,9 @@ def test_recording_changes_nothing(tmp_path):
         ("timeout", "timed out"),
     ],
 )
-def test_an_algorithm_that_depends_on_time_falls_back_by_itself(tmp_path, way, words):
+def test_an_algorithm_that_depends_on_time_falls_back_by_itself(tmp_path, monkeypatch, way, words):
+    # The files that earlier tests have read in this process count as a user's, and may be gone.
+    monkeypatch.setattr(Dependencies, "changed", lambda self, record: [])
     assert words in compare_with_true_run(tmp_path, [*write_option(tmp_path), f"algorithm.way={way}", *DIGITS])
 
 

@@ -97,4 +97,5 @@ def test_running_the_printed_command_decides_the_winner(tmp_path, schedule):
     assert done.returncode == 0, done.stderr
     comparison = twinclock.compare(tmp_path)
     assert not comparison.undecided
-    assert re.search(r"conclusion: On sim_wan, local_sgd\S* is the fastest", repr(comparison))
+    verdict = {"constant": r"\(seconds=\S+\) is the fastest", "cosine": " does best at epochs="}[schedule]
+    assert re.search(f"conclusion: On sim_wan, local_sgd{verdict}", repr(comparison))
