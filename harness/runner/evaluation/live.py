@@ -32,7 +32,8 @@ from harness.runner.evaluation.evaluated_points import EvaluatedPoints
 from harness.runner.evaluation.measured import MeasuredColumns
 from harness.runner.evaluation.probes import Probes
 from harness.runner.evaluation.replicas import evaluate_replicas
-from harness.runner.evaluation.snapshots import CPU, Evaluator, Point, group_by_point, stamp_point
+from harness.runner.evaluation.snapshots import CPU, Evaluator, Point, add_in_flight, group_by_point, stamp_point
+from harness.runner.evaluation.waiting_points import Key, WaitingPoints, make_key
 from harness.runner.program.evaluation_place import EvaluationPlan, plan_evaluation
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
@@ -41,7 +42,6 @@ EVERY_S = 2.0  # the fewest host seconds of training between two evaluation paus
 GRACE_S = 10.0  # the time for pending evaluations when a run is asked to stop; launchers kill it after 30 s
 
 _NOTHING = torch.empty(0)
-_Key = tuple[int, int, int]
 
 
 class Live(Monitor):
@@ -58,7 +58,6 @@ class Live(Monitor):
         rows: the rows of executions that have ended.
         probes: the evaluations that locate the target.
         measured: the values of `worker.measure`, for the rows.
-        last: the snapshots of the last complete evaluation point.
         diverged: the first snapshot with a metric that is not finite, or None.
         began_host_s: the host time at which the wall clock of the last execution started; None if it is virtual.
     """
@@ -89,7 +88,7 @@ class Live(Monitor):
         self._initial = [Observation(0.0, self._start_host_s, 0, 0, _NOTHING, milestone=-1)]
         self.rows: list[Row] = []
         self.measured = MeasuredColumns(self.show_note)
-        self.last: Point = []
+        self._waiting = WaitingPoints(setup.num_workers)
         self.diverged: Observation | None = None
         self.began_host_s: float | None = None
         self._lock = threading.Lock()
@@ -134,6 +133,11 @@ class Live(Monitor):
         return self._is_stopping
 
     @property
+    def last(self) -> Point:
+        """The snapshots of the last complete evaluation point."""
+        return self._waiting.last
+
+    @property
     def knows_initial_metrics(self) -> bool:
         """Whether the model before the first step has been evaluated."""
         return self._initial_metrics is not None
@@ -157,16 +161,14 @@ class Live(Monitor):
         """Prepare for an execution. A resumed run continues after the rows up to its checkpoint."""
         self._attempt = attempt
         self.began_host_s = None
-        self.last = []
         self.measured.restart(attempt.counted.curves if attempt.counted else ())
         self._first_samples = attempt.start.samples if attempt.start else 0
         if not self.rows and (recorded := self._curves.recorded()):
             evaluated = [row for row in recorded if _get_metrics(row)]
             self._keep_rows(evaluated, self._curves.recorded_probes(), self._first_samples)
             self._start_host_s -= self.rows[-1]["time/wall_s"] if self.rows else 0.0
-        self._open: dict[int, Point] = {}  # the points that some worker has not reached yet, by milestone
-        self._waiting: list[Point] = [] if self.rows else [self._initial]
-        self._metrics: dict[_Key, dict[str, float]] = {}
+        self._waiting = WaitingPoints(self._setup.num_workers, None if self.rows else self._initial)
+        self._metrics: dict[Key, dict[str, float]] = {}
         self._last_row, self._rates = self.rows[-1] if self.rows else None, self._new_rates()
         if self._patience is not None:
             self._feedback = Feedback([self._patience.metric], self._patience)
@@ -185,7 +187,7 @@ class Live(Monitor):
         if observation.initial_metrics is not None:
             self._initial_metrics = observation.initial_metrics
         if not observation.is_probe:
-            self._keep_for_row(observation)
+            self._waiting.add(observation)
         with self._lock:
             self.probes.keep(observation)
         if self._setup.hardware.clock_kind == "virtual":
@@ -212,13 +214,13 @@ class Live(Monitor):
 
     @override
     def write_rows(self) -> None:
-        has_any = self.knows_initial_metrics or any(each is not self._initial for each in self._waiting)
+        has_any = self.knows_initial_metrics or self._waiting.has_trained
         if self.trains and has_any and not self._is_stopping:
             self._in_another_thread(self.evaluate)
 
     @override
     def evaluate_snapshots(self) -> Mapping[str, float]:
-        if self._waiting:
+        if self._waiting.points:
             self._in_another_thread(self.evaluate)
         return self._last_row or {}
 
@@ -227,17 +229,6 @@ class Live(Monitor):
         self._probing = self._probing or ThreadPoolExecutor(1, "probes", torch.set_num_threads, (threads,))
         self._probing.submit(evaluate).result()
 
-    def _keep_for_row(self, observation: Observation) -> None:
-        with self._lock:
-            point = [observation]
-            if observation.member is not None:
-                point = self._open[observation.milestone] = [*self._open.get(observation.milestone, ()), observation]
-            if observation.member is None or len(point) == self._setup.num_workers:
-                self._open.pop(observation.milestone, None)
-                self._waiting.append(point)
-                if not self.last or _make_key(point)[:2] >= _make_key(self.last)[:2]:
-                    self.last = point
-
     @override
     def is_due(self) -> bool:
         return time.perf_counter() >= self._due_s
@@ -245,13 +236,11 @@ class Live(Monitor):
     @override
     def wants_pause(self) -> bool:
         is_waiting = self.probes.are_waiting and self._setup.hardware.clock_kind == "wall"
-        return self.is_due() and (is_waiting or any(each is not self._initial for each in self._waiting))
+        return self.is_due() and (is_waiting or self._waiting.has_trained)
 
     @override
     def evaluate(self) -> None:
-        with self._lock:
-            self._waiting.sort(key=_make_key)
-            count = len(self._waiting)
+        count = self._waiting.sort()
         try:
             for _ in range(count):
                 stamp = self._evaluate_next()
@@ -291,7 +280,7 @@ class Live(Monitor):
     def rewind(self, observations: Sequence[Observation], samples: int) -> BaseException | None:
         """Finish an execution's rows up to the checkpoint that the run restarts from. Return any error, or None."""
         kept = [seen for seen in observations if seen.samples <= samples]
-        self._waiting = [point for point in self._waiting if _make_key(point)[0] <= samples]
+        self._waiting.discard_after(samples)
         failure = self.conclude(kept, None)[1]
         self._keep_rows(self.rows, self.probes.rows, samples)
         return failure
@@ -315,22 +304,20 @@ class Live(Monitor):
         if self._probing is not None:
             self._probing.shutdown(wait=False)
             self._probing = None
-        self._waiting.sort(key=_make_key)
-        has_rest = self.trains and self._can_evaluate and (self._waiting or self.probes.are_waiting)
+        has_rest = self.trains and self._can_evaluate and (self._waiting.points or self.probes.are_waiting)
         failure = self._evaluate_rest(label) if has_rest else None
         self.probes.conclude(observations)
         observations = [seen for seen in observations if not seen.is_probe]
         self._rates = self._new_rates()
-        found = [*([] if self.rows else [self._initial]), *group_by_point(observations, self._setup.num_workers)]
+        points = [*([] if self.rows else [self._initial]), *group_by_point(observations, self._setup.num_workers)]
         with deferred() as heard:  # defer Ctrl-C until the rows are built
-            for point in found:
+            for point in points:
                 self.rows.append(self._make_row(self.rows[-1] if self.rows else None, stamp_point(point)))
             self.measured.reserve_keys(self._initial_metrics or ())
             self.measured.fill_rows_(self.rows, _get_metrics)
         failure = failure or (KeyboardInterrupt() if heard else None)
-        self._waiting = []
-        self._open = {}
-        return sum(_make_key(point) not in self._metrics for point in found) if self.trains else 0, failure
+        self._waiting.clear()
+        return sum(make_key(point) not in self._metrics for point in points) if self.trains else 0, failure
 
     def _keep_rows(self, rows: Sequence[Row], probes: Sequence[Row], samples: int) -> None:
         """Discard the rows and probes after a checkpoint's sample count."""
@@ -341,7 +328,7 @@ class Live(Monitor):
         self.probes.restart([row for row in probes if row["progress/sample"] <= samples])
 
     def _evaluate_rest(self, label: str | None) -> BaseException | None:
-        count = len(self._waiting)
+        count = self._waiting.sort()
         silent = nullcontext(lambda done: None)
         with self._console.phase(label, count, of="models evaluated", rate="") if label else silent as update:
             update(0)
@@ -358,16 +345,16 @@ class Live(Monitor):
 
     def _evaluate_next(self) -> Observation:
         """Evaluate and free the first waiting point. Return a snapshot with its counts and times."""
-        point = self._waiting[0]
+        point = self._waiting.points[0]
         if not self._is_on_workers:
             self._cancelling.check()
         values = self.initial_metrics() if point is self._initial else self._evaluate_row(point)
-        self._metrics[_make_key(point)] = values
-        del self._waiting[0]
+        self._metrics[make_key(point)] = values
+        del self._waiting.points[0]
         return stamp_point(point)
 
     def _evaluate_row(self, point: Point) -> dict[str, float]:
-        coming = [waiting for waiting in self._waiting if waiting is not self._initial]
+        coming = [waiting for waiting in self._waiting.points if waiting is not self._initial]
         self.evaluator.look_ahead(self._points.drop_known(coming))
         metrics, spread = self._points.evaluate(point, self.evaluator.metrics)
         are_own = self._setup.algorithm.known_settings.evaluate != "outer"
@@ -377,7 +364,7 @@ class Live(Monitor):
         return values
 
     def _make_row(self, before: Row | None, stamp: Observation) -> Row:
-        values = self._metrics.get(_make_key([stamp]), {})
+        values = self._metrics.get(make_key([stamp]), {})
         if before is not None:
             stamp = replace(stamp, time_s=self._attempt.before(self.began_host_s).total_s + stamp.time_s)
         stamp = self.sent_notes.correct_bytes(stamp, self._setup.num_workers)
@@ -387,7 +374,7 @@ class Live(Monitor):
             row |= self.measured.average_between(before, row)
         self.diverged = self.diverged or first_divergence([stamp], [values])
         if not self._setup.algorithm.synchronous:
-            row |= self._rates.until(_add_samples_in_flight(stamp))
+            row |= self._rates.until(add_in_flight(stamp))
         if stamp.samples and stamp.time_s > 0 and not self._setup.settings.budget.until_target:
             left_s = stamp.time_s * max(0, self._budget - stamp.samples) / stamp.samples
             row["time/left_s"] = min(left_s, max(0.0, (self._setup.settings.budget.seconds or math.inf) - stamp.time_s))
@@ -396,25 +383,12 @@ class Live(Monitor):
     def _probe_row(self, stamp: Observation, values: Mapping[str, float]) -> Row:
         stamp = replace(stamp, time_s=self._attempt.before(self.began_host_s).total_s + stamp.time_s)
         stamp = self.sent_notes.correct_bytes(stamp, self._setup.num_workers)
-        return next_row(
-            None, _add_samples_in_flight(stamp), values, self._setup.problem.num_samples, self._start_host_s
-        )
+        return next_row(None, add_in_flight(stamp), values, self._setup.problem.num_samples, self._start_host_s)
 
     def _new_rates(self) -> SteadyRates:
         return SteadyRates([(row["time/run_s"], row["progress/sample"], row["progress/update"]) for row in self.rows])
 
 
-def _add_samples_in_flight(stamp: Observation) -> Observation:
-    """Return a snapshot whose counts include the samples that other workers have processed and not yet counted."""
-    updates = stamp.updates + round(stamp.in_flight * stamp.updates / max(1, stamp.samples))
-    return replace(stamp, samples=stamp.samples + stamp.in_flight, updates=updates, in_flight=0)
-
-
 def _get_metrics(row: Row) -> dict[str, float]:
     """Return the metrics that `Problem.evaluate` has put into a row; {} if the row was never evaluated."""
     return {key: value for key, value in row.items() if not key.startswith(("progress/", "time/", "perf/"))}
-
-
-def _make_key(point: Point) -> _Key:
-    stamp = stamp_point(point)
-    return stamp.samples, stamp.milestone, stamp.updates

@@ -211,6 +211,12 @@ def stamp_point(point: Point) -> Observation:
     return replace(last, time_s=time_s, host_s=host_s, member=None, part=None, sent_bytes=sent_bytes)
 
 
+def add_in_flight(stamp: Observation) -> Observation:
+    """Return a snapshot whose counts include the samples that other workers have processed and not yet counted."""
+    updates = stamp.updates + round(stamp.in_flight * stamp.updates / max(1, stamp.samples))
+    return replace(stamp, samples=stamp.samples + stamp.in_flight, updates=updates, in_flight=0)
+
+
 def join_snapshots(point: Point) -> tuple[Observation, dict[str, float]]:
     """Return the run's model at an evaluation point, and its consensus distance; see `average_snapshots`."""
     if point[0].member is None:
