@@ -8,6 +8,10 @@ An input belongs to the group of the setting that names it. Any other file belon
 of the algorithm, the hardware or the faults name it, or if it is code and the problem is built in. In doubt it belongs
 to the problem, whose versions get separate tables. Hashes are compared between all runs, and time stamps only between
 runs on the same host.
+
+A small file that is saved again with the same content is no edit. Only time stamps show an edit of data in more than
+100 files, of a cache or another input that is written during the run, or of data above 4 MiB whose size and both ends
+stay the same. After such an edit, a resumed run only prints a note.
 """
 
 import re

@@ -1,4 +1,7 @@
-"""The command that gives undecided contests more seeds. It extends their sweep, only for the rows in question."""
+"""The command that gives undecided contests more seeds. It extends their sweep, only for the rows in question.
+
+The estimate of its time assumes that the jobs run in turn.
+"""
 
 import json
 import re
