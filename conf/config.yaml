@@ -79,4 +79,5 @@ hydra:
       directory: null  # folder of the sweep; a sweep sets this and the following values for its jobs
       varies: []  # settings that have several values
       width: 0  # width of those settings in a line of output, in characters
+      command_id: null  # id of the command, whose jobs share the timings of their baselines
       number: null  # number of the job; null for hydra.job.num

@@ -16,7 +16,6 @@ from hardware.real.cores.simd import LevelName, check_level
 from hardware.real.cores.topology import FEWEST_PLACES, Seat, Topology, read_topology
 from hardware.real.transport.choice import Transport, TransportSetting, find_default_transport
 from hardware.real.workers.crew import Crew
-from harness.core.contract.monitor import Monitor
 from harness.core.program.program import Program
 from harness.environment.limits import cpu_quota
 from harness.environment.system import OFF_LINUX, UNPINNED, is_linux, may_pin
@@ -90,14 +89,6 @@ class RealMachine(Hardware):
     def sequential(self) -> Self:
         return replace(self, num_workers=1, intra_op_threads=1)
 
-    def pin_to(self, cpu: int | None) -> Self:
-        """Return this machine with its single worker on a hardware thread; with None, on an idle one."""
-        machine = replace(self)
-        for core in machine.topology.cores:
-            if cpu is not None and cpu in core.cpus:
-                vars(machine)["_seats"] = [Seat((cpu,), core.socket)]  # a seat is no setting, and enters no run's key
-        return machine
-
     @property
     def workers_offered(self) -> int:
         """The number of workers: `num_workers`, or one per core; with `pin_policy=siblings`, one per hardware thread.
@@ -166,8 +157,6 @@ class RealMachine(Hardware):
         from hardware.real.threads import run_in_threads  # noqa: PLC0415
         from hardware.real.workers.processes import run_in_processes  # noqa: PLC0415 - imports torch.distributed lazily
 
-        if self._pins:
-            Monitor.of(progress).interlude.use_cpus([cpu for seat in self._seats for cpu in seat.cpus])
         if program.algorithm.releases_gil(program.problem):
             execution = run_in_threads(self._crew, program, progress)
             workers = {"workers": "threads"}

@@ -200,7 +200,7 @@ class _Run:
         breakdown = break_down(ledgers, self.start_s, shares_of(self.program, self.crew.num_workers), stops)
         execution.observations = breakdown.on_its_clock(execution.observations)
         execution.workers = breakdown.workers
-        execution.metrics |= disturbance([ledger.cores for ledger in ledgers], self.monitor.interlude.busy_s)
+        execution.metrics |= disturbance([ledger.cores for ledger in ledgers])
         execution.add_measures(self._measured())
         if self.crew.events_kept:
             names = [f"worker {rank}" for rank in range(self.crew.num_workers)]

@@ -5,7 +5,6 @@ parts.py           the parts of a calibration, and which of them a run needs
 other_programs.py  finds out whether other programs use the cores
 step_timer.py      the algorithms that time a run's own step (harness/runner/twin)
 step_slices.py     lets several such steps take turns on real cores
-standby.py         times such steps on request, beside a real run (harness/runner/baselines/slices.py)
 step_probe.py      the probe of torch's speed, which the loops time between their blocks
 everything.py      measures all parts in about three minutes, or some of them in half a minute
 rounds.py          one round of all measurements that are repeated, and the order of the fits

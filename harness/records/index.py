@@ -81,15 +81,6 @@ class RunIndex:
                         return record
         return None
 
-    def find_baseline(self, prefix: str) -> Record | None:
-        """Return the newest finished baseline whose key has this prefix, and whose record can still be read."""
-        for entry in reversed(self.entries()):
-            if entry.key.startswith(prefix) and entry.directory.startswith(f"{BASELINES}/"):
-                record = self.find(entry.key)
-                if record is not None:
-                    return record
-        return None
-
     def get(self, run_id: str) -> Record | None:
         """Return the run with this id, finished or not; None if the index does not have it."""
         for entry in reversed(self.entries()):

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any
 
 from harness.errors import require
 from harness.records.noise import Noise, estimate_curve_margin, estimate_margin
+from harness.records.time_scale import RECORD_AGE, get_factor, scale_times
 from harness.records.time_scale import TIMING_FACTOR as TIMING_FACTOR
-from harness.records.time_scale import get_factor, scale_times
 from harness.target import KEYS, Target
 
 if TYPE_CHECKING:
@@ -221,7 +221,9 @@ def compare_at_target(summary: Mapping[str, Any], baseline: Mapping[str, Any]) -
 def _estimate_intervals(speedups: Summary, summary: Mapping[str, Any], baseline: Mapping[str, Any]) -> Summary:
     """Return the ends of the intervals of a speedup to the target and of its statistical efficiency."""
     noise = Noise.of_target(summary)
-    baseline_noise = replace(Noise.of_target(baseline), timing=0.0)  # the run's timings are ratios to the baseline's
+    baseline_noise = Noise.of_target(baseline)
+    if summary.get("run/id") == baseline["run/id"]:
+        noise = baseline_noise = Noise()
     margins = {
         "speedup/time_to_target": estimate_margin(noise, baseline_noise),
         "stat/efficiency_ratio": estimate_curve_margin(noise, baseline_noise),
@@ -266,10 +268,12 @@ def compare_at_common_value(
 
 
 def baseline_entries(baseline: Mapping[str, Any]) -> Summary:
-    """Return the summary entries that name a run's baseline, and say how much other programs disturbed it."""
+    """Return the summary entries that name a run's baseline, and say whether its time is disturbed or old."""
     found: Summary = {f"speedup/baseline_{key}": baseline[f"run/{key}"] for key in ("id", "name", "kind")}
     if "perf/disturbed_frac" in baseline:
         found["speedup/baseline_disturbed_frac"] = baseline["perf/disturbed_frac"]
+    if RECORD_AGE in baseline:
+        found["speedup/baseline_age_s"] = baseline[RECORD_AGE]
     return found
 
 

@@ -16,7 +16,9 @@ from typing import Any, Self
 
 from harness.target import NOISE, is_rough
 
-TIMING_MARGIN = "speedup/timing_margin_frac"  # two standard errors of the slices that give a baseline its speed
+TIMING_MARGIN = "speedup/timing_margin_frac"  # the margin of the baseline's timings
+SELF_MARGIN = "speedup/self_margin_frac"  # the margin of the timings of the run with one worker
+ONE_TIMING = 0.1  # the margin of a real timing on a shared host
 SEEDS = 0.1  # the margin for differences between seeds that a smooth curve does not show
 SAME_EPOCHS = 1e-4  # equal algorithms reach the target after epochs that differ by less, from rounding
 SAME_NOISE = 1e-3
@@ -29,7 +31,7 @@ class Noise:
     Args:
         epochs: the epochs to the target; None if the time does not depend on the curve, as for a throughput.
         curve: the margin from the curve: twice its noise, and the spacing of its evaluations if they are far apart.
-        timing: the margin of real timings; 0 for virtual time, and None if a real run has no slices or repetitions.
+        timing: the margin of real timings; 0 for virtual time, and None if it is unknown.
     """
 
     epochs: float | None = None
@@ -39,7 +41,7 @@ class Noise:
     @classmethod
     def of_throughput(cls, summary: Mapping[str, Any]) -> Self:
         """Return the noise of a run's throughput."""
-        return cls(timing=_estimate_timing_margin(summary))
+        return cls(timing=_read_timing_margin(summary))
 
     @classmethod
     def of_target(cls, summary: Mapping[str, Any]) -> Self:
@@ -47,7 +49,7 @@ class Noise:
         noise_frac = summary.get(NOISE, 0.0)
         spacing_frac = summary["target/uncertainty_frac"] - noise_frac if is_rough(summary) else 0.0
         curve = math.hypot(2 * noise_frac, spacing_frac)
-        return cls(summary.get("stat/epochs_to_target", math.nan), curve, _estimate_timing_margin(summary))
+        return cls(summary.get("stat/epochs_to_target", math.nan), curve, _read_timing_margin(summary))
 
 
 def estimate_margin(first: Noise, second: Noise) -> float:
@@ -71,12 +73,18 @@ def estimate_curve_margin(first: Noise, second: Noise) -> float:
     return math.hypot(first.curve, second.curve, SEEDS)
 
 
-def _estimate_timing_margin(summary: Mapping[str, Any]) -> float | None:
-    """Return about two standard errors of a run's slices, and of the median of its repeated timings."""
+def estimate_timing_margin(spread: float, count: int) -> float:
+    """Return the margin of the median of real timings, of which the longest is `spread` times the shortest.
+
+    It is never below that of one timing, since timings that follow each other share the machine's speed of the moment.
+    """
+    return max(ONE_TIMING, 2.5 * math.log(spread) / count)  # about two standard errors, for 2 to 5 normal timings
+
+
+def _read_timing_margin(summary: Mapping[str, Any]) -> float:
     if summary.get("time/clock") == "virtual":
         return 0.0
     if "speedup/throughput_min" not in summary:
-        return summary.get(TIMING_MARGIN)
-    spread = math.log(summary["speedup/throughput_max"] / summary["speedup/throughput_min"])
-    repeated = 2.5 * spread / summary["speedup/timings"]  # within a fifth of the exact factor for 2 to 5 normal timings
-    return max(repeated, summary.get(TIMING_MARGIN, 0.0))  # the repetitions have the noise of their slices too
+        return max(ONE_TIMING, summary.get(TIMING_MARGIN, 0.0))
+    spread = summary["speedup/throughput_max"] / summary["speedup/throughput_min"]
+    return estimate_timing_margin(spread, summary["speedup/timings"])

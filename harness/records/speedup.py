@@ -27,8 +27,7 @@ class Trained(Protocol):
 class Speedup:
     """A pure function of a run and its baseline, in two parts, since a table need not read any history.
 
-    Both sides have the same target, and times that hold at the same moment (`time_scale.py`). Nothing corrects the
-    results afterwards.
+    Both sides have the same target, and the times that count (`time_scale.py`).
     """
 
     run: Trained

@@ -1,16 +1,20 @@
-"""Gives a recorded run the times that it would have had at another speed of its machine.
+"""Gives a recorded run the times of another timing of the same training.
 
-A baseline's curve lasts, and its speed does not. So a run records the factor by which the recorded times of its
-baseline must be multiplied to hold at the run's moment. Only this module reads that factor.
+A run's files keep its first timing, and so do those of its baseline. A real run's summary has the factors that lead
+from these to the timings that count.
 """
 
 from collections.abc import Iterable, Mapping
+from statistics import median
 from typing import Any
 
 ID = "speedup/baseline_id"
 OWN_ID = "speedup/own_baseline_id"  # the key of a run's original baseline, if another one has replaced it
 TIMING_FACTOR = "speedup/timing_factor"  # the factor of the run's original baseline
 BEST_FACTOR = "speedup/best_timing_factor"  # the factor of the baseline that has replaced it
+TIMINGS = "time/timings_s"  # the timings of a short run, beginning with the one that its files have
+COMMAND_ID = "run/command_id"
+RECORD_AGE = "time/age_s"  # only in memory: the age of a baseline that counts with its recorded time
 
 _TIMES: tuple[str, ...] = ("time/run_s", "time/exchange_s", "target/time_s", "target/exchange_s")
 _TIMES += ("perf/time_per_epoch_s", "speedup/baseline_s")
@@ -22,6 +26,12 @@ def get_factor(summary: Mapping[str, Any], baseline_id: str | None) -> float | N
     if baseline_id == summary.get(OWN_ID, summary.get(ID)):
         return summary.get(TIMING_FACTOR)
     return summary.get(BEST_FACTOR) if baseline_id == summary.get(ID) else None
+
+
+def find_median_factor(summary: Mapping[str, Any]) -> float:
+    """Return the median of a run's own timings, divided by its recorded time."""
+    timings_s = summary.get(TIMINGS, [1.0])
+    return median(timings_s) / timings_s[0]
 
 
 def scale_times(values: Mapping[str, Any], factor: float) -> dict[str, Any]:

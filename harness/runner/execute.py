@@ -1,12 +1,10 @@
 """Step 4 of a run: lets the hardware execute the program, again after each injected fault."""
 
 from collections.abc import Callable
-from contextlib import closing
 from dataclasses import replace
 from functools import partial
 
 from harness.core.checkpoints.folder import CheckpointFolder
-from harness.core.contract.monitor import Interlude
 from harness.core.measuring.measures import SHARED_STATE
 from harness.core.serialization.spool import free_earlier_runs
 from harness.kernels.compiling import announced
@@ -31,7 +29,6 @@ def execute_run(
     progress: Progress,
     curves: Curves,
     watch: Callable[[int], None] | None = None,
-    interlude: Interlude | None = None,
     execute: Execute | None = None,
 ) -> Executed:
     """Start the workers, and wait until they have returned. A failure of theirs is returned in the execution.
@@ -40,7 +37,6 @@ def execute_run(
         label: the text of the progress bar.
         curves: receives new rows during the run.
         watch: a callback for the number of samples processed. It may end the run by raising `KeyboardInterrupt`.
-        interlude: other work for which real workers pause, such as the slices of `baselines/slices.py`.
         execute: takes the place of `Hardware.execute`.
     """
     free_earlier_runs()
@@ -61,14 +57,7 @@ def execute_run(
         live.evaluator.folder = curves.folder
         parts = find_users_parts(setup.algorithm)
         initial = fingerprint_classes(parts)
-        live.interlude = interlude or Interlude()
-        with closing(live.interlude):
-            execution = attempts.execute(program, live, progress.say, execute)
-            if execution.failure is None:
-                try:
-                    live.interlude.finish()
-                except KeyboardInterrupt:  # the run has finished, and keeps its results
-                    attempts.was_told_to_stop = True
+        execution = attempts.execute(program, live, progress.say, execute)
     shared = [name for name, fingerprint in fingerprint_classes(parts).items() if fingerprint != initial.get(name)]
     if shared:
         execution.metrics[SHARED_STATE] = shared
@@ -82,12 +71,11 @@ def execute_setup(
     progress: Progress,
     curves: Curves | None = None,
     watch: Callable[[int], None] | None = None,
-    interlude: Interlude | None = None,
 ) -> Outcome:
     """Execute and evaluate a run that needs no baselines, such as a baseline itself; see `execute_run`."""
     if refusal := why_untimed(setup):
         return make_failed_outcome(info, refusal)
-    return evaluate_run(execute_run(setup, label, progress, curves or Curves(), watch, interlude), info)
+    return evaluate_run(execute_run(setup, label, progress, curves or Curves(), watch), info)
 
 
 def _call_both(first: Callable[[int], None], second: Callable[[int], None], samples: int) -> None:

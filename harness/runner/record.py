@@ -92,7 +92,7 @@ class Recording:
             self._tracker.set_baseline((), None, target)
         else:
             record = find_record(baseline.summary["run/id"], [Path(self._setup.settings.runs_dir)])
-            self._tracker.set_baseline(baseline.rows, record, target)
+            self._tracker.set_baseline(baseline.rows, record, target, baseline.factor)
 
     def keep_results(self, outcome: Outcome, status: Status) -> None:
         """Write the results of a run that has trained, so that they outlast a kill while it is being compared."""

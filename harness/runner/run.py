@@ -6,7 +6,6 @@ from pathlib import Path
 from omegaconf import DictConfig
 from rich.console import Console
 
-from harness.core.contract.monitor import Interlude
 from harness.data_files.phases import show_phases
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Summary
@@ -26,7 +25,7 @@ from harness.runner.twin.measuring import add_own_steps
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
 
-Train = Callable[[Setup, RunInfo, Progress, Curves, Interlude | None], Outcome]
+Train = Callable[[Setup, RunInfo, Progress, Curves], Outcome]
 
 
 def run_config(
@@ -62,8 +61,7 @@ def run_config(
             try:
                 baselines = find_baselines(setup, progress, curves.folder)  # 3. baselines
                 recording.track_baseline(baselines.references)
-                curves.estimate_factor = baselines.estimate_factor
-                outcome = (train or train_and_evaluate)(setup, info, progress, curves, baselines.slices)  # 4 and 5
+                outcome = (train or train_and_evaluate)(setup, info, progress, curves)  # 4 and 5
             except (Exception, KeyboardInterrupt) as failure:
                 outcome = make_failed_outcome(info, failure)
             else:
@@ -74,11 +72,9 @@ def run_config(
         return recording.show_summary(outcome, console)
 
 
-def train_and_evaluate(
-    setup: Setup, info: RunInfo, progress: Progress, curves: Curves, interlude: Interlude | None
-) -> Outcome:
+def train_and_evaluate(setup: Setup, info: RunInfo, progress: Progress, curves: Curves) -> Outcome:
     """Do steps 4 and 5 of a run. A failure of the workers is in the outcome."""
-    executed = execute_run(setup, info.name, progress, curves, interlude=interlude)  # 4. execute
+    executed = execute_run(setup, info.name, progress, curves)  # 4. execute
     return evaluate_run(executed, info)  # 5. evaluate
 
 
@@ -96,7 +92,7 @@ def execute_and_record(
     curves = curves or recording.curves
     try:
         baselines = find_baselines(setup, progress, curves.folder)
-        outcome = execute_setup(setup, info, info.name, progress, curves, interlude=baselines.slices)
+        outcome = execute_setup(setup, info, info.name, progress, curves)
     except (Exception, KeyboardInterrupt) as failure:
         outcome = make_failed_outcome(info, failure)
     else:

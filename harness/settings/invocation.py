@@ -43,6 +43,13 @@ class Invocation:
         return bool(self.hydra.mode == RunMode.MULTIRUN)
 
     @property
+    def sweep(self) -> Any:
+        """The `directory` and the `command_id` that a sweep has passed to this job; None for any other run."""
+        if self.config is None or not OmegaConf.select(self.hydra, "callbacks.report.command_id"):
+            return None
+        return self.hydra.callbacks.report if self.is_job else None
+
+    @property
     def directory(self) -> Path:
         """The run's folder. With `tracking=none` it is the current folder."""
         return Path(self.hydra.runtime.output_dir)

@@ -9,9 +9,12 @@ from typing import Any, NamedTuple
 
 from harness.terminal.doubts import explain_doubt
 from harness.terminal.guesses import describe_missing_tests, describe_unpriced_operators
+from harness.terminal.speedup import describe_age
 
 CAVEATS = "run/caveats"
 WARNING = "run/warning"  # the text of all warnings, which is all that earlier releases have stored
+SPEED_CHANGE = "table/speed_change"  # a comparison gives its runs these two sentences, in memory only
+MACHINES = "table/machines"
 DISTURBED = 0.1  # a run is disturbed if a worker loses this fraction of its time to other programs
 TIME = "time"
 SPEEDUP = "speedup"
@@ -54,6 +57,9 @@ _BRIEF = "The baseline ran only briefly, which gives a throughput but no speedup
 _UNSOUND = "The simulation rests on a measurement that is missing, disturbed or in doubt."
 KINDS = WARNING_KINDS | {
     "short_baseline": Kind((SPEEDUP, EFFICIENCY), "baseline", footnote=_BRIEF),
+    "old_baseline": Kind((SPEEDUP,), "age"),
+    "speed_change": Kind((TIME, SPEEDUP), "timings"),
+    "machines": Kind((SPEEDUP, EFFICIENCY), "machines"),
     "disturbed": Kind((TIME, SPEEDUP), "disturbed", "!", f"{_SHARED} a run, so the time is too long."),
     "disturbed_baseline": Kind((SPEEDUP,), "disturbed", "!", f"{_SHARED} the baseline, so the speedup is too large."),
     "doubt": Kind((SPEEDUP,), "doubt", "?"),
@@ -98,6 +104,9 @@ def list_caveats(summary: Mapping[str, Any]) -> list[Caveat]:
     disturbed_baseline = _describe_disturbance(summary, "speedup/baseline_disturbed_frac", "the baseline")
     caveats = [
         Caveat("short_baseline", summary.get("speedup/baseline_limit", "")),
+        Caveat("old_baseline", describe_age(summary), "baseline=fresh times a new one"),
+        Caveat("speed_change", summary.get(SPEED_CHANGE, ""), "repeat the runs in one sweep, with several seeds"),
+        Caveat("machines", summary.get(MACHINES, "")),
         Caveat("disturbed", _describe_disturbance(summary, "perf/disturbed_frac", "the run"), fix),
         Caveat("disturbed_baseline", disturbed_baseline, baseline_fix),
         Caveat("doubt", *explain_doubt(summary)),

@@ -1,5 +1,6 @@
 """The lines of a summary that compare a run with its baselines."""
 
+from collections.abc import Mapping
 from typing import Any
 
 from harness.target import ROUGH, Target
@@ -19,8 +20,7 @@ def describe_speedup(summary: dict[str, Any]) -> str:
     tuning = {True: ", tuned", False: ", not tuned", None: ""}[summary.get("speedup/baseline_tuned")]
     if summary.get("speedup/baseline_from_recipe"):
         tuning = ", from the recipe"
-    age = f", timed {_format_age(summary[AGE])} earlier" if AGE in summary else ""
-    against = f"against {summary['speedup/baseline_name']} ({summary['speedup/baseline_kind']}{tuning}{age})"
+    against = f"against {summary['speedup/baseline_name']} ({summary['speedup/baseline_kind']}{tuning})"
     throughput = f"{written(summary['speedup/throughput'])}x throughput"
     best = ""
     if "speedup/time_to_best" in summary:
@@ -34,6 +34,13 @@ def describe_speedup(summary: dict[str, Any]) -> str:
     speedup = f"{_format_ratio(summary, 'speedup/time_to_target')}x to target{_describe_interval(summary)}"
     efficiency = f"{_format_ratio(summary, 'stat/efficiency_ratio')}x statistical efficiency"
     return f"{best}{speedup} = {throughput} x {efficiency}, {against}"
+
+
+def describe_age(summary: Mapping[str, Any]) -> str:
+    """Return that a baseline has kept its recorded time, and how old that is; "" if the run's command has timed it."""
+    if AGE not in summary:
+        return ""
+    return f"the baseline was timed {_format_age(summary[AGE])} earlier, and the machine's speed may have changed since"
 
 
 def _format_age(age_s: float) -> str:
@@ -72,22 +79,22 @@ def _describe_interval(summary: dict[str, Any]) -> str:
 
 
 def describe_spread(summary: dict[str, Any]) -> str:
-    """Return the range of the speedup over repeated timings, or else the margin of its slices.
+    """Return the range of the speedup over repeated timings, or else how well single timings are known.
 
     >>> found = {"speedup/throughput": 2.0, "speedup/throughput_min": 1.8, "speedup/throughput_max": 2.4}
     >>> describe_spread(found | {"speedup/timings": 3, "speedup/time_to_target": 1.0})
-    '0.9x to 1.2x in 3 timings, in turns with the baseline; the speedup is their median'
+    '0.9x to 1.2x in 3 timings; the speedup divides the median times'
     """
     if "speedup/timings" not in summary:
         margin = summary.get("speedup/timing_margin_frac")
-        return "" if margin is None else f"slices on the run's cores give the baseline's speed to within {margin:.0%}"
+        return "" if margin is None else f"the baseline's time is known to about {margin:.0%}"
     throughput = summary["speedup/throughput"]
     speedup = summary.get("speedup/time_to_target", summary.get("speedup/time_to_common_value", throughput))
     low, high = (speedup * summary[f"speedup/throughput_{end}"] / throughput for end in ("min", "max"))
     once = summary.get("speedup/timed_once")
-    how = f"against one timing of the {once}" if once else "in turns with the baseline"
+    how = f", against one timing of the {once}" if once else ""
     ends = f"{written(low)}x to {written(high)}x"
-    return f"{ends} in {summary['speedup/timings']} timings, {how}; the speedup is their median"
+    return f"{ends} in {summary['speedup/timings']} timings{how}; the speedup divides the median times"
 
 
 def describe_tuning(summary: dict[str, Any]) -> str:

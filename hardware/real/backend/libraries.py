@@ -1,10 +1,12 @@
 """Creates torch's gloo and NCCL backends for a group, and opens NCCL's connections before they are needed."""
 # mypy: disable-error-code="attr-defined, call-arg"
 
+import os
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from datetime import timedelta
+from pathlib import Path
 from typing import Any
 
 import torch
@@ -61,6 +63,20 @@ class Gloo(Library):
         super().__init__(dist.ProcessGroupGloo(store, options.group_rank, options.group_size, chosen), "gloo", options)
 
 
+def request_early_connections() -> None:
+    """Let NCCL connect all its algorithms when it creates a communicator, unless the user has chosen otherwise.
+
+    From 2.22 on, NCCL connects its rings, trees and NVLS each at their first use (`runtimeConn` in src/init.cc and
+    src/enqueue.cc). A gradient may take another algorithm than the one element of `Nccl.connect`, and would then
+    connect it on the clock. The environment overrides NCCL's files of settings (src/misc/param.cc), so they are read.
+    """
+    for file in (os.environ.get("NCCL_CONF_FILE") or os.path.expanduser("~/.nccl.conf"), "/etc/nccl.conf"):
+        with suppress(OSError):
+            if any(line.startswith(b"NCCL_RUNTIME_CONNECT=") for line in Path(file).read_bytes().splitlines()):
+                return
+    os.environ.setdefault("NCCL_RUNTIME_CONNECT", "0")
+
+
 class Nccl(Library):
     """NCCL on one GPU.
 
@@ -69,6 +85,7 @@ class Nccl(Library):
     """
 
     def __init__(self, options: Any, timeout: timedelta, device: torch.device) -> None:
+        request_early_connections()
         chosen = dist.ProcessGroupNCCL.Options()
         chosen._timeout = timeout
         chosen.group_name = options.group_id

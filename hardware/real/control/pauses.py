@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from hardware.real.control.counters import Counters, processed
+from hardware.real.control.counters import Counters
 from hardware.real.cores.segment import Segment
 from harness.core.contract.monitor import Monitor
 
@@ -26,7 +26,7 @@ class PauseFlag:
     """A flag in shared memory that tells workers to pause, with the total length of their pauses so far."""
 
     def __init__(self, segment: Segment | None = None) -> None:
-        self._segment = segment or Segment(32)
+        self._segment = segment or Segment(24)
         self._values = memoryview(self._segment.map()).cast("d")
 
     def __reduce__(self) -> tuple:
@@ -54,10 +54,6 @@ class PauseFlag:
         """Ask the workers to stop."""
         self._values[0] = 1.0
 
-    def hold(self, seconds: float) -> None:
-        """Tell paused workers on this host that they may sleep for this long. Their checks would slow other work."""
-        self._values[3] = time.perf_counter() + seconds
-
     def lower(self, stopped_s: float) -> None:
         """Let the workers continue, after a pause of `stopped_s` seconds."""
         self._values[1] += stopped_s
@@ -72,7 +68,7 @@ class PauseFlag:
         counters.add("paused", 1)
         while self.is_raised:
             look()
-            time.sleep(max(SLEEP_S, self._values[3] - time.perf_counter()))
+            time.sleep(SLEEP_S)
 
     def close(self) -> None:
         """Close the file; the memory stays valid."""
@@ -116,7 +112,7 @@ class Pauses:
         """Begin, continue or end a pause that the monitor wants; return the seconds until the next call."""
         now_s = time.perf_counter()
         if not self._flag.is_raised:
-            if not (self._wants_evaluation() or self._monitor.interlude.is_due()):
+            if not (self._monitor.wants_pause() or (self._monitor.is_due() and self._has_more())):
                 return LOOK_S
             self._before = self._counters.value("paused")
             self._stopped = 0
@@ -132,28 +128,19 @@ class Pauses:
         self._evaluate()
         return LOOK_S
 
-    def _wants_evaluation(self) -> bool:
-        return self._monitor.wants_pause() or (self._monitor.is_due() and self._has_more())
-
     def _evaluate(self) -> None:
         """Evaluate while the workers are stopped, since a worker that is a thread shares the random generators."""
         is_late = threading.Event()
-        interlude = self._monitor.interlude
-        evaluates = self._wants_evaluation() or not interlude.is_due()
 
         def cancel() -> None:
             is_late.set()
-            interlude.cancel()
             self._monitor.cancel_evaluation()
 
         timer = threading.Timer(self._timeout_s / 2, cancel)
         timer.start()
         try:
-            if interlude.is_due():  # the threads of an evaluation would go on spinning beside it
-                interlude.run(processed(self._counters), self._flag.hold)
-            if evaluates:
-                self._hand_over()
-                self._monitor.evaluate()
+            self._hand_over()
+            self._monitor.evaluate()
         finally:
             timer.cancel()
             timer.join()

@@ -87,19 +87,15 @@ def _cpu_s(pid: int) -> float:
     return time.clock_gettime(~pid << 3 | 2)
 
 
-def disturbance(usages: Sequence[CoreUsage | None], interludes_s: float = 0.0) -> dict[str, float]:
-    """Return `perf/disturbed_frac`, the largest fraction of time that a worker lost to other programs, if known.
-
-    Args:
-        interludes_s: the seconds for which the runner has let another worker use the cores during pauses.
-    """
+def disturbance(usages: Sequence[CoreUsage | None]) -> dict[str, float]:
+    """Return `perf/disturbed_frac`, the largest fraction of time that a worker lost to other programs, if known."""
     known = [usage for usage in usages if usage is not None]
-    return {"perf/disturbed_frac": max(_lost_frac(usage, known, interludes_s) for usage in known)} if known else {}
+    return {"perf/disturbed_frac": max(_lost_frac(usage, known) for usage in known)} if known else {}
 
 
-def _lost_frac(usage: CoreUsage, everyone: Sequence[CoreUsage], interludes_s: float) -> float:
+def _lost_frac(usage: CoreUsage, everyone: Sequence[CoreUsage]) -> float:
     own_s = sum(each.own_s for each in everyone if each.host == usage.host and each.cpus & usage.cpus)
-    foreign_s = usage.busy_s - own_s - usage.runner_s - interludes_s - TICK_S * len(usage.cpus)
+    foreign_s = usage.busy_s - own_s - usage.runner_s - TICK_S * len(usage.cpus)
     return max(0.0, min(usage.delay_s, foreign_s, usage.wall_s)) / usage.wall_s
 
 

@@ -18,7 +18,6 @@ def conclude(
     shares: Sequence[float],
     names: Sequence[str],
     stops: Sequence[tuple[float, float]] = (),
-    interludes_s: float = 0.0,
 ) -> None:
     """Add the times and the measurements of all ranks to `execution`.
 
@@ -29,13 +28,12 @@ def conclude(
         shares: see `breakdown.shares_of`.
         names: the names of the ranks.
         stops: see `break_down`.
-        interludes_s: see `disturbance`.
     """
     ledgers = [each.ledger for each in finished]
     breakdown = break_down(ledgers, start_s, shares, [setup_span(start_s, finished[0].measures), *stops])
     execution.observations = breakdown.on_its_clock(execution.observations)
     execution.workers = breakdown.workers
-    execution.metrics |= disturbance([ledger.cores for ledger in ledgers], interludes_s)
+    execution.metrics |= disturbance([ledger.cores for ledger in ledgers])
     if breakdown.overlap_frac is not None:
         execution.metrics["perf/overlap_frac"] = breakdown.overlap_frac
     if host_bytes := sum(ledger.host_bytes for ledger in ledgers):

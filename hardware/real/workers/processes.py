@@ -160,8 +160,7 @@ class _Parent:
             execution.add_measures(so_far([*self._measured.values()]))
             return execution
         finished = [self._finished[rank] for rank in range(self._crew.num_workers)]
-        interludes_s = self._monitor.interlude.busy_s
-        conclude(execution, finished, self._start_s, self._shares, self._names, self._pauses.spans, interludes_s)
+        conclude(execution, finished, self._start_s, self._shares, self._names, self._pauses.spans)
         return execution
 
     def _start_worker(self, rank: int) -> None:

@@ -14,6 +14,7 @@ from hydra.types import RunMode
 from omegaconf import DictConfig, OmegaConf, open_dict
 
 from harness.commands.unneeded_devices import hide_devices_from_runs
+from harness.records.manifest import new_run_id
 from harness.settings.arguments import is_override, of_hydra
 from harness.settings.folder_names import list_named_settings
 from harness.settings.mistakes import MISTAKES, say, sentence
@@ -38,7 +39,12 @@ class Report(Callback):
     sweep_folder: ClassVar[Path | None] = None
 
     def __init__(
-        self, directory: str | None = None, varies: Sequence[str] = (), width: int = 0, number: int | None = None
+        self,
+        directory: str | None = None,
+        varies: Sequence[str] = (),
+        width: int = 0,
+        number: int | None = None,
+        command_id: str | None = None,
     ) -> None:
         """Accept the settings that each job of a sweep reads from the configuration, in its own process."""
 
@@ -80,8 +86,10 @@ class Report(Callback):
             report.directory = str(Path(config.hydra.sweep.dir).resolve())
             report.varies = list(varies)
             report.width = max(0, sum(len(key) + length + 2 for key, length in varies.items()) - 1)
+            report.command_id = new_run_id()
         directory = QuotedString(report.directory, Quote.single).with_quotes()
         passed = {"directory": directory, "varies": f"[{','.join(varies)}]", "width": report.width}
+        passed["command_id"] = report.command_id
         overrides.hydra += [f"++hydra.callbacks.report.{key}={value}" for key, value in passed.items()]
 
     def on_multirun_end(self, config: DictConfig, **kwargs: Any) -> None:

@@ -40,7 +40,7 @@ def rebase(runs: Sequence[Run]) -> Iterator[str]:
 
 
 def _has_new_baseline(run: Run, recorded: Run) -> bool:
-    """Return whether the table has another baseline than a job's record, or later jobs have changed its speed."""
+    """Return whether the table has another baseline than a job's record, or another timing of it."""
     if ID not in recorded.summary or ID not in run.summary:
         return False
     if any(recorded.summary.get(key, False) != run.summary.get(key, False) for key in (ID, TUNED)):
@@ -52,7 +52,7 @@ def _rewrite_summary(run: Run, recorded: Run) -> None:
     """Replace the speedups in a job's summary, and note the change in the job's log."""
     kept = {key: value for key, value in recorded.summary.items() if key in run.summary}
     new = {key: value for key, value in run.summary.items() if is_speedup(key)}
-    new = scale_times(new, 1 / run.time_scale)  # the file has the times of the job's moment
+    new = scale_times(new, 1 / run.time_scale)  # the file has the job's first timing
     Record(run.directory).finish(kept | new, "finished")
     with suppress(OSError), (run.directory / LOG).open("a", encoding="utf-8") as log:
         log.write(f"note: summary.json now has the speedups against the sweep's best baseline, {new[ID]}\n")

@@ -17,7 +17,6 @@ from hardware.simulated.tapes.playing import Player
 from hardware.simulated.tapes.recording import Recorder
 from hardware.simulated.tapes.tape import Tape
 from harness.commands.sweeps.shared_training import identify_training
-from harness.core.contract.monitor import Interlude
 from harness.core.measuring.measures import SHARED_STATE
 from harness.core.program.program import Program
 from harness.environment.hidden import scrubbed
@@ -72,9 +71,7 @@ class TapedJob:
         self._waiting = waiting
         self.trained_by: int | None = None
 
-    def train(
-        self, setup: Setup, info: RunInfo, progress: Progress, curves: Curves, interlude: Interlude | None
-    ) -> Outcome:
+    def train(self, setup: Setup, info: RunInfo, progress: Progress, curves: Curves) -> Outcome:
         """Return what `train_and_evaluate` would, from a tape if there is one that holds."""
         folder = self._waiting.parents[1] / f"{self._waiting.name}-{_name_tape(setup)}"
         if folder.is_dir():
@@ -95,7 +92,7 @@ class TapedJob:
             if outcome.failure is None:
                 _publish_training(recorded, dependencies, folder, progress)
             return outcome
-        return train_and_evaluate(setup, info, progress, curves, interlude)
+        return train_and_evaluate(setup, info, progress, curves)
 
 
 def record_training(

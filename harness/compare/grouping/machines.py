@@ -1,7 +1,7 @@
-"""Tells a model of the machine that a real run had from a model of another machine.
+"""Tells which machines are equal, and a model of the machine that a real run had from a model of another machine.
 
-Only the former shows the simulator's error. `sim_numa2`, for example, has the cores of a data sheet, so its times
-differ from those of `numa2` even if the simulator is exact.
+Only a model of the same machine shows the simulator's error. `sim_numa2`, for example, has the cores of a data sheet,
+so its times differ from those of `numa2` even if the simulator is exact.
 """
 
 from collections.abc import Mapping
@@ -9,9 +9,31 @@ from functools import cache
 from typing import Any
 
 from harness.compare.reading.run import Run
+from harness.records.canonical import digest, find_class_name
 from harness.settings.folders import CONF
 
 ANOTHER = "another machine"
+# These settings of a simulated machine say where its workers and tensors are, how many fit, and how uneven they are.
+_PLACEMENT = ("pin_policy", "memory_policy", "sockets", "cores_per_socket", "oversubscribe", "jitter")
+
+
+def identify_machine(run: Run) -> str:
+    """Return a key that runs share if they had equal processors and GPUs, or equal models of computing and memory."""
+    if run.kind == "real":
+        return digest([run.manifest.get("host", {}).get("cpu"), _list_gpus(run)])
+    hardware = run.config.get("hardware", {})
+    measured = run.config.get("measured") or {}
+    parts = [hardware.get("compute_factor"), measured.get("step_s"), measured.get("settings"), measured.get("run")]
+    parts.append("measured/step_s" in run.summary)
+    return digest([*parts, _describe_model(hardware.get("compute")), _describe_model(hardware.get("memory"))])
+
+
+def _describe_model(model: Any) -> Any:
+    """Return the settings of a model of computing or memory, in a form that outlasts a move of its classes."""
+    if not isinstance(model, Mapping):
+        return float(model) if isinstance(model, int) else model
+    settings = {name: _describe_model(value) for name, value in model.items() if value and name not in _PLACEMENT}
+    return settings | {"_target_": find_class_name(model)}
 
 
 def is_another_machine(simulated: Run, real: Run) -> bool:

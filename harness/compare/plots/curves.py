@@ -222,22 +222,23 @@ def _draw_curve(look: Look, mean: Curve | None, group: str, axes: _Axes, has_ban
     return [replace(line, y=smoothed), Line(line.x, line.y, colour=pale(look.shade, PALE), width=0.7, group=group)]
 
 
-def _average_baselines(table: Table, axes: _Axes) -> dict[str, Curve]:
-    """Return the curve of each clock's sequential baseline by the clock, unless its history is gone or damaged."""
+def _average_baselines(table: Table, axes: _Axes) -> dict[tuple[str, str], Curve]:
+    """Return the curve of each sequential baseline by its clock and name, unless its history is gone or damaged."""
     means = {}
     for baseline in table.baselines if axes.over != SENT else ():
         _, damaged = with_readable_rows(baseline.cell.runs)
         mean = None if damaged else curve(baseline.cell, axes.over, axes.key)
         if mean:
-            means[baseline.cell.kind] = mean
+            kind = baseline.cell.kind
+            means[kind, baseline.cell.hardware if baseline.machine else kind] = mean
     return means
 
 
-def _draw_baselines(table: Table, means: dict[str, Curve], axes: _Axes) -> list[Line]:
+def _draw_baselines(table: Table, means: dict[tuple[str, str], Curve], axes: _Axes) -> list[Line]:
     drawn = []
     has_real = any(row.real for row in table.rows)
-    for kind, mean in means.items():
-        name = f"baseline, {kind}" if len(table.baselines) > 1 else "baseline"
+    for (kind, machine), mean in means.items():
+        name = f"baseline, {machine}" if len(table.baselines) > 1 else "baseline"
         smoothed = smooth_if_noisy(mean.y)
         line = Line(mean.x / axes.size, mean.y if smoothed is None else smoothed, name, INK, width=1.5)
         drawn.append(replace(line, group="baseline", stroke="dash" if has_real and kind != "real" else "solid"))

@@ -11,7 +11,7 @@ from harness.compare.grouping.statistics import Interval, widen_interval
 from harness.compare.plots import captions
 from harness.compare.plots.style import BYTES, Axis, unit
 from harness.compare.ranking.lines import COMMON, RANKED_BY, SPEEDUPS, TARGET, Line
-from harness.records.noise import Noise
+from harness.records.noise import Noise, estimate_margin
 from harness.terminal.caveats import EFFICIENCY, SPEEDUP, TIME
 
 VARIES = 1.1  # memory or staleness gets a panel if its values differ by this factor
@@ -213,7 +213,8 @@ def _read_speedup(line: Line, name: str) -> Reading | None:
     else:
         return None
     marks += line.mark(EFFICIENCY if name == EFFICIENCY else SPEEDUP)
-    margin = Noise.of_throughput(line.cell.first_run.summary).timing
+    run = line.cell.first_run
+    margin = estimate_margin(Noise.of_throughput(run.summary), Noise.of_throughput((run.baseline or run).summary))
     if name == "throughput" and margin and not mean.is_known:  # runs store no interval of their throughput
         mean = widen_interval(mean, margin)
     values = [mean.value, *line.cell.values(key)]

@@ -1,12 +1,11 @@
-"""Gives all runs of a problem and clock one baseline: the best sequential setting among them and their baselines.
+"""Gives the runs of a problem on equal machines one baseline: the best sequential setting among them and theirs.
 
 A run's own baseline has the run's learning rate, so a rate that harms the baseline would look like a speedup. The best
 setting reaches the target with the most seeds, and then in the shortest time by the geometric mean. Each run is
 compared with that setting's run of its own seed. If no setting reaches the target, the best one is that which gets
 closest in the time of the shortest run. A setting that blew up is never the best.
 
-A real baseline counts at the speed that runs have measured for its step (`timings.py`). So among settings that differ
-only in rate or schedule, the curve decides, and a run keeps its speedup in throughput.
+Several commands may have timed the best setting (`timings.py`). A run then gets the timing of its own command.
 
 A run loses nothing: it keeps its own baseline if the best one misses the target with its seed, and the own one
 reaches it or has a better value in common with the run.
@@ -25,10 +24,17 @@ from statistics import fmean
 from typing import Any
 
 from harness.compare.grouping.cells import Cell, least_disturbed
+from harness.compare.grouping.machines import identify_machine
 from harness.compare.grouping.quantities import quantity, value
 from harness.compare.ranking.references import ID, own_id, references
-from harness.compare.ranking.timings import align_times, match_speed
-from harness.compare.reading.labels import in_brackets, split_settings
+from harness.compare.ranking.timings import (
+    apply_timings,
+    describe_speed_change,
+    describe_training,
+    get_command,
+    has_timed_baseline,
+)
+from harness.compare.reading.labels import in_brackets, list_common_settings
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import complete_runs
 from harness.compare.reading.settings import depends_on_length, training
@@ -37,10 +43,11 @@ from harness.errors import UserError
 from harness.records.canonical import find_class_name
 from harness.records.metrics import COMMON_KEYS, INTERVAL_KEYS, RANGE_KEYS, TIMING_KEYS
 from harness.records.speedup import Speedup
-from harness.records.time_scale import BEST_FACTOR, OWN_ID, get_factor
+from harness.records.time_scale import BEST_FACTOR, OWN_ID
 from harness.target import BLEW_UP, is_rough
-from harness.terminal.caveats import has_invalid_time
+from harness.terminal.caveats import MACHINES, SPEED_CHANGE, has_invalid_time
 from harness.terminal.doubts import CHEAPER_STEP, has_cheaper_step
+from harness.terminal.speedup import AGE
 
 TUNED = "speedup/baseline_tuned"
 FROM_RECIPE = "speedup/baseline_from_recipe"
@@ -51,26 +58,32 @@ FOUND = ("auto", "fresh", "full", "tuned", "none")
 _TIME = "target/time_s"
 _RESULT = ("speedup/baseline_name", "speedup/baseline_s", "speedup/throughput", "stat/efficiency_ratio")
 _OF_ANY_BASELINE: tuple[str, ...] = ("speedup/self", "speedup/self_over", OWN_ID)
-_OF_ANY_BASELINE += ("speedup/tune_command", "speedup/recipe_command", "speedup/baseline_age_s")
+_OF_ANY_BASELINE += ("speedup/tune_command", "speedup/recipe_command")
 _OF_ANY_BASELINE += ("speedup/self_extent", "speedup/self_limit", "speedup/self_margin_frac", *TIMING_KEYS)
-_FREE_SETTINGS = ("algorithm.learning_rate", "algorithm.schedule")  # they do not change what a step costs
+_SEVERAL_MACHINES = "the speedups have different baselines, one for each machine, so compare machines by their times"
 
 
 @dataclass(frozen=True)
 class Baseline:
-    """The best sequential setting on one clock.
+    """The best sequential setting on one machine.
 
     Args:
         cell: the runs of this setting.
         tried: the number of sequential settings from which the baseline was chosen.
         is_tuned: whether `baseline=tuned` has found this setting.
         is_from_recipe: whether the problem's recipe has measured this setting as the best.
+        machine: the key of `identify_machine`; "" if the baseline serves all rows of its clock.
     """
 
     cell: Cell
     tried: int
     is_tuned: bool
     is_from_recipe: bool = False
+    machine: str = ""
+
+    def serves(self, run: Run) -> bool:
+        """Return whether a run had this baseline's clock and machine."""
+        return run.kind == self.cell.kind and (not self.machine or self.machine == identify_machine(run))
 
     def of_seed(self, seed: int) -> Run:
         """Return the baseline's run with this seed (the median of several), or its median run if none has the seed."""
@@ -87,6 +100,9 @@ class Baseline:
                 partners.append(candidate)
         if not partners:
             return None
+        timed = [other for other in partners if (get_command(other), other.seed) == (get_command(run), run.seed)]
+        if timed and has_timed_baseline(run):
+            partners = timed
         return replace(self, cell=Cell(partners)).of_seed(run.seed)
 
     def is_that_of(self, run: Run) -> bool:
@@ -95,28 +111,49 @@ class Baseline:
 
 
 def shared(runs: Sequence[Run]) -> tuple[list[Run], list[Baseline]]:
-    """Recompute the speedups of one problem's runs against each clock's best baseline. Return runs and baselines.
+    """Recompute the speedups of one problem's runs against each machine's best baseline. Return runs and baselines.
 
-    A run keeps a baseline that the user has named, and so does an algorithm that is compared with itself. Times
-    are aligned with repeated timings first (`timings.py`).
+    A run keeps a baseline that the user has named, and so does an algorithm that is compared with itself.
     """
     recorded = references(runs)
-    steps = _identify_steps(recorded)
-    aligned = align_times(runs, recorded, steps)
-    known = {run_id: aligned.get(run_id, run) for run_id, run in recorded.items()}
-    aligned_runs = []
-    for run in runs:
-        baselines = recorded if _is_named(run) else known
-        aligned_runs.append(aligned.get(run.id, run).changed(own_baseline=baselines.get(own_id(run) or "")))
-    best_by_kind: dict[str, Baseline | None] = {}
+    compared = [apply_timings(run, recorded) for run in runs]
+    baselines = []
     for kind in ("real", "simulated"):
-        best_by_kind[kind] = _choose_baseline([run for run in aligned_runs if run.kind == kind], known)
-    compared = [_compare_with_best(run, best_by_kind[run.kind], steps) for run in aligned_runs]
-    used_baselines = []
-    for baseline in best_by_kind.values():
-        if baseline and any(baseline.is_that_of(run) for run in compared):
-            used_baselines.append(baseline)
-    return compared, used_baselines
+        places_by_machine: dict[str, list[int]] = {}
+        for place, run in enumerate(runs):
+            if run.kind == kind:
+                places_by_machine.setdefault(identify_machine(run), []).append(place)
+        for machine, places in places_by_machine.items():
+            machines_runs = [compared[place] for place in places]
+            best = _choose_baseline(machines_runs, recorded)
+            if best and len(places_by_machine) > 1:
+                best = _name_machine(replace(best, machine=machine), machines_runs)
+            machines_runs = [_compare_with_best(run.changed(baseline=None), best) for run in machines_runs]
+            if best and any(map(best.is_that_of, machines_runs)):
+                baselines.append(best)
+            change = describe_speed_change(machines_runs)
+            for place, run in zip(places, machines_runs, strict=True):
+                compared[place] = run.changed(summary={**run.summary, SPEED_CHANGE: change}) if change else run
+    return _add_caveat_on_machines(compared), baselines
+
+
+def _name_machine(baseline: Baseline, runs: Sequence[Run]) -> Baseline:
+    """Return a baseline whose label has the settings that set the machine of its runs apart."""
+    settings = ",".join(list_common_settings([run.hardware for run in runs]))
+    named = [run.changed(varied={"hardware": settings, **run.varied}) for run in baseline.cell.runs]
+    return replace(baseline, cell=replace(baseline.cell, runs=named))
+
+
+def _add_caveat_on_machines(runs: Sequence[Run]) -> list[Run]:
+    """Return the runs, with a caveat for those on a clock whose speedups have baselines of several machines."""
+    noted = list(runs)
+    for kind in ("real", "simulated"):
+        places = [place for place, run in enumerate(runs) if run.kind == kind and ID in run.summary]
+        has_several_baselines = len({runs[place].summary[ID] for place in places}) > 1
+        if has_several_baselines and len({identify_machine(runs[place]) for place in places}) > 1:
+            for place in places:
+                noted[place] = runs[place].changed(summary={**runs[place].summary, MACHINES: _SEVERAL_MACHINES})
+    return noted
 
 
 def against(run: Run, baseline: Run | None) -> Run:
@@ -132,6 +169,7 @@ def against(run: Run, baseline: Run | None) -> Run:
     summary.pop(LIMIT, None)
     summary.pop("speedup/baseline_extent", None)
     summary.pop(BEST_FACTOR, None)
+    summary.pop(AGE, None)
     speedups = Speedup(run, baseline).summarize()
     for key in RANGE_KEYS:
         if key in summary and "speedup/throughput" in summary:
@@ -159,19 +197,6 @@ def _has_cheaper_step(run: Run, baseline: Run) -> bool:
     return len(optimizers - {""}) > 1 or has_cheaper_step(run.config, baseline.summary)
 
 
-def _identify_steps(known: Mapping[str, Run]) -> dict[str, tuple]:
-    """Return a key for each run by its id. Sequential runs share it if their steps cost the same."""
-    steps: dict[str, tuple] = {run_id: (run_id,) for run_id in known}
-    sequential = [run for run in known.values() if run.config and _is_sequential(run)]
-    for run in number_versions(complete_runs(sequential)):
-        settings = {name: value for name, value in training(run.manifest) if not name.startswith(_FREE_SETTINGS)}
-        # A baseline's manifest lacks the class of its optimizer, but its name has the option.
-        named = split_settings(in_brackets(run.name, run.option))
-        settings["algorithm.optimizer"] = tuple(setting for setting in named if setting.startswith("optimizer="))
-        steps[run.id] = (run.kind, run.option, run.machine, frozenset(settings.items()), *run.problem_variant.values())
-    return steps
-
-
 def depends_on_baseline(key: str) -> bool:
     """Return whether a key of `summary.json` is out of date when a run gets another baseline."""
     if key in ("stat/efficiency_ratio", *COMMON_KEYS, *INTERVAL_KEYS):
@@ -184,17 +209,12 @@ def is_speedup(key: str) -> bool:
     return depends_on_baseline(key) or key.startswith("speedup/")
 
 
-def _compare_with_best(run: Run, best: Baseline | None, steps: Mapping[str, tuple]) -> Run:
+def _compare_with_best(run: Run, best: Baseline | None) -> Run:
     if best is None or _is_named(run) or is_its_own_measure(run):
         return against(run, run.own_baseline)
     baseline = best.find_partner(run) or run.own_baseline
-    # A twin's step was timed in turns with that of its own baseline too.
-    is_timed_beside = get_factor(run.summary, own_id(run)) or "measured/step_s" in run.summary
-    if is_timed_beside and baseline and run.own_baseline:
-        if _has_run(best.cell, own_id(run)):
-            baseline = run.own_baseline
-        elif steps[baseline.id] == steps[run.own_baseline.id]:
-            baseline = match_speed(baseline, run.own_baseline, run)
+    if baseline and _has_timed_itself(run, baseline):
+        baseline = run.own_baseline
     compared = against(run, baseline)
     if compared.baseline is None:
         return compared
@@ -210,6 +230,17 @@ def _compare_with_best(run: Run, best: Baseline | None, steps: Mapping[str, tupl
     if best.is_from_recipe:
         summary[FROM_RECIPE] = True
     return compared.changed(summary=summary)
+
+
+def _has_timed_itself(run: Run, best: Run) -> bool:
+    """Return whether a run's own baseline is the best one, or trains like a best one from another command."""
+    baseline = run.own_baseline
+    if baseline is None or not has_timed_baseline(run):
+        return False
+    if baseline.id == best.id or get_command(best) == get_command(run):
+        return baseline.id == best.id
+    is_as_exact = LIMIT not in run.summary and _rate_time(baseline) >= _rate_time(best)
+    return is_as_exact and describe_training(baseline) == describe_training(best)
 
 
 def _has_run(cell: Cell, run_id: str | None) -> bool:
@@ -261,15 +292,25 @@ def _choose_baseline(runs: Sequence[Run], known: Mapping[str, Run]) -> Baseline 
 
 
 def _list_sequential_runs(runs: Sequence[Run], known: Mapping[str, Run]) -> list[Run]:
-    """Return the sequential ones, each once, of some runs, their original baselines and their present baselines."""
-    run_ids: list[str | None] = [run.id for run in runs]
-    run_ids += [own_id(run) for run in runs]
-    run_ids += [run.summary.get(ID) for run in runs]
-    sequential = []
-    for run_id in filter(None, dict.fromkeys(run_ids)):
-        if run_id in known and _is_sequential(known[run_id]) and not has_invalid_time(known[run_id].summary):
-            sequential.append(known[run_id])
-    return sequential
+    """Return the sequential ones of some runs, their original baselines and their present ones, each timing once."""
+    candidates: list[Run | None] = [run for run in runs if run.id in known]
+    candidates += [run.own_baseline for run in runs if not _is_named(run)]
+    for run in runs:
+        # The user may have named a baseline of another machine, and a sweep of an earlier release may have chosen one.
+        is_chosen = _is_named(run) or OWN_ID in run.summary
+        if is_chosen and run.baseline and _has_same_machine(run.baseline, run):
+            candidates.append(run.baseline)
+    timings: dict[tuple, Run] = {}
+    for run in filter(None, candidates):
+        if _is_sequential(run) and not has_invalid_time(run.summary):
+            timings.setdefault((run.id, get_command(run)), run)
+    return list(timings.values())
+
+
+def _has_same_machine(baseline: Run, run: Run) -> bool:
+    """Return whether a baseline ran on a run's machine. If its folder is gone, that is assumed."""
+    others = [run] if _is_named(run) else [run, run.own_baseline]  # only a baseline's manifest states all defaults
+    return not baseline.config or identify_machine(baseline) in map(identify_machine, filter(None, others))
 
 
 def _choose_closest(cells: Sequence[Cell]) -> Cell:

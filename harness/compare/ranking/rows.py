@@ -97,7 +97,7 @@ class Table:
         key: the key of `summary.json` with the time by which rows are ranked; "" for primitives.
         metrics: other keys of `summary.json` to show.
         all_rows: the rows of all tables of the comparison, which share their colours.
-        baselines: the sequential settings that rows are compared with, at most one for each clock.
+        baselines: the sequential settings that rows are compared with, at most one for each machine.
         unit: "samples" or "batches" if rows are ranked by how many of these they take per second; else "".
         overall_design: the design of the cells of `all_rows`.
     """

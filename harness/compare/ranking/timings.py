@@ -1,79 +1,98 @@
-"""Gives the real runs of a table their times at one speed of the machine, so that times divide to speedups.
+"""Gives the runs of a table and their baselines the times that their commands have measured.
 
-A run times its baseline's step beside its own. That measures their ratio well, while each recorded time has the speed
-of the machine at its moment. So the baselines with one step and seed get the mean of the speeds that their runs have
-measured, and each of these runs gets its baseline's time divided by its speedup:
-
-                recorded   speedup   implies   in the table
-    baseline     125 ms                           155 ms
-    1 worker     180 ms     0.90     162 ms       173 ms
-    2 workers    162 ms     0.92     149 ms       169 ms
-
-The geometric mean of these runs' times stays as recorded, so a single run keeps its time.
+A run counts with its own time, or with the median of its repetitions. One stored baseline has a timing from each
+command that has used it. A run of release 0.13 or earlier has only its first time, and a factor that gives its speedup.
 """
 
 from collections.abc import Mapping, Sequence
-from statistics import geometric_mean
+from itertools import permutations
+from typing import Any
 
 from harness.compare.ranking.references import ID, own_id
+from harness.compare.reading.labels import in_brackets, split_settings
 from harness.compare.reading.run import Run
-from harness.records.time_scale import get_factor
+from harness.compare.reading.settings import ClassName
+from harness.records.time_scale import COMMAND_ID, RECORD_AGE, TIMING_FACTOR, find_median_factor, get_factor
+from harness.terminal.speedup import AGE
+
+CHANGED = 1.15  # timings of one step that differ by more than this factor get a caveat
+SIMILAR = 2.0  # first steps are slower, so timings are compared only if their samples differ by less than this factor
 
 _TARGET_RATE = "target/samples_per_s"
+_TRAINING = ("algorithm.", "loader.num_workers", "hardware.simd", "hardware.tf32", "hardware.cudnn_benchmark")
+_FREE = ("algorithm.learning_rate", "algorithm.schedule")  # these settings do not change what a step costs
 
 
-def align_times(runs: Sequence[Run], known: Mapping[str, Run], steps: Mapping[str, tuple]) -> dict[str, Run]:
-    """Return the runs and baselines whose times change, by id.
+def apply_timings(run: Run, recorded: Mapping[str, Run]) -> Run:
+    """Return a run with its measured time, and with its original and its present baseline as it has timed them.
 
     Args:
-        runs: the runs of a table.
-        known: their baselines, by id.
-        steps: for each of these baselines, a key that is equal if their steps cost the same.
+        recorded: the baselines as their files have them, by id.
     """
-    rates = _average_rates(runs, known, steps)
-    aligned = {}
-    for baseline in known.values():
-        if (steps[baseline.id], baseline.seed) in rates:
-            rate = rates[steps[baseline.id], baseline.seed]
-            aligned[baseline.id] = baseline.scale_times(baseline.time_scale * _get_rate(baseline, baseline) / rate)
-    for run in sorted(runs, key=lambda run: run.id not in aligned):  # a run may be the baseline of a later one
-        factor = get_factor(run.summary, own_id(run))
-        if factor and own_id(run) in aligned:
-            baseline = aligned[own_id(run) or ""]
-            prefix = "target/" if _TARGET_RATE in run.summary and _TARGET_RATE in baseline.summary else ""
-            aligned[run.id] = run.scale_times(baseline.time_scale / factor, prefix)
-    return aligned
+    original = recorded.get(own_id(run) or "")
+    present = recorded.get(run.summary.get(ID, ""))
+    ends_at_target = _TARGET_RATE in run.summary and _TARGET_RATE in (original or run).summary
+    run = run.scale_times(find_median_factor(run.summary), "target/" if ends_at_target else "")
+    return run.changed(own_baseline=_time_baseline(original, run), baseline=_time_baseline(present, run))
 
 
-def match_speed(baseline: Run, timed: Run, run: Run) -> Run:
-    """Return a baseline at the speed of another one with the same step, which was timed beside a run."""
-    return baseline.scale_times(baseline.time_scale * _get_rate(baseline, run) / _get_rate(timed, run))
+def _time_baseline(baseline: Run | None, run: Run) -> Run | None:
+    if baseline is None or (run.summary.get("time/clock") == "virtual" and not has_timed_baseline(run)):
+        return baseline
+    factor = get_factor(run.summary, baseline.id)
+    if factor:
+        baseline = baseline.scale_times(factor * run.time_scale)
+    summary = {**baseline.summary, COMMAND_ID: get_command(run)}
+    for key, runs_key in ((RECORD_AGE, AGE), ("perf/disturbed_frac", "speedup/baseline_disturbed_frac")):
+        if baseline.id == run.summary[ID] and runs_key in run.summary:
+            summary[key] = run.summary[runs_key]
+    return baseline.changed(summary=summary)
 
 
-def _average_rates(runs: Sequence[Run], known: Mapping[str, Run], steps: Mapping[str, tuple]) -> dict[tuple, float]:
-    """Return the samples per second of each step and seed.
-
-    Only the best kind of timings counts: undisturbed ones, else disturbed ones, else those that a job keeps from the
-    other jobs of its sweep. A step without any has the mean of its records, unless it is a row of the table.
-    """
-    timings: dict[tuple, dict[tuple[bool, bool], list[float]]] = {}
-    for run in runs:
-        for baseline_id in filter(None, known.keys() & {own_id(run), run.summary.get(ID)}):
-            baseline = known[baseline_id]
-            factor = get_factor(run.summary, baseline_id)
-            if factor:
-                by_kind = timings.setdefault((steps[baseline_id], baseline.seed), {})
-                rates = by_kind.setdefault((baseline_id != own_id(run), run.is_disturbed), [])
-                rates.append(baseline.time_scale * _get_rate(baseline, baseline) / factor)
-    measured = {*timings, *((steps.get(run.id), run.seed) for run in runs)}
-    for baseline in known.values():
-        if baseline.kind == "real" and (steps[baseline.id], baseline.seed) not in measured:
-            by_kind = timings.setdefault((steps[baseline.id], baseline.seed), {})
-            by_kind.setdefault((False, baseline.is_disturbed), []).append(_get_rate(baseline, baseline))
-    return {key: geometric_mean(by_kind[min(by_kind)]) for key, by_kind in timings.items()}
+def has_timed_baseline(run: Run) -> bool:
+    """Return whether a run's command has measured its baseline too. A twin has timed the steps of both."""
+    return any(key in run.summary for key in (COMMAND_ID, TIMING_FACTOR, "measured/step_s"))
 
 
-def _get_rate(baseline: Run, run: Run) -> float:
-    """Return a baseline's samples per second, over the part of it that a run is compared with."""
-    have_reached = _TARGET_RATE in baseline.summary and _TARGET_RATE in run.summary
-    return baseline.summary[_TARGET_RATE if have_reached else "perf/samples_per_s"]
+def get_command(run: Run) -> str:
+    """Return the id of the command that has timed a run or a baseline. A run that has none counts as a command."""
+    if "measured/step_s" in run.summary:  # the twins of a sweep share their timed steps
+        return run.summary.get(COMMAND_ID) or run.manifest.get("group") or run.id
+    return run.summary.get(COMMAND_ID, run.id)
+
+
+def describe_training(sequential: Run) -> dict[str, Any]:
+    """Return the settings that decide the work of a sequential run, in the same form for a row and for a baseline."""
+    settings = {"algorithm": sequential.option}
+    for name, value in sequential.settings.items():
+        if name.startswith(_TRAINING) and value and not isinstance(value, ClassName):
+            settings[name] = value
+    # A baseline's manifest lacks the classes of its parts, but its name has their options.
+    for setting in split_settings(in_brackets(sequential.name, sequential.option)):
+        name, _, option = setting.partition("=")
+        if name in ("optimizer", "schedule"):
+            settings[f"algorithm.{name}"] = option
+    return settings
+
+
+def describe_speed_change(runs: Sequence[Run]) -> str:
+    """Return a sentence if the commands of one machine's runs have timed the same step differently; else ""."""
+    timings_by_step: dict[tuple, set[tuple[float, float]]] = {}
+    for run in filter(has_timed_baseline, runs):
+        baseline = run.baseline if run.baseline and get_command(run.baseline) == get_command(run) else run.own_baseline
+        if baseline is None:
+            continue
+        settings = describe_training(baseline).items()
+        step = frozenset((name, value) for name, value in settings if not name.startswith(_FREE))
+        rate = baseline.summary.get(_TARGET_RATE) or baseline.summary["perf/samples_per_s"]
+        samples = rate * (baseline.summary.get("target/time_s") or baseline.summary["time/run_s"])
+        key = (step, baseline.num_workers, *run.problem_variant.values())
+        timings_by_step.setdefault(key, set()).add((rate, samples))
+    largest = 1.0
+    for timings in timings_by_step.values():
+        for (rate, samples), (other_rate, other_samples) in permutations(timings, 2):
+            if max(samples, other_samples) < SIMILAR * min(samples, other_samples):
+                largest = max(largest, rate / other_rate)
+    if largest <= CHANGED:
+        return ""
+    return f"the machine's speed has changed between the runs, whose baselines' timings differ by {largest - 1:.0%}"

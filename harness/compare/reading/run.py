@@ -34,7 +34,7 @@ class Run:
         is_retargeted: whether `manifest` and `summary` use a different target than the run's files.
         baseline: the run that the speedups of `summary` are against, once `baselines.shared` has found it.
         own_baseline: the baseline that the run had when it ended, once `baselines.shared` has found it.
-        time_scale: the times of the run's curves / their recorded times, once `timings.py` has aligned them.
+        time_scale: the timing that counts in a table, divided by the recorded one; see `ranking/timings.py`.
         roles: one of `ROLES` for each setting that varies among the runs that were read together.
     """
 

@@ -23,12 +23,14 @@ from harness.compare.verdict.contests import Contest
 from harness.compare.verdict.duels import is_slowdown
 from harness.compare.verdict.judge import LOST, NOISE, TIED, UNDECIDED
 from harness.records.accuracy import signed
+from harness.records.time_scale import TIMINGS
 
 STATED = ("learning_rate", "batch_size")  # the baseline's settings that a reader needs even if they are defaults
 
 
 def describe_baseline(table: Table, kind: str) -> str:
     """Return what the speedups of a clock are measured against, and whether it is tuned; "" if they have none."""
+    sentences = []
     for baseline in table.baselines:
         if baseline.cell.kind != kind:
             continue
@@ -40,8 +42,12 @@ def describe_baseline(table: Table, kind: str) -> str:
         elif baseline.tried > 1:
             tuning = f"It is the best of {baseline.tried} settings but not tuned, so the speedups may be too large"
         result = _describe_result(Line(baseline.cell, table.key))
-        return f"Speedups are against the sequential baseline, {_name_baseline(baseline.cell)}{result}. {tuning}."
-    return ""
+        name = _name_baseline(baseline.cell)
+        if baseline.machine:
+            sentences.append(f"The sequential baseline of one machine is {name}{result}. {tuning}.")
+        else:
+            sentences.append(f"Speedups are against the sequential baseline, {name}{result}. {tuning}.")
+    return " ".join(sentences)
 
 
 def list_table_notes(table: Table, kind: str) -> Iterator[str]:
@@ -57,8 +63,8 @@ def list_table_notes(table: Table, kind: str) -> Iterator[str]:
         yield f"The simulation is scaled by {re.sub(': check [^;]*', '', note)}."
     if _collect(runs, TEST_SUBSET):
         yield f"The runs evaluated at most {min(_collect(runs, TEST_SUBSET)):,} test samples."
-    if _collect(runs, "speedup/timings"):
-        yield "The times include repeated timings of the runs."
+    if any(TIMINGS in run.summary for run in runs):
+        yield "The times of short runs are medians of repeated timings."
     if kind == "simulated":
         yield _describe_simulation(table)
     errors = _collect(runs, "predicted/step_error_frac")
@@ -203,5 +209,5 @@ def _describe_other_baselines(table: Table, line: Line) -> Iterator[str]:
             yield f"The row has speedups against {name}, which is {tuning}."
     for baseline in table.baselines:
         baseline_seeds = {run.seed for run in baseline.cell.runs if TARGET in run.summary}
-        if baseline.cell.kind == line.cell.kind and seeds and seeds != baseline_seeds:
+        if baseline.serves(line.cell.first_run) and seeds and seeds != baseline_seeds:
             yield "Speedups are taken seed by seed, and the baseline's time in the caption is that of other seeds."

@@ -226,7 +226,7 @@ def _describe_speedup(line: Line) -> str:
 
 
 def _describe_baseline(table: Table, baseline: Baseline) -> str:
-    """Return which sequential setting the rows of a clock are compared with, and how it was chosen."""
+    """Return which sequential setting the rows of a machine are compared with, and how it was chosen."""
     cell = baseline.cell
     line = Line(cell, table.key)
     sentence = f"{name_algorithm(cell)} on {name_hardware(cell)}"
@@ -256,6 +256,6 @@ def _describe_baseline(table: Table, baseline: Baseline) -> str:
 def _count_rows_with_another_baseline(table: Table, baseline: Baseline) -> int:
     count = 0
     for line in table.on(baseline.cell.kind):
-        if any(ID in run.summary and not baseline.is_that_of(run) for run in line.cell.runs):
+        if any(ID in run.summary and baseline.serves(run) and not baseline.is_that_of(run) for run in line.cell.runs):
             count += 1
     return count

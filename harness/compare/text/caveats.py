@@ -16,6 +16,7 @@ from harness.compare.text.sentences import (
     rough_sentence,
 )
 from harness.compare.text.simulator import describe_other_machines, list_true_twins
+from harness.records.time_scale import TIMINGS
 from harness.target import EARLIER_RULE
 
 
@@ -27,7 +28,7 @@ def caveats(table: Table) -> Iterator[tuple[str, str]]:
     yield from explain_marks(table)
     details = {
         "one worker": _describe_measured_twins(table),
-        "timed again": _describe_aligned_times(table),
+        "timed again": _describe_repeated_times(table),
         "other seeds": _describe_other_seeds(table),
         ANOTHER: describe_other_machines(table) if list_true_twins(table) else "",  # else "simulator" says it
         "too few runs": _describe_missing_runs(table),
@@ -84,10 +85,10 @@ def _describe_lost_targets(table: Table) -> str:
     return f"{counted(count, 'run')} reached the target and fell back, which ranks as a miss: {fix}"
 
 
-def _describe_aligned_times(table: Table) -> str:
-    if not any(line.cell.values("speedup/timings") for line in table.lines):
+def _describe_repeated_times(table: Table) -> str:
+    if not any(line.cell.values(TIMINGS) for line in table.lines):
         return ""
-    return "real times include the repeated timings, so they may differ from those in the runs' summaries"
+    return "the time of a short real run is the median of its repeated timings, while its summary has the first one"
 
 
 def _describe_other_seeds(table: Table) -> str:

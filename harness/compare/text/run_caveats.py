@@ -34,7 +34,8 @@ def describe_run_caveats(lines: Sequence[Line]) -> Iterator[tuple[str, str]]:
 
 def identify_caveat(caveat: Caveat) -> tuple[str, str]:
     """Return a key that the same caveat of other runs has too. A mark needs only one explanation."""
-    return caveat.kind, "" if caveat.traits.mark else blank_details(caveat.sentence)
+    is_told_once = caveat.traits.mark or caveat.kind == "old_baseline"  # an age has one of several units
+    return caveat.kind, "" if is_told_once else blank_details(caveat.sentence)
 
 
 def _name_rows(affected: Sequence[Line], lines: Sequence[Line], design: Design) -> str:

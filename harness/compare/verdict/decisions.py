@@ -131,7 +131,7 @@ def winner(table: Table, clock: str) -> Winner | None:
 def find_faster_baseline(table: Table, clock: str) -> Winner | None:
     """Return a clock's sequential baseline as the winner, if it reaches the target before the first row; else None."""
     first = table.on(clock)[0]
-    baselines = [Line(baseline.cell, TARGET) for baseline in table.baselines if baseline.cell.kind == clock]
+    baselines = [Line(baseline.cell, TARGET) for baseline in table.baselines if baseline.serves(first.cell.first_run)]
     if table.key != TARGET or not baselines or not baselines[0].reach.reached or not first.time or first.is_invalid:
         return None
     baseline = baselines[0]

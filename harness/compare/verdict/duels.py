@@ -43,10 +43,10 @@ def judge_speedup(line: Line, key: str = TARGET) -> Verdict | None:
         times[seed] = [1 / speedup for speedup in dict.fromkeys(speedups)]
     parallel = replace(_read_times(replace(line, cell=Cell(runs)), key), by_seed=times)
     baselines = [(run.baseline or run).summary for run in runs]
-    noise = Noise()
+    noise = Noise.of_throughput(baselines[0])
     uncertainty = 0.0
     if key == TARGET:
-        noise = replace(Noise.of_target(baselines[0]), timing=0.0)  # the cell's timings are ratios to the baseline's
+        noise = Noise.of_target(baselines[0])
         uncertainty = max((summary["target/uncertainty_frac"] for summary in baselines if is_rough(summary)), default=0)
     ones = {seed: [1.0] * len(repetitions) for seed, repetitions in times.items()}
     verdict = judge(parallel, replace(parallel, by_seed=ones, uncertainty=uncertainty, noise=noise))

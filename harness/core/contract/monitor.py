@@ -1,47 +1,11 @@
 """The interface through which hardware passes progress and snapshots to the runner during a run."""
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from harness.core.contract.observation import Note, Observation, SentNote
 from harness.core.contract.sent_notes import SentNotes
-
-
-class Interlude:
-    """Other work than evaluation, for which real workers and their clock pause. The base class has none.
-
-    Attributes:
-        busy_s: the seconds that this work has taken. They do not count as a disturbance by other programs.
-    """
-
-    busy_s = 0.0
-
-    def use_cpus(self, cpus: Sequence[int]) -> None:
-        """Receive the hardware threads to which the workers will be pinned."""
-
-    def begin(self, host_s: float) -> None:
-        """Receive the `time.perf_counter()` at which the run's clock has started."""
-
-    def is_due(self) -> bool:
-        """Return whether the hardware should stop its workers and its clock, and call `run`."""
-        return False
-
-    def run(self, samples: float, hold: Callable[[float], None]) -> None:
-        """Do the work of one pause, which comes after this many samples.
-
-        Args:
-            hold: keeps the workers asleep for some seconds, which the work must outlast.
-        """
-
-    def cancel(self) -> None:
-        """Make `run` return soon, and ask for no further pause. Any thread may call this."""
-
-    def finish(self) -> None:
-        """Do the work that is left when the workers have finished."""
-
-    def close(self) -> None:
-        """End all processes and threads of this work."""
 
 
 class Monitor:
@@ -52,10 +16,7 @@ class Monitor:
     Attributes:
         folder: where large snapshots wait for their evaluation; None for the system's temporary folder.
         sent_notes: receives the bytes that synchronous workers have sent until each evaluation point.
-        interlude: the runner's other work during the run.
     """
-
-    interlude = Interlude()
 
     def __init__(self, progress: Callable[[int], None], folder: Path | None = None) -> None:
         self._progress = progress
@@ -88,7 +49,6 @@ class Monitor:
 
     def began(self, host_s: float) -> None:
         """Report the `time.perf_counter()` at which a wall clock has started."""
-        self.interlude.begin(host_s)
 
     def keep(self, observation: Observation) -> Observation:
         """Receive a snapshot, in any thread, and return the entry to store in `Execution.observations`."""

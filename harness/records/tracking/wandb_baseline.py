@@ -173,6 +173,7 @@ class BaselineTracker(Tracker):
         self._info = info
         self._started = started
         self._upload = upload
+        self._recorded: Sequence[Row] = ()
         self._evaluations: Sequence[Row] = ()
         self._target = Target(None)
         self._rows: list[Row] = []
@@ -190,14 +191,18 @@ class BaselineTracker(Tracker):
             return hint
         return f"{hint}{' ' if UPLOAD in hint else UPLOAD}{shlex.join(waiting)}"
 
-    def set_baseline(self, evaluations: Sequence[Row], record: Record | None, target: Target) -> None:
+    def set_baseline(
+        self, evaluations: Sequence[Row], record: Record | None, target: Target, factor: float = 1.0
+    ) -> None:
         """Compare the run with a baseline. Call this before the first row, or after the last one is logged.
 
         Args:
             evaluations: the baseline's recorded rows and probes; empty if the run has no full baseline.
             record: the baseline's files; None if they are gone, so that it gets no run of its own.
+            factor: this command's timing of the baseline, divided by the recorded one.
         """
-        self._evaluations = evaluations
+        self._recorded = evaluations
+        self._evaluations = scale_rows(evaluations, factor)
         self._target = target
         self._baseline = record
         if not self._rows:
@@ -209,15 +214,11 @@ class BaselineTracker(Tracker):
         self._rows += rows
         self._tracker.log(rows)
 
-    def extend_curves(self, factor: float = 1.0) -> None:
-        """Report the points that are decided by now. Call this when the run's folder has the probes so far.
-
-        Args:
-            factor: the factor of the baseline's recorded times, as far as the run has measured it.
-        """
+    def extend_curves(self) -> None:
+        """Report the points that are decided by now. Call this when the run's folder has the probes so far."""
         if self._evaluations and self._rows and self._rows[-1][POSITION] > REFIT_GROWTH * self._fitted_up_to:
             self._fitted_up_to = self._rows[-1][POSITION]
-            self._send_points(running_summary(self._info), scale_rows(self._evaluations, factor))
+            self._send_points(running_summary(self._info))
 
     @override
     def catch_up(self, rows: Sequence[Row]) -> None:
@@ -232,22 +233,22 @@ class BaselineTracker(Tracker):
     def finish(self, summary: Summary, exit_code: int, tags: Sequence[str] = ()) -> None:
         if self._has_ended:
             return
-        self._evaluations = scale_baseline(self._evaluations, summary)
+        self._evaluations = scale_baseline(self._recorded, summary)
         self._has_ended = True
         try:
-            self._send_points(summary, self._evaluations)
+            self._send_points(summary)
         finally:
             self._tracker.finish(summary, exit_code, tags)
         self._write_baseline()
         self._upload_waiting()  # the server may have accepted the run only now
 
-    def _send_points(self, summary: Summary, baseline: Sequence[Row]) -> None:
+    def _send_points(self, summary: Summary) -> None:
         probes: list[Row] = []
         if self._info.folder:
             with suppress(UserError):
                 probes = Record(self._info.folder).probes()
         summary = summary | self._target.summary([])  # it names the metric
-        self._tracker.replace_rows(add_points(self._rows, probes, summary, baseline))
+        self._tracker.replace_rows(add_points(self._rows, probes, summary, self._evaluations))
 
     def _write_baseline(self) -> None:
         self._baseline_folders = []

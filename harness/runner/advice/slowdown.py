@@ -14,11 +14,10 @@ from typing import NamedTuple
 
 from algorithms.parts.federation.clients import WithClients
 from harness.records.metrics import Summary
-from harness.records.noise import Noise
+from harness.records.noise import SELF_MARGIN, Noise
 from harness.runner.advice.better_problem import describe_better_problem, suggest_gaining_run
 from harness.runner.advice.remedies import REPLICAS, Kind, format_command, suggest_remedy
 from harness.runner.baselines.references import References
-from harness.runner.baselines.retiming import SELF_MARGIN
 from harness.runner.setup import Setup
 from harness.terminal.summary import written
 
@@ -114,6 +113,11 @@ def find_causes(setup: Setup, run: Summary, baseline: Summary, alone: Summary) -
     disturbance = Cause(_estimate_gain(lost), "disturbance", f"other programs took {lost:.0%} of a worker's time")
     if lost >= SWAMPED:
         return [disturbance, *_describe_epochs(run, baseline)]
+    if run.get("speedup/throughput_over") == "target":
+        # The run with one worker has no target, so its first steps are taken to be as slow as the baseline's.
+        alone = _take_rate_to_target(alone, run if alone is run else baseline)
+        run = _take_rate_to_target(run, run)
+        baseline = _take_rate_to_target(baseline, baseline)
     found = [disturbance, *_describe_epochs(run, baseline), *_explain_time(setup, run, baseline, alone)]
     if run.get("target/exchange_s"):
         share = run["target/exchange_s"] / run["target/time_s"]
@@ -123,12 +127,19 @@ def find_causes(setup: Setup, run: Summary, baseline: Summary, alone: Summary) -
     return sorted(found, reverse=True)
 
 
+def _take_rate_to_target(summary: Summary, timed: Summary) -> Summary:
+    """Return a summary whose throughput has changed as that of `timed` does if it counts only up to the target."""
+    training_frac = 1 - timed.get("target/exchange_s", 0.0) / timed["target/time_s"]
+    factor = timed["target/samples_per_s"] / training_frac / timed["perf/samples_per_s"]
+    return summary | {"perf/samples_per_s": factor * summary["perf/samples_per_s"]}
+
+
 def _explain_time(setup: Setup, run: Summary, baseline: Summary, alone: Summary) -> Iterator[Cause]:
     """Yield the causes of a low throughput. A ratio of two runs' timings counts only beyond their spread."""
     shares = _Shares.of(run)
     yield from _charge_interruptions_(shares, run)
-    contention = _compare_work(run, alone)
-    overhead = _compare_work(alone, baseline)
+    overhead = max(1.0, _compare_work(alone, baseline))
+    contention = _compare_work(run, baseline) / overhead  # so both multiply to the ratio behind the printed throughput
     spread = hypot(Noise.of_throughput(run).timing or 0.0, run.get(SELF_MARGIN, 0.0))
     factors = _list_rank_slowdowns(setup)
     if max(factors) > 1:

@@ -2,27 +2,25 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any
 
 from harness.errors import TwinclockError, Unexpected
 from harness.records.index import RunIndex
 from harness.records.metrics import Summary
-from harness.records.noise import TIMING_MARGIN
 from harness.records.outcome import Outcome
 from harness.records.record import Status
+from harness.records.time_scale import COMMAND_ID
 from harness.runner.baselines.kept import KeptBaselines
 from harness.runner.baselines.references import References
-from harness.runner.baselines.retiming import Retiming, compare_slices
-from harness.runner.baselines.search import confirm_references, find_references
+from harness.runner.baselines.retiming import CommandTimings, summarize_margins, summarize_timings, time_short_run
+from harness.runner.baselines.search import confirm_references, find_references, find_stored_references
 from harness.runner.baselines.setups import FOUND, make_sequential_baseline, match_run_length
-from harness.runner.baselines.slices import Slices, make_slices
 from harness.runner.baselines.tuned import tune_baseline_once
 from harness.runner.program.timed_as import why_untimed
 from harness.runner.setup import Setup
 from harness.target import BLEW_UP
 from harness.terminal.progress import Progress
-from harness.terminal.speedup import AGE
 
 Keep = Callable[[Outcome, Status], None]
 
@@ -33,8 +31,8 @@ class Baselines:
 
     Args:
         tuned: the sequential run of `baseline=tuned`.
+        timings: times the baselines of a real run; None on a virtual clock, whose times repeat exactly.
         references: the baselines' results; None as long as there are none.
-        slices: measure the machine's speed during the run; None if it needs or can have none.
     """
 
     setup: Setup
@@ -42,22 +40,19 @@ class Baselines:
     progress: Progress
     kept: KeptBaselines
     tuned: Setup | None
+    timings: CommandTimings | None
     references: References | None = None
-    slices: Slices | None = None
 
-    @property
-    def are_timed_now(self) -> bool:
-        """Whether the baselines get the present speed. Named ones keep their times, as do those of a resumed run."""
-        is_found = self.setup.settings.baseline in (*FOUND, "tuned") and self.setup.algorithm.compared_with != "nothing"
-        return is_found and self.setup.hardware.clock_kind == "wall" and not self.kept.is_resumed
-
-    def estimate_factor(self) -> float | None:
-        """Return the factor of the baseline's recorded times during the run; None until there are enough slices."""
-        baseline = self.references.baseline if self.references else None
-        if self.slices is None or baseline is None or not baseline.rows:
-            return 1.0
-        slowdown = compare_slices(self.slices.summarize({}), baseline)
-        return slowdown.factor if slowdown else None
+    def prepare(self) -> None:
+        """Find, train and time the baselines before the run. Those that need its length are only timed, if stored."""
+        setup = self.setup
+        if not setup.settings.budget.may_end_early:
+            self.references = find_references(setup, self.index, self.progress, self.tuned, self.kept)
+            self._time_references(has_run=False)
+        elif self.timings and setup.settings.baseline in (*FOUND, "tuned") and not self.kept.get("baseline"):
+            stored = find_stored_references(match_run_length(setup, None), self.index, self.tuned)
+            for role, reference in stored.list_trained():
+                self.timings.add_timings(reference, role)
 
     def compare(self, outcome: Outcome, keep: Keep) -> Outcome:
         """Return the outcome with its speedups, unless it blew up. The run's results outlast any failure in here.
@@ -84,51 +79,54 @@ class Baselines:
             return replace(outcome, failure=failure)
         except Exception as error:
             return replace(outcome, failure=Unexpected.of(error))
-        if self.references is not None:
-            self.references = replace(self.references, is_tuned=self.tuned is not None)
-            outcome = self._add_timings(outcome, setup, keep)
-            outcome.summary.update(self._describe_age(outcome.summary))
-            outcome.summary.update(self.references.compare(outcome, setup.settings.target))
-        return outcome
-
-    def _add_timings(self, outcome: Outcome, setup: Setup, keep: Keep) -> Outcome:
-        """Return the outcome with the present speed of its baseline. The run with one worker gets its own."""
-        references = self.references
-        if references is None or not self.are_timed_now or outcome.was_told_to_stop:
+        if self.references is None:
             return outcome
-        summary = outcome.summary
-        try:
-            speedups = references.compare(outcome, setup.settings.target)
-            keep(replace(outcome, summary=summary | speedups | self._describe_age(summary)), "finished")
-            sequential = self.tuned or make_sequential_baseline(setup)
-            retiming = Retiming(setup, summary, sequential, self.slices, self.progress)
-            if references.baseline and references.baseline.rows:
-                summary.update(retiming.time_baseline(references.baseline))
-            alone = references.alone
-            # The run with one worker of a search is its baseline, which has its speed already.
-            if alone and alone.rows and alone.summary["run/id"] != summary.get("speedup/baseline_id"):
-                alone, margin = retiming.time_alone(alone)
-                self.references = replace(references, alone=alone)
-                summary.update(margin)
-            if self.slices is not None:
-                summary.update(self.slices.summarize(summary))
-        except KeyboardInterrupt:
-            return replace(outcome, was_told_to_stop=True)
-        except Exception as error:
-            self.progress.say(f"note: the speedup rests on one timing, since a repetition failed: {error}")
+        self.references = replace(self.references, is_tuned=self.tuned is not None)
+        if self.timings is not None and not outcome.was_told_to_stop:
+            try:
+                self._add_late_timings_(outcome, keep)
+            except KeyboardInterrupt:
+                outcome = replace(outcome, was_told_to_stop=True)
+        outcome.summary.update(self._summarize(outcome))
         return outcome
 
-    def _describe_age(self, summary: Summary) -> Summary:
-        """Return the summary entry of a real baseline's age, if it has kept its recorded times."""
-        baseline = self.references.baseline if self.references else None
-        was_repeated = "speedup/timings" in summary and summary.get("speedup/timed_once") != "baseline"
-        if baseline is None or baseline.summary.get("time/clock") != "wall" or was_repeated or TIMING_MARGIN in summary:
-            return {}
-        for entry in self.index.entries():
-            if entry.id == baseline.summary["run/id"]:
-                age = datetime.now(UTC) - datetime.fromisoformat(entry.created)
-                return {AGE: max(0.0, age.total_seconds())}
-        return {}
+    def _time_references(self, has_run: bool) -> None:
+        """Give the baselines this command's timings, or else their age. A resumed run keeps the timings that it had."""
+        if self.timings is None or self.references is None:
+            return
+        for role, reference in self.references.list_trained():
+            timed = reference
+            if reference.setup is not None and not reference.factors:
+                # After the run, a user's `train` would overwrite the files that it has written.
+                may_repeat = not has_run or reference.setup.algorithm.is_built_in
+                timed = self.timings.add_timings(reference, role, may_repeat)
+                self.kept.keep(role, timed)
+            changes: dict[str, Any] = {role: self.timings.add_age(timed)}
+            self.references = replace(self.references, **changes)
+
+    def _add_late_timings_(self, outcome: Outcome, keep: Keep) -> None:
+        """Time the baselines that have come after the run, and add the timings of a short run to its summary."""
+        assert self.timings is not None and self.references is not None
+        self._time_references(has_run=True)
+        summary = outcome.summary | self._summarize(outcome)
+        keep(replace(outcome, summary=summary), "finished")
+        self.timings.announce_run(summary["run/id"])
+        baseline = self.references.baseline
+        if baseline and baseline.setup and baseline.extent == "full" and "speedup/throughput" in summary:
+            outcome.summary.update(time_short_run(self.setup, summary, self.progress))
+
+    def _summarize(self, outcome: Outcome) -> Summary:
+        """Return the summary entries of the speedups, and of the timings on which they rest."""
+        assert self.references is not None
+        entries = self.references.compare(outcome, self.setup.settings.target)
+        if self.timings is None or "speedup/throughput" not in entries:
+            return entries
+        timings = summarize_margins(self.references, self.tuned or make_sequential_baseline(self.setup))
+        timings[COMMAND_ID] = self.timings.command_id
+        if self.references.baseline is not None:
+            timings |= summarize_timings(outcome.summary | entries, self.references.baseline)
+        timed = replace(outcome, summary=outcome.summary | timings)  # the intervals follow the range of the timings
+        return timings | self.references.compare(timed, self.setup.settings.target)
 
 
 def find_baselines(setup: Setup, progress: Progress, folder: Path | None) -> Baselines:
@@ -144,12 +142,14 @@ def find_baselines(setup: Setup, progress: Progress, folder: Path | None) -> Bas
         raise refusal
     index = RunIndex(Path(setup.settings.runs_dir))
     kept = KeptBaselines(setup, folder if setup.settings.checkpoint.is_on else None)
+    timings = CommandTimings(setup, index, progress) if needs_timings(setup) else None
     tuned = tune_baseline_once(setup, index, progress, kept) if setup.settings.baseline == "tuned" else None
-    baselines = Baselines(setup, index, progress, kept, tuned)
-    if not setup.settings.budget.may_end_early:
-        baselines.references = find_references(setup, index, progress, tuned, kept)
-    references = baselines.references
-    has_other_runs = references is None or references.baseline or references.alone
-    if baselines.are_timed_now and has_other_runs:
-        baselines.slices = make_slices(tuned or make_sequential_baseline(setup), progress)
+    baselines = Baselines(setup, index, progress, kept, tuned, timings)
+    baselines.prepare()
     return baselines
+
+
+def needs_timings(setup: Setup) -> bool:
+    """Return whether a run has baselines whose times can change from one command to the next."""
+    has_baselines = setup.settings.baseline != "none" and setup.algorithm.compared_with != "nothing"
+    return has_baselines and setup.hardware.clock_kind == "wall"

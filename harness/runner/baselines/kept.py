@@ -1,6 +1,6 @@
 """Stores the baselines of a run with checkpoints in the run's folder, so that a resume never trains them again.
 
-`baselines.json` has their summaries and rows, which of them were begun, and the settings for which they were measured.
+`baselines.json` has their summaries, rows and timings, which of them were begun, and the settings that they had.
 
 Their times remain those of the host that measured them. If a job ended during a baseline, the resume measures a short
 one. A baseline that is cut short twice is left out, so that a chain of short jobs advances.
@@ -87,6 +87,7 @@ class KeptBaselines:
     def keep(self, role: str, reference: Reference) -> None:
         """Store the baseline for a role in the run's folder."""
         self._content["runs"][role] = vars(reference) | {"rows": [*reference.rows]}
+        del self._content["runs"][role]["setup"]
         self._write_file()
 
     def emptied(self) -> "KeptBaselines":

@@ -1,10 +1,11 @@
 """Says when two runs have the same result, so that one can be found in the index of runs as a baseline."""
 
-from dataclasses import asdict, replace
+from dataclasses import asdict, fields, is_dataclass, replace
 from functools import cache
 from pathlib import Path
 from typing import Any
 
+from hardware.real.cores import cuda
 from harness.environment.working_directory import project_folder
 from harness.records.dependencies import installed_packages
 from harness.records.index import RunIndex, code_digest, key
@@ -29,10 +30,6 @@ class Origin:
         if self.dependencies.has_user_code:  # relative paths in user code depend on the working directory
             self.key = f"{key({'folder': str(project_folder())})}-{self.key}"
 
-    def get_curve_prefix(self, clock_kind: str = "") -> str:
-        """Return how the keys of all sequential runs with this curve begin, or of those on one kind of clock."""
-        return f"{self.key.rsplit('-', 2)[0]}-{clock_kind}"
-
     def add(self, index: RunIndex, record: Record) -> None:
         """Add the run to the index, once it has ended."""
         self.dependencies.write(record)
@@ -43,46 +40,53 @@ class Origin:
 
 
 def run_key(setup: Setup) -> str:
-    """Return what decides the result of a run, except its `Dependencies`, as "<curve>-<kind of clock>-<times>".
-
-    The first part is a hash of what decides the values of a sequential run. The last is a hash of its machine.
-    """
-    times = {
-        "hardware": describe_hardware(setup),
-        "timed_as": setup.timed_as and [class_path(setup.timed_as), asdict(setup.timed_as)],
-        "own_step": setup.own_step and asdict(setup.own_step),
-        "host": host() if setup.hardware.kind == "real" else None,
-    }
-    return f"{_hash_curve(setup)}-{setup.hardware.clock_kind}-{key(times)}"
-
-
-def describe_hardware(setup: Setup) -> list[Any]:
-    """Return the class and the settings of a run's hardware. A run of one rank has no use for a network."""
-    settings = asdict(setup.hardware)
-    if setup.num_workers + setup.num_servers == 1:
-        settings.pop("network", None)
-    return [class_path(setup.hardware), settings]
-
-
-def _hash_curve(setup: Setup) -> str:
-    components: list[Any] = [setup.algorithm, setup.problem, setup.data]
+    """Return a hash of all that decides the result of a run, except its `Dependencies`."""
+    components = [setup.algorithm, setup.problem, setup.data, setup.timed_as]
     target = setup.settings.target
     return key(
         {
-            "components": [[class_path(component), asdict(component)] for component in components],
-            "device": [setup.hardware.has_gpus, setup.hardware.known_settings.simd],
+            "components": _describe_with_classes(components),
+            "hardware": describe_hardware(setup),
+            "host": _describe_host(setup) if setup.hardware.kind == "real" else None,
+            "own_step": setup.own_step and asdict(setup.own_step),
             "data": [setup.problem.data_version(), *setup.settings.weights.version()],
             "settings": [setup.settings.seed, _describe_budget(setup), setup.settings.replay],
             **describe_mixed_loss(setup.problem),
             "stop_epochs": setup.stop_epochs,
             # the target decides where the run takes its probes
             "target": [target.metric, target.level, target.rises, target.resolution],
-            "lasting": [asdict(setup.settings.checkpoint), asdict(setup.settings.faults)],
+            "lasting": _describe_with_classes([setup.settings.checkpoint, setup.settings.faults]),
             "loader": asdict(setup.settings.loader),
             "code": _hash_own_code(),
             "versions": [versions(), installed_packages()],
         }
     )
+
+
+def describe_hardware(setup: Setup) -> dict[str, Any]:
+    """Return the classes and the settings of a run's hardware. A run of one rank has no use for a network."""
+    settings = _describe_with_classes(setup.hardware)
+    if setup.num_workers + setup.num_servers == 1:
+        settings.pop("network", None)
+    return settings
+
+
+def _describe_host(setup: Setup) -> dict[str, Any]:
+    """Return this host with the models of the GPUs that a real run would take."""
+    gpus = cuda.devices()[: setup.num_workers] if setup.hardware.has_gpus else []
+    return host() | {"gpus": [asdict(gpu) for gpu in gpus]}
+
+
+def _describe_with_classes(value: Any) -> Any:
+    """Return what `dataclasses.asdict` would, with the class of every part. Two classes may have equal settings."""
+    if is_dataclass(type(value)):
+        settings = {field.name: getattr(value, field.name) for field in fields(value)}
+        return _describe_with_classes(settings) | {"_target_": class_path(value)}
+    if isinstance(value, dict):
+        return {name: _describe_with_classes(part) for name, part in value.items()}
+    if isinstance(value, list | tuple):
+        return [_describe_with_classes(part) for part in value]
+    return value
 
 
 def _describe_budget(setup: Setup) -> dict[str, Any]:

@@ -1,14 +1,16 @@
 """The runs that a run is compared with, and the speedups that they support."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
+from statistics import median
 
 from harness.environment.hidden import scrubbed
 from harness.records.metrics import Row, Summary, compare_at_target, retarget, time_to_best
 from harness.records.outcome import Outcome
 from harness.records.speedup import Speedup
-from harness.records.time_scale import get_factor, scale_rows, scale_times
+from harness.records.time_scale import find_median_factor, scale_rows, scale_times
 from harness.runner.evaluation.missed_target import advise_on_baseline
+from harness.runner.setup import Setup
 from harness.target import Target, in_order
 
 # Keyed by the fields of `References`.
@@ -28,12 +30,16 @@ class Reference:
         rows: all evaluations of the run, including its probes.
         limit: why the run supports only a comparison of throughput, or none, such as "was left out, since ..."; "" if
             it ran in full.
+        factors: the command's timings of a real run, each divided by the recorded time; empty if it has made none.
+        setup: what the run has trained; None if it is named, or kept for a resume, so that it is not repeated.
     """
 
     rows: Sequence[Row]
     summary: Summary
     is_reused: bool = False
     limit: str = ""
+    factors: Sequence[float] = ()
+    setup: Setup | None = field(default=None, repr=False, compare=False)
 
     @classmethod
     def of(cls, outcome: Outcome) -> "Reference":
@@ -60,9 +66,14 @@ class Reference:
         """The rows, under the name that `Speedup` uses."""
         return self.rows
 
+    @property
+    def factor(self) -> float:
+        """The median of the command's timings, divided by the recorded time."""
+        return median(self.factors or [1.0])
+
     def scale_to(self, summary: Summary) -> "Reference":
-        """Return this recorded run at the speed that the run with `summary` has measured for it, if any."""
-        factor = get_factor(summary, self.summary.get("run/id")) or 1.0
+        """Return this run with times whose ratio to those in a run's summary is the ratio of their median timings."""
+        factor = self.factor / find_median_factor(summary)
         return replace(self, rows=scale_rows(self.rows, factor), summary=scale_times(self.summary, factor))
 
     def retarget(self, target: Target | float | None) -> "Reference":
@@ -99,10 +110,15 @@ class References:
         """Whether both baselines ran in full: neither was shortened or left out."""
         return not any(each and each.limit for each in (self.baseline, self.alone))
 
+    def list_trained(self) -> list[tuple[str, Reference]]:
+        """Return the baselines that have rows, with their roles. The sequential one comes last, nearest to the run."""
+        by_role = {"alone": self.alone, "baseline": self.baseline}
+        return [(role, reference) for role, reference in by_role.items() if reference and reference.rows]
+
     def compare(self, outcome: Outcome, target_loss: Target | float | None) -> Summary:
         """Return the known speedups and statistical efficiency against both baselines, at the run's target."""
         run = Reference.of(outcome)
-        baseline = (self.baseline or run).scale_to(run.summary)
+        baseline = self.baseline.scale_to(run.summary) if self.baseline else run
         if baseline.extent == "full":
             baseline = baseline.retarget(target_loss)
             entries = Speedup(run, baseline).summarize()
@@ -113,7 +129,7 @@ class References:
                 entries["speedup/advice"] = advise_on_baseline(baseline.rows, target, self.is_tuned)
         else:
             entries = _compare_throughput(run, baseline)
-        alone = (self.alone or run).scale_to(run.summary)
+        alone = self.alone.scale_to(run.summary) if self.alone else run
         if alone.extent == "full" and "target/value" in alone.summary:
             itself = compare_at_target(run.summary, alone.retarget(target_loss).summary)
         else:

@@ -1,26 +1,33 @@
-"""Times a short real run again.
+"""Times a real run or its baseline again.
 
 A repetition trains only up to the samples over which the throughput counts. It evaluates and records nothing, so the
 statistical efficiency stays. A user's algorithm repeats its whole budget.
 """
 
 import math
-from contextlib import closing
+from collections.abc import Callable
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 import numpy as np
 import torch
 from typing_extensions import override
 
-from hardware.real.machine import RealMachine
-from harness.core.contract.monitor import Interlude, Monitor
+from harness.core.contract.monitor import Monitor
 from harness.core.contract.observation import Observation
 from harness.records.metrics import Summary
 from harness.runner.evaluation.snapshots import group_by_point, stamp_point
 from harness.runner.program.making import make_program
 from harness.runner.setup import Setup
 
-SHORT_S = 2.0  # a run that trains for longer is not repeated
+SHORT_S = 2.0  # a run or a baseline that trains for at most this long is timed several times
+
+
+class Timing(NamedTuple):
+    """A measured time divided by the recorded one, and the fraction of it that other programs took."""
+
+    factor: float
+    disturbed_frac: float
 
 
 class _TimesOnly(Monitor):
@@ -66,22 +73,27 @@ class Span:
     def needs_whole_budget(self) -> bool:
         """Whether a repetition must not end early. A user's `train` may end by writing its results to a file."""
         algorithm = self.setup.algorithm
-        return algorithm.plans_by_budget or not algorithm.is_built_in
+        return algorithm.plans_by_budget or algorithm.compared_with == "itself" or not algorithm.is_built_in
+
+    @property
+    def repetition_s(self) -> float:
+        """The seconds for which a repetition would train; infinite if it would not do the work of the recorded run."""
+        setup = self.setup
+        settings = setup.settings
+        has_events = settings.checkpoint.is_on or settings.faults.is_on or setup.timetable is not None
+        if has_events or settings.replay or setup.problem.is_large:
+            return math.inf
+        if self.needs_whole_budget:
+            return math.inf if settings.budget.may_end_early else self.run_s
+        return self.seconds
 
     @property
     def is_short(self) -> bool:
         """Whether a repetition takes little time."""
-        if self.needs_whole_budget:
-            return self.run_s <= SHORT_S and not self.setup.settings.budget.may_end_early
-        return self.seconds <= SHORT_S
+        return self.repetition_s <= SHORT_S
 
-    def measure_slowdown(self, cpu: int | None = None, interlude: Interlude | None = None) -> float:
-        """Train on these samples again, and return the new time divided by the recorded one.
-
-        Args:
-            cpu: the hardware thread for a run of one rank with one thread; None for an idle one.
-            interlude: the slices that measure the machine's speed meanwhile.
-        """
+    def repeat(self, update: Callable[[int], None]) -> Timing:
+        """Train on these samples again, and return their timing. `update` receives the samples so far."""
         setup = self.setup
         program = make_program(setup, probes=True)
         end = math.ceil(round(self.samples, 6))
@@ -95,18 +107,11 @@ class Span:
             program, budget_samples=budget, milestones=milestones, ending=None, evaluates_on_workers=False
         )
         program = replace(program, round_limit=None)  # the samples end the repetition
-        machine = setup.machine
-        if isinstance(machine, RealMachine) and machine.workers_offered * machine.intra_op_threads == 1:
-            machine = machine.pin_to(cpu)
-        monitor = _TimesOnly(lambda samples: None)
-        monitor.interlude = interlude or Interlude()
-        with closing(monitor.interlude):
-            execution = machine.execute(program, monitor)
-            if execution.failure is not None:
-                raise execution.failure
-            monitor.interlude.finish()
+        execution = setup.machine.execute(program, _TimesOnly(lambda samples: update(min(samples, end))))
+        if execution.failure is not None:
+            raise execution.failure
         snapshots = [each for each in execution.observations if not each.is_probe]
         stamps = [*map(stamp_point, group_by_point(snapshots, setup.num_workers))]
         samples = [0, *(each.samples + each.in_flight for each in stamps)]
         seconds = float(np.interp(self.samples, samples, [0.0, *(each.time_s for each in stamps)]))
-        return (seconds + self.exchange_s) / self.seconds
+        return Timing((seconds + self.exchange_s) / self.seconds, execution.metrics.get("perf/disturbed_frac", 0.0))

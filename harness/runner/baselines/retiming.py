@@ -1,180 +1,162 @@
-"""Finds how long the baselines of a real run would have taken at the moment of that run.
+"""Gives a real run its two times: that of its baseline in this command, and its own.
 
-A machine's speed changes within seconds, and a stored baseline may be days old. So its recorded times get a factor:
+    before the run   a baseline that an earlier command has stored is repeated once, and a short one several times
+    after the run    a short run is repeated
 
-    a short baseline is repeated after the run, on the run's cores in turn (`repetition.py`)
-    a long one gets the ratio of the run's slices to its own (`slices.py`)
-
-A short run is repeated too, in turns with its baseline, and its factor is the median of these pairs.
+Each side counts with the median of its timings. The run with one worker is timed like the baseline.
 """
 
 import math
 import statistics
 import time
-from collections.abc import Iterator
-from dataclasses import dataclass, replace
-from itertools import cycle
-from typing import NamedTuple
+from collections.abc import Mapping
+from dataclasses import asdict, replace
+from datetime import UTC, datetime
+from pathlib import Path
 
-from harness.records.metrics import Summary, baseline_entries, compare, retarget
-from harness.records.noise import TIMING_MARGIN
-from harness.records.time_scale import TIMING_FACTOR, scale_rows, scale_times
-from harness.runner.baselines.references import Reference
-from harness.runner.baselines.repetition import Span
-from harness.runner.baselines.setups import keep_one_worker, lengthen_baseline
-from harness.runner.baselines.size import keep_first_steps
-from harness.runner.baselines.slices import MARGIN, SAMPLE_S, STEP, Slices
+from harness.environment.json_lines import append_line, read_lines
+from harness.records.canonical import digest, to_json
+from harness.records.index import RunIndex
+from harness.records.manifest import new_run_id
+from harness.records.metrics import Summary
+from harness.records.noise import SELF_MARGIN, TIMING_MARGIN, estimate_timing_margin
+from harness.records.time_scale import RECORD_AGE, TIMING_FACTOR, TIMINGS, find_median_factor
+from harness.runner.baselines.references import ROLES, Reference, References
+from harness.runner.baselines.repetition import Span, Timing
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
 
-SELF_MARGIN = "speedup/self_margin_frac"
-MOST_PAIRS = 5
-ENOUGH_S = {2: 20.0, 3: 1.0}  # this many pairs suffice if they have taken these seconds, with the start of workers
-ALONE_S = 0.5  # after two timings of the run with one worker, no further one begins later than this
-FIRST_STEPS_S = 1.0  # in a baseline without slices, the steps of these first seconds take their place
-FIRST_STEPS_MARGIN = 0.2  # the speed of one second can be this far from that of a whole run
+FILE = "baseline_timings.jsonl"  # in the folder of a sweep
+LONGEST_S = 60.0  # a baseline whose repetition would take longer keeps its recorded time
+MOST_TIMINGS = 5
+ENOUGH_S = {2: 10.0, 3: 0.5}  # this many timings suffice once they have taken these seconds, with the start of workers
+ENOUGH_ALONE_S = dict.fromkeys(range(1, MOST_TIMINGS), 0.5)  # the run with one worker does not enter the speedup
 
 
-class Slowdown(NamedTuple):
-    """The time of some work now, divided by its recorded time, and two standard errors as a fraction of that."""
+class CommandTimings:
+    """Times each baseline once in a command. The jobs of a sweep share the results through a file.
 
-    factor: float
-    margin: float
+    Build it before any baseline trains, since it takes those in the index for the work of earlier commands.
 
-
-def compare_slices(now: Summary, reference: Reference) -> Slowdown | None:
-    """Return the slowdown since a reference was trained, given the entries of a run's slices; None without any."""
-    if not now:
-        return None
-    then = reference.summary
-    if then.get(STEP) != now[STEP]:
-        row = next((row for row in reference.rows if row["time/run_s"] >= FIRST_STEPS_S), reference.rows[-1])
-        then = {SAMPLE_S: row["time/run_s"] / row["progress/sample"], MARGIN: FIRST_STEPS_MARGIN}
-    return Slowdown(now[SAMPLE_S] / then[SAMPLE_S], math.hypot(now[MARGIN], then[MARGIN]))
-
-
-def can_repeat_reference(reference: Setup) -> bool:
-    """Return whether a baseline may run again after its run. A user's `train` might overwrite the run's files."""
-    algorithm = reference.algorithm
-    return algorithm.is_built_in and algorithm.compared_with == "sgd" and _can_repeat(reference)
-
-
-@dataclass(frozen=True)
-class Retiming:
-    """Times the baselines of a run that has just finished. Its methods raise the error of a failed repetition.
-
-    Args:
-        sequential: the setup of the sequential baseline.
-        slices: those of the run; None if it cannot have any.
+    Attributes:
+        command_id: an id that all jobs of one command have.
     """
 
-    setup: Setup
-    summary: Summary
-    sequential: Setup
-    slices: Slices | None
-    progress: Progress
+    def __init__(self, setup: Setup, index: RunIndex, progress: Progress) -> None:
+        self._progress = progress
+        self._stored = {entry.id: entry.created for entry in index.entries()}
+        self._timings: dict[str, list[Timing]] = {}
+        self._file: Path | None = None
+        self.command_id = new_run_id()
+        sweep = setup.invocation.sweep
+        if sweep is not None:
+            self.command_id = sweep.command_id
+            self._file = Path(sweep.directory, FILE)
+            for line in read_lines(self._file).entries:
+                if line["command_id"] == self.command_id and "timings" in line:
+                    self._timings[line["run_id"]] = [Timing(*timing) for timing in line["timings"]]
+                elif line["command_id"] == self.command_id:
+                    self._stored.pop(line["run_id"], None)
 
-    def time_baseline(self, baseline: Reference) -> Summary:
-        """Return the summary entries that give the sequential baseline its speed; {} if nothing can be timed."""
-        target = self.setup.settings.target if baseline.extent == "full" else None
-        recorded = retarget(baseline.summary, baseline.rows, target)
-        first = compare(self.summary if target else retarget(self.summary, [], None), recorded)
-        if "speedup/throughput" not in first:
-            return {}
-        sequential = self.sequential
-        if self.setup.budget_recipe and recorded.get("stat/epochs_to_target", 0.0) > sequential.epochs:
-            sequential = lengthen_baseline(sequential)
-        run_span = Span.of(self.setup, self.summary, first["speedup/throughput_over"])
-        baseline_span = Span.of(sequential, recorded, first["speedup/throughput_over"])
-        may_repeat = baseline.extent == "full" and can_repeat_reference(sequential)
-        repeats_run = may_repeat and run_span.is_short and _can_repeat(self.setup)
-        repeats_baseline = may_repeat and baseline_span.is_short
+    def add_timings(self, reference: Reference, role: str, may_repeat: bool = True) -> Reference:
+        """Return a baseline with this command's timings. It has none if it is stored, and cannot be repeated."""
+        run_id = reference.summary["run/id"]
+        if run_id not in self._timings:
+            self._timings[run_id] = self._measure(reference, role, may_repeat)
+            self._share({"run_id": run_id, "timings": self._timings[run_id]})
+        timings = self._timings[run_id]
+        summary = dict(reference.summary)
+        if timings and "perf/disturbed_frac" in summary:
+            summary["perf/disturbed_frac"] = statistics.median(timing.disturbed_frac for timing in timings)
+        return replace(reference, summary=summary, factors=[timing.factor for timing in timings])
 
-        entries: Summary = {}
-        sliced = None if repeats_baseline else self._compare_slices(self.slices, baseline)
-        if sliced is not None:
-            entries = {TIMING_FACTOR: sliced.factor, TIMING_MARGIN: sliced.margin}
-        if repeats_baseline:
-            pairs = self._repeat_baseline(baseline_span, run_span if repeats_run else None)
-            entries |= self._summarize_pairs(pairs, first["speedup/throughput"])
-            if not repeats_run:
-                entries["speedup/timed_once"] = "run"
-        elif repeats_run:
-            entries |= self._summarize_pairs(self._repeat_run(run_span, baseline, sliced), first["speedup/throughput"])
-            if sliced is None:
-                entries["speedup/timed_once"] = "baseline"
-        return baseline_entries(recorded) | entries if entries else {}
+    def add_age(self, reference: Reference) -> Reference:
+        """Return a baseline with its age, if it is stored and keeps its recorded time."""
+        created = self._stored.get(reference.summary["run/id"])
+        if reference.factors or created is None:
+            return reference
+        age = datetime.now(UTC) - datetime.fromisoformat(created)
+        return replace(reference, summary=reference.summary | {RECORD_AGE: max(0.0, age.total_seconds())})
 
-    def time_alone(self, alone: Reference) -> tuple[Reference, Summary]:
-        """Return the run with one worker at the machine's present speed, and the summary entry of its margin."""
-        if self.slices is None:
-            return alone, {}
-        whole = keep_one_worker(self.setup)
-        span = Span.of(keep_first_steps(whole) or whole, alone.summary, "run")
-        slowdown = None
-        if alone.summary.get(STEP) == self.slices.step_id:
-            slowdown = self._compare_slices(self.slices, alone)
-        elif span.is_short and can_repeat_reference(whole) and not alone.limit:
-            slowdown = self._repeat_alone(span, alone.is_reused)
-        if slowdown is None:
-            return alone, {}
-        rows = scale_rows(alone.rows, slowdown.factor)
-        summary = scale_times(alone.summary, slowdown.factor)
-        return replace(alone, rows=rows, summary=summary), {SELF_MARGIN: slowdown.margin}
+    def announce_run(self, run_id: str) -> None:
+        """Tell later jobs that this command has made a run, which may become their baseline."""
+        self._share({"run_id": run_id})
 
-    def _compare_slices(self, slices: Slices | None, reference: Reference) -> Slowdown | None:
-        """Take the missing slices, and return the result of `compare_slices`."""
-        if slices is None:
-            return None
-        slices.fill_up()
-        return compare_slices(slices.summarize(self.summary), reference)
+    def _measure(self, reference: Reference, role: str, may_repeat: bool) -> list[Timing]:
+        assert reference.setup is not None
+        summary = reference.summary
+        timings = []
+        if summary["run/id"] not in self._stored:
+            timings.append(Timing(1.0, summary.get("perf/disturbed_frac", 0.0)))
+        span = Span.of(reference.setup, summary, "target" if "target/samples_per_s" in summary else "run")
+        if not may_repeat or span.repetition_s > LONGEST_S:
+            return timings
+        return _repeat_span(span, timings, ROLES[role], ENOUGH_ALONE_S if role == "alone" else ENOUGH_S, self._progress)
 
-    def _repeat_baseline(self, baseline_span: Span, run_span: Span | None) -> Iterator[float]:
-        """Yield the factor of each repetition of the baseline. Between them the run is repeated, if it has a span."""
-        run_slowdown = 1.0
-        for cpu in cycle(self.slices.cpus if self.slices else [None]):
-            yield baseline_span.measure_slowdown(cpu) / run_slowdown
-            if run_span is not None:
-                run_slowdown = run_span.measure_slowdown()
-
-    def _repeat_run(self, span: Span, baseline: Reference, first: Slowdown | None) -> Iterator[float]:
-        """Yield the factor of the run itself, whose slices gave `first`, and then that of each repetition."""
-        yield first.factor if first else 1.0
-        while True:
-            slices = Slices(self.sequential, self.progress) if first else None
-            run_slowdown = span.measure_slowdown(None, slices)
-            sliced = self._compare_slices(slices, baseline) or first
-            yield (sliced.factor if sliced else 1.0) / run_slowdown
-
-    def _summarize_pairs(self, pairs: Iterator[float], throughput: float) -> Summary:
-        """Take enough factors, and return their summary entries. `throughput` is the speedup of the recorded times."""
-        begin_s = time.perf_counter()
-        factors: list[float] = []
-        with self.progress.phase("timing the run and its baseline again", None, of="pairs", rate="") as update:
-            while len(factors) < MOST_PAIRS and time.perf_counter() - begin_s < ENOUGH_S.get(len(factors), math.inf):
-                factors.append(next(pairs))
-                update(len(factors))
-        return {
-            TIMING_FACTOR: statistics.median(factors),
-            "speedup/timings": len(factors),
-            "speedup/throughput_min": throughput * min(factors),
-            "speedup/throughput_max": throughput * max(factors),
-        }
-
-    def _repeat_alone(self, span: Span, is_reused: bool) -> Slowdown:
-        assert self.slices is not None
-        cpus = self.slices.cpus
-        end_s = time.perf_counter() + ALONE_S
-        factors = [] if is_reused else [1.0]
-        while len(factors) < 2 or (len(factors) < MOST_PAIRS and time.perf_counter() < end_s):
-            factors.append(span.measure_slowdown(cpus[len(factors) % len(cpus)]))
-        factor = statistics.median(factors)
-        return Slowdown(factor, 2 * statistics.stdev(factors) / factor / math.sqrt(len(factors)))
+    def _share(self, line: dict[str, object]) -> None:
+        if self._file is not None:
+            append_line(self._file, to_json({"command_id": self.command_id} | line))
 
 
-def _can_repeat(setup: Setup) -> bool:
-    """Return whether a run can be executed again at little cost. The ranks of a launcher run only one program."""
-    settings = setup.settings
-    is_plain = not (settings.checkpoint.is_on or settings.faults.is_on or settings.replay or setup.problem.is_large)
-    is_plain = is_plain and setup.timetable is None
-    return setup.hardware.clock_kind == "wall" and not setup.hardware.joins_world and is_plain
+def time_short_run(setup: Setup, summary: Summary, progress: Progress) -> Summary:
+    """Repeat a run that has its first speedup, and return the summary entry of its timings; {} unless it is short."""
+    span = Span.of(setup, summary, summary["speedup/throughput_over"])
+    if not span.is_short or setup.hardware.joins_world:  # the ranks of a launcher run only one program
+        return {}
+    timings = _repeat_span(span, [Timing(1.0, 0.0)], "the run", ENOUGH_S, progress)
+    return {TIMINGS: [timing.factor * span.seconds for timing in timings]} if len(timings) > 1 else {}
+
+
+def _repeat_span(
+    span: Span, timings: list[Timing], name: str, enough_s: Mapping[int, float], progress: Progress
+) -> list[Timing]:
+    """Return the timings so far with those that are missing. A failure ends the repetitions with a note."""
+    wanted = MOST_TIMINGS if span.is_short else 1
+    if len(timings) >= wanted:
+        return timings
+    timings = list(timings)
+    begin_s = time.perf_counter()
+    try:
+        with progress.phase(f"timing {name} again", math.ceil(span.samples), rate="") as update:
+            while len(timings) < wanted and time.perf_counter() - begin_s < enough_s.get(len(timings), math.inf):
+                timings.append(span.repeat(update))
+    except Exception as error:
+        progress.say(f"note: {name} could not be timed again: {error}")
+    return timings
+
+
+def summarize_timings(summary: Summary, baseline: Reference) -> Summary:
+    """Return the summary entries that say on which timings a run's speedup rests."""
+    entries: Summary = {TIMING_FACTOR: baseline.factor / find_median_factor(summary)}
+    if baseline.factors:
+        recorded_s = baseline.summary.get("target/time_s") or baseline.summary["time/run_s"]
+        entries["time/baseline_timings_s"] = [factor * recorded_s for factor in baseline.factors]
+    run_timings_s = summary.get(TIMINGS, [1.0])
+    count = max(len(run_timings_s), len(baseline.factors))
+    if count == 1:
+        return entries
+    deviations = [statistics.median(run_timings_s) / timing_s for timing_s in run_timings_s]
+    deviations += [factor / baseline.factor for factor in baseline.factors]
+    entries["speedup/timings"] = count
+    entries["speedup/throughput_min"] = summary["speedup/throughput"] * min(deviations)
+    entries["speedup/throughput_max"] = summary["speedup/throughput"] * max(deviations)
+    if min(len(run_timings_s), len(baseline.factors)) <= 1:
+        entries["speedup/timed_once"] = "run" if len(run_timings_s) == 1 else "baseline"
+    return entries
+
+
+def summarize_margins(references: References, sequential: Setup) -> Summary:
+    """Return the margins of the baselines' timings, and `perf/slice*`, in which each timing counts as a slice."""
+    entries: Summary = {}
+    for key, reference in ((TIMING_MARGIN, references.baseline), (SELF_MARGIN, references.alone)):
+        if reference and reference.factors:
+            factors = reference.factors
+            entries[key] = estimate_timing_margin(max(factors) / min(factors), len(factors))
+    baseline = references.baseline
+    if baseline and baseline.factors:
+        rate = baseline.summary.get("target/samples_per_s") or baseline.summary["perf/samples_per_s"]
+        entries["perf/slice_sample_s"] = baseline.factor / rate
+        entries["perf/slice_margin_frac"] = entries[TIMING_MARGIN]
+        entries["perf/slices"] = len(baseline.factors)
+        entries["perf/slice_step_id"] = digest(asdict(sequential.work))
+    return entries

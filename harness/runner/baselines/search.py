@@ -1,9 +1,8 @@
 """Finds or runs a run's baselines: the problem's sequential SGD, and the run on one worker.
 
 Both are found in the index of runs, or run first. A run is found if everything that decides its result is equal
-(`origin.py`). Where the speed of sequential SGD is measured anyway, an equal curve from another machine suffices. With
-baseline=fresh both are run again. A baseline that would take too long is measured over a few steps, as is the run on
-one worker, which gives only a throughput (`size.py`).
+(`origin.py`), which includes its machine. With baseline=fresh both are run again. A baseline that would take too long
+is measured over a few steps, as is the run on one worker, which gives only a throughput (`size.py`).
 
 A baseline that fails or cannot fit in memory is left out, and the run goes on. An algorithm may make no sense on one
 worker, and a fault in the user's model is reported by the run itself.
@@ -13,9 +12,9 @@ import math
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
-from functools import partial
 
-from algorithms.sgd import SGD
+from rich.console import Console
+
 from harness.environment.claims import claim
 from harness.errors import Diverged, TwinclockError, UserError, require
 from harness.records.index import RunIndex
@@ -35,11 +34,8 @@ from harness.runner.baselines.setups import (
     make_baseline,
     make_matching_baseline,
     make_sequential,
-    make_sequential_baseline,
 )
-from harness.runner.baselines.slices import Slices, can_take_slices, make_slices
-from harness.runner.baselines.training import is_far_from_limit, lift_limit, measure_baseline, record_baseline
-from harness.runner.baselines.twin_curve import has_measured_step, time_curve
+from harness.runner.baselines.training import is_far_from_limit, lift_limit, measure_baseline
 from harness.runner.checks.budget import why_length_matters
 from harness.runner.identity import describe_run
 from harness.runner.setup import Setup
@@ -85,12 +81,20 @@ def find_references(
     return _Search(setup, index, progress, kept, ended, is_fresh=asked == "fresh", tuned=tuned).find_both()
 
 
+def find_stored_references(setup: Setup, index: RunIndex, tuned: Setup | None) -> References:
+    """Return the baselines of `setup` that the index has, without training any."""
+    quiet = Progress(Console(quiet=True))
+    is_fresh = setup.settings.baseline == "fresh"
+    return _Search(setup, index, quiet, KeptBaselines(setup), None, is_fresh, tuned, may_train=False).find_both()
+
+
 @dataclass(frozen=True)
 class _Search:
     """Finds, runs, shortens or leaves out the baselines of one run; see `find_references`.
 
     Args:
         is_fresh: whether to run baselines again even if the index has them.
+        may_train: whether to run the baselines that the index lacks.
     """
 
     setup: Setup
@@ -100,6 +104,7 @@ class _Search:
     ended: Outcome | None
     is_fresh: bool
     tuned: Setup | None = None
+    may_train: bool = True
 
     def find_both(self) -> References:
         """Return both references: the sequential baseline, and the run with one worker."""
@@ -165,6 +170,8 @@ class _Search:
         kept = self.kept
         if found := self._find_in_index(wanted):
             return found
+        if not self.may_train:
+            return Reference([], {})
         if kept.tries(role) > 1:
             return Reference.left_out(f"a resume trains no baseline again ({ASK})")
         if reason := size.why_no_room(wanted):
@@ -182,7 +189,7 @@ class _Search:
         # The problem's learning rate may diverge where the run's own optimizer does not.
         may_diverge = role == "alone" or _has_other_defaults(wanted, self.setup)
         try:
-            reference = _run_reference(wanted, self.index, self.progress, may_diverge, self._make_slices(), watch)
+            reference = _run_reference(wanted, self.index, self.progress, may_diverge, watch)
         except size.TooLong as long:
             short = size.shorten_run(wanted, long.samples_per_s * size.PILOT_S) or wanted
             return self._measure_briefly(short, f"it would take {written(long.total_s / 60)} minutes ({ASK})")
@@ -196,36 +203,13 @@ class _Search:
         unlimited = lift_limit(wanted)
         shared = _find_recorded(unlimited, self.index, self.progress) if unlimited else None
         if shared is not None and is_far_from_limit(shared.summary, wanted):
-            return shared
-        return _find_recorded(wanted, self.index, self.progress) or self._find_curve(wanted)
-
-    def _find_curve(self, wanted: Setup) -> Reference | None:
-        """Find the curve of sequential SGD from another machine or clock, if its speed here will be measured.
-
-        A real run needs a real record, since only that shows how the cost of a step changes during training.
-        """
-        is_real = type(wanted.algorithm) is SGD and can_take_slices(wanted) and not self.kept.is_resumed
-        if not (is_real or has_measured_step(wanted)):
-            return None
-        origin = Origin(wanted)
-        curve = self.index.find_baseline(origin.get_curve_prefix("wall" if is_real else ""))
-        if curve is None or origin.dependencies.changed(curve):
-            return None
-        reference = _read_if_intact(curve, wanted.settings.target)
-        if reference is None:
-            return None
-        if is_real:
-            return None if is_disturbed(reference.summary) else reference
-        outcome, _ = record_baseline(wanted, self.index, partial(time_curve, wanted, curve=curve))
-        return replace(Reference.of(outcome), is_reused=True)
-
-    def _make_slices(self) -> Slices | None:
-        return make_slices(self.tuned or make_sequential_baseline(self.setup), self.progress)
+            return replace(shared, setup=wanted)
+        return _find_recorded(wanted, self.index, self.progress)
 
     def _measure_briefly(self, short: Setup, reason: str) -> Reference:
         try:
             found = self._find_in_index(short)
-            found = found or _run_reference(short, self.index, self.progress, False, self._make_slices())
+            found = found or _run_reference(short, self.index, self.progress, False)
         except TwinclockError as error:
             return Reference.left_out(f"{reason}, and its first steps cannot be measured: {error}")
         if not found.rows:
@@ -285,7 +269,7 @@ def _find_recorded(wanted: Setup, index: RunIndex, progress: Progress) -> Refere
     if usable and is_disturbed(usable.summary) and usable.summary["run/id"] not in measured_here:
         progress.say(f"note: {usable.summary['run/name']} is measured again, since other programs disturbed it")
         usable = None
-    return usable
+    return replace(usable, setup=wanted) if usable else None
 
 
 def _find_by_name(wanted: Setup, index: RunIndex) -> Reference | None:
@@ -318,10 +302,9 @@ def _run_reference(
     index: RunIndex,
     progress: Progress,
     may_diverge: bool,
-    slices: Slices | None,
     watch: Callable[[int], None] | None = None,
 ) -> Reference:
-    outcome, _ = measure_baseline(setup, index, progress, watch, slices)
+    outcome, _ = measure_baseline(setup, index, progress, watch)
     if size.is_out_of_memory(outcome.failure):
         return Reference.left_out(f"it seems to have run out of memory ({str(outcome.failure).partition('. ')[0]})")
     # A learning rate tuned for many workers may diverge on one.
@@ -331,7 +314,7 @@ def _run_reference(
         return Reference.left_out(f"it ended with an error ({outcome.failure})")
     if outcome.failure is not None:
         raise outcome.failure
-    return Reference.of(outcome)
+    return replace(Reference.of(outcome), setup=setup)
 
 
 def _load_named_baseline(run_id: str, setup: Setup, index: RunIndex) -> Reference:

@@ -131,16 +131,16 @@ def keep_one_worker(setup: Setup) -> Setup:
     return replace(healthy.with_workers(1), algorithm=schedule_by_samples(setup), settings=settings)
 
 
-def match_run_length(setup: Setup, outcome: Outcome) -> Setup:
+def match_run_length(setup: Setup, outcome: Outcome | None) -> Setup:
     """Return the setup with a budget in epochs for the baselines of a run that could end early. They run after it.
 
     The budget is a multiple of the epochs that the run took, rounded up to a power of two so that other runs can reuse
-    the baselines. The baselines also end at the target.
+    the baselines. The baselines also end at the target. Without an outcome, they get the largest possible budget.
     """
     target = setup.settings.target
     epochs = setup.epochs
     has_target = target.level is not None and target.resolution is not None
-    if not why_length_matters(setup):
+    if outcome is not None and not why_length_matters(setup):
         epochs = min(
             epochs, 2.0 ** math.ceil(math.log2((RESERVE if has_target else 1) * outcome.summary["progress/epoch"]))
         )

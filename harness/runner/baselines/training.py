@@ -10,7 +10,7 @@ from dataclasses import asdict, replace
 from typing import Any
 
 from harness.records.index import BASELINES, RunIndex
-from harness.records.manifest import RunInfo, manifest
+from harness.records.manifest import manifest
 from harness.records.metrics import Summary
 from harness.records.mixed_loss import describe_mixed_loss
 from harness.records.outcome import Outcome
@@ -18,8 +18,6 @@ from harness.records.places import places_entry
 from harness.records.record import Record
 from harness.runner.baselines import size
 from harness.runner.baselines.origin import Origin
-from harness.runner.baselines.retiming import can_repeat_reference
-from harness.runner.baselines.slices import Slices
 from harness.runner.checks.budget import why_length_matters
 from harness.runner.evaluate import make_failed_outcome
 from harness.runner.execute import execute_setup
@@ -30,47 +28,26 @@ from harness.terminal.progress import Progress
 
 
 def measure_baseline(
-    setup: Setup,
-    index: RunIndex,
-    progress: Progress,
-    watch: Callable[[int], None] | None = None,
-    slices: Slices | None = None,
+    setup: Setup, index: RunIndex, progress: Progress, watch: Callable[[int], None] | None = None
 ) -> tuple[Outcome, Record | None]:
     """Run a baseline, and return its outcome and its record; the record is None if no files are written.
 
     Args:
         watch: a callback for the baseline's progress; see `execute_setup`.
-        slices: measure the machine's speed during the training.
     """
-
-    def train(info: RunInfo) -> Outcome:
-        label = f"running the baseline{'' if setup.settings.budget.until_target else ' first'}: {info.name}"
-        try:
-            outcome = execute_setup(setup, info, label, progress, watch=watch, interlude=slices)
-        except Exception as error:
-            return make_failed_outcome(info, error)
-        if isinstance(outcome.failure, size.TooLong):
-            raise outcome.failure
-        if outcome.was_told_to_stop:
-            raise KeyboardInterrupt
-        if slices is not None and outcome.failure is None:
-            if not can_repeat_reference(setup):
-                slices.fill_up()
-            outcome.summary.update(slices.summarize(outcome.summary))
-        return outcome
-
-    return record_baseline(setup, index, train)
-
-
-def record_baseline(
-    setup: Setup, index: RunIndex, make_outcome: Callable[[RunInfo], Outcome]
-) -> tuple[Outcome, Record | None]:
-    """Give a baseline its identity, get its outcome, and write its record unless the run writes no files."""
     info = describe_run(setup, _describe_config(setup), None)
     origin = Origin(setup)
     unlimited = lift_limit(setup)
     shared_key = Origin(unlimited).key if unlimited else None
-    outcome = make_outcome(info)
+    label = f"running the baseline{'' if setup.settings.budget.until_target else ' first'}: {info.name}"
+    try:
+        outcome = execute_setup(setup, info, label, progress, watch=watch)
+    except Exception as error:
+        outcome = make_failed_outcome(info, error)
+    if isinstance(outcome.failure, size.TooLong):
+        raise outcome.failure
+    if outcome.was_told_to_stop:
+        raise KeyboardInterrupt
     if not setup.tracking.writes_files:
         return outcome, None
     record = Record(index.root / BASELINES / info.id)

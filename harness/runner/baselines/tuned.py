@@ -18,7 +18,6 @@ from harness.runner.baselines.origin import Origin
 from harness.runner.baselines.references import Reference
 from harness.runner.baselines.setups import keep_one_worker, make_matching_baseline
 from harness.runner.baselines.size import why_no_room
-from harness.runner.baselines.slices import make_slices
 from harness.runner.baselines.training import measure_baseline
 from harness.runner.baselines.trials import (
     MOST_EPOCHS,
@@ -83,7 +82,7 @@ def find_tuned_baseline(setup: Setup, index: RunIndex, progress: Progress) -> Se
     if found.time_s == math.inf:
         raise UserError(f"baseline=tuned has no result: {why_missed(found, setup)}")
     baseline = make_final_baseline(setup, found.settings, setup.settings.seed, RESERVE * found.best.epochs)
-    record = measure_baseline(baseline, index, progress, slices=make_slices(baseline, progress))[1]
+    record = measure_baseline(baseline, index, progress)[1]
     if record is not None:
         remember_baseline(setup, record)
     return baseline

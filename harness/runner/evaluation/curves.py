@@ -15,7 +15,6 @@ class Curves:
     Attributes:
         folder: the folder of the record, or None.
         on_row: a function that is called before each row is added, or None.
-        estimate_factor: returns the factor of the baseline's recorded times so far, or None while it is unknown.
     """
 
     def __init__(self, record: Record | None = None, tracker: Tracker | None = None) -> None:
@@ -23,7 +22,6 @@ class Curves:
         self._tracker = tracker
         self.folder: Path | None = record.directory if record else None
         self.on_row: Callable[[], None] | None = None
-        self.estimate_factor: Callable[[], float | None] = lambda: 1.0
         self._tracked = -1  # the sample count of the last row sent to the tracker
         self._probes: list[Row] = []
 
@@ -44,9 +42,8 @@ class Curves:
         if self._record is not None and probes != self._probes:
             self._record.rewrite(probes, PROBES)
             self._probes = [*probes]
-        factor = self.estimate_factor()
-        if factor is not None and isinstance(self._tracker, BaselineTracker):
-            self._tracker.extend_curves(factor)
+        if isinstance(self._tracker, BaselineTracker):
+            self._tracker.extend_curves()
 
     def rewind(self, rows: Sequence[Row]) -> None:
         """Replace the history by the rows up to a checkpoint. The tracker keeps the later rows."""

@@ -152,7 +152,6 @@ class Live(Monitor):
     def stop(self) -> None:
         """Cancel all evaluation pauses from now on, so that workers can save a checkpoint. Called on a signal."""
         self._is_stopping = True
-        self.interlude.cancel()
         self._due_s = math.inf
         if not self._steers:  # otherwise the checkpoint needs the metrics
             self._cancelling.cancel()
@@ -177,7 +176,6 @@ class Live(Monitor):
 
     @override
     def began(self, host_s: float) -> None:
-        super().began(host_s)
         self.began_host_s = host_s
         self._due_s = max(self._due_s, host_s + EVERY_S)
 

@@ -16,23 +16,28 @@ from itertools import count
 import torch
 
 from algorithms.parts.optimizers.built_in import PlainSGD
+from algorithms.parts.step.gradient import GradientAlgorithm
+from algorithms.sgd import SGD
 from hardware.base import Execution, Hardware
 from hardware.simulated.machine import Simulated
+from harness.budget import MOST_SAMPLES, Budget
 from harness.calibration import twins
 from harness.calibration.step_slices import WORKER_STEP, SliceTimer, Turn
 from harness.calibration.step_timer import COMPUTING, LOADING, KernelTimer, StepTimer
-from harness.core.program.program import Program
+from harness.core.program.program import Ending, Program
 from harness.inspection.losses.communication import communicates
 from harness.problems.dry_runs import dry_run_model
 from harness.records.canonical import digest
 from harness.records.own_steps import OwnStep
 from harness.records.step_history import add_step_times, read_step_times
-from harness.runner.baselines.setups import CONSTANT
-from harness.runner.baselines.timers import RATE, make_endless_program, make_timer, make_timer_program
+from harness.runner.baselines.setups import CONSTANT, keep_one_worker
 from harness.runner.building.measured_step import solve_factor
+from harness.runner.program.making import make_program
 from harness.runner.program.sparse_tables import find_sparse_tables
-from harness.runner.setup import Setup
+from harness.runner.scaling import Scaling
+from harness.runner.setup import Setup, find_usual_chunk
 from harness.runner.twin.rounds import Measurement, Timing, Verdict, average_rounds, judge_measurements
+from harness.target import Target
 from harness.terminal.caveats import DISTURBED
 
 MOST_MEASUREMENTS = 3  # a doubt that this many measurements do not settle goes into the summary
@@ -41,6 +46,7 @@ ROUND_S = 0.25  # the time for which one step is repeated in a round
 ENOUGH_S = 8.0  # a measurement begins no further round after this time, which includes the start of workers
 FEWEST_STEPS = 3  # the steps that the simulator takes
 KERNEL_SAMPLES = 30_000  # the samples of each worker for which a native kernel is simulated
+RATE = 1e-6  # the learning rate, at which no model diverges
 
 
 def time_steps(setups: Sequence[Setup], update: Callable[[int], None]) -> list[OwnStep]:
@@ -152,10 +158,29 @@ def _fit_step(setup: Setup, timer: Setup, price: Timing, real: Timing) -> OwnSte
     return replace(step, factor=real.step_s / (price.step_s + loading_s), loading_s=loading_s)
 
 
+def make_timer(setup: Setup) -> Setup:
+    """Return the setup in which each core takes the steps of a run by itself, with the prices alone."""
+    own = setup.algorithm
+    known = own.known_settings
+    work = setup.work
+    timer: SGD = KernelTimer(RATE, 1, accumulate=1, optimizer=PlainSGD(0.0), schedule=CONSTANT)
+    if not work.is_native:
+        passes = known.accumulate * known.micro_batches
+        optimizer = known.optimizer or PlainSGD(0.0)
+        timer = StepTimer(RATE, work.batch_size, accumulate=passes, optimizer=optimizer, schedule=CONSTANT)
+        if isinstance(own, GradientAlgorithm):
+            timer = replace(timer, max_grad_norm=own.max_grad_norm, autocast=own.autocast)
+    budget = Budget(MOST_SAMPLES / setup.problem.num_samples, 1)
+    settings = replace(keep_one_worker(setup).settings, budget=budget, target=Target(None), evaluate_on="main")
+    hardware = replace(setup.hardware.even(), num_workers=work.cores)
+    data = setup.data.at_hand()
+    return replace(setup, algorithm=timer, hardware=hardware, data=data, settings=settings, scaling=Scaling())
+
+
 def _price_step(timer: Setup) -> Timing:
     """Return the virtual seconds of a step."""
     steps = KERNEL_SAMPLES if isinstance(timer.algorithm, KernelTimer) else FEWEST_STEPS
-    execution = _execute_program(make_timer_program(timer, steps * timer.step_samples), timer.hardware)
+    execution = _execute_program(_make_timer_program(timer, steps * timer.step_samples), timer.hardware)
     if isinstance(timer.algorithm, StepTimer):
         return Timing(execution.metrics[f"{LOADING}_mean"], execution.metrics[f"{COMPUTING}_mean"])
     busy_s = sum(worker.finish_s - worker.idle_s for worker in execution.workers)
@@ -177,7 +202,8 @@ def _time_slices(timers: Sequence[Setup]) -> list[Timing]:
     slices = SliceTimer(
         RATE, batch_size, accumulate=1, optimizer=PlainSGD(0.0), schedule=CONSTANT, turns=turns, turn_s=ROUND_S
     )
-    program = replace(make_endless_program(widest), algorithm=slices)
+    # With an ending, the order of samples is drawn only as far as it is needed.
+    program = replace(_make_timer_program(widest, MOST_SAMPLES), algorithm=slices, ending=Ending())
     metrics = _execute_program(program, machine).metrics
     disturbed_frac = metrics.get("perf/disturbed_frac", 0.0)
     equal_cores = _count_equal_cores()
@@ -194,6 +220,11 @@ def _time_slices(timers: Sequence[Setup]) -> list[Timing]:
 def _count_equal_cores() -> int:
     """Return the number of workers that get a fast core each. More workers differ in speed even on a quiet machine."""
     return twins.option("hardware/cpu").workers_offered
+
+
+def _make_timer_program(timer: Setup, samples: int) -> Program:
+    chunk = find_usual_chunk(timer.problem.num_samples, timer.num_workers)
+    return replace(make_program(timer), budget_samples=samples, milestones=[samples], ending=None, chunk=chunk)
 
 
 def _execute_program(program: Program, machine: Hardware) -> Execution:
