@@ -43,7 +43,7 @@ from harness.errors import UserError
 from harness.records.canonical import find_class_name
 from harness.records.metrics import COMMON_KEYS, INTERVAL_KEYS, RANGE_KEYS, TIMING_KEYS
 from harness.records.speedup import Speedup
-from harness.records.time_scale import BEST_FACTOR, OWN_ID
+from harness.records.time_scale import BEST_FACTOR, COMMAND_ID, OWN_ID
 from harness.target import BLEW_UP, is_rough
 from harness.terminal.caveats import MACHINES, SPEED_CHANGE, has_invalid_time
 from harness.terminal.doubts import CHEAPER_STEP, has_cheaper_step
@@ -294,17 +294,24 @@ def _choose_baseline(runs: Sequence[Run], known: Mapping[str, Run]) -> Baseline 
 def _list_sequential_runs(runs: Sequence[Run], known: Mapping[str, Run]) -> list[Run]:
     """Return the sequential ones of some runs, their original baselines and their present ones, each timing once."""
     candidates: list[Run | None] = [run for run in runs if run.id in known]
-    candidates += [run.own_baseline for run in runs if not _is_named(run)]
     for run in runs:
-        # The user may have named a baseline of another machine, and a sweep of an earlier release may have chosen one.
-        is_chosen = _is_named(run) or OWN_ID in run.summary
-        if is_chosen and run.baseline and _has_same_machine(run.baseline, run):
-            candidates.append(run.baseline)
+        candidates += _list_candidates(run)
     timings: dict[tuple, Run] = {}
     for run in filter(None, candidates):
         if _is_sequential(run) and not has_invalid_time(run.summary):
             timings.setdefault((run.id, get_command(run)), run)
     return list(timings.values())
+
+
+def _list_candidates(run: Run) -> list[Run | None]:
+    """Return those of a run's two baselines that compete for the best one of its machine."""
+    original = [] if _is_named(run) else [run.own_baseline]
+    # The user may have named a baseline of another machine, and a sweep of an earlier release may have chosen one.
+    if run.baseline is None or run.baseline in original or not _has_same_machine(run.baseline, run):
+        return original
+    if BEST_FACTOR in run.summary and COMMAND_ID not in run.summary and not run.is_retargeted:
+        return [run.baseline]  # a sweep of 0.13 keeps its choice, and so its speedups
+    return [*original, run.baseline]
 
 
 def _has_same_machine(baseline: Run, run: Run) -> bool:

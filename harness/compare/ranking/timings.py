@@ -12,7 +12,14 @@ from harness.compare.ranking.references import ID, own_id
 from harness.compare.reading.labels import in_brackets, split_settings
 from harness.compare.reading.run import Run
 from harness.compare.reading.settings import ClassName
-from harness.records.time_scale import COMMAND_ID, RECORD_AGE, TIMING_FACTOR, find_median_factor, get_factor
+from harness.records.time_scale import (
+    BEST_FACTOR,
+    COMMAND_ID,
+    RECORD_AGE,
+    TIMING_FACTOR,
+    find_median_factor,
+    get_factor,
+)
 from harness.terminal.speedup import AGE
 
 CHANGED = 1.15  # timings of one step that differ by more than this factor get a caveat
@@ -51,7 +58,7 @@ def _time_baseline(baseline: Run | None, run: Run) -> Run | None:
 
 def has_timed_baseline(run: Run) -> bool:
     """Return whether a run's command has measured its baseline too. A twin has timed the steps of both."""
-    return any(key in run.summary for key in (COMMAND_ID, TIMING_FACTOR, "measured/step_s"))
+    return any(key in run.summary for key in (COMMAND_ID, TIMING_FACTOR, BEST_FACTOR, "measured/step_s"))
 
 
 def get_command(run: Run) -> str:

@@ -16,7 +16,7 @@ from pretended_gpus import show_gpus
 from algorithms.parts.mixing.matrices import begin_messages
 from hardware.base import Execution, WorkerReport
 from hardware.real.backend import metered_group, staging
-from hardware.real.backend.libraries import Connections
+from hardware.real.backend.libraries import Connections, request_early_connections
 from hardware.real.backend.metered_group import init_metered_group
 from hardware.real.cores import cuda, nccl_memory
 from hardware.real.cores.segment import Segment
@@ -431,3 +431,16 @@ def test_a_stream_stopwatch_times_a_real_cuda_stream():
     assert begin_s - slack_s <= times[0] and times[1] <= end_s + slack_s
     assert times[1] - times[0] == pytest.approx(begin.elapsed_time(end) * 1e-3, abs=slack_s)
     assert issued_s < times[1]  # the host did not wait
+
+
+@pytest.mark.parametrize(
+    ("variable", "line", "expected"),
+    [(None, "#NCCL_RUNTIME_CONNECT=1", "0"), ("1", "", "1"), (None, "NCCL_RUNTIME_CONNECT=1", None)],
+)
+def test_nccl_connects_before_the_clock_unless_the_user_has_chosen(monkeypatch, tmp_path, variable, line, expected):
+    file = tmp_path / "nccl.conf"
+    file.write_text(f"NCCL_DEBUG=WARN\n{line}\n")
+    environment = {"NCCL_CONF_FILE": str(file)} | ({"NCCL_RUNTIME_CONNECT": variable} if variable else {})
+    monkeypatch.setattr("os.environ", environment)
+    request_early_connections()
+    assert environment.get("NCCL_RUNTIME_CONNECT") == expected

@@ -34,8 +34,13 @@ def test_twice_the_noise_of_both_curves_and_a_tenth_add_in_squares(tmp_path):
 
 def test_real_timings_widen_only_the_interval_of_the_speedup(tmp_path):
     summary = write_pair(tmp_path, needs=4, kind="real", **TIMINGS)
-    assert read_margin(summary, "speedup/time_to_target") == pytest.approx(math.hypot(0.1, 0.2))
+    assert read_margin(summary, "speedup/time_to_target") == pytest.approx(math.hypot(0.1, 0.2, 0.1))
     assert read_margin(summary, "stat/efficiency_ratio") == pytest.approx(0.1)
+
+
+def test_each_of_two_single_real_timings_is_good_to_a_tenth(tmp_path):
+    summary = write_pair(tmp_path, needs=3, kind="real")
+    assert read_margin(summary, "speedup/time_to_target") == pytest.approx(math.hypot(0.1, 0.1))
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from harness.records.record import Record
 from harness.records.tracker import report_record
 from harness.records.tracking import WandB
 from harness.records.tracking.wandb_revisions import Revision
-from harness.terminal.caveats import KINDS, WARNING_KINDS, Caveat, list_caveats, store_caveats_
+from harness.terminal.caveats import KINDS, MACHINES, SPEED_CHANGE, WARNING_KINDS, Caveat, list_caveats, store_caveats_
 from harness.terminal.console import Terminal
 from harness.terminal.summary import show
 
@@ -27,6 +27,7 @@ def write_run_with_all_caveats(folder):
     record = Record(write_trained(folder / "sweep/0", "ddp", curve(2, epoch_s=0.1, rows=10), baseline, **disturbed))
     summary = record.summary() | {"speedup/baseline_limit": "the baseline was cut", "data/advice": "workers waited"}
     summary |= {"measured/warning": "the step was not timed", "sim/unpriced_operators": {"unique": 1}}
+    summary |= {"speedup/baseline_age_s": 9000, SPEED_CHANGE: "the speed changed", MACHINES: "there are two machines"}
     store_caveats_(summary, [Caveat(kind, f"a case of {kind.replace('_', ' ')}", "mend it") for kind in WARNING_KINDS])
     record.finish(summary, "finished")
     return record

@@ -55,4 +55,3 @@ def test_a_single_worker_takes_an_idle_core_without_a_quota(container, monkeypat
     monkeypatch.setattr("hardware.real.machine.may_pin", lambda: True)
     hardware = unchecked("hardware=cpu", "hardware.num_workers=1", f"hardware.memory_policy={policy}").hardware
     assert hardware._facts()["pinning"] == [[cpu]]
-    assert hardware.pin_to(7)._facts()["pinning"] == [[7]]

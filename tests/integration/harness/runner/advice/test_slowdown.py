@@ -89,6 +89,15 @@ def test_a_cause_is_named_only_beyond_the_spread_of_its_timings(margin, is_named
     assert kinds[0] == "contention" and ("overhead" in kinds) == is_named
 
 
+@pytest.mark.parametrize("alone_rate", [200, 300])
+def test_the_cause_explains_the_throughput_up_to_the_target(alone_rate):
+    baseline = {"run/num_workers": 1, "perf/samples_per_s": 200, "target/samples_per_s": 100, "target/time_s": 1}
+    alone = {"run/num_workers": 1, "perf/samples_per_s": alone_rate}
+    run = {"run/num_workers": 2, "perf/samples_per_s": 20, "target/samples_per_s": 25, "target/time_s": 4}
+    run |= {"run/tags": [], "speedup/throughput_over": "target"}
+    assert "a sample took 8x" in find_causes(setup(*SPARSE.split()), run, baseline, alone)[0].sentence
+
+
 ALONE = {"run/num_workers": 1, "perf/samples_per_s": 100, "stat/epochs_to_target": 1}
 INTERRUPTED = {"time/run_s": 10, "goodput/frac": 0.1}
 

@@ -1,9 +1,11 @@
-"""Short runs and their baselines are timed again. Virtual time, which repeats exactly, is the judge of the method."""
+"""A command times its own baseline. Virtual time, which repeats exactly, is the judge of the method."""
 
 import io
 import shutil
+from types import SimpleNamespace
 
 import pytest
+from commands import command
 from composed import setup
 from rich.console import Console
 
@@ -11,9 +13,11 @@ from harness.compare.ranking.baselines import shared
 from harness.compare.reading.runs import read_runs
 from harness.errors import WorkerFailed
 from harness.records.record import Record
-from harness.runner.baselines import comparison, retiming
+from harness.runner import run as running
+from harness.runner.baselines import comparison, repetition, retiming
 from harness.runner.identity import describe_run
 from harness.runner.run import execute_and_record
+from harness.terminal.caveats import list_caveats
 from harness.terminal.progress import Progress
 
 SMALL = ["problem=digits_mlp", "problem.hidden_sizes=[16]", "budget.steps=24", "budget.observations=1"]
@@ -21,17 +25,17 @@ SMALL += ["algorithm.learning_rate=0.5", "target.loss=2.0", "tracking=files", "h
 SIMULATED = ["hardware=sim_ethernet", "hardware/compute=fixed"]
 
 
-def train(runs_dir, *overrides):
+def train(runs_dir, *overrides, name="run"):
     composed = setup(*SMALL, f"runs_dir={runs_dir}", *overrides)
     progress = Progress(Console(file=io.StringIO()))
-    return execute_and_record(composed, describe_run(composed, {}, None), [], runs_dir / "day" / "run", progress)
+    return execute_and_record(composed, describe_run(composed, {}, None), [], runs_dir / "day" / name, progress)
 
 
 @pytest.fixture
 def _any_clock(monkeypatch):
-    monkeypatch.setattr(retiming, "_can_repeat", lambda setup: True)
-    monkeypatch.setattr(comparison.Baselines, "are_timed_now", True)
-    monkeypatch.setattr(retiming, "MOST_PAIRS", 3)
+    monkeypatch.setattr(comparison, "needs_timings", lambda setup: True)
+    monkeypatch.setattr(retiming, "MOST_TIMINGS", 3)
+    monkeypatch.setattr(retiming, "ENOUGH_ALONE_S", {1: 0.0})
     monkeypatch.setattr(retiming, "ENOUGH_S", {})
 
 
@@ -42,6 +46,7 @@ def _any_clock(monkeypatch):
     [
         "algorithm=all_reduce target.loss=null",
         "algorithm=local_sgd",
+        "algorithm=ensemble",
         "algorithm=parameter_server",
         "algorithm=federated budget.steps=200 algorithm.local_epochs=1 target.loss=2.25",
     ],
@@ -52,17 +57,90 @@ def test_a_repetition_times_the_same_work_as_the_run(tmp_path, chosen):
     assert summary["speedup/throughput_min"] == pytest.approx(summary["speedup/throughput_max"], rel=0.01)
 
 
+@pytest.fixture
+def machine(monkeypatch, _any_clock):
+    """Treat every run as long. Return a machine whose repetitions give `timing`, with a log of them and of the runs."""
+    machine = SimpleNamespace(timing=repetition.Timing(3.0, 0.0), log=[])
+    execute_setup = running.execute_setup
+
+    def repeat(span, update):
+        machine.log.append(span.setup.choices["algorithm"])
+        if machine.timing is None:
+            raise WorkerFailed("worker 0 died")
+        return machine.timing
+
+    def execute(*arguments):
+        machine.log.append("the run")
+        return execute_setup(*arguments)
+
+    monkeypatch.setattr(repetition, "SHORT_S", 0.0)
+    monkeypatch.setattr(repetition.Span, "repeat", repeat)
+    monkeypatch.setattr(running, "execute_setup", execute)
+    return machine
+
+
+@pytest.mark.parametrize("until_target", [False, True])
+def test_stored_baselines_are_repeated_once_before_the_run(machine, tmp_path, until_target):
+    chosen = [*SIMULATED, "algorithm=all_reduce", f"budget.until_target={until_target}"]
+    first = train(tmp_path, *chosen).summary
+    later = train(tmp_path, *chosen, name="later").summary
+    assert machine.log == ["the run", "all_reduce", "sgd", "the run"]
+    for key in ("speedup/time_to_target", "speedup/baseline_s", "speedup/self", "perf/slice_sample_s"):
+        assert later[key] == pytest.approx(3 * first[key])
+    assert later["time/baseline_timings_s"] == pytest.approx([later["speedup/baseline_s"]])
+    assert "speedup/baseline_age_s" not in first | later
+
+
+def test_a_resumed_run_keeps_the_timings_that_it_had(machine, tmp_path):
+    run = setup(*SMALL, *SIMULATED, "algorithm=all_reduce", "checkpoint.every_s=9", f"runs_dir={tmp_path}")
+    progress = Progress(Console(quiet=True))
+    comparison.find_baselines(run, progress, None)
+    comparison.find_baselines(run, progress, tmp_path)
+    machine.timing = repetition.Timing(7.0, 0.0)
+    resumed = comparison.find_baselines(run, progress, tmp_path).references
+    assert resumed.baseline.factor == resumed.alone.factor == 3 and len(machine.log) == 2
+
+
+@pytest.mark.parametrize("reason", ["named", "long", "failed"])
+def test_a_baseline_that_keeps_its_recorded_time_has_its_age_as_a_caveat(reason, machine, tmp_path, monkeypatch):
+    chosen = [*SIMULATED, "algorithm=all_reduce"]
+    if reason == "long":
+        monkeypatch.setattr(retiming, "LONGEST_S", 0.0)
+    elif reason == "failed":
+        machine.timing = None
+    first = train(tmp_path, *chosen).summary
+    baseline = first["speedup/baseline_id"] if reason == "named" else "auto"
+    later = train(tmp_path, *chosen, f"baseline={baseline}", name="later").summary
+    assert later["speedup/baseline_s"] == first["speedup/baseline_s"]
+    compared, _ = shared(read_runs([tmp_path / "day/run", tmp_path / "day/later"])[0])
+    summaries = [first, later, *(run.summary for run in compared)]
+    kinds = [{caveat.kind for caveat in list_caveats(summary)} for summary in summaries]
+    assert ["old_baseline" in listed for listed in kinds] == [False, True, False, True]
+
+
+@pytest.mark.slow
+def test_the_jobs_of_a_command_share_their_timings_and_an_extension_makes_its_own(tmp_path):
+    sweep = ["-m", *SMALL, "hardware=cpu"]
+    folder = tmp_path / "sweep"
+    first = command(*sweep, "algorithm=all_reduce,gossip", f"hydra.sweep.dir={folder}", runs_dir=tmp_path)
+    later = command(*sweep, "algorithm=all_reduce,gossip,local_sgd", f"resume={folder}", runs_dir=tmp_path)
+    assert first.returncode == later.returncode == 0, first.stderr + later.stderr
+    timings = {run.option: run.summary["time/baseline_timings_s"] for run in read_runs([folder])[0]}
+    assert timings["all_reduce"] == timings["gossip"] != timings["local_sgd"]
+
+
 @pytest.mark.usefixtures("_any_clock")
-def test_the_speedup_is_the_median_of_the_pairs_also_in_a_comparison(tmp_path, monkeypatch):
-    slowdowns = iter([2.0, 1.0, 9.0, 2.0, 3.0])  # of the baseline, then of the run and the baseline in turns
-    monkeypatch.setattr(retiming.Span, "measure_slowdown", lambda *_: next(slowdowns))
+def test_the_speedup_divides_the_median_times_also_in_a_comparison(tmp_path, monkeypatch):
+    factors = iter([4.0, 9.0, 2.0, 3.0])  # two of the baseline, and then two of the run
+    monkeypatch.setattr(repetition.Span, "repeat", lambda *_: repetition.Timing(next(factors), 0.0))
     summary = train(tmp_path, *SIMULATED, "algorithm=all_reduce").summary
     baseline = Record(tmp_path / "baselines" / summary["speedup/baseline_id"]).summary()
     assert summary["speedup/baseline_s"] == pytest.approx(2 * baseline["target/time_s"])
     assert summary["speedup/time_to_target"] == pytest.approx(summary["speedup/baseline_s"] / summary["target/time_s"])
-    assert summary["speedup/throughput_max"] / summary["speedup/throughput_min"] == pytest.approx(9 / 1.5)
+    assert summary["speedup/throughput_max"] / summary["speedup/throughput_min"] == pytest.approx(9)
     (compared,), _ = shared(read_runs([tmp_path])[0])
     assert compared.summary["speedup/time_to_target"] == pytest.approx(summary["speedup/time_to_target"])
+    assert compared.summary["target/time_s"] == pytest.approx(2 * summary["target/time_s"])
     shutil.rmtree(tmp_path / "baselines")
     (compared,), _ = shared(read_runs([tmp_path])[0])
     assert compared.summary["speedup/time_to_target"] == pytest.approx(summary["speedup/time_to_target"])
@@ -72,14 +150,14 @@ def test_the_speedup_is_the_median_of_the_pairs_also_in_a_comparison(tmp_path, m
 def test_a_kill_during_the_repetitions_leaves_a_finished_run(tmp_path, monkeypatch):
     def copy_files(*_):
         shutil.copytree(tmp_path / "day", tmp_path / "killed", dirs_exist_ok=True)
-        return 2.0
+        return repetition.Timing(2.0, 0.0)
 
-    monkeypatch.setattr(retiming.Span, "measure_slowdown", copy_files)
+    monkeypatch.setattr(repetition.Span, "repeat", copy_files)
     outcome = train(tmp_path, *SIMULATED, "algorithm=all_reduce")
     killed = Record(tmp_path / "killed" / "run")
     assert killed.rows() == outcome.rows and killed.summary()["run/status"] == "finished"
-    assert killed.summary()["speedup/throughput"] > 0 and "speedup/timings" not in killed.summary()
-    assert Record(tmp_path / "day" / "run").summary()["speedup/timings"] == 3
+    assert killed.summary()["speedup/throughput"] > 0 and "time/timings_s" not in killed.summary()
+    assert len(Record(tmp_path / "day" / "run").summary()["time/timings_s"]) == 3
 
 
 def test_a_kill_during_a_late_baseline_leaves_the_results_of_a_run_that_can_resume(tmp_path, monkeypatch):
@@ -96,14 +174,16 @@ def test_a_kill_during_a_late_baseline_leaves_the_results_of_a_run_that_can_resu
 @pytest.mark.usefixtures("_any_clock")
 @pytest.mark.parametrize("error", [KeyboardInterrupt(), WorkerFailed("worker 0 died")])
 def test_a_run_keeps_its_results_if_a_repetition_is_cut_short(tmp_path, monkeypatch, error):
-    def fail(*_):
+    def fail(span, update):
+        if span.setup.num_workers == 1:
+            return repetition.Timing(1.0, 0.0)
         raise error
 
-    monkeypatch.setattr(retiming.Span, "measure_slowdown", fail)
+    monkeypatch.setattr(repetition.Span, "repeat", fail)
     outcome = train(tmp_path, *SIMULATED, "algorithm=all_reduce")
     assert outcome.status == "finished"
     assert outcome.was_told_to_stop == isinstance(error, KeyboardInterrupt)
-    assert {"speedup/time_to_target", "speedup/timings"} & outcome.summary.keys() == {"speedup/time_to_target"}
+    assert {"speedup/time_to_target", "time/timings_s"} & outcome.summary.keys() == {"speedup/time_to_target"}
 
 
 @pytest.mark.slow

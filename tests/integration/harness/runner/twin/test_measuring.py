@@ -76,15 +76,12 @@ def test_a_run_and_its_baseline_each_get_the_time_of_their_own_step(cores, tmp_p
 
 @pytest.mark.slow(all_cases=True, except_for=["sim_ethernet"])
 @pytest.mark.parametrize("hardware", ["sim_ethernet", "cpu"])
-def test_a_twin_scales_the_curve_of_another_machine_as_if_it_had_trained_it(hardware, cores, tmp_path):
+def test_a_twin_takes_no_baseline_from_another_machine(hardware, cores, tmp_path):
     common = ["budget.steps=12", "budget.epochs=null", "target.loss=2.25", "problem.hidden_sizes=[16]"]
     other = run_in(tmp_path / "other", *common, "baseline=auto", f"hardware={hardware}")
     shared = run_in(tmp_path / "shared", *common, "baseline=auto")
     trained = run_in(tmp_path / "trained", *common, "baseline=fresh")
-    baseline = Record(tmp_path / "baselines" / shared["speedup/baseline_id"]).summary()
-    assert baseline["run/curve_id"] == other["speedup/baseline_id"] and baseline["time/clock"] == "virtual"
-    assert shared["stat/efficiency_ratio"] == pytest.approx(trained["stat/efficiency_ratio"], rel=1e-3)  # float32
-    assert shared["speedup/time_to_target"] == pytest.approx(trained["speedup/time_to_target"], rel=0.01)
+    assert shared["speedup/time_to_target"] == trained["speedup/time_to_target"] != other["speedup/time_to_target"]
 
 
 @pytest.mark.slow

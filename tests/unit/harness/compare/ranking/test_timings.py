@@ -1,4 +1,4 @@
-"""A table's times divide to its speedups, also with repeated timings, and it says which rows it cannot believe."""
+"""A table has measured times, each speedup has its command's baseline, and it says which rows it cannot believe."""
 
 import math
 import re
@@ -10,7 +10,7 @@ from trained_runs import curve, write_baseline, write_trained
 
 from harness.commands.sweeps import rebasing
 from harness.compare.plots.curves import curve as mean_curve
-from harness.compare.ranking.lines import TARGET, Line
+from harness.compare.ranking.lines import TARGET
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.runs import read_runs
 from harness.compare.reading.targets import with_target
@@ -30,7 +30,7 @@ def write_sequential(runs, time_s, algorithm="sgd", **more):
 
 
 def write_timed(folder, time_s, baseline, speedup, **more):
-    """Write a real run whose repeated timings gave a speedup that its recorded time does not give."""
+    """Write a real run whose command has timed its baseline, so that the recorded times do not give its speedup."""
     other = Record(baseline).summary()
     factor = speedup * time_s / other["perf/time_per_epoch_s"]
     timings = {"speedup__baseline_id": other["run/id"], "speedup__timing_factor": factor, "speedup__timings": 3}
@@ -49,12 +49,8 @@ def print_table(folder):
 
 
 def list_speedups(table):
-    """Return the speedups in the order of the ranking, after checking that the times divide to them."""
-    (baseline,) = table.baselines
-    baseline_s = Line(baseline.cell, table.key).time.value
-    speedups = [line.speedups["time_to_target" if table.key == TARGET else "throughput"].value for line in table.lines]
-    assert [baseline_s / line.time.value for line in table.lines] == pytest.approx(speedups)
-    return speedups
+    """Return the speedups in the order of the ranking."""
+    return [line.speedups["time_to_target" if table.key == TARGET else "throughput"].value for line in table.lines]
 
 
 @pytest.mark.parametrize(
@@ -62,28 +58,30 @@ def list_speedups(table):
     [(Target(0.5), True), (Target(0.5), False), (Target(None), True)],
     ids=["target", "baseline is gone", "no target"],
 )
-def test_times_divide_to_the_medians_of_repeated_timings_and_rank_alike(tmp_path, target, keeps_baseline):
+def test_a_run_keeps_its_speedup_and_has_its_own_time_or_the_median_of_its_repetitions(
+    tmp_path, target, keeps_baseline
+):
     baseline = write_sequential(tmp_path, 0.125, target=target)
-    write_timed(tmp_path / "two", 0.180, baseline, 0.95, workers=2, target=target)
+    write_timed(tmp_path / "two", 0.180, baseline, 0.95, workers=2, target=target, time__timings_s=[0.18, 0.15, 0.1])
     write_timed(tmp_path / "three", 0.162, baseline, 0.90, workers=3, target=target)
     if not keeps_baseline:
         shutil.rmtree(baseline)
     table = read_table(tmp_path)
     assert list_speedups(table) == pytest.approx([0.95, 0.90])
-    assert math.prod(line.time.value for line in table.lines) == pytest.approx(0.180 * 0.162)
+    assert [line.time.value for line in table.lines] == pytest.approx([0.15, 0.162])
     assert "repeated timings" in dict(answer(table))["timed again"]
 
 
 def test_curves_and_records_have_the_times_of_the_table(tmp_path):
     baseline = write_sequential(tmp_path, 0.125)
-    write_timed(tmp_path / "two", 0.180, baseline, 0.95, workers=2)
+    write_timed(tmp_path / "two", 0.180, baseline, 0.95, workers=2, time__timings_s=[0.18, 0.15, 0.1])
     write_timed(tmp_path / "three", 0.162, baseline, 0.90, workers=3)
     for line, record in zip(read_table(tmp_path).lines, records(read_runs([tmp_path])[0]), strict=True):
         drawn = mean_curve(line.cell, "time/run_s")
         assert drawn.x[drawn.y <= 0.5][0] == pytest.approx(line.time.value) == record["real_time_s"]
 
 
-def test_times_divide_over_seeds_and_over_baselines_that_were_measured_again(tmp_path):
+def test_speedups_are_averaged_over_seeds_and_over_baselines_that_were_measured_again(tmp_path):
     for seed, (first_s, second_s) in enumerate([(0.1, 0.2), (0.3, 0.25)]):
         first = write_sequential(tmp_path, first_s, seed=seed)
         second = write_sequential(tmp_path, second_s, seed=seed)
@@ -91,17 +89,50 @@ def test_times_divide_over_seeds_and_over_baselines_that_were_measured_again(tmp
         write_timed(tmp_path / f"three {seed}", 0.3, second, 2 + seed, workers=3, seed=seed)
         write_trained(tmp_path / f"once {seed}", "ddp", curve(1, 9), first, kind="real", workers=4, seed=seed)
     table = read_table(tmp_path)
-    assert list_speedups(table)[:2] == pytest.approx([math.sqrt(6), math.sqrt(2)])
+    assert list_speedups(table)[:2] == pytest.approx([math.sqrt(2), math.sqrt(6)])
     assert table.lines[2].time.value == pytest.approx(9) and "other seeds" not in dict(answer(table))
     shutil.rmtree(tmp_path / "once 1")
     assert "1 row" in dict(answer(read_table(tmp_path)))["other seeds"]
 
 
-def test_a_disturbed_run_does_not_move_the_times_of_the_others(tmp_path):
-    baseline = write_sequential(tmp_path, 0.1)
-    write_timed(tmp_path / "calm", 0.1, baseline, 1.5, workers=2)
-    write_timed(tmp_path / "disturbed", 0.9, baseline, 1.0, workers=3, perf__disturbed_frac=0.6)
-    assert [line.time.value for line in read_table(tmp_path).lines] == pytest.approx([0.1, 0.15])
+@pytest.mark.parametrize("stored", ["once", "for each placement"])
+@pytest.mark.parametrize(("later_s", "has_caveat"), [(3.6, False), (7.7, True)])
+def test_a_change_of_speed_stays_in_the_times_and_gets_one_caveat(tmp_path, stored, later_s, has_caveat):
+    baseline = write_sequential(tmp_path, 5.0)
+    write_timed(tmp_path / "first", 3.2, baseline, 1.8)
+    placement = {"hardware": {"memory_policy": "interleave"}}
+    if stored != "once":
+        baseline = write_sequential(tmp_path, 5.0, config=placement)
+    write_timed(tmp_path / "later", later_s, baseline, 1.8, config=placement)
+    table = read_table(tmp_path)
+    assert [line.time.value for line in table.lines] == pytest.approx([3.2, later_s])
+    assert list_speedups(table) == pytest.approx([1.8, 1.8])
+    assert print_table(tmp_path).count("the machine's speed has changed") == has_caveat
+
+
+@pytest.mark.parametrize(
+    ("kind", "hardware", "manifest", "is_equal"),
+    [
+        ("simulated", {"network": {"latency_s": 1}}, {}, True),
+        ("simulated", {"memory": {"line_bytes": 64, "memory_policy": "interleave"}}, {}, True),
+        ("simulated", {"memory": {"line_bytes": 128}}, {}, False),
+        ("simulated", {"compute": {"nonzero_s": 1}}, {}, False),
+        ("real", {"memory_policy": "interleave"}, {"host": {"name": "other"}}, True),
+        ("real", {}, {"host": {"cpu": "other"}}, False),
+        ("real", {}, {"facts": {"devices": [{"name": "H100"}]}}, False),
+    ],
+    ids=str,
+)
+def test_rows_share_their_best_baseline_only_on_equal_machines(tmp_path, kind, hardware, manifest, is_equal):
+    for time_s, changes, entries in ((1, {}, {}), (4, hardware, manifest)):
+        common = {"kind": kind, "config": {"hardware": {"memory": {"line_bytes": 64}} | changes}}
+        baseline = write_baseline(tmp_path, "sgd", curve(1, 2 * time_s), **common)
+        run = write_trained(tmp_path / str(time_s), "ddp", curve(1, time_s), baseline, run__command_id="a", **common)
+        Record(baseline).amend(entries)
+        Record(run).amend(entries)
+    assert list_speedups(read_table(tmp_path)) == pytest.approx([2, 0.5 if is_equal else 2])
+    text = print_table(tmp_path)
+    assert text.count("the speedups have different baselines") == (not is_equal) and "speed has changed" not in text
 
 
 def test_a_sweep_has_the_same_table_after_its_jobs_got_the_best_baseline(tmp_path, monkeypatch):
@@ -121,18 +152,21 @@ def test_a_sweep_has_the_same_table_after_its_jobs_got_the_best_baseline(tmp_pat
     assert list_speedups(read_table(tmp_path / "two")) == pytest.approx([summary["speedup/time_to_target"]])
 
 
-def test_a_better_baseline_with_the_same_step_has_the_speed_that_the_run_has_measured(tmp_path, monkeypatch):
+def test_a_better_baseline_has_the_timing_of_the_jobs_own_command(tmp_path, monkeypatch):
     monkeypatch.setattr(rebasing, "update_runs", lambda folders: [])
-    for rate, needs, recorded_s, measured_s in ((0.1, 2, 0.1, 1.0), (0.2, 1, 9.0, 3.0)):
+    for rate, needs, recorded_s in ((0.1, 2, 0.1), (0.2, 1, 9.0)):
         common = {"kind": "real", "config": {"algorithm": {"learning_rate": rate}}}
         baseline = write_baseline(tmp_path, f"sgd(learning_rate={rate})", curve(needs, recorded_s), **common)
-        common |= {"speedup__baseline_id": baseline.name, "speedup__timing_factor": measured_s / recorded_s}
-        common |= {"speedup__timings": 3, "speedup__throughput_min": 1.5, "speedup__throughput_max": 2.5}
-        rows = curve(needs, measured_s / 2)
-        write_trained(tmp_path / str(rate), f"ddp(learning_rate={rate})", rows, baseline, **common)
-    assert list_speedups(read_table(tmp_path)) == pytest.approx([2, 1])
+        for workers, measured_s in ((2, 1.0), (3, 3.0)):
+            common |= {"speedup__baseline_id": baseline.name, "speedup__timing_factor": measured_s / recorded_s}
+            common |= {"speedup__timings": 3, "speedup__throughput_min": 1.5, "speedup__throughput_max": 2.5}
+            common |= {"workers": workers, "run__command_id": f"command {workers}"}
+            rows = curve(needs, measured_s / 2)
+            write_trained(tmp_path / f"{rate} {workers}", f"ddp(learning_rate={rate})", rows, baseline, **common)
+    assert list_speedups(read_table(tmp_path)) == pytest.approx([2, 1, 2, 1])
     assert [*rebasing.rebase(read_runs([tmp_path])[0])] == []
-    summary = Record(tmp_path / "0.1").summary()
+    assert list_speedups(read_table(tmp_path)) == pytest.approx([2, 1, 2, 1])
+    summary = Record(tmp_path / "0.1 2").summary()
     keys = ("time_to_target", "throughput", "throughput_min", "baseline_s", "best_timing_factor")
     assert [summary[f"speedup/{key}"] for key in keys] == pytest.approx([1, 2, 1.5, 1, 1 / 9])
 

@@ -87,7 +87,7 @@ def test_a_speedup_of_fewer_seeds_than_the_time_has_its_own_n(tmp_path):
         ({"target__decided": False, "target__noise_frac": 0.05}, "a longer run may move the time"),
         ({"target__uncertainty_frac": 0.9}, "evaluations that are far apart"),
         ({"speedup__baseline_limit": "too long"}, "The baseline ran only briefly"),
-        ({"rows": curve(2, 0.1)}, "Doubt: 10x throughput is more than 2 workers can give."),
+        ({"rows": curve(2, 0.1)}, "Doubt: 10x throughput is more than 2 workers can give, perhaps"),
         ({"rows": curve(40)}, "The speedup is taken at train/loss = 0.8"),
         ({"timed_as__note": "times are those of gpt"}, "Times are those of gpt."),
         ({"predicted__error_basis": "none is known"}, "The error of predicted steps is unknown."),
