@@ -26,6 +26,8 @@ from typing import Any
 from harness.compare.grouping.cells import Cell, least_disturbed
 from harness.compare.grouping.machines import identify_machine
 from harness.compare.grouping.quantities import quantity, value
+from harness.compare.ranking.candidates import FOUND as FOUND
+from harness.compare.ranking.candidates import is_named, list_sequential_runs
 from harness.compare.ranking.references import ID, own_id, references
 from harness.compare.ranking.timings import (
     apply_timings,
@@ -43,17 +45,15 @@ from harness.errors import UserError
 from harness.records.canonical import find_class_name
 from harness.records.metrics import COMMON_KEYS, INTERVAL_KEYS, RANGE_KEYS, TIMING_KEYS
 from harness.records.speedup import Speedup
-from harness.records.time_scale import BEST_FACTOR, COMMAND_ID, OWN_ID
+from harness.records.time_scale import BEST_FACTOR, OWN_ID
 from harness.target import BLEW_UP, is_rough
-from harness.terminal.caveats import MACHINES, SPEED_CHANGE, has_invalid_time
+from harness.terminal.caveats import MACHINES, SPEED_CHANGE
 from harness.terminal.doubts import CHEAPER_STEP, has_cheaper_step
 from harness.terminal.speedup import AGE
 
 TUNED = "speedup/baseline_tuned"
 FROM_RECIPE = "speedup/baseline_from_recipe"
 LIMIT = "speedup/baseline_limit"
-# Keywords of the setting `baseline`; any other value is the id of a run.
-FOUND = ("auto", "fresh", "full", "tuned", "none")
 
 _TIME = "target/time_s"
 _RESULT = ("speedup/baseline_name", "speedup/baseline_s", "speedup/throughput", "stat/efficiency_ratio")
@@ -210,7 +210,7 @@ def is_speedup(key: str) -> bool:
 
 
 def _compare_with_best(run: Run, best: Baseline | None) -> Run:
-    if best is None or _is_named(run) or is_its_own_measure(run):
+    if best is None or is_named(run) or is_its_own_measure(run):
         return against(run, run.own_baseline)
     baseline = best.find_partner(run) or run.own_baseline
     if baseline and _has_timed_itself(run, baseline):
@@ -273,7 +273,7 @@ def _choose_baseline(runs: Sequence[Run], known: Mapping[str, Run]) -> Baseline 
     """Return the best sequential setting among some runs and their baselines; None if there is none."""
     runs = [run for run in runs if not is_its_own_measure(run) and LIMIT not in run.summary]
     runs_by_setting: dict[tuple, list[Run]] = {}
-    for run in number_versions(complete_runs(_list_sequential_runs(runs, known))):
+    for run in number_versions(complete_runs(list_sequential_runs(runs, known))):
         runs_by_setting.setdefault(_identify_setting(run), []).append(run)
     names = set()
     cells = []
@@ -289,35 +289,6 @@ def _choose_baseline(runs: Sequence[Run], known: Mapping[str, Run]) -> Baseline 
         best = _choose_closest(cells)
     is_from_recipe = any(run.summary.get(FROM_RECIPE) and _has_run(best, run.summary.get(ID)) for run in runs)
     return Baseline(best, tried=len(names), is_tuned=_is_tuned(best, runs), is_from_recipe=is_from_recipe)
-
-
-def _list_sequential_runs(runs: Sequence[Run], known: Mapping[str, Run]) -> list[Run]:
-    """Return the sequential ones of some runs, their original baselines and their present ones, each timing once."""
-    candidates: list[Run | None] = [run for run in runs if run.id in known]
-    for run in runs:
-        candidates += _list_candidates(run)
-    timings: dict[tuple, Run] = {}
-    for run in filter(None, candidates):
-        if _is_sequential(run) and not has_invalid_time(run.summary):
-            timings.setdefault((run.id, get_command(run)), run)
-    return list(timings.values())
-
-
-def _list_candidates(run: Run) -> list[Run | None]:
-    """Return those of a run's two baselines that compete for the best one of its machine."""
-    original = [] if _is_named(run) else [run.own_baseline]
-    # The user may have named a baseline of another machine, and a sweep of an earlier release may have chosen one.
-    if run.baseline is None or run.baseline in original or not _has_same_machine(run.baseline, run):
-        return original
-    if BEST_FACTOR in run.summary and COMMAND_ID not in run.summary and not run.is_retargeted:
-        return [run.baseline]  # a sweep of 0.13 keeps its choice, and so its speedups
-    return [*original, run.baseline]
-
-
-def _has_same_machine(baseline: Run, run: Run) -> bool:
-    """Return whether a baseline ran on a run's machine. If its folder is gone, that is assumed."""
-    others = [run] if _is_named(run) else [run, run.own_baseline]  # only a baseline's manifest states all defaults
-    return not baseline.config or identify_machine(baseline) in map(identify_machine, filter(None, others))
 
 
 def _choose_closest(cells: Sequence[Cell]) -> Cell:
@@ -388,22 +359,12 @@ def _rank_setting(cell: Cell) -> tuple[int, float, float]:
     return -len(seeds), latest_s, slowness
 
 
-def _is_sequential(run: Run) -> bool:
-    """Return whether a run had one worker with one thread, and no server to send anything to."""
-    threads = run.config.get("hardware", {}).get("intra_op_threads", 1)
-    return run.num_workers == 1 and threads == 1 and not run.summary.get("comm/bytes_total")
-
-
-def _is_named(run: Run) -> bool:
-    return run.config.get("baseline", "auto") not in FOUND
-
-
 def is_its_own_measure(run: Run) -> bool:
     """Return whether a run is compared with itself on one worker, like a search, which trains many models."""
     if "search/trials" in run.summary or "ensemble/members" in run.summary:
         return True
     baseline = run.own_baseline
-    if baseline is None or baseline.id == run.id or _is_named(run):
+    if baseline is None or baseline.id == run.id or is_named(run):
         return False
     return baseline.option == run.option and run.option != "sgd"
 
