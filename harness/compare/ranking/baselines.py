@@ -26,16 +26,11 @@ from typing import Any
 from harness.compare.grouping.cells import Cell, least_disturbed
 from harness.compare.grouping.machines import identify_machine
 from harness.compare.grouping.quantities import quantity, value
+from harness.compare.ranking import timings
 from harness.compare.ranking.candidates import FOUND as FOUND
 from harness.compare.ranking.candidates import is_named, list_sequential_runs
 from harness.compare.ranking.references import ID, own_id, references
-from harness.compare.ranking.timings import (
-    apply_timings,
-    describe_speed_change,
-    describe_training,
-    get_command,
-    has_timed_baseline,
-)
+from harness.compare.ranking.timings import describe_training, get_command, has_timed_baseline
 from harness.compare.reading.labels import in_brackets, list_common_settings
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import complete_runs
@@ -116,7 +111,7 @@ def shared(runs: Sequence[Run]) -> tuple[list[Run], list[Baseline]]:
     A run keeps a baseline that the user has named, and so does an algorithm that is compared with itself.
     """
     recorded = references(runs)
-    compared = [apply_timings(run, recorded) for run in runs]
+    compared = [timings.apply_timings(run, recorded) for run in runs]
     baselines = []
     for kind in ("real", "simulated"):
         places_by_machine: dict[str, list[int]] = {}
@@ -128,13 +123,24 @@ def shared(runs: Sequence[Run]) -> tuple[list[Run], list[Baseline]]:
             best = _choose_baseline(machines_runs, recorded)
             if best and len(places_by_machine) > 1:
                 best = _name_machine(replace(best, machine=machine), machines_runs)
-            machines_runs = [_compare_with_best(run.changed(baseline=None), best) for run in machines_runs]
-            if best and any(map(best.is_that_of, machines_runs)):
+            for place, run in zip(places, _compare_on_machine(machines_runs, best, recorded), strict=True):
+                compared[place] = run
+            if best and any(best.is_that_of(compared[place]) for place in places):
                 baselines.append(best)
-            change = describe_speed_change(machines_runs)
-            for place, run in zip(places, machines_runs, strict=True):
-                compared[place] = run.changed(summary={**run.summary, SPEED_CHANGE: change}) if change else run
     return _add_caveat_on_machines(compared), baselines
+
+
+def _compare_on_machine(runs: Sequence[Run], best: Baseline | None, recorded: Mapping[str, Run]) -> list[Run]:
+    """Compare runs with their machine's best baseline. If its speed has changed, none gets another command's timing."""
+    compared = [_compare_with_best(run.changed(baseline=None), best) for run in runs]
+    change = timings.describe_speed_change(compared)
+    if not change:
+        return compared
+    for place, run in enumerate(compared):
+        if run.baseline and has_timed_baseline(run) and get_command(run.baseline) != get_command(run):
+            jobs = [other for other in runs if get_command(other) == get_command(run)]
+            compared[place] = _compare_with_best(runs[place].changed(baseline=None), _choose_baseline(jobs, recorded))
+    return [run.changed(summary={**run.summary, SPEED_CHANGE: change}) for run in compared]
 
 
 def _name_machine(baseline: Baseline, runs: Sequence[Run]) -> Baseline:
@@ -288,7 +294,8 @@ def _choose_baseline(runs: Sequence[Run], known: Mapping[str, Run]) -> Baseline 
     if not best.values(_TIME):
         best = _choose_closest(cells)
     is_from_recipe = any(run.summary.get(FROM_RECIPE) and _has_run(best, run.summary.get(ID)) for run in runs)
-    return Baseline(best, tried=len(names), is_tuned=_is_tuned(best, runs), is_from_recipe=is_from_recipe)
+    originals = {run.own_baseline.algorithm for run in runs if run.own_baseline and not is_named(run)}
+    return Baseline(best, max(len(names), len(originals)), _is_tuned(best, runs), is_from_recipe)
 
 
 def _choose_closest(cells: Sequence[Cell]) -> Cell:

@@ -23,7 +23,7 @@ from harness.records.time_scale import (
 from harness.terminal.speedup import AGE
 
 CHANGED = 1.15  # timings of one step that differ by more than this factor get a caveat
-SIMILAR = 2.0  # first steps are slower, so timings are compared only if their samples differ by less than this factor
+SIMILAR = 2.0  # first steps are slower, so one command's timings count only if their samples are within this factor
 
 _TARGET_RATE = "target/samples_per_s"
 _TRAINING = ("algorithm.", "loader.num_workers", "hardware.simd", "hardware.tf32", "hardware.cudnn_benchmark")
@@ -84,7 +84,7 @@ def describe_training(sequential: Run) -> dict[str, Any]:
 
 def describe_speed_change(runs: Sequence[Run]) -> str:
     """Return a sentence if the commands of one machine's runs have timed the same step differently; else ""."""
-    timings_by_step: dict[tuple, set[tuple[float, float]]] = {}
+    timings_by_step: dict[tuple, set[tuple[float, float, str]]] = {}
     for run in filter(has_timed_baseline, runs):
         baseline = run.baseline if run.baseline and get_command(run.baseline) == get_command(run) else run.own_baseline
         if baseline is None:
@@ -94,11 +94,11 @@ def describe_speed_change(runs: Sequence[Run]) -> str:
         rate = baseline.summary.get(_TARGET_RATE) or baseline.summary["perf/samples_per_s"]
         samples = rate * (baseline.summary.get("target/time_s") or baseline.summary["time/run_s"])
         key = (step, baseline.num_workers, *run.problem_variant.values())
-        timings_by_step.setdefault(key, set()).add((rate, samples))
+        timings_by_step.setdefault(key, set()).add((rate, samples, get_command(run)))
     largest = 1.0
     for timings in timings_by_step.values():
-        for (rate, samples), (other_rate, other_samples) in permutations(timings, 2):
-            if max(samples, other_samples) < SIMILAR * min(samples, other_samples):
+        for (rate, samples, command), (other_rate, other_samples, other_command) in permutations(timings, 2):
+            if command != other_command or max(samples, other_samples) < SIMILAR * min(samples, other_samples):
                 largest = max(largest, rate / other_rate)
     if largest <= CHANGED:
         return ""

@@ -42,11 +42,9 @@ def describe_baseline(table: Table, kind: str) -> str:
         elif baseline.tried > 1:
             tuning = f"It is the best of {baseline.tried} settings but not tuned, so the speedups may be too large"
         result = _describe_result(Line(baseline.cell, table.key))
+        subject = f"On {name_hardware(baseline.cell)}, speedups" if baseline.machine else "Speedups"
         name = _name_baseline(baseline.cell)
-        if baseline.machine:
-            sentences.append(f"The sequential baseline of one machine is {name}{result}. {tuning}.")
-        else:
-            sentences.append(f"Speedups are against the sequential baseline, {name}{result}. {tuning}.")
+        sentences.append(f"{subject} are against the sequential baseline, {name}{result}. {tuning}.")
     return " ".join(sentences)
 
 

@@ -248,7 +248,7 @@ def _describe_baseline(table: Table, baseline: Baseline) -> str:
     else:
         sentence += ": the only sequential setting tried; baseline=tuned tunes it"
     if len({(run.id, round(run.time_scale, 6)) for run in cell.runs}) > len({run.id for run in cell.runs}):
-        sentence += "; it has several timings, and each speedup has that of its own command"
+        sentence += "; its time is the mean of several timings, of which each speedup uses one"
     others = _count_rows_with_another_baseline(table, baseline)
     if others:
         sentence += f"; another baseline is kept for {counted(others, 'row')}"

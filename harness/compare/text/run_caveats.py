@@ -29,7 +29,8 @@ def describe_run_caveats(lines: Sequence[Line]) -> Iterator[tuple[str, str]]:
         if any(other.sentence != caveat.sentence for _, other in group):
             rows += ", for example"
         text = widen_tune_command(caveat.text, list_jobs(first.cell.first_run, runs))
-        yield LABELS.get(caveat.kind, caveat.traits.label), f"in {rows}, {text}"
+        is_of_table = caveat.kind in ("speed_change", "machines")
+        yield LABELS.get(caveat.kind, caveat.traits.label), text if is_of_table else f"in {rows}, {text}"
 
 
 def identify_caveat(caveat: Caveat) -> tuple[str, str]:

@@ -177,7 +177,7 @@ def _explain_time(setup: Setup, run: Summary, baseline: Summary, alone: Summary)
         sentence = f"workers spent {shares.data:.0%} of their time waiting for data"
         yield Cause(_estimate_gain(weight * shares.data), "data", sentence)
     slower = f"even one worker computes {written(overhead, 2)}x as long per sample as the baseline"
-    if overhead > 1 + spread:
+    if overhead > 1 + spread and "speedup/baseline_age_s" not in run:  # an old time may have had another speed
         yield Cause(_estimate_gain(weight * shares.work * (1 - 1 / overhead)), "overhead", slower)
     cost = _estimate_gain(weight * shares.work * (1 - 1 / contention))
     if "oversubscribed" in run["run/tags"] or (setup.hardware.known_settings.cores or inf) < setup.num_workers:

@@ -171,6 +171,16 @@ def test_a_better_baseline_has_the_timing_of_the_jobs_own_command(tmp_path, monk
     assert [summary[f"speedup/{key}"] for key in keys] == pytest.approx([1, 2, 1.5, 1, 1 / 9])
 
 
+def test_after_a_change_of_speed_no_run_gets_the_timing_of_another_command(tmp_path):
+    for rate, needs, epoch_s in ((0.2, 3, 1.0), (0.4, 1, 4.0)):
+        common = {"kind": "real", "config": {"algorithm": {"learning_rate": rate}}}
+        baseline = write_baseline(tmp_path, f"sgd(learning_rate={rate})", curve(needs, epoch_s), **common)
+        common["run__command_id"] = f"command {rate}"
+        write_trained(tmp_path / str(rate), f"ddp(learning_rate={rate})", curve(needs, epoch_s / 2), baseline, **common)
+    assert [line.speedups["throughput"].value for line in read_table(tmp_path).lines] == pytest.approx([2, 2])
+    assert "the machine's speed has changed" in print_table(tmp_path)
+
+
 def test_another_target_keeps_the_measured_speed_of_the_baseline(tmp_path):
     write_timed(tmp_path / "run", 0.1, write_sequential(tmp_path, 9.0), 1.5)
     (table,) = tables(with_target(read_runs([tmp_path])[0], 0.25, "--target ")[0])
