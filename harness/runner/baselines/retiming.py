@@ -22,13 +22,13 @@ from harness.records.metrics import Summary
 from harness.records.noise import SELF_MARGIN, TIMING_MARGIN, estimate_timing_margin
 from harness.records.time_scale import RECORD_AGE, TIMING_FACTOR, TIMINGS, find_median_factor
 from harness.runner.baselines.references import ROLES, Reference, References
-from harness.runner.baselines.repetition import Span, Timing
+from harness.runner.baselines.repetition import SHORT_S, Span, Timing
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
 
 FILE = "baseline_timings.jsonl"  # in the folder of a sweep
 LONGEST_S = 60.0  # a baseline whose repetition would take longer keeps its recorded time
-MOST_TIMINGS = 5
+MOST_TIMINGS = 5  # fewer suffice if they add up to `SHORT_S`
 ENOUGH_S = {2: 10.0, 3: 0.5}  # this many timings suffice once they have taken these seconds, with the start of workers
 ENOUGH_ALONE_S = dict.fromkeys(range(1, MOST_TIMINGS), 0.5)  # the run with one worker does not enter the speedup
 
@@ -111,7 +111,7 @@ def _repeat_span(
     span: Span, timings: list[Timing], name: str, enough_s: Mapping[int, float], progress: Progress
 ) -> list[Timing]:
     """Return the timings so far with those that are missing. A failure ends the repetitions with a note."""
-    wanted = MOST_TIMINGS if span.is_short else 1
+    wanted = min(MOST_TIMINGS, math.ceil(SHORT_S / span.repetition_s)) if span.is_short else 1
     if len(timings) >= wanted:
         return timings
     timings = list(timings)

@@ -139,9 +139,9 @@ def test_a_sweep_has_the_same_table_after_its_jobs_got_the_best_baseline(tmp_pat
     monkeypatch.setattr(rebasing, "update_runs", lambda folders: [])
     slow = write_sequential(tmp_path, 0.1, "sgd(optimizer=adam)")  # only its record is faster
     fast = write_sequential(tmp_path, 0.2)
-    write_timed(tmp_path / "two", 0.2, slow, 2.0, workers=2)
-    write_timed(tmp_path / "three", 0.1, slow, 2.5, workers=3)
-    write_timed(tmp_path / "four", 0.1, fast, 1.5, workers=4)
+    write_timed(tmp_path / "two", 0.2, slow, 2.0, workers=2, run__command_id="sweep")
+    write_timed(tmp_path / "three", 0.16, slow, 2.5, workers=3, run__command_id="sweep")
+    write_timed(tmp_path / "four", 0.1, fast, 1.5, workers=4, run__command_id="sweep")
     before = read_table(tmp_path)
     assert before.baselines[0].cell.algorithm == "sgd"
     assert [*rebasing.rebase(read_runs([tmp_path])[0])] == []
