@@ -57,6 +57,8 @@ class DDP(DataParallel, Float8Settings):
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         answer = super().preflight(problem, num_workers, epochs)
+        if num_workers > 1 or not self.compression.is_exact:  # otherwise torch's wrapper is not used
+            problem.traits.refuse_revisited(problem.traits.shapes.keys() - problem.traits.sparse, "DDP")
         notes = check_hook(self.compression, problem, self.bucket_bytes, num_workers)
         if isinstance(self.compression, PowerSGD):  # the first compressed step also allocates PowerSGD's state
             answer = replace(answer, period=1, startup_steps=WHOLE_STEPS + 1)

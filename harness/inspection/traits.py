@@ -1,7 +1,7 @@
 """Finds out what a model needs from algorithms, by one forward and backward pass of a throw-away copy."""
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
@@ -43,7 +43,7 @@ class Traits:
         densified: the embeddings with `sparse=True` whose gradient is dense, as when an output layer is tied to them.
         differentiates: whether the forward pass or the loss computes derivatives.
         revisited: the parameters that get several gradients in a pass, as shared ones do in reentrant checkpoints.
-        fails_on_one: whether the model or the loss fails on a batch of one sample, as it may after `.squeeze()`.
+        fails_on_one: whether the model, the loss or `collate_fn` fails on one sample, as it may after `.squeeze()`.
     """
 
     shapes: Mapping[str, torch.Size] = field(default_factory=dict)
@@ -74,6 +74,14 @@ class Traits:
         for name in self.constrained:
             fix = "use torch.nn.utils.parametrize, or algorithm=ddp"
             raise UserError(f"the forward pass changes the parameter {name}, which {loser} would lose: {fix}")
+
+    def refuse_revisited(self, parameters: Collection[str], wrapper: str) -> None:
+        """Refuse a model in which one of these parameters gets several gradients in a pass, for a wrapper of torch."""
+        for name in self.revisited:
+            if name in parameters:
+                cause = f"the parameter {name} is used in a reentrant checkpoint and once more"
+                fix = "pass use_reentrant=False to checkpoint, or use algorithm=all_reduce"
+                raise UserError(f"{cause}, so torch's {wrapper} cannot compute its gradient: {fix}")
 
     def drawing_from(self, stream: RandomStream) -> AbstractContextManager[None]:
         """Return `stream.active()`, or a block that costs nothing if the model draws no random numbers."""

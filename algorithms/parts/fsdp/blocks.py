@@ -14,6 +14,7 @@ numbers in Python, the whole model is the root. Moving that decision into the bl
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
+import torch
 from torch import nn
 
 from algorithms.parts.pipeline.chain_checks import why_no_chain
@@ -54,6 +55,23 @@ def notes_of_blocks(problem: Problem) -> list[str]:
     where = "".join(min(trace.branches, key=len)[-1:]) or "the loss or the model's `forward`"
     effect = "the model is gathered all at once, and nothing is checkpointed"
     return [f"{where} reads tensor values or random numbers in Python, so ranks may call different modules: {effect}"]
+
+
+def check_repeated_blocks(problem: Problem, min_block_parameters: int) -> None:
+    """Refuse a block that runs in a reentrant checkpoint, and again later. FSDP would give it a wrong gradient.
+
+    Checkpoints inside a block, and parameters of the root, are not affected.
+    """
+    if not problem.traits.revisited:
+        return
+    model = model_to_look_at(problem)
+    root, blocks = find_blocks(model, problem)
+    sharded = find_untied_blocks(blocks, root)
+    for name in sorted(trace_of(problem).repeated):
+        module = model.get_submodule(name)
+        parameters = dict(module.named_parameters(name))
+        if module in sharded and sum(map(torch.numel, parameters.values())) >= min_block_parameters:
+            problem.traits.refuse_revisited(parameters, "FSDP")
 
 
 def find_untied_blocks(blocks: Sequence[nn.Module], root: nn.Module) -> list[nn.Module]:

@@ -4,7 +4,7 @@ from algorithms.base import Preflight
 from algorithms.parts.context.checks import check_context
 from algorithms.parts.experts.checks import check_experts
 from algorithms.parts.float8.settings import add_float8
-from algorithms.parts.fsdp.blocks import notes_of_blocks
+from algorithms.parts.fsdp.blocks import check_repeated_blocks, notes_of_blocks
 from algorithms.parts.fsdp.inputs import notes_of_inputs
 from algorithms.parts.parallelize.compiling import list_eager_parts
 from algorithms.parts.parallelize.settings import Parallelism, optimizer_of
@@ -69,6 +69,8 @@ def check_techniques(algorithm: GradientAlgorithm, problem: Problem, settings: P
         check_micro_batches(settings.pipeline_schedule, sizes.pipeline, settings.micro_batches, batch_size, names)
         notes += check_batch_norm(problem, algorithm.accumulate * settings.micro_batches, batch_size)
     check_splittable(problem)
+    if settings.uses_fsdp:
+        check_repeated_blocks(problem, settings.min_block_parameters)
     if any(axis.name != "pipeline" for axis in settings.axes):  # a plain pipeline keeps the model's own parameters
         check_no_hooks(problem)
     check_param_dtype(problem, settings.param_dtype, names)

@@ -51,6 +51,7 @@ class Trace:
         trains_masks: the stacks in which the attention mask required a gradient.
         counts: the modules in which the pass changed a Python number, such as a step counter.
         may_change: whether later passes may behave differently, since they run a user's code.
+        repeated: the modules that ran again after a call without autograd, such as one in a reentrant checkpoint.
     """
 
     called: list[str] = field(default_factory=list)
@@ -66,6 +67,7 @@ class Trace:
     may_change: bool = False
     attends: set[Stack] = field(default_factory=set)
     trains_masks: set[Stack] = field(default_factory=set)
+    repeated: set[str] = field(default_factory=set)
 
 
 @cached_on_problem
@@ -139,6 +141,7 @@ class _Recorder(DispatchMode):
         self._generators = _python_states()
         self._gathering = False
         self._stack: Stack = ()
+        self._without_autograd: set[str] = set()  # the modules that have run while autograd was off
         self._made_in = WeakIdKeyDictionary()  # for each activation, the module stack in which it may be used
         # For each tensor that is computed from parameters alone, the names of these parameters.
         self._sources = WeakIdKeyDictionary()
@@ -152,6 +155,10 @@ class _Recorder(DispatchMode):
         self.check_generators()
         self._stack += (name,)
         self.trace.called.append(name)
+        if name in self._without_autograd:
+            self.trace.repeated.add(name)
+        if not torch.is_grad_enabled():
+            self._without_autograd.add(name)
 
     def leave(self, module: nn.Module, inputs: Any, outputs: Any) -> None:
         self.check_generators()
