@@ -6,6 +6,7 @@ loss: null  # a class or function; loss(outputs, targets) is that of a batch. Or
 test_dataset: null  # like dataset, for eval/loss and eval/accuracy; null for none
 metrics: {}  # further metrics by name, such as +problem.metrics.f1=sklearn.metrics.f1_score (docs/guides/problems.md)
 collate_fn: null  # a class or function that makes a batch of a list of samples; null to stack them
+test_collate_fn: null  # like collate_fn, for the test set, such as torch.utils.data.default_collate; null for collate_fn
 inputs: []  # the keys or positions of a sample that the model takes; empty for all but the target and text
 target: null  # the key or position of the target; null for the last of a tuple, or label, labels, target, targets or y
 user: null  # for algorithm/partition=by_user and data=by_user: the key or position of a sample's user, which is then neither input nor target; or a function that returns it

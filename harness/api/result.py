@@ -59,7 +59,8 @@ class Result:
     def model(self) -> nn.Module:
         """The trained model, on the CPU and in eval mode. Building it runs the code that the run's settings name.
 
-        A run that has not finished gives the model of its last finite checkpoint.
+        A run that has not finished gives the model of its last finite checkpoint. A warning says if the training
+        set differs in this process, for which it is made once more. Missing data are no error.
 
         Raises:
             UserError: if the run has left no weights, or its problem cannot be built here.

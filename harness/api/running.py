@@ -43,6 +43,7 @@ def run(
     config_dir: str | Path | None = None,
     quiet: bool = False,
     metrics: Mapping[str, Any] | None = None,
+    test_collate_fn: Callable | None = None,
 ) -> Result:
     """Do one run, as `twinclock run` does with the same settings, and return its summary, history and model.
 
@@ -52,7 +53,7 @@ def run(
         dataset: a map-style dataset or an `IterableDataset`; it is needed together with `model`.
         loss: `loss(outputs, targets)`, or "model" for the model's own (docs/reference/models.md). By default it is
             the cross entropy for integer targets, and the mean squared error for others.
-        test_dataset, collate_fn: as in conf/problem/custom.yaml.
+        test_dataset, collate_fn, test_collate_fn: as in conf/problem/custom.yaml.
         config_dir: a folder with options and modules of your own, as for --config-dir.
         quiet: whether to print nothing.
         metrics: maps names to functions of (outputs, targets), torchmetrics metrics, or functions of `sklearn.metrics`.
@@ -62,7 +63,13 @@ def run(
         Diverged, WorkerFailed: if training fails. The run's folder has the rows up to then.
     """
     given = dict(
-        model=model, dataset=dataset, loss=loss, test_dataset=test_dataset, collate_fn=collate_fn, metrics=metrics
+        model=model,
+        dataset=dataset,
+        loss=loss,
+        test_dataset=test_dataset,
+        collate_fn=collate_fn,
+        test_collate_fn=test_collate_fn,
+        metrics=metrics,
     )
     arguments, temporary = make_arguments("twinclock.run", settings, given, config_dir)
     return Result(Path(in_own_process("run", arguments, quiet)["folder"]), config_dir, temporary)

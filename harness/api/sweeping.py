@@ -35,12 +35,13 @@ def sweep(
     config_dir: str | Path | None = None,
     quiet: bool = False,
     metrics: Mapping[str, Any] | None = None,
+    test_collate_fn: Callable | None = None,
 ) -> Comparison:
     """Run every combination of the values, as `twinclock run -m` does, and return the comparison of the finished jobs.
 
     Args:
         settings: overrides, such as "seed=0,1,2". With "resume=last" or "resume=auto" they extend an earlier sweep.
-        model, dataset, loss, test_dataset, collate_fn, config_dir, metrics: as for `twinclock.run`.
+        model, dataset, loss, test_dataset, collate_fn, test_collate_fn, config_dir, metrics: as for `twinclock.run`.
         quiet: whether to print nothing. Failed jobs then give a warning.
 
     Raises:
@@ -48,7 +49,13 @@ def sweep(
         Diverged, WorkerFailed: if no job has finished, and the first one has failed in its training.
     """
     given = dict(
-        model=model, dataset=dataset, loss=loss, test_dataset=test_dataset, collate_fn=collate_fn, metrics=metrics
+        model=model,
+        dataset=dataset,
+        loss=loss,
+        test_dataset=test_dataset,
+        collate_fn=collate_fn,
+        test_collate_fn=test_collate_fn,
+        metrics=metrics,
     )
     arguments, temporary = make_arguments("twinclock.sweep", settings, given, config_dir)
     folder = Path(in_own_process("sweep", ["-m", *arguments], quiet)["folder"])

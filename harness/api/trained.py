@@ -1,7 +1,6 @@
 """Builds a run's model again, with its trained weights."""
 
-import copy
-import weakref
+import warnings
 from collections.abc import Mapping
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -14,7 +13,8 @@ from torch import nn
 from harness.api.pickling import protect_classes
 from harness.core.checkpoints.export import checkpoint_at, export, is_of_format_1
 from harness.errors import UserError
-from harness.problems.base import Problem
+from harness.problems.sample_sketch import warn_about_callers_samples
+from harness.records.record import Record
 from harness.runner.checkpoint_weights import load_format_1
 from harness.settings.build import build
 from harness.settings.from_environment import read_again
@@ -33,10 +33,13 @@ def trained_model(folder: Path, config: Mapping[str, Any]) -> nn.Module:
         raise UserError(f"{folder} has no {FILE} and no checkpoint: {leaves}")
     with forked_generators(), protect_classes():
         problem = build(OmegaConf.create(read_again(config, "problem")), "problem")
+        warning = warn_about_callers_samples(problem, Record(folder).manifest())
         if checkpoint is not None and is_of_format_1(checkpoint):
             model = load_format_1(problem, checkpoint)
         else:
-            model = _build_own_model(problem, config["seed"])
+            model = problem.build_model(torch.device("cpu"), config["seed"])
+    if warning:
+        warnings.warn(warning, stacklevel=4)  # the line that reads `result.model`
     if checkpoint is None:
         load_weights_(model, file_in(folder), "the run's file")
     elif not is_of_format_1(checkpoint):
@@ -44,17 +47,5 @@ def trained_model(folder: Path, config: Mapping[str, Any]) -> nn.Module:
             export(checkpoint, Path(aside, FILE))
             load_weights_(model, Path(aside, FILE), f"the model of {checkpoint}, as a file")
     problem.prepare_for_use_(model)
-    return model.eval()
-
-
-def _build_own_model(problem: Problem, seed: int) -> nn.Module:
-    """Return a model that shares no layer with the caller. A user's function may return the same layers every time."""
-    device = torch.device("cpu")
-    model = problem.build_model(device, seed)
-    if not problem.runs_user_code:
-        return model
-    earlier = weakref.WeakValueDictionary({id(each): each for each in (*model.parameters(), *model.buffers())})
-    del model  # a large model may not fit twice
-    model = problem.build_model(device, seed)
-    is_shared = any(id(each) in earlier for each in (*model.parameters(), *model.buffers()))
-    return copy.deepcopy(model) if is_shared else model
+    model.eval()
+    return model

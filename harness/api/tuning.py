@@ -22,6 +22,7 @@ def tune(
     config_dir: str | Path | None = None,
     quiet: bool = False,
     metrics: Mapping[str, Any] | None = None,
+    test_collate_fn: Callable | None = None,
     recipe: bool = False,
 ) -> list[dict[str, Any]]:
     """Do what `twinclock tune` does with the same settings, and return the entries of its --json, best first.
@@ -31,7 +32,8 @@ def tune(
         tune: further settings to tune, such as "algorithm.period".
         seeds: the number of fresh seeds with which each winner is run.
         jobs: the number of processes for simulated trials; None for one per core.
-        model, dataset, loss, test_dataset, collate_fn, config_dir, quiet, metrics: as for `twinclock.run`.
+        model, dataset, loss, test_dataset, collate_fn, test_collate_fn: as for `twinclock.run`.
+        config_dir, quiet, metrics: as for `twinclock.run`.
         recipe: whether to write a problem option with a recipe, as --recipe does.
 
     Raises:
@@ -53,7 +55,13 @@ def tune(
         require(model is None or "tracking=none" not in settings, "tracking", rule, "none")
         flags.append("--recipe")
     given = dict(
-        model=model, dataset=dataset, loss=loss, test_dataset=test_dataset, collate_fn=collate_fn, metrics=metrics
+        model=model,
+        dataset=dataset,
+        loss=loss,
+        test_dataset=test_dataset,
+        collate_fn=collate_fn,
+        test_collate_fn=test_collate_fn,
+        metrics=metrics,
     )
     with TemporaryDirectory(prefix="twinclock-") as temporary:
         arguments = with_objects(settings, given, temporary if "tracking=none" in settings else None)

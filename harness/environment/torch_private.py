@@ -18,7 +18,7 @@ _C10D = "torch.distributed.distributed_c10d"
 _NATIVE = "torch._C._distributed_c10d"
 NEEDS = {  # feature -> module -> names in it; "old|new" is a name that differs between versions
     "training": {
-        "torch": "_C._current_graph_task_id _C.DisableTorchFunction Tensor._is_view Tensor._version",
+        "torch": "_C._current_graph_task_id _C.DisableTorchFunction _lazy_clone Tensor._is_view Tensor._version",
         "torch.autograd.forward_ad": "_current_level",
         "torch.nn.modules.batchnorm": "_BatchNorm",
         "torch.nn.modules.module": "_has_any_global_hook Module._compiled_call_impl",

@@ -28,7 +28,7 @@ import inspect
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import KW_ONLY, dataclass, fields, is_dataclass, replace
 from functools import cached_property
 from pathlib import Path
@@ -46,15 +46,23 @@ from harness.inspection.losses.finding import find_terms
 from harness.inspection.losses.terms import LossTerms
 from harness.inspection.traits import DRY_RUN_SAMPLES, Traits, find_traits
 from harness.kernels.base import Kernel
+from harness.problems.assumptions.shared_layers import do_copies_differ
 from harness.problems.batch import Batch, Layout, Samples, read_rows
 from harness.problems.differentiating import keep_needed_autograd
-from harness.problems.dry_runs import can_take_batch, choose_dry_run_mode, dry_run_model, on_dry_run_device
+from harness.problems.dry_runs import (
+    can_take_batch,
+    choose_dry_run_mode,
+    dry_run_model,
+    get_dry_run_results,
+    on_dry_run_device,
+)
 from harness.problems.hints import Hints, Suggestion
 from harness.problems.on_meta import ModelFacts, examine
 from harness.problems.recipe import Recipe
 from harness.rules import Component, Count, Positive, advisory, optional
 from harness.state.building import building_unwatched, seeded_and_watched
 from harness.state.loss_state import RankLoss
+from harness.state.model_copies import ModelCopies
 from harness.state.pretrained import tokenizer_beside
 from harness.state.random_streams import RandomStream, forked_generators
 from twinclock_imports.users_modules import is_ours
@@ -186,7 +194,17 @@ class Problem(Component, ABC):
     @cached_property
     def model_facts(self) -> ModelFacts:
         """The sizes of the model's parameters; zeros for fake tensors."""
-        return ModelFacts() if self.is_fake else examine(self)
+        if self.is_fake:
+            return ModelFacts()
+        facts = examine(self)
+        if self._model_copies.shared and do_copies_differ(self):
+            self._model_copies.give_up()
+            facts = examine(self)
+        return facts
+
+    @property
+    def _model_copies(self) -> ModelCopies:
+        return ModelCopies(get_dry_run_results(self), self._large_bytes)
 
     @property
     def is_large(self) -> bool:
@@ -298,6 +316,14 @@ class Problem(Component, ABC):
     def _build_rank_loss(self, device: torch.device) -> RankLoss | None:
         """Return a rank's own copy of the loss, if that is an object which may have state."""
         return None
+
+    def _find_shared_loss(self, device: torch.device) -> Callable | None:
+        """Return the loss if it is an object which may have state, and of which no rank gets a copy."""
+        return None
+
+    def _use_eval_mode(self) -> AbstractContextManager[None]:
+        """Return a context in which `loss` is that of an evaluation, if it is an object which may have state."""
+        return nullcontext()
 
     def samples_to_inspect(self) -> torch.Tensor:
         """Return the samples whose labels are inspected before a run, in order. Dry runs take the first four."""

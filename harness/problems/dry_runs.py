@@ -136,11 +136,24 @@ def dry_run_on(problem: "Problem", device: torch.device) -> Iterator[None]:
 
 
 @contextmanager
+def isolate_dry_run(problem: "Problem", device: torch.device, seed: int) -> Iterator[None]:
+    """Return a context in which models are built and run without affecting a rank, a clock or the generators."""
+    with (
+        _disable_current_modes(),
+        unwatched(),
+        use_rank_loss(None),
+        send_calls_to(EARLY),
+        dry_run_on(problem, device),
+        forked_generators(seed),
+        torch.enable_grad(),
+    ):
+        yield
+
+
+@contextmanager
 def _model(problem: "Problem", way: DryRunMode, seed: int) -> Iterator[nn.Module]:
     device = torch.device(way.device)
-    with _disable_current_modes(), unwatched(), use_rank_loss(None), send_calls_to(EARLY), ExitStack() as stack:
-        for context in (dry_run_on(problem, device), forked_generators(seed), torch.enable_grad()):
-            stack.enter_context(context)
+    with isolate_dry_run(problem, device, seed), ExitStack() as stack:
         if problem.is_fake:
             stack.enter_context(FakeTensors())
         if way.is_fake:

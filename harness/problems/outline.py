@@ -117,7 +117,7 @@ def _of_two_and_three(
     """Return each layer's outlines for batches of two and three samples, from a dry run that may read values."""
     # The flop counter misses the CPU's fused attention.
     with dry_run_model(problem) as model, sdpa_kernel(SDPBackend.MATH):
-        inputs = problem.gather(first_samples(problem, 3))[0]
+        inputs = problem.gather(first_samples(problem, 4))[0][:3]  # a collate_fn may need pairs
         precision = torch.autocast(inputs.device.type, getattr(torch, autocast)) if autocast else nullcontext()
         with precision, torch.set_grad_enabled(problem.traits.differentiates):
             two, three = (_traced(model, each, problem.is_large, opened) for each in (inputs[:2].clone(), inputs))

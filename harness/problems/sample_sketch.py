@@ -1,19 +1,22 @@
-"""Notices if a worker's process has made other data than the process that evaluates its model.
+"""Notices if a worker, or the caller of `result.model`, has made other data than the process that evaluates a run.
 
 Each process makes the user's dataset itself. It reads the same few samples with the same random numbers, and reduces
 each tensor to a weighted sum. Unlike hashes, such sums can be compared between processors that round differently.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import torch
 
+from harness.environment.hash_seed import VARIABLE, get_seed_environment
+from harness.environment.torch_private import tree_leaves
 from harness.environment.wandb_calls.routing import EARLY, send_calls_to
 from harness.problems.base import Problem
 from harness.problems.dry_runs import cached_on_problem, get_dry_run_results
 from harness.state.random_streams import forked_generators
 
+MANIFEST_KEY = "sample_sketch"
 SKETCHED_SAMPLES = 16
 SKETCHED_VALUES = 2**16  # about this many values of a larger tensor count
 FLOAT_TOLERANCE = 1e-2  # as a fraction of the tensor's norm; it allows for the rounding of bfloat16
@@ -25,20 +28,41 @@ Sketch = list[tuple[float, float]]  # the sum of each tensor, and its tolerance
 @cached_on_problem
 def keep_sketch(problem: Problem) -> Sketch:
     """Sketch this process's samples for its workers. The result is empty if they differ each time they are read."""
-    if problem.is_fake or not (problem.runs_user_code and problem.has_rows) or problem.training_stream is not None:
+    if problem.is_fake or not problem.runs_user_code or problem.training_stream is not None:
         return []
-    sketch = _sketch_samples(problem)
-    return [] if do_sketches_differ(sketch, _sketch_samples(problem)) else sketch
+    sketch = _sketch_samples(problem, problem.num_samples)
+    return [] if do_sketches_differ(sketch, _sketch_samples(problem, problem.num_samples)) else sketch
 
 
 def warn_about_other_samples(problem: Problem) -> str:
     """Return a warning if this process has other samples than the one that has called `keep_sketch`, or else ""."""
     expected = get_dry_run_results(problem).get((keep_sketch.__name__,))
-    if not expected or not do_sketches_differ(expected, _sketch_samples(problem)):
+    if not expected or not do_sketches_differ(expected, _sketch_samples(problem, problem.num_samples)):
         return ""
     return (
         "the training samples differ between the processes of this run, so the model is evaluated on other data than "
         "it trains on: write sorted(set(...)) in place of list(set(...)), and seed the dataset's own random generators"
+    )
+
+
+def describe_samples(problem: Problem) -> dict[str, Any]:
+    """Return the entry of a run's manifest with which a later process compares its data; none without a sketch."""
+    sketch = get_dry_run_results(problem).get((keep_sketch.__name__,))
+    if not sketch:
+        return {}
+    hash_seed = get_seed_environment()[VARIABLE]
+    return {MANIFEST_KEY: {"sums": sketch, "num_samples": problem.num_samples, "hash_seed": hash_seed}}
+
+
+def warn_about_callers_samples(problem: Problem, manifest: Mapping[str, Any]) -> str:
+    """Return a warning if this process has other samples than a run had; "" if it has the same, or none."""
+    entry = manifest.get(MANIFEST_KEY)
+    if entry is None or not do_sketches_differ(entry["sums"], _sketch_samples(problem, entry["num_samples"])):
+        return ""
+    return (
+        "your code makes other training samples in this process than it did in the run, so the model may not fit your "
+        f"labels or your test set: start Python with the run's hash seed, {VARIABLE}={entry['hash_seed']}, or train "
+        "again with sorted(set(...)) in place of list(set(...)), and with a seed for each random split"
     )
 
 
@@ -61,10 +85,12 @@ def do_sketches_differ(expected: Sketch, actual: Sketch) -> bool:
     return any(abs(total - other) > tolerance for (total, tolerance), (other, _) in zip(expected, actual, strict=False))
 
 
-def _sketch_samples(problem: Problem) -> Sketch:
-    samples = torch.randint(problem.num_samples, (SKETCHED_SAMPLES,), generator=torch.Generator().manual_seed(0)).int()
+def _sketch_samples(problem: Problem, num_samples: int) -> Sketch:
+    samples = torch.randint(num_samples, (SKETCHED_SAMPLES,), generator=torch.Generator().manual_seed(0)).int()
     try:
         with forked_generators(0), send_calls_to(EARLY):
-            return sketch_tensors(problem.gather(samples))
-    except Exception:  # training may never see this batch, and reports a bad sample itself
+            if problem.has_rows:
+                return sketch_tensors(problem.gather(samples))
+            return sketch_tensors(tree_leaves([getattr(problem, name) for name in problem.loss_reads]))
+    except (Exception, SystemExit):  # training reports a bad sample itself, and a caller may have no data
         return []

@@ -14,6 +14,7 @@ from hardware.real.control.signals import deferred
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError
+from harness.problems.sample_sketch import describe_samples
 from harness.records import users_code
 from harness.records.canonical import find_versions
 from harness.records.dependencies import WrittenFiles
@@ -193,7 +194,7 @@ class _ScreenHandler(logging.Handler):
 
 def _describe_start(directory: Path, setup: Setup, info: RunInfo, notes: list[str]) -> dict[str, Any]:
     """Return the manifest of a new run."""
-    entries = manifest(info, notes) | describe_mixed_loss(setup.problem)
+    entries = manifest(info, notes) | describe_mixed_loss(setup.problem) | describe_samples(setup.problem)
     if setup.settings.checkpoint.is_on:
         entries |= describe_resumable(setup, info.config, directory)
         entries |= {"num_samples": setup.problem.num_samples, "step_samples": setup.update_samples}

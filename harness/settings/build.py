@@ -10,6 +10,7 @@ import difflib
 import re
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import MISSING, fields, is_dataclass
 from enum import Enum
 from importlib import import_module
@@ -188,7 +189,8 @@ def target_class(node: DictConfig, field: str) -> type:
     module, _, name = path.rpartition(".")
     reads.watch(module)
     try:
-        cls = getattr(import_module(module), name)
+        with seed_users_import(module):
+            cls = getattr(import_module(module), name)
     except NameClash as error:
         raise UserError(f"{field}._target_={path}: {error}") from error
     except ModuleNotFoundError as error:
@@ -210,6 +212,15 @@ def target_class(node: DictConfig, field: str) -> type:
     if lacks := [*sorted(getattr(cls, "__abstractmethods__", ())), *_unset(cls)]:
         raise UserError(f"{field}._target_={path} lacks {' and '.join(lacks)}: define it in the class")
     return cls
+
+
+def seed_users_import(module: str) -> AbstractContextManager[None]:
+    """Return the context in which a module is imported. For a user's module, the random generators are seeded."""
+    if not reads.is_users(module):
+        return nullcontext()
+    from harness.state.seeded_imports import seed_import  # noqa: PLC0415 - imports torch
+
+    return seed_import(module)
 
 
 def _unset(cls: type) -> list[str]:

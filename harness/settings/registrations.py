@@ -18,6 +18,7 @@ from omegaconf import DictConfig, OmegaConf
 from harness.data_files import reads
 from harness.environment.patching import patch
 from harness.errors import UserError, describe_error
+from harness.settings.build import seed_users_import
 from harness.settings.folders import folders
 from harness.settings.precedence import is_ours
 
@@ -90,7 +91,8 @@ def _import_registering_modules(studies: Sequence[Path], call: str, name: str) -
                 sys.path.append(str(study))
             reads.watch(module)
             try:
-                import_module(module)
+                with seed_users_import(module):
+                    import_module(module)
             except Exception as error:  # importing runs the user's code
                 reason = describe_error(error)
                 raise UserError(f"{file} may register {name}, and cannot be imported ({reason}): correct it") from error

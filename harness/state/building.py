@@ -6,12 +6,13 @@
 3. Recurrent layers keep their weights where the algorithm puts them. On a GPU, `flatten_parameters` would move them out
    of the flat vector that the optimizer updates.
 4. With `weights.load` the model gets the weights of that file.
+5. A user's model is copied if two builds share layers (`model_copies.py`).
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from contextvars import ContextVar
-from functools import wraps
+from functools import partial, wraps
 from typing import Any
 
 import torch
@@ -23,6 +24,7 @@ from harness.state.contents import ModelContents
 from harness.state.random_streams import GENERATORS_LOCK, forked_generators
 from harness.state.watched_parameters import watched_parameters
 from harness.state.weights import load_weights_
+from twinclock_imports.users_modules import is_ours
 
 
 class BuiltModels:
@@ -141,13 +143,15 @@ def unwatched() -> AbstractContextManager[None]:
 
 def seeded_and_watched(build_model: Callable[..., nn.Module]) -> Callable[..., nn.Module]:
     """Wrap a problem's `build_model` in the steps that this module's docstring lists."""
+    is_users = not is_ours(build_model.__module__)
 
     @wraps(build_model)
     def build(problem: Any, device: torch.device, seed: int, *more: Any, **options: Any) -> nn.Module:
         if _is_building.get():  # a nested call through `super()`
             return build_model(problem, device, seed, *more, **options)
         with _set(_is_building, True), GENERATORS_LOCK.get(), forked_generators(seed):
-            model = build_model(problem, device, seed, *more, **options)
+            make = partial(build_model, problem, device, seed, *more, **options)
+            model = problem._model_copies.build(make, "build_model") if is_users and not problem.is_fake else make()
         for layer in model.modules() if isinstance(model, nn.Module) else ():
             if isinstance(layer, nn.RNNBase):
                 vars(layer)["flatten_parameters"] = _leave_parameters

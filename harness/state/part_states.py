@@ -1,4 +1,4 @@
-"""The state that a user's parts of an algorithm keep in their attributes, for checkpoints."""
+"""The state that a user's loss and a user's parts of an algorithm keep in their attributes, for checkpoints."""
 
 import hashlib
 from collections.abc import Iterator, Mapping
@@ -6,7 +6,12 @@ from dataclasses import fields, is_dataclass
 from typing import Any
 
 import torch
+from torch import nn
 
+from harness.environment.torch_private import tree_map_only
+from harness.state.fingerprints import take_fingerprint
+from harness.state.kept_attributes import locate_attributes, refill_
+from harness.state.loss_state import LOSS_PATH
 from harness.state.stateful import can_overwrite, is_in_place, is_plain, load_, state_of
 
 WHOLE = "state_dict()"  # stands in place of an attribute's name for a part that has its own `state_dict`
@@ -19,16 +24,20 @@ class PartStates:
     already. A part whose settings a resume has changed starts anew, since its state may be a table of the old ones.
 
     Args:
-        parts: the rank's copies of users' parts before it trains, by setting.
+        parts: the rank's copies of users' parts before it trains, by setting. The loss and each of its submodules
+            count as parts.
+        device: the device to which the restored tensors of the loss are moved; None to leave them.
     """
 
-    def __init__(self, parts: Mapping[str, Any]) -> None:
+    def __init__(self, parts: Mapping[str, Any], device: torch.device | None = None) -> None:
         self._parts = parts
-        self._settings = {path: _hash_settings(part) for path, part in parts.items()}
+        self._device = device
+        self._losses = {id(part) for path, part in parts.items() if _is_loss(path)}
+        self._settings = {path: "" if _is_loss(path) else _hash_settings(part) for path, part in parts.items()}
         self._initial = {}
         self._objects = set()  # the attributes into whose initial object a state can be loaded
         for path, name, value in self._list_attributes():
-            self._initial[path, name] = _take_fingerprint(value)
+            self._initial[path, name] = self._take_fingerprint(name, value)
             if _needs_object(value):
                 self._objects.add((path, name))
 
@@ -51,11 +60,13 @@ class PartStates:
         for path, part in self._parts.items():
             if not self._is_same_part(path, state):
                 continue
-            attributes = _read_attributes(part)
+            attributes = _read_attributes(path, part)
             for name, saved in state[path]["attributes"].items():
                 present = attributes.get(name)
                 if (path, name) in self._objects or can_overwrite(present, saved):
                     load_(present, saved)
+                elif _is_loss(path):
+                    _restore_attribute_(part, name, tree_map_only(torch.Tensor, self._move_tensor, saved))
                 else:
                     object.__setattr__(part, name, saved)  # the dataclass may be frozen
 
@@ -68,11 +79,11 @@ class PartStates:
             is_moved: whether the checkpoint was saved in another layout.
         """
         if changed is None:
-            parts = " or ".join(self._parts)
+            parts = " or ".join(path for path in self._parts if not path.startswith(f"{LOSS_PATH}."))
             return f"the checkpoint is older than release 0.12: if {parts} keeps state, that state has started anew"
         unsaved = [name for name, is_saved in changed.items() if not is_saved]
         if unsaved:
-            fix = "keep state in tensors, numbers, lists and dicts, or give the class state_dict and load_state_dict"
+            fix = "keep state in tensors, numbers, lists and dicts, or in a class with state_dict and load_state_dict"
             return f"the checkpoint could not hold {', '.join(unsaved)}, so the run went on without that state: {fix}"
         replaced = [name for name in changed if not self._is_same_part(name.rpartition(".")[0], state)]
         if replaced:
@@ -81,25 +92,61 @@ class PartStates:
             return f"the layout has changed, so all ranks went on with rank 0's {', '.join(changed)}"
         return ""
 
+    def _move_tensor(self, tensor: torch.Tensor) -> torch.Tensor:
+        return tensor.to(self._device)
+
+    def _take_fingerprint(self, name: str, value: Any) -> int:
+        return take_fingerprint(value, () if name == WHOLE else self._losses)
+
     def _is_same_part(self, path: str, state: Mapping[str, Any]) -> bool:
         return path in state and state[path]["settings"] == self._settings.get(path)
 
     def _list_attributes(self) -> Iterator[tuple[str, str, Any]]:
         for path, part in self._parts.items():
-            for name, value in _read_attributes(part).items():
+            for name, value in _read_attributes(path, part).items():
                 yield path, name, value
 
     def _list_changed(self) -> Iterator[tuple[str, str, Any]]:
         for path, name, value in self._list_attributes():
-            if (path, name) not in self._initial or self._initial[path, name] != _take_fingerprint(value):
+            if (path, name) not in self._initial or self._initial[path, name] != self._take_fingerprint(name, value):
                 yield path, name, value
 
     def _can_save(self, path: str, name: str, value: Any) -> bool:
         return _needs_object(value) == ((path, name) in self._objects) and is_plain(state_of(value))
 
 
-def _read_attributes(part: Any) -> dict[str, Any]:
+def convert_loss_state(saved: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the state of a loss, as release 0.13 has saved it, in the form of `PartStates.state_dict`."""
+    state: dict[str, Any] = {}
+    for table, attributes in saved.items():
+        path = f"{LOSS_PATH}.{table.removesuffix('._buffers')}".rstrip(".")
+        state.setdefault(path, {"settings": "", "attributes": {}})["attributes"].update(attributes)
+    return state
+
+
+def _is_loss(path: str) -> bool:
+    return path.startswith(LOSS_PATH)
+
+
+def _restore_attribute_(owner: Any, name: str, saved: Any) -> None:
+    """Set an attribute of a loss. A container keeps its identity, since a hook may refer to it."""
+    table = locate_attributes(owner).get(name, vars(owner))
+    present = table.get(name)
+    if type(saved) in (list, dict, set) and isinstance(present, type(saved)):
+        refill_(present, saved)
+    elif isinstance(present, nn.Parameter):
+        present.data = saved
+    else:
+        table[name] = saved
+
+
+def _read_attributes(path: str, part: Any) -> dict[str, Any]:
     """Return a part's attributes by name, without the parts in it, which are saved by themselves."""
+    if _is_loss(path):
+        attributes = {name: table[name] for name, table in locate_attributes(part).items()}
+        if isinstance(part, nn.Module) or not hasattr(part, "load_state_dict"):
+            return attributes
+        return {WHOLE: part} | {name: value for name, value in attributes.items() if is_plain(value)}
     if hasattr(part, "load_state_dict"):
         return {WHOLE: part}
     settings = {field.name: getattr(part, field.name, None) for field in fields(part)}
@@ -138,15 +185,5 @@ def fingerprint_classes(parts: Mapping[str, Any]) -> dict[str, int]:
         for cls in type(part).__mro__:
             for name, value in vars(cls).items():
                 if not (name.startswith("__") or callable(value) or hasattr(value, "__get__")):
-                    fingerprints[f"{cls.__name__}.{name}"] = _take_fingerprint(value)
+                    fingerprints[f"{cls.__name__}.{name}"] = take_fingerprint(value)
     return fingerprints
-
-
-def _take_fingerprint(value: Any) -> int:
-    """Return a number that changes when the value does."""
-    import cloudpickle  # noqa: PLC0415 - few runs need it
-
-    try:
-        return hash(cloudpickle.dumps(value))
-    except Exception:  # a lock or an open file has no state that a checkpoint could lack
-        return id(value)

@@ -47,6 +47,7 @@ WARNING_KINDS = {
     "met_at_start": Kind((TIME, SPEEDUP, EFFICIENCY)),
     "samples": Kind(RESULTS),
     "state": Kind(RESULTS),
+    "evaluation": Kind(RESULTS),
     "uncompiled": Kind((TIME, SPEEDUP)),
     "unfair": Kind((SPEEDUP, EFFICIENCY)),
     "unlogged": Kind(()),

@@ -15,7 +15,6 @@ from harness.core.worker import Worker
 from harness.errors import require
 from harness.inspection.losses.whole_set import whole_loss
 from harness.problems.base import Problem
-from harness.problems.users.custom.losses import use_eval_mode
 from harness.state.random_streams import RandomStream
 
 VALIDATED_AT_ONCE = 4096  # the batch size of validation
@@ -96,7 +95,7 @@ class Trainer:
         model.eval()
         size = problem.minibatch_size if problem.loss_terms.is_mixed else VALIDATED_AT_ONCE
         batches = self._worker.sampler.batches_of(self._validation, size)
-        with use_eval_mode():
+        with problem._use_eval_mode():
             loss = whole_loss(problem.loss_terms, batches, partial(problem.loss, model))
         for module, training in modes.items():  # a model may keep some of its layers in eval mode
             module.train(training)

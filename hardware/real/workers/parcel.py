@@ -12,6 +12,7 @@ import numpy as np
 import torch
 
 from hardware.real.cores.segment import Segment
+from harness.state.seeded_imports import random_modules, repeat_imports
 
 
 class Parcel:
@@ -27,9 +28,11 @@ class Parcel:
         stream = io.BytesIO()
         _Packer(stream, protocol=5, buffer_callback=self._put).dump(content)
         self._pickle = stream.getvalue()
+        self._random_modules = [*random_modules]
 
     def open(self) -> Any:
         """Unpack the object, in any process."""
+        repeat_imports(self._random_modules)  # unpickling would import them without a seed
         if not self._spans:
             return pickle.loads(self._pickle)
         view = memoryview(self._data.map(shared=False))

@@ -39,7 +39,7 @@ from harness.core.worker.progress import Progress
 from harness.core.worker.rank_receiver import RankReceiver
 from harness.core.worker.samples.presence import Presence
 from harness.core.worker.samples.sampler import Sampler
-from harness.core.worker.saving.names import COUNTS, GENERATORS, LOSS, MODELS, OWN_GENERATOR, SALT
+from harness.core.worker.saving.names import COUNTS, GENERATORS, MODELS, OWN_GENERATOR, SALT
 from harness.core.worker.saving.state import State
 from harness.core.worker.synchronization import Synchronization
 from harness.core.worker.timing import Timing
@@ -52,7 +52,8 @@ from harness.inspection.losses.graph import collect_warnings
 from harness.problems.base import Problem
 from harness.problems.batch import Samples, read_by
 from harness.state.building import BuiltModels, keep_built_models
-from harness.state.loss_state import keep_rank_loss, use_rank_loss
+from harness.state.kept_attributes import list_owners
+from harness.state.loss_state import LOSS_PATH, keep_rank_loss, use_rank_loss
 from harness.state.parts import copy_algorithm, find_users_parts
 from harness.state.random_streams import GlobalGenerators, forked_generators
 
@@ -268,9 +269,10 @@ class Worker:
         # Workers that are threads share the global generators, so only processes save them.
         if not program.algorithm.releases_gil(program.problem):
             runtime[GENERATORS] = GlobalGenerators()
+        parts = find_users_parts(self.program.algorithm)
         if self._loss is not None:
-            runtime[LOSS] = self._loss
-        self.state._tracked.add_parts(find_users_parts(self.program.algorithm))
+            parts |= list_owners(self._loss.function, LOSS_PATH)
+        self.state._tracked.add_parts(parts)
 
     def _refuse_off_the_clock(self, name: str) -> None:
         """Refuse a call inside `off_the_clock`, unless a background activity makes it, which goes on training."""

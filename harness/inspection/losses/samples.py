@@ -27,6 +27,8 @@ class InspectedSamples:
 
     def __init__(self, problem: Inspected, device: torch.device | str = "cpu") -> None:
         order = problem.samples_to_inspect().int()
+        if len(order) % 2 and len(order) > _AT_ONCE:  # a `collate_fn` may need pairs
+            order = torch.cat([order, order[:1]])
         size = 0
         before = GeneratorStates.now()
         self._read: list[tuple[int, Rows]] = []

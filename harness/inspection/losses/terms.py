@@ -90,6 +90,11 @@ class LossTerms:
         """Whether all counts are known before the forward pass."""
         return all(term.rule for term in self.counted.values())
 
+    @property
+    def grows_with_samples(self) -> bool:
+        """Whether the loss is made of sums over samples, which nothing divides by their number."""
+        return self.is_sum or (self.is_weighted and {term.kind for term in self.terms.values()} == {"sum"})
+
     def site_of(self, site: Site) -> Site | None:
         """Return the site of the term to which a reduction belongs, if any. A line may sum any number of chunks."""
         if site in self.terms:

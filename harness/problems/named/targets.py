@@ -15,6 +15,7 @@ from harness.data_files import reads, writes
 from harness.errors import TwinclockError, UserError, require
 from harness.hidden_devices import explain_hidden_devices
 from harness.libraries import LIBRARIES
+from harness.state.seeded_imports import seed_import
 from twinclock_imports.users_modules import NameClash
 
 Target = dict[str, Any] | str | None  # a mapping with `_target_` and arguments, or only the dotted name
@@ -79,7 +80,8 @@ def _import_all(value: Any, field: str) -> None:
             fix = "write module.Name, with a module that is installed or in the folder of --config-dir"
             with reported(f"{field}._target_={item} cannot be imported", fix):
                 reads.watch(item)
-                _locate(item)
+                with seed_import(str(item).rpartition(".")[0]):
+                    _locate(item)
         elif isinstance(item, dict | list):
             _import_all(item, f"{field}.{key}")
 

@@ -124,8 +124,9 @@ def block_arguments(model: nn.Module, blocks: nn.ModuleList, shape: tuple[int, .
     own = {block: vars(block)["forward"] for block in blocks if "forward" in vars(block)}
     for block in blocks:
         block.forward = partial(record, block)
-    with suppress(_Recorded), torch.no_grad():  # in eval mode the model draws no random numbers
-        model.eval()(torch.zeros(1, *shape, dtype=torch.int64, device=next(model.parameters()).device), use_cache=False)
+    model.eval()  # so that it draws no random numbers
+    with suppress(_Recorded), torch.no_grad():
+        model(torch.zeros(1, *shape, dtype=torch.int64, device=next(model.parameters()).device), use_cache=False)
     for block in blocks:
         del block.forward
     for block, forward in own.items():

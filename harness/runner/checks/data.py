@@ -64,9 +64,8 @@ def load_data(setup: Setup) -> Findings:
 
 
 def sketch_samples(setup: Setup) -> list[str]:
-    """Sketch some samples, with which real workers compare the data that they have made themselves."""
-    if setup.hardware.kind == "real":
-        keep_sketch(setup.problem)
+    """Sketch some samples, with which real workers and `result.model` compare the data of their own processes."""
+    keep_sketch(setup.problem)
     return []
 
 

@@ -43,7 +43,7 @@ def check_model(setup: Setup) -> list[str]:
         rule = f"must be at least {least}, as the BatchNorm layer {traits.batch_norm} needs 2 samples in a forward pass"
         if traits.fails_on_one:
             least *= algorithm.known_settings.micro_batches
-            rule = f"must be at least {least}, as the model or its loss fails on one sample, perhaps after .squeeze()"
+            rule = f"must be at least {least}, as the model, loss or collate_fn fails on one sample, as .squeeze() may"
         require(batch_size >= least, "algorithm.batch_size", rule, batch_size)
     for name, optimizer in vars(algorithm).items():
         if isinstance(optimizer, Optimizer) and not optimizer.is_plain:

@@ -15,6 +15,7 @@ from harness.problems.streams.division import GIVE_A_SEED
 from harness.problems.streams.sketch import measure_copies
 from harness.problems.streams.stream import Stream
 from harness.records.metrics import Row, Summary
+from harness.runner.checks.assumptions import list_code_caveats
 from harness.runner.data_turns import warn_about_unfinished_files
 from harness.runner.evaluation.vanished_rate import describe_vanished_rate
 from harness.runner.program.stream_division import divide_stream, get_stream, is_divided
@@ -45,6 +46,7 @@ def find_warnings(
         Caveat("state", summary.get(LOST_STATE, "")),
         _describe_shared_state(summary),
         _describe_drift(summary),
+        *list_code_caveats(setup.problem),
         _warn_about_met_target(setup.settings.target, summary, rows),
         unsteady,
     ]

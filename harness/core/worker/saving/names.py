@@ -8,4 +8,4 @@ SALT = "the kernels' salt"
 GENERATORS = "the global generators"
 PARTS = "the algorithm's parts"
 MODELS = "the models' buffers"
-LOSS = "the loss's attributes"
+LOSS = "the loss's attributes"  # only in checkpoints of release 0.13; later ones have the loss among the parts

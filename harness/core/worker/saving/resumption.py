@@ -23,7 +23,10 @@ from harness.core.program.program import Program
 from harness.core.worker.saving.file_time import FileTime
 from harness.core.worker.saving.names import GENERATORS, LOSS, MODELS, OWN_GENERATOR, PARTS
 from harness.errors import UserError
+from harness.problems.assumptions.changed_attributes import find_changed_attributes
 from harness.state.contents import plain_name
+from harness.state.loss_state import LOSS_PATH
+from harness.state.part_states import convert_loss_state
 from harness.state.random_streams import GeneratorStates, seed_generators
 from harness.state.stateful import load_
 
@@ -50,6 +53,7 @@ class Resumption:
         self, place: Place, program: Program, folder: CheckpointFolder, start: Checkpoint, file_time: FileTime
     ) -> None:
         self._place = place
+        self._problem = program.problem
         self._folder = folder
         self._start = start
         self._file_time = file_time
@@ -100,10 +104,12 @@ class Resumption:
                 fix = "resume as it was saved"
                 raise UserError(f"{self._layout} cannot take over a checkpoint of {self._start.layout}: {fix}")
             self._take_over(runtime)
-        if PARTS in runtime and self._place.rank == 0:
-            self._warn_about_lost_state(runtime)
+        if PARTS in runtime:
+            lacking = self._convert_earlier_loss()
+            if self._place.rank == 0:
+                self._warn_about_lost_state(runtime, lacking)
         for name, value in runtime.items():
-            is_needed = not self.is_moved and name not in (PARTS, LOSS)  # the checkpoint's run may have saved neither
+            is_needed = not self.is_moved and name != PARTS  # the checkpoint's run may have had no parts
             if is_needed or name in self._saved["runtime"]:
                 self._restore("runtime", name, value)
         if not self.is_moved and self._saved["tracked"]:
@@ -146,9 +152,24 @@ class Resumption:
             if GENERATORS in runtime:
                 seed_generators(_derive_seed(GeneratorStates.now().cpu, self._start.samples))
 
-    def _warn_about_lost_state(self, runtime: Mapping[str, Any]) -> None:
-        state = self._saved["runtime"].get(PARTS, {})
-        warning = runtime[PARTS].explain_loss(state, self._start.part_states, self.is_moved)
+    def _convert_earlier_loss(self) -> list[str]:
+        """Put the loss of a checkpoint older than release 0.14 among its parts. Return the names that it lacks."""
+        parts = self._saved["runtime"].setdefault(PARTS, {})
+        if LOSS_PATH in parts:
+            return []
+        parts |= convert_loss_state(self._saved["runtime"].pop(LOSS, {}))
+        lacking = []
+        for attribute in find_changed_attributes(self._problem).changed:
+            path, _, name = attribute.rpartition(".")
+            if path.startswith(LOSS_PATH) and name not in parts.get(path, {}).get("attributes", ()):
+                lacking.append(attribute)
+        return lacking
+
+    def _warn_about_lost_state(self, runtime: Mapping[str, Any], lacking: list[str]) -> None:
+        changed = self._start.part_states
+        if changed is not None:
+            changed = changed | dict.fromkeys(lacking, False)
+        warning = runtime[PARTS].explain_loss(self._saved["runtime"][PARTS], changed, self.is_moved)
         if warning:
             self._place.measures[LOST_STATE] = Conclusion(warning)
 

@@ -104,7 +104,7 @@ class State:
 
         Call it before the first batch. The harness itself tracks the order of samples, the model's buffers and the
         random generators. It also saves the modules' `get_extra_state`, and their attributes that are numbers, tensors
-        or generators. It does not save state that a loss function or a map-style dataset keeps.
+        or generators, and the attributes of `problem.loss`. It does not save state that a map-style dataset keeps.
 
         Args:
             objects: tensors, generators, objects with torch's `state_dict` and `load_state_dict`, or lists and dicts of

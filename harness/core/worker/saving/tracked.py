@@ -72,10 +72,10 @@ class Tracked:
             self._resumption.restore_model(self._named, earlier, self.runtime)
 
     def add_parts(self, parts: Mapping[str, Any]) -> None:
-        """Track the rank's copies of users' parts, by setting."""
+        """Track the rank's copies of users' parts and of the loss, by setting."""
         if parts:
             with _disable_current_modes():
-                self.runtime[PARTS] = PartStates(parts)
+                self.runtime[PARTS] = PartStates(parts, self._place.device)
 
     def has_saved(self, name: str) -> bool:
         """Return whether the checkpoint has an unrestored object of this name. It is always True in another layout."""

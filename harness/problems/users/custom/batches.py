@@ -9,6 +9,8 @@
 The parts may be tensors, NumPy arrays, numbers or lists of numbers. A `collate_fn` may also return objects that hold
 tensors (harness/state/batch_objects.py). Floating-point data get `problem.dtype`, and integers of 16 or 32 bits
 become int64, except inside of objects.
+
+Code that looks at one sample reads a batch that has it twice, since a `collate_fn` may need pairs, as MixUp does.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -99,10 +101,10 @@ class Batches:
     def _generators(self) -> list[Any]:
         if isinstance(self.dataset, Stream):  # a stream's generators decide its order, which is the same on all ranks
             owners = [self.collate_fn]
-            probed = [[0]] * _PROBED
+            probed = [[0, 0]] * _PROBED
         else:
             owners = [self.dataset, self.collate_fn]
-            probed = [[number * len(self.dataset) // _PROBED] for number in range(_PROBED)]
+            probed = [2 * [number * len(self.dataset) // _PROBED] for number in range(_PROBED)]
         with forked_generators(0):
             return generators_in_use(owners, lambda: [*map(self._read, probed)])
 
@@ -114,9 +116,10 @@ class Batches:
             raise self._blamed(indices) or error from error.__cause__
 
     def _read(self, indices: list[int]) -> tuple[tuple, dict[str, Any], Any]:
-        return self.collate(self._samples(indices), indices)
+        return self.collate(self.read_samples(indices), indices)
 
-    def _samples(self, indices: list[int]) -> list[Any]:
+    def read_samples(self, indices: list[int]) -> list[Any]:
+        """Return samples as the dataset gives them. An error names the one that cannot be read."""
         at_once = getattr(self.dataset, "__getitems__", None)
         samples = []
         try:
@@ -130,7 +133,7 @@ class Batches:
         except Exception:
             failed = indices if at_once else [indices[len(samples)]]
             for index in failed if len(failed) > 1 else ():
-                self._samples([index])
+                self.read_samples([index])
             with reported(f"{_named(failed)} of {self.field} cannot be read", "correct the dataset or its files"):
                 raise
 
@@ -147,7 +150,7 @@ class Batches:
         return None
 
     def _error_of(self, indices: list[int]) -> UserError | None:
-        samples = self._samples(indices)  # read the samples again, since `collate_fn` may have changed them
+        samples = self.read_samples(indices)  # read the samples again, since `collate_fn` may have changed them
         try:
             self._collated(samples)
         except UserError as error:

@@ -108,8 +108,10 @@ class Caster:
 def _trains(model: nn.Module, loss: Callable[[nn.Module], torch.Tensor]) -> bool:
     try:
         with forked_generators(0), torch.enable_grad(), eager(), warnings.catch_warnings(action="ignore"):
-            loss(model.eval())
-            backward_without_memory(model, [loss(model.train())])
+            model.eval()
+            loss(model)
+            model.train()
+            backward_without_memory(model, [loss(model)])
     except Exception:  # the user's code may raise anything; an error that no cast fixes is reported by a later check
         return False
     return True

@@ -72,7 +72,7 @@ def samples_with(tokens: float, batches: Batches, has_one_shape: Callable[[], bo
     Returns:
         None if samples have no tokens, or if their number depends on the order of a map-style dataset.
     """
-    if not (of_first := tokens_in(batches.read([0]))):
+    if not (of_first := tokens_in(batches.read([0, 0])) // 2):
         return None
     if has_one_shape():
         return math.ceil(tokens / of_first)
@@ -81,6 +81,6 @@ def samples_with(tokens: float, batches: Batches, has_one_shape: Callable[[], bo
     samples = (sample for part in batches.dataset.batches(_AT_ONCE) for sample in part)
     position = 0
     while tokens > 0:
-        tokens -= tokens_in(batches.collate([next(samples)], [position]))
+        tokens -= tokens_in(batches.collate(2 * [next(samples)], 2 * [position])) // 2
         position += 1
     return position

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from contextvars import ContextVar
+from functools import cached_property, partial
 from typing import Any
 
 import torch
@@ -12,21 +13,23 @@ from harness.environment.torch_private import _disable_current_modes
 from harness.inspection.losses.reductions import outside_of_loss
 from harness.problems.named.targets import Target, imported
 from harness.problems.users.custom.modules import build_loss
+from harness.state.lazy_copies import copy_lazily, is_ordinary
 from harness.state.loss_state import RankLoss, get_rank_loss, keep_state, may_have_state, use_rank_loss
 from harness.state.random_streams import forked_generators
 
-_is_evaluating = ContextVar("whether the loss is being evaluated", default=False)
+_SHARED_BYTES = 4096  # ranks share the memory of frozen parameters from this size on
+_evaluation_mode: ContextVar[bool | None] = ContextVar("`training` of the loss that is being evaluated", default=None)
 
 
 @contextmanager
-def use_eval_mode() -> Iterator[None]:
-    """Run a block in which the user's loss has its initial state, and is in eval mode."""
-    token = _is_evaluating.set(True)
+def use_eval_mode(loss_trains: bool = False) -> Iterator[None]:
+    """Run a block in which the user's loss has its initial state. It is in eval mode, unless `loss_trains`."""
+    token = _evaluation_mode.set(loss_trains)
     try:
         with use_rank_loss(None):
             yield
     finally:
-        _is_evaluating.reset(token)
+        _evaluation_mode.reset(token)
 
 
 class Losses:
@@ -41,14 +44,20 @@ class Losses:
         self._dtype = dtype
         self._device = device
         self._seed = seed
+        self._frozen: dict[str, torch.Tensor] = {}  # the initial values of the parameters, whose memory copies share
         with _disable_current_modes() if is_fake else nullcontext():
             self.first = self._build_copy()
         self._is_shared = is_fake or not may_have_state(self.first)
-        self._evaluated: Callable | None = None  # a copy of its own, since evaluations run in another thread
 
     def build_for_rank(self) -> RankLoss | None:
         """Return a new copy for a rank to train with; None if all ranks can share one."""
         return None if self._is_shared else RankLoss(self._build_copy(), self._setting, self._device)
+
+    def find_shared_object(self) -> Callable | None:
+        """Return the loss if the setting names an object with state, or a function that always returns the same."""
+        if isinstance(self.first, partial):
+            return self.first.func if may_have_state(self.first.func) else None
+        return self.first if not self._is_shared and self._evaluated is self.first else None
 
     def compute(self, outputs: Any, targets: Any) -> torch.Tensor:
         """Return the loss of a batch. Only a rank that trains changes the state of its copy."""
@@ -60,20 +69,39 @@ class Losses:
     @contextmanager
     def _use_copy(self) -> Iterator[Callable]:
         rank_loss = get_rank_loss()
+        loss_trains = _evaluation_mode.get()
         if rank_loss is not None and rank_loss.setting == self._setting and rank_loss.device.type == self._device.type:
             yield rank_loss.function
-        elif _is_evaluating.get():
-            if self._evaluated is None:
-                self._evaluated = outside_of_loss(self._build_copy)
+        elif loss_trains is not None:
             with keep_state(self._evaluated):
-                if isinstance(self._evaluated, nn.Module):
+                if isinstance(self._evaluated, nn.Module) and not loss_trains:
                     self._evaluated.eval()
                 yield self._evaluated
         else:
             with keep_state(self.first):
                 yield self.first
 
+    @cached_property
+    def _evaluated(self) -> Callable:
+        """The copy for evaluations, which run in another thread."""
+        return outside_of_loss(self._build_copy)
+
     def _build_copy(self) -> Callable:
         node = imported(self._setting, "problem.loss")
         with forked_generators(self._seed):
-            return build_loss(node, self._dtype, self._device)
+            loss = build_loss(node, self._dtype, self._device)
+        if isinstance(loss, nn.Module):
+            with _disable_current_modes():
+                self._share_parameters_(loss)
+        return loss
+
+    def _share_parameters_(self, loss: nn.Module) -> None:
+        """Let a new copy's parameters use the memory of the other copies, until they are written to."""
+        for name, parameter in loss.named_parameters():
+            if not (is_ordinary(parameter) and parameter.is_cpu and parameter.nbytes >= _SHARED_BYTES):
+                continue
+            if name not in self._frozen:
+                self._frozen[name] = parameter.detach().clone()  # the memory of a loaded tensor cannot be shared
+            shared = copy_lazily(self._frozen[name])
+            if shared is not None and torch.equal(shared, parameter):
+                parameter.data = shared

@@ -4,6 +4,7 @@ import copy
 import warnings
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import torch
@@ -39,30 +40,36 @@ def build_on_cpu(
         caster, loss: if both are given, buffers keep their dtype as long as a batch's loss can still be computed.
         problem: decides whether the model is large, and on which other device the loss can be tried.
     """
-    model = _made(node)
+    model = _made(node, problem)
     caster = caster or Caster(dtype)
     if loss and caster.is_undecided(model):
         is_large = problem is not None and sum(map(bytes_of, model.parameters())) >= problem._large_bytes
         with _disable_current_modes(), forked_generators():
-            has_run = not is_large and caster.decide(_made(node).cpu(), loss)
+            has_run = not is_large and caster.decide(_made(node, problem).cpu(), loss)
             if problem is not None and (is_large or (not has_run and problem._run_device != "cpu")):
                 _decide_on_run_device(problem, node, caster, loss)
     model = caster.cast_(model).cpu()
     if _is_lazy(model):
+        model.eval()
         with torch.enable_grad():  # the forward pass may compute derivatives
-            forward(model.eval())
+            forward(model)
     return model
 
 
 def build_on_meta(
-    node: dict[str, Any], dtype: str, forward: Pass, caster: Caster | None = None, loss: Pass | None = None
+    node: dict[str, Any],
+    dtype: str,
+    forward: Pass,
+    caster: Caster | None = None,
+    loss: Pass | None = None,
+    problem: Problem | None = None,
 ) -> nn.Module:
     """Return a model on the meta device. It is built on the CPU first only if its constructor needs values."""
     model = None
     with suppress(UserError), torch.device("meta"), warnings.catch_warnings(action="ignore"):
-        model = (caster or Caster(dtype)).cast_(_made(node))
+        model = (caster or Caster(dtype)).cast_(_made(node, problem))
     if model is None or _is_lazy(model):
-        model = build_on_cpu(node, dtype, forward, caster, loss)
+        model = build_on_cpu(node, dtype, forward, caster, loss, problem)
     if all(each.is_meta for each in (*model.parameters(), *model.buffers())):
         return model
     copies = {id(each): each.to("meta") for each in model.buffers()}
@@ -89,16 +96,17 @@ def build_loss(node: dict[str, Any], dtype: str, device: torch.device) -> Callab
 def _decide_on_run_device(problem: Problem, node: dict[str, Any], caster: Caster, loss: Pass) -> None:
     device = torch.device(problem._run_device)
     try:
-        built = deferred(lambda: _made(node).cpu(), hollow_from(problem))
+        built = deferred(lambda: _made(node, problem).cpu(), hollow_from(problem))
     except (UserError, NotRecorded):
-        built = OnMeta(_made(node).cpu(), None)
+        built = OnMeta(_made(node, problem).cpu(), None)
     with dry_run_on(problem, device), sharing_activations():
         built.move_others_(device)
         caster.decide(built.model, loss, lambda _: with_one_layer(built, device))
 
 
-def _made(node: dict[str, Any]) -> nn.Module:
-    model = make(node, "problem.model")
+def _made(node: dict[str, Any], problem: Problem | None) -> nn.Module:
+    make_model = partial(make, node, "problem.model")
+    model = make_model() if problem is None else problem._model_copies.build(make_model, "problem.model")
     require(isinstance(model, nn.Module), "problem.model", "must make a torch.nn.Module", type(model).__name__)
     return model
 

@@ -1,9 +1,8 @@
 """A problem that needs no subclass: a YAML file names a model, a dataset and a loss."""
 
 import copy
-import warnings
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any, ClassVar, Literal, Self
@@ -17,17 +16,17 @@ from typing_extensions import override
 from harness.environment.torch_private import (
     TreeSpec,
     _disable_current_modes,
-    tree_leaves,
     tree_map,
     tree_structure,
     tree_unflatten,
 )
 from harness.errors import Unfit, UserError, require
-from harness.inspection.allocations import Allocations
 from harness.inspection.losses.reductions import outside_of_loss
+from harness.problems.assumptions.eval_mode import try_eval_mode
+from harness.problems.assumptions.random_test_set import find_random_setting
 from harness.problems.batch import Layout, Samples
 from harness.problems.differentiating import keep_needed_autograd
-from harness.problems.dry_runs import cached_on_problem, dry_run_model, get_dry_run_results, on_dry_run_device
+from harness.problems.dry_runs import cached_on_problem, get_dry_run_results, on_dry_run_device
 from harness.problems.evaluation.classes import MeanOutput, MeanProbability, subset
 from harness.problems.evaluation.share import current_share
 from harness.problems.evaluation.tested_samples import count_tested_samples, note_untested_samples
@@ -39,6 +38,7 @@ from harness.problems.users.custom.batches import Batches
 from harness.problems.users.custom.casts import Caster
 from harness.problems.users.custom.datasets import extreme_targets, open_dataset, samples_with
 from harness.problems.users.custom.evaluation import measure
+from harness.problems.users.custom.first_batch import try_first_batch
 from harness.problems.users.custom.losses import Losses, use_eval_mode
 from harness.problems.users.custom.modules import build_on_cpu, build_on_meta
 from harness.problems.users.custom.own_loss import OWN, own_loss
@@ -84,6 +84,7 @@ class Supervised(Layered):
     metrics: dict[str, Any] = optional({})
     counting: Literal["auto", "always", "forward", "never"] = optional("auto")
     mixed_loss_batch_size: Count | None = optional(None)
+    test_collate_fn: Target = optional(None)
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -91,8 +92,8 @@ class Supervised(Layered):
             require(bool(value), f"problem.{name}", "must name a class or function by `_target_: module.Name`", value)
 
     def import_code(self) -> None:
-        """Import the modules of the model and of the datasets, and build nothing."""
-        for name in ("model", "dataset", "test_dataset"):
+        """Import the modules of the datasets and of the model, always in one order, and build nothing."""
+        for name in ("dataset", "model", "test_dataset"):
             if getattr(self, name):
                 imported(getattr(self, name), f"problem.{name}")
 
@@ -101,7 +102,7 @@ class Supervised(Layered):
     def num_samples(self) -> int:
         self._check_user()
         for name in () if self.is_fake else ("dataset", "test_dataset") if self.test_dataset else ("dataset",):
-            self._try_a_batch(name)
+            try_first_batch(self, name)
         return len(self._batches().dataset) if self.training_stream is None else self.training_stream.num_samples
 
     @cached_property
@@ -126,10 +127,16 @@ class Supervised(Layered):
         def loss(model: nn.Module) -> torch.Tensor:
             return self.loss(model, on_dry_run_device(torch.zeros(2, dtype=torch.int32)))
 
+        with suppress(UserError, SystemExit):  # imports keep their order, but `result.model` must work without data
+            imported(self.dataset, "problem.dataset")
         given = imported(self.model, "problem.model"), self.dtype, self._shape_lazy_layers_, self._caster, loss
         with forked_generators(seed):  # seed again, since the first import may have drawn random numbers
-            model = build_on_meta(*given) if device.type == "meta" else build_on_cpu(*given, self)
-            return model.to(device).train()
+            if device.type == "meta":
+                model = build_on_meta(*given, None if self.is_fake else self).to(device)
+            else:
+                model = build_on_cpu(*given, self).to(device)
+            model.train()
+        return model
 
     @override
     def tokenizer_to_save(self, model: nn.Module) -> Any:
@@ -171,6 +178,20 @@ class Supervised(Layered):
     def _build_rank_loss(self, device: torch.device) -> RankLoss | None:
         return None if self.loss_ == OWN or self.is_fake else self._get_losses(device).build_for_rank()
 
+    @override
+    def _find_shared_loss(self, device: torch.device) -> Callable | None:
+        return None if self.loss_ == OWN else self._get_losses(device).find_shared_object()
+
+    @override
+    def _use_eval_mode(self) -> AbstractContextManager[None]:
+        return use_eval_mode(try_eval_mode(self).loss_trains)
+
+    @cached_on_problem
+    def find_random_test_setting(self) -> str:
+        """Return the setting that makes the test set random; "" if there is none, or if the user has chosen that."""
+        setting = find_random_setting(self._batches("test_dataset")) if self.test_dataset and not self.is_fake else ""
+        return "" if setting == "collate_fn" and self.test_collate_fn else setting
+
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the loss of a fixed random subset of each dataset, the test accuracy, and the user's metrics."""
         train = self._measure(model, "dataset", {} if self.test_dataset else self._metrics)
@@ -206,6 +227,11 @@ class Supervised(Layered):
         tested = self._batches("test_dataset").dataset if self.test_dataset and not self.is_fake else None
         if isinstance(tested, Stream) and not tested.is_repeatable:
             notes.append("problem.test_dataset has no seed, so runs may measure eval/* on different samples")
+        if self.loss_terms.grows_with_samples:
+            notes.append(
+                "the loss is a sum over samples, so each reported loss grows with the number of evaluated samples: "
+                "for a mean, divide by the length of the batch, and not by a constant"
+            )
         return notes
 
     def _note_untested_samples(self) -> list[str]:
@@ -234,13 +260,14 @@ class Supervised(Layered):
     @cached_property
     @override
     def labels(self) -> torch.Tensor | None:
-        if self._first_row[-1].shape != (1,):
+        if self._first_row[-1].shape != (2,):
             return None
         listed: Any = getattr(self._batches().dataset, "targets", ())  # torchvision's datasets have this attribute
         if len(listed) == self.num_samples and not isinstance(listed[0], str):
             return torch.as_tensor(listed)
+        in_pairs = torch.arange(self.num_samples + self.num_samples % 2) % self.num_samples
         with forked_generators(self.seed):
-            return torch.cat([self.gather(each)[-1] for each in torch.arange(self.num_samples).split(_PROBED)])
+            return torch.cat([self.gather(part)[-1] for part in in_pairs.split(_PROBED)])[: self.num_samples]
 
     @cached_property
     @override
@@ -315,7 +342,7 @@ class Supervised(Layered):
         if len(parts[-1]) < self.traits.min_batch_size:
             parts[-2:] = [torch.cat(parts[-2:])]
         terms = replace(self.loss_terms, is_mixed=False) if self._pools_mixed_loss else self.loss_terms
-        with use_eval_mode():
+        with self._use_eval_mode():
             return measure(compute, parts, terms, metrics, batches.field)
 
     def _choose_evaluation_batch_size(self) -> int:
@@ -327,54 +354,23 @@ class Supervised(Layered):
             return size
         if self._batches_may_grow and not self.loss_terms.is_untested:
             names = ("dataset", "test_dataset") if self.test_dataset else ("dataset",)
-            size = max(size, EVALUATION_BYTES // max(map(self._try_a_batch, names)))
+            size = max(size, EVALUATION_BYTES // max(try_first_batch(self, name) for name in names))
         return min(size, current_share().batch_size)
 
     @property
     def _batches_may_grow(self) -> bool:
         """Whether larger batches are safe. A `collate_fn` may pad, and bfloat16 rounds the loss of each batch."""
-        return not (self.collate_fn or self.dtype == "bfloat16" or self.is_large)
-
-    @cached_on_problem
-    def _try_a_batch(self, name: str) -> int:
-        """Refuse a model, a dataset and a loss that do not fit together, before any worker starts.
-
-        Returns:
-            The bytes of a sample and of the tensors that its forward pass allocates, if batches may grow.
-        """
-        with unwatched():
-            batches = self._batches(name)
-        allocations = Allocations()
-        with (
-            dry_run_model(self, seed=self.seed) as model,
-            warnings.catch_warnings(record=True, action="always") as warned,
-            ExitStack() as stack,
-        ):
-            batch = batches.read([0, len(batches.dataset) - 1])
-            args, kwargs, targets = tree_map(lambda each: unwrap_row(on_dry_run_device(each)), batch)
-            if self._batches_may_grow:
-                stack.enter_context(allocations).add_tensors([args, kwargs, targets])
-            fix = "correct the model, which must take batches of any size, or choose its arguments with problem.inputs"
-            with reported(f"problem.model fails on {_shapes([args, kwargs])} from {batches.field}", fix):
-                loss, outputs = own_loss(model, args, kwargs) if self.loss_ == OWN else (None, model(*args, **kwargs))
-            pair = f"outputs {_shapes(outputs)} and targets {_shapes(targets)}"
-            with reported(f"problem.loss fails on {pair}", "name a loss that accepts these shapes"):
-                loss = self.objective(outputs, targets) if loss is None else loss
-        if any("due to broadcasting" in str(each.message) for each in warned):
-            raise UserError(f"problem.loss would broadcast {pair}: give them one shape, such as with nn.Flatten(0)")
-        if not (isinstance(loss, torch.Tensor) and loss.dim() == 0 and loss.requires_grad):
-            rule = "must return the loss of a batch, as a scalar that depends on a trainable parameter"
-            raise UserError(f"problem.loss {rule}, got {_shapes(loss)}")
-        return allocations.num_bytes // 2
+        return not (self.collate_fn or self.test_collate_fn or self.dtype == "bfloat16" or self.is_large)
 
     def _batches(self, name: str = "dataset") -> Batches:
         if name not in self._made:
             field = f"problem.{name}"
             dtype = getattr(torch, self.dtype)
             node = imported(getattr(self, name), field)
-            collating = imported(self.collate_fn, "problem.collate_fn") if self.collate_fn else None
+            key = "test_collate_fn" if name == "test_dataset" and self.test_collate_fn else "collate_fn"
+            collating = imported(getattr(self, key), f"problem.{key}") if getattr(self, key) else None
             with forked_generators(self.seed):
-                collate_fn = make_function(collating, "problem.collate_fn") if collating else None
+                collate_fn = make_function(collating, f"problem.{key}") if collating else None
                 dataset = vars(self).get("training_stream") if name == "dataset" else None
                 if dataset is None:  # otherwise reuse the parent process's stream, which knows the first samples
                     epoch = self.epoch_samples if name == "dataset" else None
@@ -409,29 +405,25 @@ class Supervised(Layered):
         """The nesting of a batch's tensors."""
         if "structure" not in self._made:
             with forked_generators(self.seed), _disable_current_modes() if self.is_fake else nullcontext():
-                self._made["structure"] = tree_structure(self._batches().read([0]))
+                self._made["structure"] = tree_structure(self._batches().read([0, 0]))
         return self._made["structure"]
 
     @cached_property
     def _first_row(self) -> tuple[torch.Tensor, ...]:
         with forked_generators(self.seed):  # augmentation must not draw from a rank's random stream here
-            return self.gather(torch.zeros(1, dtype=torch.int32))
+            return self.gather(torch.zeros(2, dtype=torch.int32))
 
     @cached_property
     def _has_one_shape(self) -> bool:
-        shapes = [(1, *row.shape[1:]) for row in self._first_row]
+        probed = [sample.repeat(2) for sample in subset(len(self._batches().dataset), _PROBED, self.seed)]
         with forked_generators(self.seed):
-            probed = subset(len(self._batches().dataset), _PROBED, self.seed).split(1)
-            return all([row.shape for row in self.gather(each)] == shapes for each in probed)
+            for samples in (probed[0].repeat(2), *probed):  # a second size tells the batch dimension from others
+                shapes = [(len(samples), *row.shape[1:]) for row in self._first_row]
+                if [row.shape for row in self.gather(samples)] != shapes:
+                    return False
+        return True
 
 
 def _unwrapped(outputs: Any) -> Any:
     """Return the logits in the output of a Hugging Face model, and any other output as it is."""
     return getattr(outputs, "logits", outputs) if isinstance(outputs, Mapping) else outputs
-
-
-def _shapes(values: Any) -> str:
-    found = (
-        f"{each.dtype}{[*each.shape]}" if torch.is_tensor(each) else f"{each!r:.80}" for each in tree_leaves(values)
-    )
-    return ", ".join(found).replace("torch.", "")

@@ -133,7 +133,8 @@ class CausalLM(NextToken):
     def build_model(self, device: torch.device, seed: int) -> nn.Module:
         if self.fake and device.type != "meta":
             return give_memory_(shapes_of(self), device)
-        model = self._source.build(on_meta=device.type == "meta").to(device).train()
+        model = self._source.build(on_meta=device.type == "meta").to(device)
+        model.train()
         if self.fake:
             check_dense(model, self.model)
             if "attn_implementation" not in self.config:

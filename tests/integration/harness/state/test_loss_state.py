@@ -1,13 +1,19 @@
 """Only a rank's own training advances the state of its loss, and checkpoints hold that state."""
 
+from collections import deque
 from pathlib import Path
 
+import numpy as np
 import pytest
 import torch
 from own_losses import SPLITS, by_pytorch, padded, problem_of, tagger, tokens
 from own_models import by_twinclock, checked
 from torch import nn
 
+from harness.state.kept_attributes import list_owners
+from harness.state.loss_state import LOSS_PATH
+from harness.state.part_states import PartStates, convert_loss_state
+from harness.state.stateful import Stateful
 from tests.integration.algorithms.test_algorithms_resume import assert_same, saved_and_resumed
 
 
@@ -73,3 +79,77 @@ def test_a_sum_in_the_model_gets_its_weight_although_it_is_annealed_from_zero(is
     parts = Summing(*tagger()), padded()
     trained = by_twinclock(problem_of(*parts, FromZero(is_mean)), "algorithm=all_reduce")
     torch.testing.assert_close(trained, by_pytorch(*parts, FromZero(is_mean)))
+
+
+class Ramp:
+    calls = 0
+
+
+class SavingRamp(Ramp, Stateful):
+    stateful = ("calls",)
+
+
+class Nested(nn.Module):
+    """Counts its calls in objects of many kinds. The last three cannot be saved."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.inner = Annealed()
+        self.saving = SavingRamp()
+        self.frozen = nn.Parameter(torch.zeros(1024), requires_grad=False)
+        self.constants = [np.ones(2), self.inner, self.forward]
+        self.ramp = Ramp()
+        self.recent = deque()
+        self.array = np.zeros(1)
+
+    def list_counts(self) -> list[float]:
+        saved = [self.inner.calls, len(self.inner.history), self.inner.level, self.saving.calls, self.frozen[0]]
+        return [*map(float, [*saved, self.ramp.calls, len(self.recent), self.array[0]])]
+
+    def forward(self, scores: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
+        self.saving.calls += 1
+        self.frozen.data.add_(1)
+        self.ramp.calls += 1
+        self.recent.append(1)
+        self.array += 1
+        return self.inner(scores, labels) * sum(self.list_counts())
+
+
+def call_loss(loss: nn.Module) -> None:
+    loss(torch.zeros(1, 1, 2), torch.zeros(1, 1, dtype=torch.int64))
+
+
+def test_no_dry_run_or_evaluation_advances_nested_state() -> None:
+    inputs, labels = padded().tensors
+    problem = problem_of(tagger(), padded(), Nested(), minibatch_size=len(inputs))
+    expected = Nested().eval()(tagger()(inputs), labels).item()
+    for _ in range(2):
+        assert problem.evaluate(tagger())["train/loss"] == pytest.approx(expected)
+
+
+def test_each_attribute_is_saved_or_named_as_lost() -> None:
+    trained = Nested()
+    states = PartStates(list_owners(trained, LOSS_PATH))
+    call_loss(trained)
+    resumed = Nested()
+    PartStates(list_owners(resumed, LOSS_PATH)).load_state_dict(states.state_dict())
+    assert resumed.list_counts() == [1, 1, 1, 1, 1, 0, 0, 0]
+    warning = states.explain_loss(states.state_dict(), states.list_changed(), is_moved=False)
+    assert "could not hold problem.loss.ramp, problem.loss.recent, problem.loss.array, so" in warning
+
+
+def test_the_state_that_release_0_13_has_saved_is_restored() -> None:
+    saved = {"": {"new": 3}, "inner": {"calls": 2, "history": [1, 2]}, "inner._buffers": {"level": torch.tensor(2.0)}}
+    resumed = Nested()
+    history = resumed.inner.history
+    PartStates(list_owners(resumed, LOSS_PATH)).load_state_dict(convert_loss_state(saved))
+    assert (resumed.new, resumed.list_counts()[:3], history) == (3, [2, 2, 2], [1, 2])
+
+
+def test_ranks_share_frozen_parameters_until_one_writes_to_them() -> None:
+    problem = problem_of(tagger(), padded(), Nested())
+    first, second, third = (problem._build_rank_loss(torch.device("cpu")).function for _ in range(3))
+    PartStates(list_owners(second, LOSS_PATH)).state_dict()
+    call_loss(first)
+    assert (first.frozen[0], second.frozen[0]) == (1, 0)
+    assert second.frozen.const_data_ptr() == third.frozen.const_data_ptr()

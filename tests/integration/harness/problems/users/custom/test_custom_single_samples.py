@@ -37,3 +37,28 @@ def test_training_on_single_samples_is_refused_with_the_cause() -> None:
     problem = problem_of(nn.Linear(4, 1).double(), DATA, squeeze_scores)
     with pytest.raises(UserError, match=r"algorithm\.batch_size must be at least 2.*squeeze"):
         checked(problem, "algorithm=all_reduce", "algorithm.batch_size=1")
+
+
+def collate_pairs(samples: list) -> list[torch.Tensor]:
+    assert len(samples) % 2 == 0
+    return torch.utils.data.default_collate(samples)
+
+
+@pytest.mark.parametrize(
+    ("settings", "replicas"),
+    [("all_reduce", 2), pytest.param("pipeline algorithm.micro_batches=2", 1, marks=pytest.mark.slow)],
+)
+def test_a_collate_fn_may_need_pairs(settings: str, replicas: int) -> None:
+    model = nn.Sequential(nn.Linear(4, 4), nn.Linear(4, 1)).double()
+    problem = problem_of(model, DATA, squeeze_scores, collate_fn=f"{__name__}.collate_pairs")
+    trained = by_twinclock(problem, *f"algorithm={settings}".split(), replicas=replicas)
+    torch.testing.assert_close(trained, by_pytorch(model, DATA, squeeze_scores))
+    torch.testing.assert_close(problem.labels, LABELS)
+
+
+@pytest.mark.parametrize("is_constant", [False, True])
+def test_a_note_says_that_a_sum_over_a_constant_grows_with_the_set(is_constant: bool) -> None:
+    def divided(scores: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
+        return (scores[:, 0] - labels).square().sum() / (64 if is_constant else len(labels))
+
+    assert ("grows with the number" in str(problem_of(nn.Linear(4, 1), DATA, divided).notices())) == is_constant

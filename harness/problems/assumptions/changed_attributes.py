@@ -1,0 +1,178 @@
+"""Finds the attributes that training changes, and that evaluation depends on but lacks.
+
+An evaluated model has the trained parameters and buffers. Its other attributes are the initial ones, as is all state of
+the loss. So a dry run takes two training passes, restores the changed attributes one by one, and watches whether the
+loss in eval mode moves. A cache, or a value that each pass overwrites, does not move it.
+"""
+
+import math
+import warnings
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any, NamedTuple
+
+import torch
+from torch import nn
+
+from harness.problems.base import Problem
+from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
+from harness.state.buffers import kept_buffers
+from harness.state.fingerprints import take_fingerprint
+from harness.state.kept_attributes import KeptAttributes, list_owners, locate_attributes
+from harness.state.loss_state import LOSS_PATH, use_rank_loss
+from harness.state.random_streams import forked_generators
+
+MODEL_PATH = "model"
+_LATER_STEPS = 10**6  # a counter is also tried this many steps later, since it may matter only after a warm-up
+_PASSES = 2
+_TRIED = 12  # this many attributes are restored one by one, and the others at once
+_NAMED = 3  # the most attributes of the model, and of the loss, that are reported
+_HASHED_ELEMENTS = 2**16  # a larger parameter is watched by its version, since hashing a frozen network is slow
+
+Attribute = tuple[str, str]  # the path of an object, and a name in it
+
+
+class ChangedAttributes(NamedTuple):
+    """The full names of attributes, such as "model.gate.temperature" or "problem.loss.centres".
+
+    Args:
+        changed: all that training changes, except the model's parameters and buffers.
+        missed: some of these on which the evaluated loss depends.
+        is_loss_shared: whether all uses get one object as their loss, such as one that was made at import.
+    """
+
+    changed: tuple[str, ...] = ()
+    missed: tuple[str, ...] = ()
+    is_loss_shared: bool = False
+
+
+def find_changed_attributes(problem: Problem) -> ChangedAttributes:
+    """Return the attributes that a dry run changes; none if it cannot be done."""
+    return ChangedAttributes(*_try_attributes(problem))
+
+
+@cached_on_problem
+def _try_attributes(problem: Problem) -> tuple:
+    """Return the fields of `ChangedAttributes` as plain values, which ranks on other hosts can be sent."""
+    if problem.is_fake or not problem.runs_user_code:
+        return ()
+    _ = problem.loss_terms  # its dry runs must not run inside this one
+    # The user's code may raise anything, and training reports the errors that matter.
+    with suppress(Exception), dry_run_model(problem, needs_values=True) as model:
+        device = next(model.parameters()).device
+        loss = problem._build_rank_loss(device)
+        shared = problem._find_shared_loss(device)
+        with use_rank_loss(loss), warnings.catch_warnings(action="ignore"):
+            attributes = _train_and_restore(problem, model, shared if loss is None else loss.function)
+        return tuple(attributes._replace(is_loss_shared=shared is not None))
+    return ()
+
+
+def _train_and_restore(problem: Problem, model: nn.Module, loss: Callable | None) -> ChangedAttributes:
+    of_model = _Attributes(list_owners(model, MODEL_PATH), tensors_too=False)
+    of_loss = _Attributes(list_owners(loss, LOSS_PATH), tensors_too=True)
+    with of_model.keep() as initial_model, of_loss.keep() as initial_loss:
+        for number in range(_PASSES + 1):
+            if number > 0:
+                problem.loss(model, first_samples(problem))
+            of_model.take_reading()
+            of_loss.take_reading()
+        model.eval()
+        if isinstance(loss, nn.Module):
+            loss.eval()
+        evaluate = partial(_evaluate, problem, model, of_model, of_loss)
+        missed = _find_missed(of_model, initial_model, evaluate) + _find_missed(of_loss, initial_loss, evaluate)
+    changed = of_model.list_changed() + of_loss.list_changed()
+    return ChangedAttributes(tuple(map(".".join, changed)), tuple(map(".".join, missed)))
+
+
+class _Attributes:
+    """The attributes of the model or of the loss, with their values before and after each pass."""
+
+    def __init__(self, owners: Mapping[str, Any], tensors_too: bool) -> None:
+        self._owners = owners
+        self._tensors_too = tensors_too
+        self._readings: list[dict[Attribute, float | str]] = []
+
+    def keep(self) -> KeptAttributes:
+        return KeptAttributes(self._owners, self._tensors_too)
+
+    def take_reading(self) -> None:
+        """Note each attribute that is a number, and a text that stands for each other one."""
+        elsewhere = {*map(id, self._owners.values())}
+        reading = {}
+        for path, owner in self._owners.items():
+            for name, table in locate_attributes(owner, self._tensors_too).items():
+                value = table[name]
+                if type(value) in (int, float):
+                    reading[path, name] = value
+                elif isinstance(value, nn.Parameter) and value.numel() > _HASHED_ELEMENTS:
+                    reading[path, name] = str(value._version)
+                else:
+                    reading[path, name] = str(take_fingerprint(value, elsewhere))
+        self._readings.append(reading)
+
+    def list_changed(self) -> list[Attribute]:
+        changed = []
+        for attribute in self._readings[-1]:
+            values = {repr(reading.get(attribute)) for reading in self._readings}  # as a text, nan equals itself
+            if len(values) > 1:
+                changed.append(attribute)
+        return changed
+
+    def set_(self, attribute: Attribute, value: float) -> None:
+        path, name = attribute
+        vars(self._owners[path])[name] = value
+
+    def extrapolate_counters(self) -> list[tuple[Attribute, float]]:
+        """Return the numbers that the last pass has changed, with their values after `_LATER_STEPS` such passes."""
+        counters = []
+        for attribute, last in self._readings[-1].items():
+            previous = self._readings[-2].get(attribute)
+            if isinstance(last, int | float) and isinstance(previous, int | float) and abs(last - previous) > 0:
+                counters.append((attribute, last + _LATER_STEPS * (last - previous)))
+        return counters
+
+
+def _find_missed(attributes: _Attributes, initial: KeptAttributes, evaluate: Callable[[], float]) -> list[Attribute]:
+    """Restore the changed attributes, and return some on which the evaluated loss depends."""
+    changed = attributes.list_changed()
+    if not changed:
+        return []
+    trained = evaluate()
+    if not _agree(trained, evaluate()):  # the code has noise of its own
+        return []
+    late = []
+    for counter, value in attributes.extrapolate_counters()[:_TRIED]:
+        with attributes.keep():
+            attributes.set_(counter, value)
+            later = evaluate()
+        if not (math.isnan(later) or _agree(trained, later)):
+            late.append(counter)
+    missed = []
+    loss = trained
+    for attribute in changed[:_TRIED]:
+        initial.restore(*attribute)
+        previous = loss
+        loss = evaluate()
+        if not _agree(previous, loss):
+            missed.append(attribute)
+    for attribute in changed[_TRIED:]:
+        initial.restore(*attribute)
+    if not _agree(trained, evaluate()):  # only the end counts, since a half-restored cache gives wrong values too
+        return (missed or changed[_TRIED:])[:_NAMED]
+    return late[:_NAMED]
+
+
+def _evaluate(problem: Problem, model: nn.Module, of_model: _Attributes, of_loss: _Attributes) -> float:
+    """Return the loss of a batch, or nan if it fails. The model and the loss stay as they are."""
+    with kept_buffers(model), of_model.keep(), of_loss.keep(), forked_generators(0), torch.no_grad():
+        try:
+            return float(problem.loss(model, first_samples(problem)))
+        except Exception:  # the user's code may raise anything
+            return math.nan
+
+
+def _agree(first: float, second: float) -> bool:
+    return math.isclose(first, second, rel_tol=1e-6) or (math.isnan(first) and math.isnan(second))

@@ -1,0 +1,135 @@
+"""Tests whether the loss can be computed in eval mode, which a script that only trains has never tried.
+
+A model with an auxiliary head returns two tensors in train mode, and one in eval mode. A loss that expects two then
+fails, or takes the first samples of the batch for them.
+"""
+
+import warnings
+from collections.abc import Callable
+from contextlib import nullcontext, suppress
+from typing import Any, NamedTuple
+
+import torch
+from torch import nn
+from torch.overrides import TorchFunctionMode
+from typing_extensions import override
+
+from harness.environment.torch_private import tree_leaves
+from harness.errors import UserError
+from harness.problems.base import Problem
+from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
+from harness.problems.named.targets import reported
+from harness.problems.users.custom.first_batch import describe_shapes, has_broadcast
+from harness.problems.users.custom.losses import use_eval_mode
+from harness.state.kept_attributes import KeptAttributes, list_owners
+
+_FIX = "return the same outputs whether or not self.training is set, or let the loss take both forms"
+
+
+class _Pass(NamedTuple):
+    """The result of computing the loss of a batch.
+
+    Args:
+        form: the shapes of the model's outputs.
+        takes_rows: whether the loss has iterated over one of the outputs, or has indexed it with a number.
+    """
+
+    form: str
+    is_finite: bool
+    takes_rows: bool
+    broadcasts: bool
+    error: Exception | None
+
+
+class EvalMode(NamedTuple):
+    """How a problem is evaluated.
+
+    Args:
+        loss_trains: whether the loss stays in train mode, since it has no finite value in eval mode before it trains.
+        refusal: why the problem cannot be evaluated; "" if it can.
+    """
+
+    loss_trains: bool = False
+    refusal: str = ""
+
+
+def try_eval_mode(problem: Problem) -> EvalMode:
+    """Return the result of a dry run in both modes."""
+    return EvalMode(*_try_both_modes(problem))
+
+
+@cached_on_problem
+def _try_both_modes(problem: Problem) -> tuple:
+    """Return the fields of `EvalMode` as plain values, which ranks on other hosts can be sent."""
+    if problem.is_fake:
+        return ()
+    _ = problem.loss_terms  # its dry runs must not run inside this one
+    with suppress(torch.OutOfMemoryError), dry_run_model(problem, needs_values=True) as model:
+        trained = _take_pass(problem, model)
+        model.eval()
+        with torch.no_grad(), use_eval_mode():
+            evaluated = _take_pass(problem, model)
+        if not evaluated.is_finite:
+            with torch.no_grad(), use_eval_mode(loss_trains=True):
+                again = _take_pass(problem, model)
+            if again.is_finite:
+                return True, _explain_refusal(trained, again)
+        return False, _explain_refusal(trained, evaluated)
+    return ()
+
+
+def _explain_refusal(trained: _Pass, evaluated: _Pass) -> str:
+    if trained.error is not None:  # the mode is not the cause
+        return ""
+    if evaluated.form not in ("", trained.form):
+        is_misread = evaluated.broadcasts or (evaluated.takes_rows and not trained.takes_rows)
+        if is_misread or evaluated.error is not None:
+            forms = f"problem.model returns {trained.form} in train mode and {evaluated.form} in eval mode"
+            return f"{forms}, so its loss cannot be evaluated: {_FIX}"
+    if evaluated.error is None:
+        return ""
+    try:
+        with reported("the model or its loss fails in eval mode", "let both work when self.training is false"):
+            raise evaluated.error
+    except UserError as error:
+        return str(error)
+
+
+def _take_pass(problem: Problem, model: nn.Module) -> _Pass:
+    watcher = _OutputWatcher()
+    is_scripted = isinstance(model, torch.jit.ScriptModule)  # such a module takes no hooks
+    is_finite = False
+    error = None
+    with (
+        KeptAttributes(list_owners(model, ""), tensors_too=False),
+        warnings.catch_warnings(record=True, action="always") as warned,
+    ):
+        try:
+            with watcher, nullcontext() if is_scripted else model.register_forward_hook(watcher.watch):
+                is_finite = bool(problem.loss(model, first_samples(problem)).isfinite().all())
+        except torch.OutOfMemoryError:
+            raise
+        except Exception as raised:  # the user's code may raise anything
+            error = raised
+    return _Pass(watcher.form, is_finite, watcher.takes_rows, has_broadcast(warned), error)
+
+
+class _OutputWatcher(TorchFunctionMode):
+    """Notices if one of a model's outputs is unpacked or indexed as a tuple would be."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._outputs: list[Any] = []
+        self.form = ""
+        self.takes_rows = False
+
+    def watch(self, model: nn.Module, inputs: Any, outputs: Any) -> None:
+        self._outputs = tree_leaves(outputs)
+        self.form = describe_shapes(outputs) if torch.is_tensor(outputs) else f"({describe_shapes(outputs)})"
+
+    @override
+    def __torch_function__(self, func: Callable, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+        name = getattr(func, "__name__", "")
+        if (name == "unbind" and args[1:] == (0,)) or (name == "__getitem__" and isinstance(args[1], int)):
+            self.takes_rows |= any(args[0] is output for output in self._outputs)
+        return func(*args, **(kwargs or {}))

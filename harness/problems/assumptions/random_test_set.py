@@ -1,0 +1,34 @@
+"""Tests whether the test set is the same each time it is read. Augmentation that is meant for training may reach it."""
+
+from collections.abc import Callable
+from typing import Any
+
+from harness.problems.streams.samples import copied
+from harness.problems.users.custom.batches import Batches
+from harness.state.batch_objects import find_tensors
+from harness.state.fingerprints import take_fingerprint
+from harness.state.random_streams import GeneratorStates, forked_generators
+
+_SAMPLES = 4
+_TRIES = 16  # an augmentation may apply only to some batches
+
+
+def find_random_setting(batches: Batches) -> str:
+    """Return "collate_fn" or "test_dataset" if that setting makes the batches of the test set random; else ""."""
+    indices = [number * (len(batches.dataset) - 1) // (_SAMPLES - 1) for number in range(_SAMPLES)]
+    if not _is_random(lambda: batches.read(indices)):
+        return ""
+    with forked_generators(0):
+        samples = batches.read_samples(indices)
+    return "collate_fn" if _is_random(lambda: batches.collate([*map(copied, samples)], indices)) else "test_dataset"
+
+
+def _is_random(read: Callable[[], Any]) -> bool:
+    fingerprints = set()
+    for seed in range(_TRIES):
+        with forked_generators(seed):
+            generators = GeneratorStates.now()
+            fingerprints.add(take_fingerprint(find_tensors(read())))
+            if len(fingerprints) > 1 or (seed > 0 and not generators.have_advanced()):
+                break
+    return len(fingerprints) > 1

@@ -1,0 +1,66 @@
+"""Passes one batch through the user's model and loss, so that a mistake is reported before any worker starts."""
+
+import warnings
+from collections.abc import Iterable
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Any
+
+import torch
+
+from harness.environment.torch_private import tree_leaves, tree_map
+from harness.errors import UserError
+from harness.inspection.allocations import Allocations
+from harness.problems.dry_runs import cached_on_problem, dry_run_model, on_dry_run_device
+from harness.problems.named.targets import reported
+from harness.problems.users.custom.own_loss import OWN, own_loss
+from harness.state.batch_objects import unwrap_row
+from harness.state.building import unwatched
+
+if TYPE_CHECKING:
+    from harness.problems.users.custom.supervised import Supervised
+
+
+@cached_on_problem
+def try_first_batch(problem: "Supervised", name: str) -> int:
+    """Refuse a model, a dataset and a loss that do not fit together.
+
+    Returns:
+        The bytes of a sample and of the tensors that its forward pass allocates, if batches may grow.
+    """
+    with unwatched():
+        batches = problem._batches(name)
+    allocations = Allocations()
+    with (
+        dry_run_model(problem, seed=problem.seed) as model,
+        warnings.catch_warnings(record=True, action="always") as warned,
+        ExitStack() as stack,
+    ):
+        batch = batches.read([0, len(batches.dataset) - 1])
+        args, kwargs, targets = tree_map(lambda row: unwrap_row(on_dry_run_device(row)), batch)
+        if problem._batches_may_grow:
+            stack.enter_context(allocations).add_tensors([args, kwargs, targets])
+        fix = "correct the model, which must take batches of any size, or choose its arguments with problem.inputs"
+        with reported(f"problem.model fails on {describe_shapes([args, kwargs])} from {batches.field}", fix):
+            loss, outputs = own_loss(model, args, kwargs) if problem.loss_ == OWN else (None, model(*args, **kwargs))
+        pair = f"outputs {describe_shapes(outputs)} and targets {describe_shapes(targets)}"
+        with reported(f"problem.loss fails on {pair}", "name a loss that accepts these shapes"):
+            loss = problem.objective(outputs, targets) if loss is None else loss
+    if has_broadcast(warned):
+        raise UserError(f"problem.loss would broadcast {pair}: give them one shape, such as with nn.Flatten(0)")
+    if not (isinstance(loss, torch.Tensor) and loss.dim() == 0 and loss.requires_grad):
+        rule = "must return the loss of a batch, as a scalar that depends on a trainable parameter"
+        raise UserError(f"problem.loss {rule}, got {describe_shapes(loss)}")
+    return allocations.num_bytes // 2
+
+
+def has_broadcast(warned: Iterable[warnings.WarningMessage]) -> bool:
+    """Return whether one of torch's losses has warned that its outputs and its targets differ in shape."""
+    return any("due to broadcasting" in str(warning.message) for warning in warned)
+
+
+def describe_shapes(values: Any) -> str:
+    """Return the dtypes and shapes of nested tensors, for an error message."""
+    texts = []
+    for leaf in tree_leaves(values):
+        texts.append(f"{leaf.dtype}{[*leaf.shape]}" if torch.is_tensor(leaf) else f"{leaf!r:.80}")
+    return ", ".join(texts).replace("torch.", "")

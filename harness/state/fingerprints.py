@@ -1,0 +1,51 @@
+"""Tells whether a value has changed, without keeping a copy of it."""
+
+import io
+import threading
+import zlib
+from collections.abc import Collection
+from typing import Any
+
+import cloudpickle
+import numpy as np
+import torch
+from torch.utils.data import Dataset
+from torch.utils.hooks import RemovableHandle
+
+from harness.state.lazy_copies import is_ordinary
+
+_WITHOUT_STATE = (io.IOBase, type(threading.Lock()), type(threading.RLock()), RemovableHandle, Dataset, np.memmap)
+
+
+def take_fingerprint(value: Any, elsewhere: Collection[int] = ()) -> int:
+    """Return a number that changes when the value does. It holds only in this process.
+
+    Args:
+        elsewhere: the ids of objects that are watched by themselves, so that a reference to one never changes.
+    """
+    if type(value) in (type(None), bool, int, float, str):
+        return hash(repr(value))
+    stream = io.BytesIO()
+    try:
+        _Pickler(stream, elsewhere).dump(value)
+    except Exception:  # pickling runs the user's code, and fails on objects such as connections
+        return id(value)
+    return hash(stream.getvalue())
+
+
+class _Pickler(cloudpickle.Pickler):
+    def __init__(self, stream: io.BytesIO, elsewhere: Collection[int]) -> None:
+        super().__init__(stream)
+        self._elsewhere = elsewhere
+
+    def reducer_override(self, value: Any) -> Any:
+        """Write a short text in place of a tensor, and of an object whose changes do not count."""
+        if id(value) in self._elsewhere or isinstance(value, _WITHOUT_STATE):
+            return str, (id(value),)
+        if isinstance(value, torch.Generator):
+            value = value.get_state()
+        if not is_ordinary(value):
+            return super().reducer_override(value)
+        # NumPy gets a copy, since the original could share its memory no longer (lazy_copies.py).
+        values = torch.empty(value.numel(), dtype=value.dtype, device="cpu").copy_(value.detach().flatten())
+        return str, (f"{value.dtype} {value.shape} {zlib.crc32(values.view(torch.uint8).numpy().data)}",)

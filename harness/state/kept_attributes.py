@@ -1,0 +1,171 @@
+"""Lists the attributes of a loss or a model, and undoes the changes that a forward pass makes to them.
+
+Containers and helper objects are restored in place, since a hook may refer to them. Tensors are replaced by copies for
+the time being, since autograd may still need what the pass writes into them.
+"""
+
+import copy
+import itertools
+import sys
+import warnings
+from collections import deque
+from collections.abc import Mapping
+from contextlib import ExitStack, suppress
+from types import SimpleNamespace
+from typing import Any, NamedTuple, Self
+
+import numpy as np
+import torch
+from torch import nn
+from torch.utils.data import Dataset
+
+from harness.environment.torch_private import _disable_current_modes
+from harness.libraries import LIBRARIES
+from harness.rules import Component
+from harness.state.lazy_copies import copy_lazily
+
+_OF_EVERY_MODULE = frozenset(vars(nn.Module())) - {"training"}
+_SEARCHED_ITEMS = 1000  # a longer container is restored, but its items are taken for constants
+_COPIED_BYTES = 2**20  # larger arrays, nested tensors, and parameters that cannot be copied lazily are not restored
+
+
+def list_owners(root: Any, name: str) -> dict[str, Any]:
+    """Return an object and its submodules, by their paths. The object's own path is `name`."""
+    if not isinstance(root, nn.Module):
+        return {name: root}
+    modules = root.named_modules(prefix=name)
+    return {path: module for path, module in modules if not isinstance(module, torch.jit.ScriptModule)}
+
+
+def locate_attributes(owner: Any, tensors_too: bool = True) -> dict[str, dict[str, Any]]:
+    """Return the dict that holds each attribute of an object. With `tensors_too`, buffers and parameters count."""
+    table = getattr(owner, "__dict__", {})
+    if not isinstance(owner, nn.Module):
+        return dict.fromkeys(table, table)
+    tables = {name: table for name in table if name not in _OF_EVERY_MODULE}
+    if tensors_too:
+        tables |= dict.fromkeys(owner._buffers, owner._buffers) | dict.fromkeys(owner._parameters, owner._parameters)
+    return tables
+
+
+def refill_(container: Any, content: Any) -> None:
+    """Replace the items of a list, a deque, a dict or a set. Another thread may be reading those that stay."""
+    if isinstance(container, list):
+        container[:] = content
+    elif isinstance(container, dict):
+        if list(container) != list(content):
+            container.clear()
+        for key, item in content.items():
+            container[key] = item
+    elif isinstance(container, set):
+        container &= content
+        container |= content
+    else:
+        container.clear()
+        container.extend(content)
+
+
+class _Kept(NamedTuple):
+    table: dict[str, Any]
+    value: Any
+    undo: ExitStack  # restores what lies inside the value
+
+
+class KeptAttributes:
+    """A context after which some objects have the attributes that they had before it.
+
+    Args:
+        owners: the result of `list_owners`.
+        tensors_too: whether buffers and parameters are restored too.
+    """
+
+    def __init__(self, owners: Mapping[str, Any], tensors_too: bool = True) -> None:
+        self._owners = owners
+        self._tensors_too = tensors_too
+        self._kept: dict[tuple[str, str], _Kept] = {}
+        self._lent = {id(owner): owner for owner in owners.values()}  # what the block gets, by the original's id
+
+    def __enter__(self) -> Self:
+        with _disable_current_modes():
+            for path, owner in self._owners.items():
+                for name, table in locate_attributes(owner, self._tensors_too).items():
+                    kept = self._kept[path, name] = _Kept(table, table[name], ExitStack())
+                    table[name] = self._lend(kept.value, kept.undo)
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        attributes = set(self._kept)
+        for path, owner in self._owners.items():
+            attributes.update((path, name) for name in locate_attributes(owner, self._tensors_too))
+        for path, name in attributes:
+            self.restore(path, name)
+
+    def restore(self, path: str, name: str) -> None:
+        """Restore one attribute now, or delete it if it is new."""
+        kept = self._kept.get((path, name))
+        if kept is None:
+            del locate_attributes(self._owners[path])[name][name]
+        else:
+            kept.table[name] = kept.value
+            kept.undo.close()
+
+    def _lend(self, value: Any, undo: ExitStack) -> Any:
+        """Return the object that the block gets in place of a value, and note how its changes are undone."""
+        if isinstance(value, str | int | float | None):
+            return value
+        if id(value) not in self._lent:
+            self._lent[id(value)] = self._copy(value)
+            self._keep_contents(value, undo)
+        return self._lent[id(value)]
+
+    def _copy(self, value: Any) -> Any:
+        """Return a copy of a value that cannot be restored in place, and any other value as it is."""
+        if type(value) is torch.Tensor:
+            return value.clone()
+        if type(value) is nn.Parameter and self._tensors_too and not value.requires_grad:
+            values = copy_lazily(value)
+            if values is None and not _is_large(value):
+                values = value.clone()
+            if values is not None:
+                parameter = nn.Parameter(values, requires_grad=False)
+                vars(parameter).update(vars(value))
+                return parameter
+        if type(value) is itertools.count:
+            with suppress(TypeError), warnings.catch_warnings(action="ignore"):  # Python 3.14 cannot copy it
+                return copy.copy(value)
+        return value
+
+    def _keep_contents(self, value: Any, undo: ExitStack) -> None:
+        if type(value) is np.ndarray and value.flags.writeable and value.nbytes <= _COPIED_BYTES:
+            undo.callback(np.copyto, value, value.copy())
+        elif type(value) is tuple:
+            for item in value[:_SEARCHED_ITEMS]:
+                if not torch.is_tensor(item):
+                    self._lend(item, undo)
+        elif isinstance(value, list | deque | dict | set) and type(value).__module__ in ("builtins", "collections"):
+            undo.callback(refill_, value, copy.copy(value))
+            if len(value) <= _SEARCHED_ITEMS and not isinstance(value, set):
+                for key in list(value) if isinstance(value, dict) else range(len(value)):
+                    if not (torch.is_tensor(value[key]) and _is_large(value[key])):
+                        value[key] = self._lend(value[key], undo)
+        elif _is_helper(value):
+            self._lend(vars(value), undo)
+
+
+def _is_large(tensor: torch.Tensor) -> bool:
+    return not nn.parameter.is_lazy(tensor) and tensor.numel() * tensor.itemsize > _COPIED_BYTES
+
+
+def _is_helper(value: Any) -> bool:
+    """Return whether an object's attributes are state. Those of a library's logger or file must not be put back."""
+    kind = type(value)
+    if kind is SimpleNamespace:
+        return True
+    if (
+        kind.__module__ in sys.builtin_module_names
+        or isinstance(value, type | Dataset | Component)
+        or not kind.__dictoffset__
+    ):
+        return False
+    file = getattr(sys.modules.get(kind.__module__), "__file__", None) or ""
+    return hasattr(kind, "load_state_dict") or not file.startswith(LIBRARIES)

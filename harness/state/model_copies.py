@@ -1,0 +1,160 @@
+"""Gives each use a model of its own, although the user's function may return the same layers every time.
+
+A script may have `def get_model(): return model`, or make a backbone when it is imported. Ranks, baselines and
+evaluations would then overwrite each other's weights. So they get copies, and the original stays untouched.
+`harness/problems/assumptions/shared_layers.py` tests whether a copy trains as the original does.
+"""
+
+import copy
+import weakref
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar
+from types import CellType, FunctionType
+from typing import Any
+
+from torch import nn
+
+from harness.environment.torch_private import _disable_current_modes
+from harness.state.buffers import kept_buffers
+from harness.state.deferred.model import bytes_of
+from harness.state.deferred.recording import Recording
+from harness.state.kept_attributes import locate_attributes
+from harness.state.lazy_copies import copy_lazily, is_ordinary
+from harness.state.random_streams import forked_generators
+
+_SHARED = "shared by two builds"
+_UNCOPIED = ("copies train differently",)
+_HOOKS = ("_forward_pre_hooks", "_forward_hooks", "_backward_pre_hooks", "_backward_hooks")
+_lent: ContextVar[ExitStack | None] = ContextVar("restores the originals that are lent", default=None)
+
+
+class ModelCopies:
+    """Calls the functions that make a problem's model, and remembers whether their results must be copied.
+
+    Args:
+        results: the dict in which that is stored.
+        large_bytes: the size from which two models are not kept in memory at once.
+    """
+
+    def __init__(self, results: dict[tuple, Any], large_bytes: int) -> None:
+        self._results = results
+        self._large_bytes = large_bytes
+
+    @property
+    def shared(self) -> list[str]:
+        """The names of the tensors and layers that two builds have had in common."""
+        return [name for key, names in self._results.items() if key[0] == _SHARED for name in names]
+
+    @property
+    def has_given_up(self) -> bool:
+        """Whether all uses get the original."""
+        return _UNCOPIED in self._results
+
+    def give_up(self) -> None:
+        """Let all further uses get the original."""
+        self._results[_UNCOPIED] = True
+
+    def build(self, make: Callable[[], nn.Module], name: str) -> nn.Module:
+        """Return the result of the function with this name, or a copy if two of its results share something."""
+        if (_SHARED, name) in self._results:
+            model = make()
+        else:
+            model, self._results[_SHARED, name] = self._make_twice(make)
+        if self.has_given_up or not self._results[_SHARED, name]:
+            return model
+        lent = _lent.get()
+        if lent is None:
+            return _copy_model(model)
+        lent.enter_context(kept_buffers(model, dict(model.named_parameters())))
+        return model
+
+    def _make_twice(self, make: Callable[[], nn.Module]) -> tuple[nn.Module, tuple[str, ...]]:
+        """Return the second of two models, and the names of the parts that it shares with the first."""
+        with forked_generators():
+            first = make()
+        if not isinstance(first, nn.Module):  # a later check refuses it
+            return first, ()
+        earlier = weakref.WeakValueDictionary({_identify(part): part for _, part in _list_parts(first)})
+        if sum(map(bytes_of, first.parameters())) >= self._large_bytes:
+            del first
+        second = make()
+        return second, tuple(name for name, part in _list_parts(second) if _identify(part) in earlier)
+
+
+@contextmanager
+def lend_originals() -> Iterator[None]:
+    """Run a block that gets the original models. Their tensors and attributes are restored afterwards."""
+    with ExitStack() as undo:
+        undo.callback(_lent.reset, _lent.set(undo))
+        yield
+
+
+def _list_parts(model: nn.Module) -> Iterator[tuple[str, Any]]:
+    """Yield what a use may change: the parameters, the buffers, and the layers whose mode matters, such as dropout."""
+    yield from model.named_parameters()
+    yield from model.named_buffers()
+    for name, module in model.named_modules():
+        forward = vars(type(module)).get("forward")
+        if isinstance(forward, FunctionType) and "training" in forward.__code__.co_names:
+            yield name, module
+
+
+def _identify(part: Any) -> int:
+    """Return an address. That of a trainable parameter is its memory's, which each `nn.Parameter(tensor)` shares."""
+    with _disable_current_modes():
+        return (is_ordinary(part) and part.requires_grad and part.data_ptr()) or id(part)
+
+
+def _copy_model(model: nn.Module) -> nn.Module:
+    """Return a deep copy whose hooks refer to the copy. Frozen parameters take no memory until they are written to."""
+    copies = _copy_frozen_parameters(model) | _find_uncopyable_attributes(model)  # by the id of the original
+    copied = copy.deepcopy(model, copies)
+    for original, parameter in zip(model.parameters(), copied.parameters(), strict=True):
+        if is_ordinary(original):  # torch copies neither a parameter's attributes nor its hooks
+            vars(parameter).update(vars(original))
+            for hook in (original._backward_hooks or {}).values():
+                parameter.register_hook(_rebind(hook, copies))
+    for module in copied.modules():
+        for table in (vars(module), *(vars(module).get(name, {}) for name in _HOOKS)):
+            table.update({key: _rebind(value, copies) for key, value in table.items()})
+    return copied
+
+
+def _copy_frozen_parameters(model: nn.Module) -> dict[int, Any]:
+    copies: dict[int, Any] = {}
+    with _disable_current_modes() as modes:
+        if any(isinstance(mode, Recording) for mode in modes):  # the tensors may have no values yet
+            return copies
+        for parameter in model.parameters():
+            values = None if parameter.requires_grad else copy_lazily(parameter)
+            if values is not None:
+                copies[id(parameter)] = nn.Parameter(values, requires_grad=False)
+    return copies
+
+
+def _find_uncopyable_attributes(model: nn.Module) -> dict[int, Any]:
+    """Return the values that all copies have to share, such as locks and open files, by their ids."""
+    skipped = {id(part): part for part in (*model.modules(), *model.parameters(), *model.buffers())}
+    uncopyable = {}
+    for module in model.modules():
+        for name, table in locate_attributes(module, tensors_too=False).items():
+            try:
+                copy.deepcopy(table[name], skipped)
+            except Exception:  # copying runs the user's code
+                uncopyable[id(table[name])] = table[name]
+    return uncopyable
+
+
+def _rebind(value: Any, copies: dict[int, Any]) -> Any:
+    """Return a closure with the copies of its variables, and any other value as it is. `deepcopy` leaves closures."""
+    if not isinstance(value, FunctionType) or value.__closure__ is None:
+        return value
+    cells = []
+    for cell in value.__closure__:
+        is_copied = cell != CellType() and id(cell.cell_contents) in copies  # a cell may be empty
+        cells.append(CellType(copies[id(cell.cell_contents)]) if is_copied else cell)
+    function = FunctionType(value.__code__, value.__globals__, value.__name__, value.__defaults__, tuple(cells))
+    function.__kwdefaults__ = value.__kwdefaults__
+    vars(function).update(vars(value))
+    return function

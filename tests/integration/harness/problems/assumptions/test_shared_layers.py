@@ -1,0 +1,110 @@
+"""A model that is made once, as a script makes it at import, trains as in a plain loop or is refused."""
+
+import copy
+import threading
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+import torch
+from own_losses import by_pytorch, padded, problem_of, tagger, tokens
+from own_models import by_twinclock, checked
+from safetensors.torch import load_file
+from small_study import run_study, write_study
+from torch import nn
+
+from harness.errors import UserError
+from harness.problems.base import Problem
+
+FACTORIES: list[Callable[[], nn.Module]] = []
+
+
+def call_factory() -> nn.Module:
+    return FACTORIES[-1]()
+
+
+def problem_with(factory: Callable[[], nn.Module], loss: Callable = tokens) -> Problem:
+    FACTORIES.append(factory)
+    return problem_of(f"{__name__}.call_factory", padded(), loss)
+
+
+class Hooked(nn.Module):
+    """Adds the outputs of its first layer, which a closure catches, to its scores. It also holds a lock."""
+
+    def __init__(self, backbone: nn.Sequential) -> None:
+        super().__init__()
+        self.backbone = backbone
+        self.lock = threading.Lock()
+        backbone[0].register_forward_hook(lambda layer, inputs, outputs: setattr(self, "embedded", outputs))
+
+    def forward(self, inputs: torch.Tensor) -> torch.Tensor:
+        return self.backbone(inputs) + self.embedded
+
+
+class Unhooked(nn.Sequential):
+    def forward(self, inputs: torch.Tensor) -> torch.Tensor:
+        return super().forward(inputs) + self[0](inputs)
+
+
+@pytest.mark.parametrize("algorithm", ["all_reduce", pytest.param("fsdp", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("shared", ["model", "backbone", "frozen backbone", "memory"])
+def test_each_use_gets_a_copy_of_the_untouched_model(shared: str, algorithm: str) -> None:
+    model = tagger()
+    model[0].requires_grad_(shared != "frozen backbone")
+    initial = copy.deepcopy(model)
+
+    def make_model() -> nn.Module:
+        table = nn.Embedding.from_pretrained(model[0].weight.data, freeze=False) if shared == "memory" else model[0]
+        return model if shared == "model" else nn.Sequential(table, *copy.deepcopy(model[1:]))
+
+    trained = by_twinclock(problem_with(make_model), f"algorithm={algorithm}")
+    torch.testing.assert_close(trained, by_pytorch(initial, padded(), tokens))
+    torch.testing.assert_close(model.state_dict(), initial.state_dict(), rtol=0, atol=0)
+    assert all(module.training for module in model.modules())
+
+
+def test_the_hooks_of_a_copy_refer_to_the_copy() -> None:
+    model = Hooked(tagger())
+    trained = by_twinclock(problem_with(lambda: model), "algorithm=all_reduce")
+    expected = by_pytorch(Unhooked(*tagger()), padded(), tokens)
+    torch.testing.assert_close([*trained.values()], [*expected.values()])
+
+
+def test_a_loss_that_reads_the_original_is_refused_in_a_simulation() -> None:
+    model = tagger()
+
+    def penalized(scores: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
+        return tokens(scores, labels, reduction="sum") + 1e-3 * model[1].weight.square().sum()
+
+    with pytest.raises(UserError, match=r"same parameter 0\.weight.*global variable"):
+        checked(problem_with(lambda: model, penalized), "algorithm=all_reduce")
+
+
+PENALIZED = """
+import torch
+torch.manual_seed(0)
+model = torch.nn.Linear(4, 1)
+inputs = torch.randn(64, 4)
+def Net():
+    return model
+def dataset():
+    return torch.utils.data.TensorDataset(inputs, inputs[:, :1])
+def criterion(outputs, targets):
+    return (outputs - targets).square().mean() + model.weight.square().sum()
+"""
+
+
+@pytest.mark.slow
+def test_real_workers_train_their_own_originals_with_a_caveat(tmp_path: Path) -> None:
+    write_study(tmp_path, PENALIZED)
+    summary = run_study(tmp_path, "hardware=cpu algorithm.learning_rate=0.1")
+    assert "the initial loss may be wrong" in summary["run/warning"]
+    script: dict = {}
+    exec(PENALIZED, script)
+    optimizer = torch.optim.SGD(script["model"].parameters(), 0.1)
+    inputs, targets = script["dataset"]().tensors
+    for _ in range(2):
+        optimizer.zero_grad()
+        script["criterion"](script["model"](inputs), targets).backward()
+        optimizer.step()
+    torch.testing.assert_close(load_file(tmp_path / "runs/run/model.safetensors"), dict(script["model"].state_dict()))
