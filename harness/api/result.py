@@ -69,7 +69,7 @@ class Result:
 
         if self._config_dir and self._config_dir not in sys.path:
             sys.path.append(self._config_dir)
-        return trained_model(self.folder, self.config)
+        return trained_model(self.folder, self.config, Record(self.folder).manifest())
 
     @property
     def figures(self) -> dict[str, go.Figure]:

@@ -14,7 +14,6 @@ from harness.api.pickling import protect_classes
 from harness.core.checkpoints.export import checkpoint_at, export, is_of_format_1
 from harness.errors import UserError
 from harness.problems.sample_sketch import warn_about_callers_samples
-from harness.records.record import Record
 from harness.runner.checkpoint_weights import load_format_1
 from harness.settings.build import build
 from harness.settings.from_environment import read_again
@@ -22,10 +21,13 @@ from harness.state.random_streams import forked_generators
 from harness.state.weights import FILE, file_in, load_weights_
 
 
-def trained_model(folder: Path, config: Mapping[str, Any]) -> nn.Module:
+def trained_model(folder: Path, config: Mapping[str, Any], manifest: Mapping[str, Any] | None = None) -> nn.Module:
     """Return the model of a run's problem, with its final weights or those of its last finite checkpoint.
 
     No random generator, class or model of the caller's is changed.
+
+    Args:
+        manifest: the run's manifest, if the caller is to be warned of other data than the run's.
     """
     checkpoint = checkpoint_at(folder)
     if checkpoint is None and not file_in(folder).exists():
@@ -33,7 +35,7 @@ def trained_model(folder: Path, config: Mapping[str, Any]) -> nn.Module:
         raise UserError(f"{folder} has no {FILE} and no checkpoint: {leaves}")
     with forked_generators(), protect_classes():
         problem = build(OmegaConf.create(read_again(config, "problem")), "problem")
-        warning = warn_about_callers_samples(problem, Record(folder).manifest())
+        warning = warn_about_callers_samples(problem, manifest or {})
         if checkpoint is not None and is_of_format_1(checkpoint):
             model = load_format_1(problem, checkpoint)
         else:

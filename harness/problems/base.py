@@ -280,6 +280,11 @@ class Problem(Component, ABC):
         """Whether the loss runs code from outside this project, which may be random only for some samples."""
         return not is_ours(type(self).__module__)
 
+    @property
+    def _has_users_script(self) -> bool:
+        """Whether the user has written the code of the model or the data, so that `assumptions` must be tested."""
+        return self.runs_user_code
+
     @cached_property
     def traits(self) -> Traits:
         """The model's properties that one dry run reveals, such as unused parameters; defaults for fake tensors.

@@ -48,7 +48,7 @@ def warn_about_other_samples(problem: Problem) -> str:
 def describe_samples(problem: Problem) -> dict[str, Any]:
     """Return the entry of a run's manifest with which a later process compares its data; none without a sketch."""
     sketch = get_dry_run_results(problem).get((keep_sketch.__name__,))
-    if not sketch:
+    if not (sketch and problem._has_users_script):
         return {}
     hash_seed = get_seed_environment()[VARIABLE]
     return {MANIFEST_KEY: {"sums": sketch, "num_samples": problem.num_samples, "hash_seed": hash_seed}}

@@ -55,7 +55,7 @@ def find_changed_attributes(problem: Problem) -> ChangedAttributes:
 @cached_on_problem
 def _try_attributes(problem: Problem) -> tuple:
     """Return the fields of `ChangedAttributes` as plain values, which ranks on other hosts can be sent."""
-    if problem.is_fake or not problem.runs_user_code:
+    if problem.is_fake or not problem._has_users_script:
         return ()
     _ = problem.loss_terms  # its dry runs must not run inside this one
     # The user's code may raise anything, and training reports the errors that matter.

@@ -65,7 +65,8 @@ def load_data(setup: Setup) -> Findings:
 
 def sketch_samples(setup: Setup) -> list[str]:
     """Sketch some samples, with which real workers and `result.model` compare the data of their own processes."""
-    keep_sketch(setup.problem)
+    if setup.hardware.kind == "real" or setup.problem._has_users_script:
+        keep_sketch(setup.problem)
     return []
 
 

@@ -15,8 +15,8 @@ from harness.problems.streams.division import GIVE_A_SEED
 from harness.problems.streams.sketch import measure_copies
 from harness.problems.streams.stream import Stream
 from harness.records.metrics import Row, Summary
-from harness.runner.checks.assumptions import list_code_caveats
 from harness.runner.data_turns import warn_about_unfinished_files
+from harness.runner.evaluation.code_caveats import list_code_caveats
 from harness.runner.evaluation.vanished_rate import describe_vanished_rate
 from harness.runner.program.stream_division import divide_stream, get_stream, is_divided
 from harness.runner.setup import Setup

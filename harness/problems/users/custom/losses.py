@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from contextvars import ContextVar
-from functools import cached_property, partial
+from functools import partial
 from typing import Any
 
 import torch
@@ -48,6 +48,7 @@ class Losses:
         with _disable_current_modes() if is_fake else nullcontext():
             self.first = self._build_copy()
         self._is_shared = is_fake or not may_have_state(self.first)
+        self._evaluated: Callable | None = None  # a copy of its own, since evaluations run in another thread
 
     def build_for_rank(self) -> RankLoss | None:
         """Return a new copy for a rank to train with; None if all ranks can share one."""
@@ -57,7 +58,7 @@ class Losses:
         """Return the loss if the setting names an object with state, or a function that always returns the same."""
         if isinstance(self.first, partial):
             return self.first.func if may_have_state(self.first.func) else None
-        return self.first if not self._is_shared and self._evaluated is self.first else None
+        return self.first if not self._is_shared and self._get_evaluated() is self.first else None
 
     def compute(self, outputs: Any, targets: Any) -> torch.Tensor:
         """Return the loss of a batch. Only a rank that trains changes the state of its copy."""
@@ -73,18 +74,19 @@ class Losses:
         if rank_loss is not None and rank_loss.setting == self._setting and rank_loss.device.type == self._device.type:
             yield rank_loss.function
         elif loss_trains is not None:
-            with keep_state(self._evaluated):
-                if isinstance(self._evaluated, nn.Module) and not loss_trains:
-                    self._evaluated.eval()
-                yield self._evaluated
+            loss = self._get_evaluated()
+            with keep_state(loss):
+                if isinstance(loss, nn.Module) and not loss_trains:
+                    loss.eval()
+                yield loss
         else:
             with keep_state(self.first):
                 yield self.first
 
-    @cached_property
-    def _evaluated(self) -> Callable:
-        """The copy for evaluations, which run in another thread."""
-        return outside_of_loss(self._build_copy)
+    def _get_evaluated(self) -> Callable:
+        if self._evaluated is None:
+            self._evaluated = outside_of_loss(self._build_copy)
+        return self._evaluated
 
     def _build_copy(self) -> Callable:
         node = imported(self._setting, "problem.loss")

@@ -129,6 +129,11 @@ class CausalLM(NextToken):
     def runs_user_code(self) -> bool:
         return True
 
+    @property
+    @override
+    def _has_users_script(self) -> bool:
+        return super().runs_user_code  # true only for a user's subclass
+
     @override
     def build_model(self, device: torch.device, seed: int) -> nn.Module:
         if self.fake and device.type != "meta":

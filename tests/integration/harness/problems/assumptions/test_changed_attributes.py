@@ -8,7 +8,7 @@ from own_losses import padded, problem_of, tagger, tokens
 from torch import nn
 
 from harness.problems.assumptions.changed_attributes import find_changed_attributes
-from harness.runner.checks.assumptions import list_code_caveats
+from harness.runner.evaluation.code_caveats import list_code_caveats
 
 
 class Stateful(nn.Module):

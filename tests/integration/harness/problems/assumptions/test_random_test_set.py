@@ -9,7 +9,7 @@ from torch import nn
 from torch.nn.functional import cross_entropy, one_hot
 from torch.utils.data import TensorDataset, default_collate
 
-from harness.runner.checks.assumptions import list_code_caveats
+from harness.runner.evaluation.code_caveats import list_code_caveats
 
 FEATURES = torch.randn(48, CLASSES, dtype=torch.float64, generator=torch.Generator().manual_seed(0))
 LABELS = FEATURES.argmax(1)

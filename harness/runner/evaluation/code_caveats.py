@@ -1,0 +1,53 @@
+"""Words the caveats about a user's code, from the dry runs of `harness/problems/assumptions`."""
+
+from collections.abc import Iterator
+
+from harness.problems.assumptions.changed_attributes import ChangedAttributes, find_changed_attributes
+from harness.problems.base import Problem
+from harness.problems.users.custom.supervised import Supervised
+from harness.state.loss_state import LOSS_PATH
+from harness.terminal.caveats import Caveat
+
+NEW_MODEL = "make new layers in each call, and let the model return all that the loss needs"
+
+
+def list_code_caveats(problem: Problem) -> list[Caveat]:
+    """Return the reasons why the run's metrics may differ from those of the user's own training loop."""
+    caveats = []
+    sharing = describe_sharing(problem)
+    if sharing:
+        caveats.append(Caveat("evaluation", f"{sharing}, so the initial loss may be wrong", NEW_MODEL))
+    caveats += _describe_attributes(find_changed_attributes(problem))
+    setting = problem.find_random_test_setting() if isinstance(problem, Supervised) else ""
+    if setting:
+        sentence = f"problem.{setting} is random, so eval/* are measured on augmented test samples"
+        fix = "give the test set no random transform"
+        if setting == "collate_fn":
+            fix = "set problem.test_collate_fn, for example to torch.utils.data.default_collate"
+        caveats.append(Caveat("evaluation", sentence, fix))
+    return caveats
+
+
+def _describe_attributes(attributes: ChangedAttributes) -> Iterator[Caveat]:
+    of_model = " and ".join(name for name in attributes.missed if not name.startswith(LOSS_PATH))
+    if of_model:
+        sentence = f"training changes {of_model}, but the evaluated and the saved model lack that change"
+        yield Caveat("evaluation", sentence, "keep such state in a tensor, with register_buffer")
+    changed = [name for name in attributes.changed if name.startswith(LOSS_PATH)]
+    of_loss = " and ".join(name for name in changed if name in attributes.missed)
+    if changed and attributes.is_loss_shared:
+        sentence = f"training changes {changed[0]}, and the baselines and all ranks in one process share that loss"
+        yield Caveat("state", f"{sentence}, so the result may be wrong", "let problem.loss name its class")
+    elif of_loss:
+        sentence = f"training changes {of_loss}, but the loss is evaluated in its initial state"
+        yield Caveat("evaluation", sentence, "move that state into a buffer of the model, or ignore it in eval mode")
+
+
+def describe_sharing(problem: Problem) -> str:
+    """Return a sentence if all uses get the same trainable parameter; else ""."""
+    copies = problem._model_copies
+    for name in copies.shared if copies.has_given_up else ():
+        if name in problem.traits.shapes:
+            same = f"each call that makes the model returns the same parameter {name}"
+            return f"{same}, and a copy gets other gradients, as when your code reads the model from a global variable"
+    return ""
