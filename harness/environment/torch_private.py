@@ -25,6 +25,7 @@ NEEDS = {  # feature -> module -> names in it; "old|new" is a name that differs 
         "torch.utils._python_dispatch": "TorchDispatchMode _disable_current_modes",
         "torch.utils._pytree": "TreeSpec tree_leaves tree_map tree_map_only tree_structure tree_unflatten",
     },
+    "wandb in a GPU's backward pass": {"torch": "_C._is_key_in_tls _C._get_obj_in_tls"},
     "a large model": {"torch._C": "_swap_tensor_impl", "torch": "Tensor._make_subclass nn.Module._apply"},
     "a group of real processes": {
         "torch": "autograd.Variable._execution_engine _C._DisableTorchDispatch "

@@ -60,21 +60,14 @@ class Stream(nullcontext):
 @cache
 def show_gpus():
     """Give this process its GPUs, for good."""
-    torch.ones(1, requires_grad=True).sum().backward()  # or the first backward pass would start a thread for each GPU
     gpu, stream = SimpleNamespace(name="Pretended", capability=9.0, num_multiprocessors=132), Stream()
     os.environ.pop(VISIBLE, None)
     driver = Driver(gpu, MEMORY_BYTES, COUNT)
     driver.load()
     functions.install(functions.devices(driver, lambda: None) | functions.memory(driver, lambda: None))
     functions.install(functions.random_numbers(driver, seed=0))
-    choose = torch.cuda.set_device
-
-    def set_device(device):
-        torch.autograd.set_multithreading_enabled(False)  # in the thread that trains
-        choose(device)
-
     own = {"Event": Event, "Stream": Stream, "stream": nullcontext, "current_stream": lambda device=None: stream}
-    own |= {"synchronize": pretended_nccl.synchronize, "is_current_stream_capturing": bool, "set_device": set_device}
+    own |= {"synchronize": pretended_nccl.synchronize, "is_current_stream_capturing": bool}
     vars(torch.cuda).update(own)
     torch.accelerator.current_stream = own["current_stream"]
     patches.apply(driver.native)

@@ -24,6 +24,7 @@ _FUNCTIONS = ("log", "use_artifact", "use_model", *WITHOUT_EFFECT)  # `wandb.fin
 _receiver: ContextVar[Receiver | None] = ContextVar("the receiver of wandb's calls", default=None)
 _of_ranks: list[Receiver] = []  # the receivers of the ranks that are running in this process
 _lock = threading.RLock()
+_CALLERS_CONTEXT = "context"  # under this key, torch gives autograd's threads the context variables of `backward()`
 
 
 @contextmanager
@@ -46,8 +47,15 @@ def send_calls_to(receiver: Receiver, is_rank: bool = False) -> Iterator[None]:
 
 
 def get_receiver() -> Receiver | None:
-    """Return the receiver of the innermost block of `send_calls_to`, or None outside of them."""
-    return _receiver.get()
+    """Return the receiver of the innermost block of `send_calls_to`, or None outside of them.
+
+    A GPU's backward pass runs in a thread of autograd, which has the receiver of the thread that waits for it.
+    """
+    receiver = _receiver.get()
+    native: Any = sys.modules.get("torch._C")
+    if receiver is None and hasattr(native, "_is_key_in_tls") and native._is_key_in_tls(_CALLERS_CONTEXT):
+        return native._get_obj_in_tls(_CALLERS_CONTEXT).get(_receiver)
+    return receiver
 
 
 def route_wandb() -> None:
@@ -73,7 +81,7 @@ def _route(wandb: ModuleType) -> None:
             return
         if "run" in names:  # wandb also sets this, and all other names again, when a real run has finished
             _replace_names(names)
-    if receiver := _receiver.get():
+    if receiver := get_receiver():
         receiver.prepare()
 
 
@@ -134,7 +142,7 @@ def _select_numbers(data: Any) -> dict[str, Any]:
 
 def _find_attribute(original: Callable[[str], Any] | None, name: str) -> Any:
     if name == "run":
-        return _RUN if _receiver.get() is not None or _is_beside_a_rank() else None
+        return _RUN if get_receiver() is not None or _is_beside_a_rank() else None
     if original is None:
         raise AttributeError(f"module 'wandb' has no attribute {name!r}")
     return original(name)
@@ -146,7 +154,7 @@ def _call(name: str, /, *arguments: Any, **options: Any) -> Any:
 
 def _init(original: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
     """Begin a real run only before training, where a user's code may need one to fetch its data."""
-    receiver = _receiver.get()
+    receiver = get_receiver()
     if receiver is not None and receiver.records and sys.modules["wandb"].run is _RUN:
         return _RUN.init(*arguments, **options)
     token = _receiver.set(None)
@@ -160,7 +168,7 @@ def _init(original: Callable[..., Any], /, *arguments: Any, **options: Any) -> A
 
 
 def _find_receiver() -> Receiver:
-    receiver = _receiver.get()
+    receiver = get_receiver()
     if receiver is None:
         return RefusingReceiver() if _is_beside_a_rank() else EARLY
     return receiver if receiver is EARLY or receiver.pid == os.getpid() else RefusingReceiver()

@@ -7,8 +7,8 @@ from types import ModuleType
 
 import pytest
 from calling_wandb import ALGORITHM, PROBLEM
-from commands import ROOT, command
-from small_study import run_study, write_study
+from commands import ROOT, command, python
+from small_study import CHOICES, run_study, write_study
 
 from harness.core.user_logs.logged import read_logged
 from harness.environment.wandb_calls.receivers import EarlyReceiver, print_note
@@ -29,6 +29,24 @@ def criterion(outputs, targets):
     run.log({"by_run": 2})
     wandb.summary["best"] = 3
     return (outputs - targets).square().mean()
+"""
+WITH_HOOK = """
+import threading, torch, wandb
+criterion = torch.nn.MSELoss
+def dataset():
+    return torch.utils.data.TensorDataset(torch.ones(64, 1), torch.ones(64, 1))
+class Net(torch.nn.Linear):
+    def __init__(self):
+        super().__init__(1, 1)
+    def forward(self, inputs):
+        outputs = super().forward(inputs)
+        caller = threading.get_ident()
+        def report(gradient):
+            wandb.log({"norm": gradient.norm(), "in_other_thread": threading.get_ident() != caller})
+            wandb.run.summary["hooked"] = 1
+        if outputs.requires_grad:
+            outputs.register_hook(report)
+        return outputs
 """
 
 
@@ -120,3 +138,13 @@ def test_numbers_reach_both_runs_after_a_leftover_init(tmp_path, hardware):
     summary = run_study(tmp_path, f"hardware={hardware} baseline=none")
     assert (summary["by_module_mean"], summary["by_run_mean"], summary["summary/best"]) == (1, 2, 3)
     assert any(b"by_run" in file.read_bytes() for file in tmp_path.glob("wandb/*/*.wandb"))
+
+
+@pytest.mark.slow
+def test_a_gradients_hook_logs_from_autograds_thread_for_a_gpu(tmp_path):
+    write_study(tmp_path, WITH_HOOK)
+    words = [*CHOICES, *SMALL, "algorithm=ddp", "hardware=gpus", "baseline=none", "hydra.run.dir=run"]
+    done = python(ROOT / "tests/support/pretended_gpus.py", *words, cwd=tmp_path, PYTHONPATH=str(ROOT))
+    assert done.returncode == 0 and "a thread of your own" not in done.stderr, done.stderr
+    summary = json.loads((tmp_path / "run/summary.json").read_text())
+    assert summary["norm_mean"] > 0 and summary["in_other_thread_mean"] == summary["summary/hooked"] == 1
