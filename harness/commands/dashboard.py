@@ -7,10 +7,11 @@ import sys
 from argparse import ArgumentParser
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from harness.commands.dashboard_runs import Tracked, find_baselines, restore_baselines, send_jobs
 from harness.compare.ranking.references import ID, own_id
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import MANIFEST, Skipped, read_runs, with_readable_rows
@@ -27,10 +28,9 @@ from harness.records.record import Record
 from harness.records.tracking import WandB
 from harness.records.tracking.wandb_comparison import write_comparison
 from harness.records.tracking.wandb_content import POSITION, shorten_name
-from harness.records.tracking.wandb_destination import Destination
 from harness.records.tracking.wandb_leet import link_runs
 from harness.records.tracking.wandb_offline import folders as wandb_folders
-from harness.records.tracking.wandb_offline import is_in_project, list_offline, read_name, unsent
+from harness.records.tracking.wandb_offline import list_offline, read_name, unsent
 from harness.records.tracking.wandb_revisions import Revision, revise
 from harness.settings.folders import shown
 from harness.settings.from_environment import with_tracking
@@ -41,28 +41,6 @@ if TYPE_CHECKING:
     from harness.records.tracking.wandb_workspace import ShownReport, Workspace
 
 START_TIME = re.compile(r"\d{4}-\d\d-\d\d_\d\d-\d\d-\d\d-\d{6}")  # the default name of a sweep, which no other one has
-
-
-@dataclass(frozen=True)
-class _Tracked:
-    """A run, and the settings with which it is on W&B.
-
-    Args:
-        is_compared: whether the report has the run. It lacks those that have failed or were interrupted.
-    """
-
-    run: Run
-    settings: WandB
-    is_compared: bool
-
-    @property
-    def id(self) -> str:
-        return self.settings.run_id(self.run.id)
-
-    @property
-    def is_redirected(self) -> bool:
-        """Whether an upload takes the run to another team or project than its files name."""
-        return self.settings.direct_upload() != self.settings
 
 
 def dashboard(paths: Sequence[str]) -> Iterator[str]:
@@ -133,18 +111,18 @@ def _read_unfinished(skipped: Sequence[Skipped]) -> list[Run]:
     return runs
 
 
-def _by_project(runs: Sequence[Run], unfinished: Sequence[Run]) -> list[list[_Tracked]]:
+def _by_project(runs: Sequence[Run], unfinished: Sequence[Run]) -> list[list[Tracked]]:
     """Return the runs that are on W&B, grouped by their project, since a workspace belongs to one."""
-    projects: dict[tuple[str | None, str], list[_Tracked]] = {}
+    projects: dict[tuple[str | None, str], list[Tracked]] = {}
     for number, run in enumerate([*runs, *unfinished]):
         if settings := _find_settings(run.directory, run.manifest):
-            tracked = _Tracked(run, settings, is_compared=number < len(runs))
+            tracked = Tracked(run, settings, is_compared=number < len(runs))
             upload = settings.direct_upload()
             projects.setdefault((upload.entity, upload.project), []).append(tracked)
     return list(projects.values())
 
 
-def _note_unused_variables(tracked: Sequence[_Tracked]) -> Iterator[str]:
+def _note_unused_variables(tracked: Sequence[Tracked]) -> Iterator[str]:
     settings = tracked[0].settings.direct_upload()
     for variable, name in (("WANDB_ENTITY", settings.entity), ("WANDB_PROJECT", settings.project)):
         asked = os.environ.get(variable)
@@ -152,31 +130,11 @@ def _note_unused_variables(tracked: Sequence[_Tracked]) -> Iterator[str]:
             yield f"note: {variable}={asked} does not apply to {counted(len(tracked), 'run')} that named {name}"
 
 
-def _unsent_folders(tracked: Sequence[_Tracked]) -> list[Path]:
+def _unsent_folders(tracked: Sequence[Tracked]) -> list[Path]:
     return list(dict.fromkeys(folder for each in tracked for folder in unsent(each.settings, each.id)))
 
 
-def _find_baselines(tracked: Sequence[_Tracked]) -> dict[str, _Tracked]:
-    """Return the ids of the baselines that are further runs on W&B, each with a run that is compared with it.
-
-    Earlier versions did not log baselines.
-    """
-    jobs_by_baseline: dict[str, _Tracked] = {}
-    for job in tracked:
-        for baseline_id in filter(None, (own_id(job.run), job.run.summary.get(ID))):
-            if baseline_id not in jobs_by_baseline and _is_logged(job.settings, baseline_id):
-                jobs_by_baseline[baseline_id] = job
-    for job in tracked:
-        jobs_by_baseline.pop(job.id, None)
-    return jobs_by_baseline
-
-
-def _is_logged(settings: WandB, baseline_id: str) -> bool:
-    """Return whether a baseline is a run in the project of these settings. Several projects may share a baseline."""
-    return any(is_in_project(settings, folder, baseline_id) for folder in wandb_folders(settings, baseline_id))
-
-
-def _upload_or_keep(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterator[str]:
+def _upload_or_keep(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
     """Upload the workspace if the server has all its runs. Else, or if that fails, write it to a file."""
     if tracked[0].settings.mode == "online" and not _unsent_folders(tracked):
         try:
@@ -187,20 +145,20 @@ def _upload_or_keep(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterat
     yield from _keep_offline(tracked, paths)
 
 
-def _upload(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterator[str]:
+def _upload(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
     from harness.records.tracking import wandb_runs  # noqa: PLC0415 - wandb takes a second to import
 
     settings = replace(tracked[0].settings.direct_upload(), mode="online")
     with wandb_runs.uploading(settings, "the dashboard"):
         destination = wandb_runs.open_destination(settings, not any(job.is_redirected for job in tracked))
         place = f"{destination.entity}/{destination.project}"
-        deleted = _send_jobs(tracked, destination)
+        deleted = send_jobs(tracked, destination)
         kept = [job for job in tracked if job.id not in deleted]
         if not kept:
             fix = "undelete them on the project's overview page"
             raise UserError(f"all runs of {shlex.join(paths)} were deleted in {place}, which refuses their ids: {fix}")
         report = _write_report(kept)
-        others = {run_id: list_offline(job.settings, run_id) for run_id, job in _find_baselines(kept).items()}
+        others = restore_baselines(kept, destination)
         if report:
             others[report.id] = list_offline(kept[0].settings, report.id)
         ids = destination.send_or_replace(others)
@@ -218,20 +176,7 @@ def _upload(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterator[str]:
     yield f"dashboard   {url}"
 
 
-def _send_jobs(tracked: Sequence[_Tracked], destination: Destination) -> list[str]:
-    """Upload runs, and return the ids of those that were deleted on the server.
-
-    A run that was online elsewhere, or whose offline folder is lost, is first written from its own files.
-    """
-    present = destination.find_present([job.id for job in tracked])
-    for job in tracked:
-        is_lost = job.id not in present and not list_offline(job.settings, job.id)
-        if is_lost or (job.settings.mode == "online" and job.is_redirected):
-            list(revise([Revision.of_record(replace(job.settings, mode="offline"), Record(job.run.directory))]))
-    return destination.send({job.id: list_offline(job.settings, job.id) for job in tracked})
-
-
-def _keep_offline(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterator[str]:
+def _keep_offline(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
     settings = tracked[0].settings.direct_upload()
     workspace = _workspace(tracked, paths, settings.entity or "", _write_report(tracked), {})
     file = Path(settings.directory, "wandb", f"dashboard-{digest(sorted(each.id for each in tracked))}.json")
@@ -246,13 +191,13 @@ def _keep_offline(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterator
     yield f"to upload   WANDB_MODE=online {typed('dashboard')} {shlex.join(paths)}"
 
 
-def _offer_leet(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterator[str]:
+def _offer_leet(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
     """Yield the command that shows only these runs and their baselines, if the file system has links."""
     jobs: dict[Path, str] = {}
     for job in tracked:
         jobs |= dict.fromkeys(wandb_folders(job.settings, job.id), job.run.name)
     baselines = {}
-    for baseline_id, job in _find_baselines(tracked).items():
+    for baseline_id, job in find_baselines(tracked).items():
         for folder in wandb_folders(job.settings, baseline_id):
             baselines[folder] = read_name(folder, baseline_id)
     if not jobs:
@@ -265,7 +210,7 @@ def _offer_leet(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterator[s
         yield f"to view     wandb leet {shlex.quote(shown(view))}"
 
 
-def _write_report(tracked: Sequence[_Tracked]) -> "ShownReport | None":
+def _write_report(tracked: Sequence[Tracked]) -> "ShownReport | None":
     """Write the report's figures and table as an offline run of W&B; None if no run can be compared."""
     try:
         from harness.records.tracking.wandb_workspace import ShownReport  # noqa: PLC0415 - imports wandb
@@ -297,12 +242,12 @@ def _has_number(config: Mapping[str, Any], setting: str) -> bool:
     return isinstance(value, int | float)
 
 
-def _has_outdated_curves(job: _Tracked) -> bool:
+def _has_outdated_curves(job: Tracked) -> bool:
     """Return whether the server has a run's speedups against a baseline that its sweep has replaced since."""
     return job.settings.mode == "online" and own_id(job.run) not in (job.run.summary.get(ID), job.run.id)
 
 
-def _list_row_keys(job: _Tracked, with_ratios: bool) -> set[str]:
+def _list_row_keys(job: Tracked, with_ratios: bool) -> set[str]:
     """Return the keys of the numbers in a run's rows on W&B, with or without its curves against the baseline."""
     keys: set[str] = set()
     with suppress(UserError):  # its history may be damaged
@@ -312,12 +257,12 @@ def _list_row_keys(job: _Tracked, with_ratios: bool) -> set[str]:
     baseline_id = job.run.summary.get(ID)
     if not baseline_id or baseline_id == job.run.id or LABEL not in job.run.manifest:
         return keys  # earlier versions recorded no label, and sent no curves against the baseline
-    if with_ratios and _is_logged(job.settings, baseline_id):
+    if with_ratios:
         keys |= {speedup_curves.SPEEDUP, speedup_curves.EFFICIENCY, speedup_curves.VALUE}
     return keys
 
 
-def _list_whole_groups(tracked: Sequence[_Tracked], paths: Sequence[str]) -> list[str]:
+def _list_whole_groups(tracked: Sequence[Tracked], paths: Sequence[str]) -> list[str]:
     """Return the groups on W&B of the sweeps that were named as a whole, and not by some of their jobs.
 
     A group whose name the user has chosen is left out, since it may have the runs of other sweeps too.
@@ -332,7 +277,7 @@ def _list_whole_groups(tracked: Sequence[_Tracked], paths: Sequence[str]) -> lis
     return list(dict.fromkeys(groups))
 
 
-def _has_labelled_seeds(tracked: Sequence[_Tracked]) -> bool:
+def _has_labelled_seeds(tracked: Sequence[Tracked]) -> bool:
     """Return whether runs share a label on W&B, and only those do that the report averages too.
 
     Runs of earlier versions have no label, and those of separate commands may differ in settings that it leaves out.
@@ -346,26 +291,28 @@ def _has_labelled_seeds(tracked: Sequence[_Tracked]) -> bool:
 
 
 def _workspace(
-    tracked: Sequence[_Tracked],
+    tracked: Sequence[Tracked],
     paths: Sequence[str],
     entity: str,
     report: "ShownReport | None",
-    new_ids: Mapping[str, str],
+    server_ids: Mapping[str, str],
 ) -> "Workspace":
-    """Return the workspace of some runs. `new_ids` has the ids of baselines on the server, where these differ."""
+    """Return the workspace of some runs. `server_ids` maps the baselines that the server has to their ids there."""
     from harness.records.tracking.wandb_workspace import ShownBaseline, ShownRun, build_workspace  # noqa: PLC0415
 
     with_ratios = not any(map(_has_outdated_curves, tracked))  # the report's figures have the right curves
     has_one_algorithm = len({job.run.option for job in tracked}) == 1
+    jobs_by_baseline = find_baselines(tracked, server_ids)
+    shown_ids = {*jobs_by_baseline, *(job.id for job in tracked)}
     runs = []
     for job in tracked:
         run = job.run
         series = run.algorithm if has_one_algorithm else run.option
-        row_keys = _list_row_keys(job, with_ratios)
+        row_keys = _list_row_keys(job, with_ratios and run.summary.get(ID) in shown_ids)
         runs.append(ShownRun(job.id, series, run.pair_id, run.kind != "real", dict(run.summary), row_keys))
     baselines = []
-    for baseline_id, job in _find_baselines(tracked).items():
-        baselines.append(ShownBaseline(new_ids.get(baseline_id, baseline_id), job.run.kind != "real"))
+    for baseline_id, job in jobs_by_baseline.items():
+        baselines.append(ShownBaseline(server_ids.get(baseline_id, baseline_id), job.run.kind != "real"))
     algorithms = ", ".join(dict.fromkeys(each.run.manifest["tags"][0] for each in tracked))
     groups = {each.run.manifest.get("group") for each in tracked}
     origin = (groups.pop() if len(groups) == 1 else None) or counted(len(runs), "run")

@@ -34,6 +34,8 @@ class Handler(BaseHTTPRequestHandler):
                 reply = {"data": of_resumed(self.server.calls, variables["name"])}
             if operation == "PresentRuns":
                 reply = {"data": of_present(self.server, variables)}
+        elif status := find_refusal(self.server, self.path):
+            return self.reply({}, status)
         else:
             self.server.calls.append((f"{self.command} {self.path}", body))
         return self.reply(reply)
@@ -57,6 +59,13 @@ class Handler(BaseHTTPRequestHandler):
 
     def log_message(self, *ignored):
         """Print nothing."""
+
+
+def find_refusal(server, path):
+    for part, status in server.refused.items():
+        if part in path:
+            return status
+    return None
 
 
 def data(operation, variables, host):
@@ -85,10 +94,24 @@ def list_ids(server, entity, project):
     return ids - server.deleted
 
 
+def count_rows(server, path):
+    """Return the length of a run's history. Rows that are sent again replace those at their offset."""
+    num_rows = 0
+    for name, body in server.calls:
+        if name.endswith(f"/{path}/file_stream"):
+            chunk = json.loads(body).get("files", {}).get("wandb-history.jsonl")
+            if chunk:
+                num_rows = max(num_rows, chunk["offset"] + len(chunk["content"]))
+    return num_rows
+
+
 def of_present(server, variables):
     """Return W&B's answer to a search for runs by their ids."""
     ids = list_ids(server, variables["entity"], variables["project"])
-    edges = [{"node": {"name": name}} for name in json.loads(variables["filters"])["name"]["$in"] if name in ids]
+    edges = []
+    for run_id in ids.intersection(json.loads(variables["filters"])["name"]["$in"]):
+        num_rows = count_rows(server, f"{variables['entity']}/{variables['project']}/{run_id}")
+        edges.append({"node": {"name": run_id, "historyLineCount": num_rows}})
     return {"project": {"runs": {"edges": edges}} if ids else None}
 
 
@@ -129,11 +152,13 @@ def serving():
     """A server that keeps what it is asked in `calls`: names of operations or paths, and what came with them.
 
     Set its `trouble` to a status such as "429", to "slow" or "down" to make it fail. Clear `is_answering` to delay it.
-    Add a run's id to `deleted` to delete it.
+    Add a run's id to `deleted` to delete it. `refused` maps a part of a path to the status with which such
+    uploads are dropped.
     """
     with Server(("127.0.0.1", 0), Handler) as server:
         server.calls, server.trials, server.trouble, server.is_closing = [], [], None, threading.Event()
         server.deleted = set()
+        server.refused = {}
         server.deleted_status = 409
         server.is_answering = threading.Event()
         server.is_answering.set()

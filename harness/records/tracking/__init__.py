@@ -130,11 +130,28 @@ class WandB(Tracking):
         return self.id or own
 
     def direct_upload(self) -> "WandB":
-        """Return the settings of an upload, in which WANDB_ENTITY and WANDB_PROJECT replace the run's defaults."""
-        project = self.project
-        if project == DEFAULT_PROJECT:
-            project = os.environ.get("WANDB_PROJECT") or project
-        return replace(self, project=project, entity=self.entity or os.environ.get("WANDB_ENTITY") or None)
+        """Return the settings of an upload, in which W&B's variables, or else its files, replace the run's defaults."""
+        return self._replace_defaults(os.environ.get("WANDB_ENTITY"), os.environ.get("WANDB_PROJECT"))._follow_init()
+
+    def _follow_init(self) -> "WandB":
+        """Return these settings with the names that `wandb init` has saved. As in W&B, a variable overrules them."""
+        try:
+            from harness.records.tracking.wandb_runs import read_saved_settings  # noqa: PLC0415 - imports wandb
+        except ImportError:
+            return self  # the code that needs the server reports this
+        saved = read_saved_settings()
+        entity = None if os.environ.get("WANDB_ENTITY") else saved.get("entity")
+        project = None if os.environ.get("WANDB_PROJECT") else saved.get("project")
+        return self._replace_defaults(entity, project)
+
+    def _replace_defaults(self, entity: str | None, project: str | None) -> "WandB":
+        if not project or self.project != DEFAULT_PROJECT:
+            project = self.project
+        return replace(self, entity=self.entity or entity or None, project=project)
+
+    def _direct_run(self) -> "WandB":
+        """Return the settings with which a run is tracked. An offline run gets its destination when it is uploaded."""
+        return self._follow_init() if self.mode == "online" else self
 
     @classmethod
     def of_run(cls, config: Mapping[str, Any]) -> "WandB":
@@ -153,7 +170,7 @@ class WandB(Tracking):
         given = config.get("tracking", {})
         if not {"project", "entity", "mode", "directory"} <= given.keys() or given["mode"] == "disabled":
             return None
-        return cls(**{field.name: given[field.name] for field in fields(cls) if field.name in given})
+        return cls(**{field.name: given[field.name] for field in fields(cls) if field.name in given})._direct_run()
 
     @override
     def open(self, info: RunInfo) -> Tracker:
@@ -169,10 +186,11 @@ class WandB(Tracking):
         except ImportError as error:
             logger.warning("W&B could not be imported, the run goes on without it: %s", error)
             return _Silent()
-        tracker = RunTracker(self)
+        settings = self._direct_run()
+        tracker = RunTracker(settings)
         tracker.start(info)
         upload = tracker.upload_baseline if self.mode == "online" else None
-        return BaselineTracker(tracker, self, info, started, upload)
+        return BaselineTracker(tracker, settings, info, started, upload)
 
 
 class _Silent(Tracker):

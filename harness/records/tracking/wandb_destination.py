@@ -1,20 +1,24 @@
 """Sends offline runs to one project of one team on one server, unless they are there already.
 
-The server says which runs it has. The marker of `wandb sync`, which is deleted whenever a run changes, says whether
-they are up to date: we list in it the destinations that have got the run.
+The server says which runs it has, and how many of their rows. The marker of `wandb sync`, which is deleted whenever a
+run changes, says whether they are up to date: we list in it the destinations that have got the run.
 """
 
+import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from harness.records.tracking.wandb_sync import find_marker, sync_folders
+from harness.records.tracking.wandb_sync import count_rows, find_marker, sync_folders
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
 
 MOST_COPIES = 20  # the most ids under which one run is sent
+COUNT_TIMEOUT_S = 30.0  # a server may need some time to count the rows that it has taken
+COUNT_POLL_S = 1.0
 
 Folders = Mapping[str, Sequence[Path]]  # the offline folders of some runs, by their ids
+Present = Mapping[str, float]  # the number of rows of each run that a server has; infinite if it does not tell
 
 
 @dataclass
@@ -30,23 +34,29 @@ class Destination:
     server: str
     entity: str
     project: str
-    find_present: Callable[[Sequence[str]], set[str]]
+    find_present: Callable[[Sequence[str]], Present]
     is_default: bool = True
     num_sent: int = 0
 
-    def send(self, runs: Folders) -> list[str]:
-        """Upload the runs that are missing or outdated, and return the ids of those that were deleted on the server."""
+    def send(self, runs: Folders, *options: str) -> list[str]:
+        """Upload the runs that are missing or outdated, and return the ids of those that were deleted on the server.
+
+        Args:
+            options: further options of `wandb sync`.
+        """
         present = self.find_present(list(runs))
-        waiting = []
+        waiting = {}
         for run_id, folders in runs.items():
-            waiting += [folder for folder in folders if run_id not in present or not self._has_got(folder)]
-        deleted = self._sync(waiting)
+            for folder in folders:
+                if present.get(run_id, -1) < count_rows(folder) or not self._has_got(folder):
+                    waiting[folder] = run_id
+        deleted = self._sync(waiting, options)
         return [run_id for run_id, folders in runs.items() if deleted.intersection(folders)]
 
     def send_or_replace(self, runs: Folders) -> dict[str, str]:
         """Upload runs, each under a new id if it was deleted. Return their ids on the server, by their own ids."""
         present = self.find_present([copy for run_id in runs for copy in _name_copies(run_id)])
-        replaced = [run_id for run_id in runs if present.intersection(_name_copies(run_id))]
+        replaced = [run_id for run_id in runs if present.keys() & _name_copies(run_id)]
         deleted = self.send({run_id: runs[run_id] for run_id in runs if run_id not in replaced})
         ids = {run_id: run_id for run_id in runs}
         for run_id in (*replaced, *deleted):
@@ -57,12 +67,10 @@ class Destination:
     def _address(self) -> str:
         return f"{self.server}/{self.entity}/{self.project}"
 
-    def _send_copy(self, run_id: str, folders: Sequence[Path], present: set[str]) -> str:
+    def _send_copy(self, run_id: str, folders: Sequence[Path], present: Present) -> str:
         """Return the id of the copy that the server has, or else of the first one that it takes."""
         for copy in sorted(_name_copies(run_id), key=lambda copy: copy not in present):
-            if copy in present and all(map(self._has_got, folders)):
-                return copy
-            if not self._sync(folders, f"--id={copy}"):
+            if not self.send({copy: folders}, f"--id={copy}"):
                 return copy
         raise RuntimeError(f"the run {run_id} was deleted {MOST_COPIES} times")
 
@@ -73,26 +81,46 @@ class Destination:
         addresses = marker.read_text("utf-8").splitlines()
         return self._address in addresses if addresses else self.is_default
 
-    def _sync(self, folders: Sequence[Path], *options: str) -> set[Path]:
-        """Upload folders whatever their markers say, and return those of deleted runs."""
-        if not folders:
+    def _sync(self, ids: Mapping[Path, str], options: Sequence[str]) -> set[Path]:
+        """Upload folders, given with their ids on the server, whatever their markers say. Return the deleted ones."""
+        if not ids:
             return set()
-        markers = [find_marker(folder) for folder in folders]
+        num_rows = {folder: count_rows(folder) for folder in ids}  # a run that still trains has more afterwards
+        markers = [find_marker(folder) for folder in ids]
         earlier = {marker: marker.read_text("utf-8") for marker in markers if marker.exists()}
-        options += (f"--entity={self.entity}", f"--project={self.project}")
+        disproved = {find_marker(folder) for folder in ids if self._has_got(folder)}
+        options = [*options, f"--entity={self.entity}", f"--project={self.project}"]
         progress = Progress(Terminal(stderr=True))
         try:
             for marker in earlier:
                 marker.unlink()
-            with progress.phase(f"uploading to {self.entity}/{self.project}", len(folders), "runs", "") as show_count:
-                return set(sync_folders(folders, options=options, show_count=show_count))
+            with progress.phase(f"uploading to {self.entity}/{self.project}", len(ids), "runs", "") as show_count:
+                deleted = set(sync_folders(list(ids), options=options, show_count=show_count))
+                self._confirm_rows({folder: ids[folder] for folder in ids if folder not in deleted}, num_rows)
+            return deleted
         finally:
             for marker in markers:
                 if marker.exists() and not marker.read_bytes():
                     marker.write_text(f"{earlier.get(marker, '')}{self._address}\n", "utf-8")
                     self.num_sent += 1
-                elif marker in earlier:
+                elif marker in earlier and (marker.exists() or marker not in disproved):
                     marker.write_text(earlier[marker], "utf-8")
+
+    def _confirm_rows(self, ids: Mapping[Path, str], num_rows: Mapping[Path, int]) -> None:
+        """Wait until the server has the rows of some folders. Else delete their markers, and raise a RuntimeError."""
+        deadline_s = time.monotonic() + COUNT_TIMEOUT_S
+        while True:
+            present = self.find_present(list(ids.values()))
+            lacking = [folder for folder in ids if present.get(ids[folder], -1) < num_rows[folder]]
+            if not lacking:
+                return
+            if time.monotonic() >= deadline_s:
+                break
+            time.sleep(COUNT_POLL_S)
+        for folder in lacking:
+            find_marker(folder).unlink()
+        run_id = ids[lacking[0]]
+        raise RuntimeError(f"it has {present.get(run_id, 0)} of the {num_rows[lacking[0]]} rows of the run {run_id}")
 
 
 def _name_copies(run_id: str) -> list[str]:

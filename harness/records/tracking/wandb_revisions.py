@@ -83,7 +83,7 @@ def revise(revisions: Sequence[Revision]) -> Iterator[str]:
         UserError: if the runs cannot be written offline either.
     """
     online = [each for each in revisions if each.settings.mode == "online" and not unsent(each.settings, each.id)]
-    baselines = _write_baselines(revisions)
+    baselines = write_baselines(revisions)
     done: set[str] = set()
     if online:
         with suppress(
@@ -112,7 +112,7 @@ def _write_offline(revision: Revision) -> None:
         run.mark_latest()
 
 
-def _write_baselines(revisions: Sequence[Revision]) -> list[Path]:
+def write_baselines(revisions: Sequence[Revision]) -> list[Path]:
     """Write the baselines that W&B lacks, and return the folders of those that online runs have yet to upload."""
     waiting = []
     for revision in revisions:
@@ -135,14 +135,14 @@ def _write_online(revisions: Sequence[Revision], done: set[str], baselines: Sequ
     with wandb_runs.uploading(revisions[0].settings, "the new summaries"):
         for each in revisions:
             earlier = folders(each.settings, each.id)
-            run = wandb_tracker.begin_run(each.settings, each.info, resumes=bool(earlier))
+            run = wandb_tracker.begin_run(each.settings, each.info, resumes=True)
             try:
                 # Points against a new baseline must not continue the curves that the server has against the old one.
                 if OWN_ID not in each.summary or run.summary.get(COMPARED_UP_TO) is None:
                     wandb_tracker.send_missing_rows(run, each.info, each.rows, Axes(each.info))
                 wandb_tracker.replace_summary(run, each.info, each.summary)
             finally:
-                run.finish(exit_code=exit_code_of(each.summary))
+                wandb_runs.finish_run(run, exit_code_of(each.summary))
             done.add(each.id)
             if earlier:  # the new folder has no curves, and `wandb leet` would open on it
                 shutil.rmtree(run.settings.sync_dir, ignore_errors=True)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import logging
+import math
 import os
 import shlex
 import sys
@@ -19,11 +20,13 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 from harness.environment.patching import patch
+from harness.environment.working_directory import project_folder
 from harness.errors import UserError
 from harness.records.metrics import Row
 from harness.records.tracking.wandb_comparison import ComparisonRun, write_comparison
-from harness.records.tracking.wandb_destination import Destination
+from harness.records.tracking.wandb_destination import Destination, Present
 from harness.records.tracking.wandb_offline import LATEST, describe_offline, mark_latest, unsent
+from harness.records.tracking.wandb_sync import GIVEN_UP, read_log
 
 if TYPE_CHECKING:
     from plotly.graph_objects import Figure
@@ -39,7 +42,9 @@ FINISH_TIMEOUT_S = 15.0  # rows are sent during the run, so that little is left 
 IDS_PER_QUERY = 100
 # The public `Api.runs` asks for the same, but makes a folder for each run that it finds.
 PRESENT_RUNS = """query PresentRuns($entity: String!, $project: String!, $filters: JSONString, $count: Int) {
-    project(name: $project, entityName: $entity) { runs(filters: $filters, first: $count) { edges { node { name } } } }
+    project(name: $project, entityName: $entity) {
+        runs(filters: $filters, first: $count) { edges { node { name historyLineCount } } }
+    }
 }"""
 
 
@@ -132,7 +137,15 @@ def uploading(settings: WandB, what: str) -> Iterator[None]:
     except UserError:
         raise
     except Exception as error:  # wandb's errors have no common base class
-        raise UserError(f"W&B did not take {what} ({reason(error)}): set WANDB_MODE=offline") from error
+        raise UserError(f"W&B did not take {what} ({reason(error)}): try again, or set WANDB_MODE=offline") from error
+
+
+def read_saved_settings() -> dict[str, str]:
+    """Return the settings that W&B finds in its files, such as the `entity` and the `project` of `wandb init`."""
+    # `wandb.setup()` reads them too, but starts the service, and keeps the present mode for the whole process.
+    users_file = Path(os.environ.get("WANDB_CONFIG_DIR") or "~/.config/wandb", "settings")
+    places = wandb.Settings(root_dir=str(project_folder()), settings_system=os.path.expanduser(users_file))
+    return places.read_system_settings().all()
 
 
 def open_destination(settings: WandB, is_default: bool = True) -> Destination:
@@ -143,15 +156,17 @@ def open_destination(settings: WandB, is_default: bool = True) -> Destination:
     return Destination(api.settings["base_url"], entity, settings.project, find_present, is_default)
 
 
-def _find_present(api: wandb.Api, entity: str, project: str, ids: Sequence[str]) -> set[str]:
-    """Return those of some ids that a project has. Unlike `wandb sync`, this soon fails if the server is down."""
-    present: set[str] = set()
+def _find_present(api: wandb.Api, entity: str, project: str, ids: Sequence[str]) -> Present:
+    """Ask a project for some runs. Unlike `wandb sync`, this soon fails if the server is down."""
+    present = {}
     for start in range(0, len(ids), IDS_PER_QUERY):
         filters = json.dumps({"name": {"$in": ids[start : start + IDS_PER_QUERY]}})
         variables = {"entity": entity, "project": project, "filters": filters, "count": IDS_PER_QUERY}
         answer: dict[str, Any] = api._service_api.execute_graphql(PRESENT_RUNS, variables)
         if answer and answer.get("project"):  # the first run creates the project
-            present.update(edge["node"]["name"] for edge in answer["project"]["runs"]["edges"])
+            for edge in answer["project"]["runs"]["edges"]:
+                num_rows = edge["node"].get("historyLineCount")
+                present[edge["node"]["name"]] = math.inf if num_rows is None else num_rows
     return present
 
 
@@ -258,9 +273,18 @@ def finishing(run: wandb.Run, exit_code: int) -> Iterator[None]:
         yield
     finally:
         try:
-            run.finish(exit_code=exit_code)
+            finish_run(run, exit_code)
         finally:
             end_service()
+
+
+def finish_run(run: wandb.Run, exit_code: int) -> None:
+    """Finish a run. Raise a RuntimeError if the server has refused a part of it, which wandb only logs."""
+    run.finish(exit_code=exit_code)
+    log = Path(run.settings.log_internal)
+    if log.exists():
+        for error in read_log([log], GIVEN_UP).values():
+            raise RuntimeError(error)
 
 
 def end_service() -> None:

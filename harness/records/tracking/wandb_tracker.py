@@ -214,7 +214,9 @@ class RunTracker(Tracker):
 
     def _start(self, info: RunInfo) -> None:
         try:
-            run = begin_run(self._settings, info, resumes=bool(folders(self._settings, self._settings.run_id(info.id))))
+            # Only the server knows whether it has the run, since `wandb clean` deletes the folders.
+            resumes = self._settings.mode == "online" or bool(folders(self._settings, self._settings.run_id(info.id)))
+            run = begin_run(self._settings, info, resumes)
         except Exception as error:  # wandb's errors have no common base class
             self._warn("start", error)
             return

@@ -31,6 +31,7 @@ from harness.records.tracking.wandb_runs import upload_comparison
 figures = {"loss_over_time": Figure(Scatter(x=[0, 1], y=[2, 1]))}
 print(upload_comparison(settings, "twins", {"runs": ["ab12"]}, {"error/time": -0.1}, figures))
 
+import shutil
 from dataclasses import replace
 from pathlib import Path
 from harness.runner.evaluation.curves import Curves
@@ -41,6 +42,7 @@ record, info = Record(Path.cwd()), replace(info, id="cd34", kind="resumed")
 with settings.open(info) as tracker:
     tracker.log(rows[:2])
 record.rewrite(rows[:4])  # as if the run had been killed before it uploaded two rows
+shutil.rmtree("runs/wandb")  # as `wandb clean` does
 with settings.open(info) as tracker:
     curves = Curves(record, tracker)
     curves.rewind(curves.recorded()[:3])

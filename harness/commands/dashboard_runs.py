@@ -1,0 +1,114 @@
+"""Finds the baselines of a dashboard's runs, and gives W&B's server the runs and the baselines that it lacks.
+
+W&B's local folders do not tell what the server has, since `wandb clean` deletes them. A folder that is needed is
+written again from the run's files.
+"""
+
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from harness.compare.ranking.references import ID, own_id
+from harness.compare.reading.run import Run
+from harness.errors import UserError
+from harness.records.manifest import LABEL
+from harness.records.record import Record
+from harness.records.tracking import WandB
+from harness.records.tracking.wandb_baseline import find_baseline
+from harness.records.tracking.wandb_destination import Destination, Present
+from harness.records.tracking.wandb_offline import folders, is_in_project, list_offline
+from harness.records.tracking.wandb_revisions import Revision, revise, write_baselines
+
+
+@dataclass(frozen=True)
+class Tracked:
+    """A run, and the settings with which it is on W&B.
+
+    Args:
+        is_compared: whether the report has the run. It lacks those that have failed or were interrupted.
+    """
+
+    run: Run
+    settings: WandB
+    is_compared: bool
+
+    @property
+    def id(self) -> str:
+        """The id of the run on W&B."""
+        return self.settings.run_id(self.run.id)
+
+    @property
+    def is_redirected(self) -> bool:
+        """Whether an upload takes the run to another team or project than its files name."""
+        return self.settings.direct_upload() != self.settings
+
+
+def find_baselines(tracked: Sequence[Tracked], on_server: Collection[str] = ()) -> dict[str, Tracked]:
+    """Return the ids of the further runs that W&B has or can get as baselines, each with a run that has it."""
+    baselines: dict[str, Tracked] = {}
+    for job in tracked:
+        for baseline_id in _list_baseline_ids(job):
+            if baseline_id in baselines:
+                continue
+            if baseline_id in on_server or _has_folder(job.settings, baseline_id) or _find_record(job, baseline_id):
+                baselines[baseline_id] = job
+    for job in tracked:
+        baselines.pop(job.id, None)
+    return baselines
+
+
+def send_jobs(tracked: Sequence[Tracked], destination: Destination) -> list[str]:
+    """Upload runs, and return the ids of those that were deleted on the server."""
+    present = destination.find_present([job.id for job in tracked])
+    for job in tracked:
+        is_lost = not list_offline(job.settings, job.id) and _is_lacking(present, job.id, Record(job.run.directory))
+        if is_lost or (job.settings.mode == "online" and job.is_redirected):
+            list(revise([_read_revision(job)]))
+    return destination.send({job.id: list_offline(job.settings, job.id) for job in tracked})
+
+
+def restore_baselines(tracked: Sequence[Tracked], destination: Destination) -> dict[str, list[Path]]:
+    """Return the offline folders of the runs' baselines, by their ids. One that the server has may have no folder."""
+    ids = set()
+    for job in tracked:
+        ids.update(_list_baseline_ids(job))
+    present = destination.find_present(sorted(ids))
+    baselines = {}
+    for baseline_id, job in find_baselines(tracked, present).items():
+        record = _find_record(job, baseline_id)
+        if record and not _has_folder(job.settings, baseline_id) and _is_lacking(present, baseline_id, record):
+            write_baselines([_read_revision(job)])
+        baselines[baseline_id] = list_offline(job.settings, baseline_id)
+    return baselines
+
+
+def _list_baseline_ids(job: Tracked) -> list[str]:
+    """Return the ids of the baseline with which a run has ended, and of the one that its sweep has chosen."""
+    return list(filter(None, (own_id(job.run), job.run.summary.get(ID))))
+
+
+def _has_folder(settings: WandB, baseline_id: str) -> bool:
+    """Return whether a baseline has a folder for the project of these settings. Several projects may share it."""
+    return any(is_in_project(settings, folder, baseline_id) for folder in folders(settings, baseline_id))
+
+
+def _find_record(job: Tracked, baseline_id: str) -> Record | None:
+    if LABEL not in job.run.manifest or baseline_id != job.run.summary.get(ID):
+        return None  # earlier versions recorded no label, and logged no baselines
+    return find_baseline(Record(job.run.directory))
+
+
+def _is_lacking(present: Present, run_id: str, record: Record) -> bool:
+    """Return whether the server lacks a run, or some of the rows with which it has ended."""
+    from harness.records.tracking.wandb_runs import MAX_ROWS  # noqa: PLC0415 - imports wandb
+
+    num_rows = 0
+    with suppress(UserError):  # its files may be damaged
+        if record.summary().get("run/status") != "running":
+            num_rows = min(len(record.rows()), MAX_ROWS)  # the rows of an online run are thinned
+    return present.get(run_id, -1) < num_rows
+
+
+def _read_revision(job: Tracked) -> Revision:
+    return Revision.of_record(replace(job.settings, mode="offline"), Record(job.run.directory))
