@@ -117,7 +117,7 @@ class _Attributes:
         changed = []
         for attribute in self._readings[-1]:
             values = {repr(reading.get(attribute)) for reading in self._readings}  # as a text, nan equals itself
-            if len(values) > 1:
+            if len(values) > 1 and attribute[1] != "training":  # evaluation sets the mode itself
                 changed.append(attribute)
         return changed
 

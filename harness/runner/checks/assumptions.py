@@ -1,10 +1,10 @@
 """Refuses a user's code that would train wrongly, and warns if only a reported number is affected.
 
-`harness/problems/assumptions` lists what is assumed, and has the dry runs.
+`harness/problems/assumptions` lists what is assumed.
 """
 
 from harness.errors import UserError
-from harness.problems.assumptions.eval_mode import try_eval_mode
+from harness.problems.users.custom.eval_mode import try_eval_mode
 from harness.problems.users.custom.supervised import Supervised
 from harness.runner.evaluation.code_caveats import NEW_MODEL, describe_sharing, list_code_caveats
 from harness.runner.setup import Setup

@@ -22,8 +22,6 @@ from harness.environment.torch_private import (
 )
 from harness.errors import Unfit, UserError, require
 from harness.inspection.losses.reductions import outside_of_loss
-from harness.problems.assumptions.eval_mode import try_eval_mode
-from harness.problems.assumptions.random_test_set import find_random_setting
 from harness.problems.batch import Layout, Samples
 from harness.problems.differentiating import keep_needed_autograd
 from harness.problems.dry_runs import cached_on_problem, get_dry_run_results, on_dry_run_device
@@ -37,11 +35,13 @@ from harness.problems.streams.stream import Stream
 from harness.problems.users.custom.batches import Batches
 from harness.problems.users.custom.casts import Caster
 from harness.problems.users.custom.datasets import extreme_targets, open_dataset, samples_with
+from harness.problems.users.custom.eval_mode import try_eval_mode
 from harness.problems.users.custom.evaluation import measure
 from harness.problems.users.custom.first_batch import try_first_batch
 from harness.problems.users.custom.losses import Losses, use_eval_mode
 from harness.problems.users.custom.modules import build_on_cpu, build_on_meta
 from harness.problems.users.custom.own_loss import OWN, own_loss
+from harness.problems.users.custom.random_test_set import find_random_setting
 from harness.problems.users.custom.sample_users import UserPart, check_last_part, find_user_part, list_users
 from harness.rules import Count, Natural, optional
 from harness.state.batch_objects import find_tensors, refuse_objects, unwrap_row

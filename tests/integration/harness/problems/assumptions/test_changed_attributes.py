@@ -22,6 +22,7 @@ class Stateful(nn.Module):
         self.steps = 0
         self.ramp = SimpleNamespace(level=0)
         self.is_cached = False
+        self.teacher = nn.Dropout()
         self.register_buffer("buffer", torch.zeros(()))
 
     def forward(self, scores: torch.Tensor) -> torch.Tensor:
@@ -33,6 +34,7 @@ class Stateful(nn.Module):
         if not self.is_cached:
             self.cache = torch.ones(())
             self.is_cached = True
+        scores = self.teacher.eval()(scores)
         self.last = len(scores)
         self.steps += self.training
         factors = {"steps": self.steps > 1000, "ramp": self.ramp.level}
