@@ -46,7 +46,6 @@ from harness.inspection.losses.finding import find_terms
 from harness.inspection.losses.terms import LossTerms
 from harness.inspection.traits import DRY_RUN_SAMPLES, Traits, find_traits
 from harness.kernels.base import Kernel
-from harness.problems.assumptions.shared_layers import do_copies_differ
 from harness.problems.batch import Batch, Layout, Samples, read_rows
 from harness.problems.differentiating import keep_needed_autograd
 from harness.problems.dry_runs import (
@@ -57,8 +56,9 @@ from harness.problems.dry_runs import (
     on_dry_run_device,
 )
 from harness.problems.hints import Hints, Suggestion
-from harness.problems.on_meta import ModelFacts, examine
+from harness.problems.on_meta import ModelFacts
 from harness.problems.recipe import Recipe
+from harness.problems.shared_layers import examine_copies
 from harness.rules import Component, Count, Positive, advisory, optional
 from harness.state.building import building_unwatched, seeded_and_watched
 from harness.state.loss_state import RankLoss
@@ -194,13 +194,7 @@ class Problem(Component, ABC):
     @cached_property
     def model_facts(self) -> ModelFacts:
         """The sizes of the model's parameters; zeros for fake tensors."""
-        if self.is_fake:
-            return ModelFacts()
-        facts = examine(self)
-        if self._model_copies.shared and do_copies_differ(self):
-            self._model_copies.give_up()
-            facts = examine(self)
-        return facts
+        return ModelFacts() if self.is_fake else examine_copies(self)
 
     @property
     def _model_copies(self) -> ModelCopies:
@@ -282,7 +276,7 @@ class Problem(Component, ABC):
 
     @property
     def _has_users_script(self) -> bool:
-        """Whether the user has written the code of the model or the data, so that `assumptions` must be tested."""
+        """Whether the user has written the code of the model or the data, rather than a library."""
         return self.runs_user_code
 
     @cached_property

@@ -2,7 +2,7 @@
 
 A script may have `def get_model(): return model`, or make a backbone when it is imported. Ranks, baselines and
 evaluations would then overwrite each other's weights. So they get copies, and the original stays untouched.
-`harness/problems/assumptions/shared_layers.py` tests whether a copy trains as the original does.
+`harness/problems/shared_layers.py` tests whether a copy trains as the original does.
 """
 
 import copy

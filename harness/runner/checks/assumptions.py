@@ -1,6 +1,13 @@
 """Refuses a user's code that would train wrongly, and warns if only a reported number is affected.
 
-`harness/problems/assumptions` lists what is assumed.
+| we assume | the test, in `harness/problems/` |
+|---|---|
+| two builds of a model share nothing that trains | `shared_layers.py` |
+| the evaluated model and loss are the trained ones | `changed_attributes.py` |
+| the test set is the same each time it is read | `users/custom/random_test_set.py` |
+| the loss can take the outputs of eval mode | `users/custom/eval_mode.py` |
+| all processes have the same data (`harness/state/seeded_imports.py`) | `sample_sketch.py` |
+| the caller of `result.model` has them too | `sample_sketch.py` |
 """
 
 from harness.errors import UserError

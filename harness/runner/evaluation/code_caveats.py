@@ -1,9 +1,9 @@
-"""Words the caveats about a user's code, from the dry runs of `harness/problems/assumptions`."""
+"""Lists the caveats about a user's code that breaks an assumption (harness/runner/checks/assumptions.py)."""
 
 from collections.abc import Iterator
 
-from harness.problems.assumptions.changed_attributes import ChangedAttributes, find_changed_attributes
 from harness.problems.base import Problem
+from harness.problems.changed_attributes import ChangedAttributes, find_changed_attributes
 from harness.problems.users.custom.supervised import Supervised
 from harness.state.loss_state import LOSS_PATH
 from harness.terminal.caveats import Caveat

@@ -23,7 +23,7 @@ from harness.core.program.program import Program
 from harness.core.worker.saving.file_time import FileTime
 from harness.core.worker.saving.names import GENERATORS, LOSS, MODELS, OWN_GENERATOR, PARTS
 from harness.errors import UserError
-from harness.problems.assumptions.changed_attributes import find_changed_attributes
+from harness.problems.changed_attributes import find_changed_attributes
 from harness.state.contents import plain_name
 from harness.state.loss_state import LOSS_PATH
 from harness.state.part_states import convert_loss_state

@@ -7,7 +7,7 @@ import torch
 from own_losses import padded, problem_of, tagger, tokens
 from torch import nn
 
-from harness.problems.assumptions.changed_attributes import find_changed_attributes
+from harness.problems.changed_attributes import find_changed_attributes
 from harness.runner.evaluation.code_caveats import list_code_caveats
 
 

@@ -12,7 +12,7 @@ from harness.inspection.eager import eager
 from harness.inspection.gradients import COMPARED, backward_without_memory
 from harness.inspection.traits import DRY_RUN_SAMPLES
 from harness.problems.dry_runs import isolate_dry_run
-from harness.problems.on_meta import CPU
+from harness.problems.on_meta import CPU, ModelFacts, examine
 from harness.state.model_copies import lend_originals
 
 if TYPE_CHECKING:
@@ -21,7 +21,16 @@ if TYPE_CHECKING:
 Gradients = dict[str, torch.Tensor]
 
 
-def do_copies_differ(problem: "Problem") -> bool:
+def examine_copies(problem: "Problem") -> ModelFacts:
+    """Return the facts of a problem's model. If its copies would train differently, no further ones are made."""
+    facts = examine(problem)
+    if problem._model_copies.shared and _do_copies_differ(problem):
+        problem._model_copies.give_up()
+        facts = examine(problem)
+    return facts
+
+
+def _do_copies_differ(problem: "Problem") -> bool:
     """Return whether a copy gets other gradients than the original, although those of the original repeat."""
     of_copy = _compute_gradients(problem)
     with lend_originals():
