@@ -18,7 +18,7 @@ _C10D = "torch.distributed.distributed_c10d"
 _NATIVE = "torch._C._distributed_c10d"
 NEEDS = {  # feature -> module -> names in it; "old|new" is a name that differs between versions
     "training": {
-        "torch": "_C._current_graph_task_id _C.DisableTorchFunction _lazy_clone Tensor._is_view Tensor._version",
+        "torch": "_C._current_graph_task_id _C.DisableTorchFunction Tensor._is_view Tensor._version",
         "torch.autograd.forward_ad": "_current_level",
         "torch.nn.modules.batchnorm": "_BatchNorm",
         "torch.nn.modules.module": "_has_any_global_hook Module._compiled_call_impl",
@@ -26,6 +26,7 @@ NEEDS = {  # feature -> module -> names in it; "old|new" is a name that differs 
         "torch.utils._pytree": "TreeSpec tree_leaves tree_map tree_map_only tree_structure tree_unflatten",
     },
     "wandb in a GPU's backward pass": {"torch": "_C._is_key_in_tls _C._get_obj_in_tls"},
+    "shared frozen parameters": {"torch": "_lazy_clone UntypedStorage._cdata", "torch._C": "_storage_Use_Count"},
     "a large model": {"torch._C": "_swap_tensor_impl", "torch": "Tensor._make_subclass nn.Module._apply"},
     "a group of real processes": {
         "torch": "autograd.Variable._execution_engine _C._DisableTorchDispatch "

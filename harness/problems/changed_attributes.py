@@ -2,7 +2,8 @@
 
 An evaluated model has the trained parameters and buffers. Its other attributes are the initial ones, as is all state of
 the loss. So a dry run takes two training passes, restores the changed attributes one by one, and watches whether the
-loss in eval mode moves. A cache, or a value that each pass overwrites, does not move it.
+loss in eval mode moves. A cache, or a value that each pass overwrites, does not move it. If nothing does, the dry run
+is repeated with its counters far ahead, since a change may begin after a warm-up.
 """
 
 import math
@@ -17,18 +18,18 @@ from torch import nn
 
 from harness.problems.base import Problem
 from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
-from harness.state.buffers import kept_buffers
+from harness.state.buffers import checksum, kept_buffers
 from harness.state.fingerprints import take_fingerprint
 from harness.state.kept_attributes import KeptAttributes, list_owners, locate_attributes
+from harness.state.lazy_copies import is_ordinary
 from harness.state.loss_state import LOSS_PATH, use_rank_loss
 from harness.state.random_streams import forked_generators
 
 MODEL_PATH = "model"
-_LATER_STEPS = 10**6  # a counter is also tried this many steps later, since it may matter only after a warm-up
+_LATER_STEPS = 120_000  # a step after the usual warm-ups, and a multiple of the usual periods
 _PASSES = 2
 _TRIED = 12  # this many attributes are restored one by one, and the others at once
-_NAMED = 3  # the most attributes of the model, and of the loss, that are reported
-_HASHED_ELEMENTS = 2**16  # a larger parameter is watched by its version, since hashing a frozen network is slow
+_HASHED_ELEMENTS = 2**14  # hashing a vocabulary or a frozen network would take seconds
 
 Attribute = tuple[str, str]  # the path of an object, and a name in it
 
@@ -64,16 +65,25 @@ def _try_attributes(problem: Problem) -> tuple:
         loss = problem._build_rank_loss(device)
         shared = problem._find_shared_loss(device)
         with use_rank_loss(loss), warnings.catch_warnings(action="ignore"):
-            attributes = _train_and_restore(problem, model, shared if loss is None else loss.function)
+            function = shared if loss is None else loss.function
+            attributes = _train_and_restore(problem, model, function, skips_ahead=False)
+            if attributes.changed and not attributes.missed:
+                with suppress(Exception):  # the number may have been an index
+                    attributes = _train_and_restore(problem, model, function, skips_ahead=True)
         return tuple(attributes._replace(is_loss_shared=shared is not None))
     return ()
 
 
-def _train_and_restore(problem: Problem, model: nn.Module, loss: Callable | None) -> ChangedAttributes:
+def _train_and_restore(
+    problem: Problem, model: nn.Module, loss: Callable | None, skips_ahead: bool
+) -> ChangedAttributes:
     of_model = _Attributes(list_owners(model, MODEL_PATH), tensors_too=False)
     of_loss = _Attributes(list_owners(loss, LOSS_PATH), tensors_too=True)
     with of_model.keep() as initial_model, of_loss.keep() as initial_loss:
-        for number in range(_PASSES + 1):
+        for number in range(2 * _PASSES + 1 if skips_ahead else _PASSES + 1):
+            if number == _PASSES + 1:
+                of_model.skip_ahead_()
+                of_loss.skip_ahead_()
             if number > 0:
                 problem.loss(model, first_samples(problem))
             of_model.take_reading()
@@ -107,8 +117,10 @@ class _Attributes:
                 value = table[name]
                 if type(value) in (int, float):
                     reading[path, name] = value
-                elif isinstance(value, nn.Parameter) and value.numel() > _HASHED_ELEMENTS:
-                    reading[path, name] = str(value._version)
+                elif isinstance(value, list | dict | set) and len(value) > _HASHED_ELEMENTS:
+                    reading[path, name] = str(len(value))
+                elif is_ordinary(value) and value.numel() > _HASHED_ELEMENTS:
+                    reading[path, name] = str(checksum(value.contiguous()))
                 else:
                     reading[path, name] = str(take_fingerprint(value, elsewhere))
         self._readings.append(reading)
@@ -121,18 +133,12 @@ class _Attributes:
                 changed.append(attribute)
         return changed
 
-    def set_(self, attribute: Attribute, value: float) -> None:
-        path, name = attribute
-        vars(self._owners[path])[name] = value
-
-    def extrapolate_counters(self) -> list[tuple[Attribute, float]]:
-        """Return the numbers that the last pass has changed, with their values after `_LATER_STEPS` such passes."""
-        counters = []
-        for attribute, last in self._readings[-1].items():
-            previous = self._readings[-2].get(attribute)
+    def skip_ahead_(self) -> None:
+        """Move each number that the last pass has changed to where about `_LATER_STEPS` such passes would take it."""
+        for (path, name), last in self._readings[-1].items():
+            previous = self._readings[-2].get((path, name))
             if isinstance(last, int | float) and isinstance(previous, int | float) and abs(last - previous) > 0:
-                counters.append((attribute, last + _LATER_STEPS * (last - previous)))
-        return counters
+                vars(self._owners[path])[name] = (_LATER_STEPS - 1) * (last - previous)
 
 
 def _find_missed(attributes: _Attributes, initial: KeptAttributes, evaluate: Callable[[], float]) -> list[Attribute]:
@@ -143,13 +149,6 @@ def _find_missed(attributes: _Attributes, initial: KeptAttributes, evaluate: Cal
     trained = evaluate()
     if not _agree(trained, evaluate()):  # the code has noise of its own
         return []
-    late = []
-    for counter, value in attributes.extrapolate_counters()[:_TRIED]:
-        with attributes.keep():
-            attributes.set_(counter, value)
-            later = evaluate()
-        if not (math.isnan(later) or _agree(trained, later)):
-            late.append(counter)
     missed = []
     loss = trained
     for attribute in changed[:_TRIED]:
@@ -161,8 +160,8 @@ def _find_missed(attributes: _Attributes, initial: KeptAttributes, evaluate: Cal
     for attribute in changed[_TRIED:]:
         initial.restore(*attribute)
     if not _agree(trained, evaluate()):  # only the end counts, since a half-restored cache gives wrong values too
-        return (missed or changed[_TRIED:])[:_NAMED]
-    return late[:_NAMED]
+        return missed or changed[_TRIED:]
+    return []
 
 
 def _evaluate(problem: Problem, model: nn.Module, of_model: _Attributes, of_loss: _Attributes) -> float:

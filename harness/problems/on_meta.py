@@ -118,4 +118,6 @@ def _facts(problem: "Problem", recording: Recording | None) -> ModelFacts:
             gc.collect(generation)
     if any(each() is not None for each in alive):
         return shared._replace(why_whole="other objects keep its parameters", is_reused=True)
+    if is_held and problem._model_copies.shared:
+        return shared._replace(why_whole="other objects keep its parameters")
     return shared._replace(why_whole="its constructor makes its weights outside of torch") if is_held else facts

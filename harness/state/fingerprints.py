@@ -1,5 +1,6 @@
 """Tells whether a value has changed, without keeping a copy of it."""
 
+import inspect
 import io
 import threading
 import zlib
@@ -42,6 +43,10 @@ class _Pickler(cloudpickle.Pickler):
         """Write a short text in place of a tensor, and of an object whose changes do not count."""
         if id(value) in self._elsewhere or isinstance(value, _WITHOUT_STATE):
             return str, (id(value),)
+        if inspect.isgenerator(value):  # it cannot be pickled, but its variables show how far it has come
+            variables = inspect.getgeneratorlocals(value).values()
+            numbers = [number for number in variables if isinstance(number, int | float)]
+            return str, (f"{inspect.getgeneratorstate(value)} {numbers}",)
         if isinstance(value, torch.Generator):
             value = value.get_state()
         if not is_ordinary(value):

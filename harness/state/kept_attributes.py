@@ -8,7 +8,7 @@ import copy
 import itertools
 import sys
 import warnings
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Mapping
 from contextlib import ExitStack, suppress
 from types import SimpleNamespace
@@ -55,8 +55,8 @@ def refill_(container: Any, content: Any) -> None:
     elif isinstance(container, dict):
         if list(container) != list(content):
             container.clear()
-        for key, item in content.items():
-            container[key] = item
+        update = dict.update if isinstance(container, Counter) else type(container).update  # a Counter's would add
+        update(container, content)
     elif isinstance(container, set):
         container &= content
         container |= content

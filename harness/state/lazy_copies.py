@@ -4,7 +4,7 @@ from contextlib import suppress
 
 import torch
 
-from harness.environment.torch_private import _lazy_clone
+from harness.environment.torch_private import _lazy_clone, _storage_Use_Count
 
 
 def is_ordinary(value: object) -> bool:
@@ -12,6 +12,11 @@ def is_ordinary(value: object) -> bool:
     if not isinstance(value, torch.Tensor) or type(value) not in (torch.Tensor, torch.nn.Parameter):
         return False
     return value.layout == torch.strided and not (value.is_meta or value.is_nested or value.is_quantized)
+
+
+def has_views(tensor: torch.Tensor) -> bool:
+    """Return whether another tensor, or the result of `numpy()`, uses the memory of a tensor."""
+    return _storage_Use_Count(tensor.untyped_storage()._cdata) > 2  # the tensor, and the storage's Python object
 
 
 def copy_lazily(tensor: torch.Tensor) -> torch.Tensor | None:

@@ -8,7 +8,7 @@ from harness.problems.users.custom.supervised import Supervised
 from harness.state.loss_state import LOSS_PATH
 from harness.terminal.caveats import Caveat
 
-NEW_MODEL = "make new layers in each call, and let the model return all that the loss needs"
+NEW_MODEL = "make new layers in each call, and do not use the model through a global variable"
 
 
 def list_code_caveats(problem: Problem) -> list[Caveat]:
@@ -29,12 +29,12 @@ def list_code_caveats(problem: Problem) -> list[Caveat]:
 
 
 def _describe_attributes(attributes: ChangedAttributes) -> Iterator[Caveat]:
-    of_model = " and ".join(name for name in attributes.missed if not name.startswith(LOSS_PATH))
+    of_model = _join_names([name for name in attributes.missed if not name.startswith(LOSS_PATH)])
     if of_model:
         sentence = f"training changes {of_model}, but the evaluated and the saved model lack that change"
         yield Caveat("evaluation", sentence, "keep such state in a tensor, with register_buffer")
     changed = [name for name in attributes.changed if name.startswith(LOSS_PATH)]
-    of_loss = " and ".join(name for name in changed if name in attributes.missed)
+    of_loss = _join_names([name for name in changed if name in attributes.missed])
     if changed and attributes.is_loss_shared:
         sentence = f"training changes {changed[0]}, and the baselines and all ranks in one process share that loss"
         yield Caveat("state", f"{sentence}, so the result may be wrong", "let problem.loss name its class")
@@ -43,11 +43,14 @@ def _describe_attributes(attributes: ChangedAttributes) -> Iterator[Caveat]:
         yield Caveat("evaluation", sentence, "move that state into a buffer of the model, or ignore it in eval mode")
 
 
+def _join_names(names: list[str]) -> str:
+    return " and ".join(names) if len(names) < 3 else f"{names[0]}, {names[1]} and {len(names) - 2} more"
+
+
 def describe_sharing(problem: Problem) -> str:
     """Return a sentence if all uses get the same trainable parameter; else ""."""
     copies = problem._model_copies
     for name in copies.shared if copies.has_given_up else ():
         if name in problem.traits.shapes:
-            same = f"each call that makes the model returns the same parameter {name}"
-            return f"{same}, and a copy gets other gradients, as when your code reads the model from a global variable"
+            return f"every build of the model has the same parameter {name}, and your code does not work with a copy"
     return ""

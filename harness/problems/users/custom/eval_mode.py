@@ -5,7 +5,7 @@ fails, or takes the first samples of the batch for them.
 """
 
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext, suppress
 from typing import Any, NamedTuple
 
@@ -126,6 +126,8 @@ class _OutputWatcher(TorchFunctionMode):
     def watch(self, model: nn.Module, inputs: Any, outputs: Any) -> None:
         self._outputs = tree_leaves(outputs)
         self.form = describe_shapes(outputs) if torch.is_tensor(outputs) else f"({describe_shapes(outputs)})"
+        if isinstance(outputs, Mapping):
+            self.form += f" with the keys {list(outputs)}"
 
     @override
     def __torch_function__(self, func: Callable, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:

@@ -6,6 +6,7 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any
 
+import numpy as np
 import torch
 from torch import nn
 
@@ -13,7 +14,7 @@ from harness.environment.torch_private import _disable_current_modes
 from harness.inspection.losses.reductions import outside_of_loss
 from harness.problems.named.targets import Target, imported
 from harness.problems.users.custom.modules import build_loss
-from harness.state.lazy_copies import copy_lazily, is_ordinary
+from harness.state.lazy_copies import copy_lazily, has_views, is_ordinary
 from harness.state.loss_state import RankLoss, get_rank_loss, keep_state, may_have_state, use_rank_loss
 from harness.state.random_streams import forked_generators
 
@@ -99,8 +100,12 @@ class Losses:
 
     def _share_parameters_(self, loss: nn.Module) -> None:
         """Let a new copy's parameters use the memory of the other copies, until they are written to."""
+        arrays = [value for module in loss.modules() for value in vars(module).values() if type(value) is np.ndarray]
+        addresses = {array.ctypes.data for array in arrays}
         for name, parameter in loss.named_parameters():
             if not (is_ordinary(parameter) and parameter.is_cpu and parameter.nbytes >= _SHARED_BYTES):
+                continue
+            if has_views(parameter) or parameter.const_data_ptr() in addresses:  # these would keep the old memory
                 continue
             if name not in self._frozen:
                 self._frozen[name] = parameter.detach().clone()  # the memory of a loaded tensor cannot be shared

@@ -3,10 +3,13 @@
 from collections.abc import Callable
 from typing import Any
 
+import torch
+
 from harness.problems.streams.samples import copied
 from harness.problems.users.custom.batches import Batches
 from harness.state.batch_objects import find_tensors
 from harness.state.fingerprints import take_fingerprint
+from harness.state.lazy_copies import is_ordinary
 from harness.state.random_streams import GeneratorStates, forked_generators
 
 _SAMPLES = 4
@@ -28,7 +31,14 @@ def _is_random(read: Callable[[], Any]) -> bool:
     for seed in range(_TRIES):
         with forked_generators(seed):
             generators = GeneratorStates.now()
-            fingerprints.add(take_fingerprint(find_tensors(read())))
+            fingerprints.add(tuple(map(_fingerprint_rows, find_tensors(read()))))
             if len(fingerprints) > 1 or (seed > 0 and not generators.have_advanced()):
                 break
     return len(fingerprints) > 1
+
+
+def _fingerprint_rows(tensor: torch.Tensor) -> int:
+    """Return a fingerprint that does not depend on the order of the samples, which a `collate_fn` may shuffle."""
+    if not is_ordinary(tensor):
+        return 0
+    return sum(map(take_fingerprint, tensor)) if tensor.shape[:1] == (_SAMPLES,) else take_fingerprint(tensor)

@@ -20,6 +20,7 @@ class Stateful(nn.Module):
         self.temperature = 8.0
         self.mean = torch.zeros(())
         self.steps = 0
+        self.stepped = 1.0
         self.ramp = SimpleNamespace(level=0)
         self.is_cached = False
         self.teacher = nn.Dropout()
@@ -29,6 +30,8 @@ class Stateful(nn.Module):
         if self.training:
             self.temperature *= 0.9
             self.mean += 1
+            if self.steps > 0 and self.steps % 8 == 0:
+                self.stepped /= 2
             self.ramp.level += 1
             self.buffer += 1
         if not self.is_cached:
@@ -49,7 +52,7 @@ class StatefulLoss(Stateful):
 CRITERION = StatefulLoss("last")
 
 
-@pytest.mark.parametrize("used", ["temperature", "mean", "ramp", "steps"])
+@pytest.mark.parametrize("used", ["temperature", "mean", "ramp", "steps", "stepped"])
 def test_an_attribute_that_evaluation_lacks_is_named(used: str) -> None:
     assert find_changed_attributes(problem_of(tagger(Stateful(used)), padded(), tokens)).missed == (f"model.4.{used}",)
 

@@ -153,3 +153,27 @@ def test_ranks_share_frozen_parameters_until_one_writes_to_them() -> None:
     call_loss(first)
     assert (first.frozen[0], second.frozen[0]) == (1, 0)
     assert second.frozen.const_data_ptr() == third.frozen.const_data_ptr()
+
+
+class Viewed(nn.Module):
+    def __init__(self) -> None:
+        super().__init__()
+        self.source = np.zeros(1024)
+        values = [torch.zeros(1024).double(), torch.zeros(1024).double(), torch.from_numpy(self.source)]
+        self.frozen = nn.ParameterList(values).requires_grad_(False)
+        self.views = [self.frozen[0].data[:2], self.frozen[1].numpy(), self.source]
+
+
+def test_a_parameter_keeps_its_views() -> None:
+    loss = problem_of(tagger(), padded(), f"{__name__}.Viewed")._build_rank_loss(torch.device("cpu")).function
+    for view in loss.views:
+        view[0] = 1
+    assert [parameter[0] for parameter in loss.frozen] == [1, 1, 1]
+
+
+def test_a_python_generator_is_named_as_lost() -> None:
+    loss = Annealed()
+    loss.weights = (0.9**step for step in range(9))
+    states = PartStates(list_owners(loss, LOSS_PATH))
+    next(loss.weights)
+    assert states.list_changed() == {"problem.loss.weights": False}

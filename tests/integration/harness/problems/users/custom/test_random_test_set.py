@@ -22,6 +22,10 @@ def mix_sometimes(samples: list) -> tuple[torch.Tensor, torch.Tensor]:
     return features.lerp(features.flip(0), share), targets.lerp(targets.flip(0), share)
 
 
+def shuffle(samples: list) -> list[torch.Tensor]:
+    return default_collate([samples[index] for index in torch.randperm(len(samples))])
+
+
 class Noisy(TensorDataset):
     def __getitem__(self, index: int) -> tuple[torch.Tensor, torch.Tensor]:
         return FEATURES[index] + torch.randn(CLASSES), LABELS[index]
@@ -41,8 +45,8 @@ def test_the_test_set_can_have_its_own_collate_fn() -> None:
 
 
 def test_a_random_transform_is_not_blamed_on_the_collate_fn() -> None:
-    stacking = "torch.utils.data.default_collate"
-    problem = problem_of(nn.Linear(CLASSES, CLASSES), Noisy(FEATURES), cross_entropy, collate_fn=stacking)
+    shuffling = f"{__name__}.shuffle"
+    problem = problem_of(nn.Linear(CLASSES, CLASSES), Noisy(FEATURES), cross_entropy, collate_fn=shuffling)
     assert list_code_caveats(problem) == []
     (caveat,) = list_code_caveats(replace(problem, test_dataset=problem.dataset))
     assert "problem.test_dataset is random" in caveat.sentence
