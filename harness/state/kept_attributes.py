@@ -6,6 +6,7 @@ the time being, since autograd may still need what the pass writes into them.
 
 import copy
 import itertools
+import operator
 import sys
 import warnings
 from collections import Counter, deque
@@ -25,7 +26,7 @@ from harness.rules import Component
 from harness.state.lazy_copies import copy_lazily
 
 _OF_EVERY_MODULE = frozenset(vars(nn.Module())) - {"training"}
-_SEARCHED_ITEMS = 1000  # a longer container is restored, but its items are taken for constants
+_SEARCHED_ITEMS = 1000  # the items of a longer container are taken for constants
 _COPIED_BYTES = 2**20  # larger arrays, nested tensors, and parameters that cannot be copied lazily are not restored
 
 
@@ -53,6 +54,8 @@ def refill_(container: Any, content: Any) -> None:
     if isinstance(container, list):
         container[:] = content
     elif isinstance(container, dict):
+        if _has_same_items(container, content):
+            return
         if list(container) != list(content):
             container.clear()
         update = dict.update if isinstance(container, Counter) else type(container).update  # a Counter's would add
@@ -63,6 +66,10 @@ def refill_(container: Any, content: Any) -> None:
     else:
         container.clear()
         container.extend(content)
+
+
+def _has_same_items(first: dict, second: dict) -> bool:
+    return list(first) == list(second) and all(map(operator.is_, first.values(), second.values()))
 
 
 class _Kept(NamedTuple):
@@ -76,7 +83,7 @@ class KeptAttributes:
 
     Args:
         owners: the result of `list_owners`.
-        tensors_too: whether buffers and parameters are restored too.
+        tensors_too: whether buffers, parameters and long containers are restored too.
     """
 
     def __init__(self, owners: Mapping[str, Any], tensors_too: bool = True) -> None:
@@ -143,7 +150,8 @@ class KeptAttributes:
                 if not torch.is_tensor(item):
                     self._lend(item, undo)
         elif isinstance(value, list | deque | dict | set) and type(value).__module__ in ("builtins", "collections"):
-            undo.callback(refill_, value, copy.copy(value))
+            if self._tensors_too or len(value) <= _SEARCHED_ITEMS:
+                undo.callback(refill_, value, copy.copy(value))
             if len(value) <= _SEARCHED_ITEMS and not isinstance(value, set):
                 for key in list(value) if isinstance(value, dict) else range(len(value)):
                     if not (torch.is_tensor(value[key]) and _is_large(value[key])):
