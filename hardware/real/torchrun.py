@@ -21,7 +21,7 @@ from hardware.real.gpus import Gpus
 from hardware.real.machine import RealMachine
 from hardware.real.workers.crew import Crew
 from hardware.real.world.card import Card, addresses, every_cpu, seats, together
-from hardware.real.world.world import SRUN, World, find_world
+from hardware.real.world.world import SRUN, SUBMITIT, World, find_world
 from harness.core.program.program import Program
 from harness.environment.system import UNPINNED, may_pin
 from harness.errors import UserError, require
@@ -63,7 +63,13 @@ class Torchrun(Hardware):
     @property
     def shares_memory(self) -> bool:
         """Whether all ranks are on GPUs of one host, whose memory they share."""
-        return self.backend == "nccl" and len({card.machine for card in self._cards}) == 1
+        return self.backend == "nccl" and self.count_hosts(self._world.size) == 1
+
+    def count_hosts(self, num_ranks: int) -> int:
+        """Return the hosts of a run, once all ranks have reported. With fewer ranks it stays on rank 0's host."""
+        if num_ranks < self._world.size:
+            return 1
+        return self._world.planned_hosts or len({card.machine for card in self._cards})
 
     @property
     def how_to_share_memory(self) -> str:
@@ -88,6 +94,9 @@ class Torchrun(Hardware):
     @property
     def ranks_on_this_host(self) -> int:
         """The launcher's number of ranks on this host, else the number of GPUs, else all ranks. It does not block."""
+        world = find_world(os.environ)
+        if world is not None and world.planned_hosts:
+            return world.size // world.planned_hosts
         # Slurm's values look like "8(x4),2"
         names = ("LOCAL_WORLD_SIZE", "SLURM_STEP_TASKS_PER_NODE", "SLURM_TASKS_PER_NODE")
         given = re.match(r"\d+", next(filter(None, map(os.environ.get, names)), ""))
@@ -326,5 +335,7 @@ def _ranks(number: int) -> str:
 
 
 def _command(launcher: str, ranks: int) -> str:
+    if launcher == SUBMITIT:
+        return f"a sweep in which hydra.launcher.nodes times hydra.launcher.tasks_per_node is {ranks}"
     start = f"srun -n {ranks}" if launcher == SRUN else f"torchrun --nproc-per-node {ranks} --no-python"
     return f"`{start} twinclock run ... hardware=torchrun`"

@@ -48,6 +48,7 @@ class RunInfo:
         working_git: the `commit` and the `remote` of the repository in which the user works; empty outside of one.
         folder: the run's folder, for its tracker; None if the run writes no files.
         defaults: the defaults in the classes of the run's components, by place, such as "algorithm.optimizer".
+        num_hosts: the number of hosts on which a launcher has started the run's ranks; None for other hardware.
     """
 
     id: str
@@ -69,6 +70,7 @@ class RunInfo:
     working_git: Mapping[str, str] = field(default_factory=lambda: find_working_git())
     folder: Path | None = None
     defaults: Mapping[str, Any] = field(default_factory=dict)
+    num_hosts: int | None = None
 
     @property
     def label(self) -> str:
@@ -166,7 +168,13 @@ def manifest(info: RunInfo, notices: Sequence[str]) -> dict[str, Any]:
         **({"defaults": dict(info.defaults)} if info.defaults else {}),
         "varied": dict(info.varied),
         **({"suited": list(info.suited)} if info.suited else {}),
+        **({"num_hosts": info.num_hosts} if info.num_hosts else {}),
     }
+
+
+def read_num_hosts(recorded: Mapping[str, Any]) -> int | None:
+    """Return `RunInfo.num_hosts` from a manifest. Releases before 0.14 have only listed the hosts at a run's end."""
+    return recorded.get("num_hosts") or len(recorded.get("facts", {}).get("hosts", ())) or None
 
 
 def versions() -> dict[str, str]:

@@ -6,6 +6,7 @@ from dataclasses import MISSING, Field, fields, is_dataclass
 from typing import Any, cast
 
 from algorithms.parts.combining.rules import find_combining
+from hardware.real.torchrun import Torchrun
 from harness.records.canonical import digest, plain
 from harness.records.manifest import RunInfo, new_run_id, pair_id, run_name
 from harness.runner.setup import Setup, describe_component
@@ -35,6 +36,9 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
     seed = setup.settings.seed
     varied = setup.invocation.varied if group else {}
     own, machine, more = _name_details(setup, varied)
+    num_hosts = count_hosts(setup)
+    if num_hosts is not None and num_hosts > 1:
+        machine["hosts"] = num_hosts
     timed = [] if setup.timed_as is None else [f"timed_as={choices['timed_as']}"]
     details = own, machine, [*dict.fromkeys([*more, *timed])]
     recorded = recorded_config(_drop_hints(config), setup.from_environment)
@@ -54,7 +58,15 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
         varied=varied,
         suited=[*setup.suited],
         defaults=describe_defaults(setup, recorded),
+        num_hosts=num_hosts,
     )
+
+
+def count_hosts(setup: Setup) -> int | None:
+    """Return the number of hosts on which a launcher has started a checked run; None for other hardware."""
+    if not isinstance(setup.hardware, Torchrun):
+        return None
+    return setup.hardware.count_hosts(setup.num_workers + setup.num_servers)
 
 
 def _drop_hints(config: dict[str, Any]) -> dict[str, Any]:

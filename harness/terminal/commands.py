@@ -28,3 +28,8 @@ def typed(word: str) -> str:
         module = "experiments.lectures" if word == "lecture" else f"harness.commands.{word}"
         return "python run.py" if word == "run" else f"python -m {module}"
     return f"twinclock {word}"
+
+
+def name_launcher(num_hosts: int | None) -> str:
+    """Return the words that stand before the settings of a run whose launcher's own command is unknown."""
+    return f"the same launcher on {num_hosts} hosts with" if num_hosts and num_hosts > 1 else "the same launcher with"

@@ -1,8 +1,8 @@
 """Finds the world that a launcher has started: one process for each rank, on one or several hosts.
 
 torchrun describes it by RANK, WORLD_SIZE, LOCAL_RANK, MASTER_ADDR and MASTER_PORT (other programs may set these, too);
-srun by SLURM_PROCID, SLURM_NTASKS, SLURM_LOCALID and SLURM_NODELIST, whose first host is that of rank 0. This module
-imports nothing heavy, as the command line uses it before anything else.
+srun by SLURM_PROCID, SLURM_NTASKS, SLURM_LOCALID and SLURM_NODELIST, whose first host is that of rank 0. A sweep states
+the world of its job with `assume_world`. This module imports nothing heavy, as the command line uses it first.
 
 On one host the ranks listen on loopback. On several, gloo listens on the address from which a host reaches MASTER_ADDR,
 or on the first interface of GLOO_SOCKET_IFNAME. Under srun, rank 0's store then listens on all interfaces, at
@@ -10,15 +10,18 @@ MASTER_PORT or at a port that depends on the job and its step.
 """
 
 import json
+import os
 import re
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, dataclass
 from pathlib import Path
 
 TORCHRUN = "torchrun"
 SRUN = "srun"
+SUBMITIT = "submitit"
+VARIABLE = "TWINCLOCK_WORLD"
 LOOPBACK = "127.0.0.1"
 FIRST_PORT, PORTS = 20_000, 10_000  # below the kernel's range of ephemeral ports
 
@@ -37,6 +40,7 @@ class World:
         attempt: how often torchrun has started this world before.
         is_one_host: whether the launcher says that all ranks share a host.
         is_in_agent: whether the store is torchrun's own.
+        planned_hosts: if not 0, the world is that of another job on this many hosts. Its run cannot train here.
     """
 
     launcher: str
@@ -49,10 +53,31 @@ class World:
     attempt: int = 0
     is_one_host: bool = False
     is_in_agent: bool = False
+    planned_hosts: int = 0
+
+
+def plan_world(size: int, num_hosts: int) -> World:
+    """Return the world that submitit starts for another job."""
+    return World(SUBMITIT, 0, size, 0, LOOPBACK, 0, hosts_store=False, planned_hosts=num_hosts)
+
+
+@contextmanager
+def assume_world(world: World | None) -> Iterator[None]:
+    """Let `find_world` return a world within this block. With None, the launcher's variables still count."""
+    if world is None:
+        yield
+        return
+    os.environ[VARIABLE] = json.dumps(asdict(world))
+    try:
+        yield
+    finally:
+        del os.environ[VARIABLE]
 
 
 def find_world(environment: Mapping[str, str]) -> World | None:
     """Return the world in which this process was started, or None."""
+    if VARIABLE in environment:
+        return World(**json.loads(environment[VARIABLE]))
     if all(name in environment for name in ("RANK", "WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT")):
         return _of_torchrun(environment)
     if "SLURM_PROCID" in environment:

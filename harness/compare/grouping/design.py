@@ -5,7 +5,8 @@ but only follow the factors:
 
 - the defaults of each algorithm and each hardware, such as a learning rate that grows with the workers;
 - what a sweep computes from the swept values, such as `batch_size=${per_worker:64}`;
-- the budget.
+- the budget;
+- a number of hosts that grows with the workers.
 
 Such a setting becomes a factor after all if nothing else tells two cells apart.
 """
@@ -21,7 +22,7 @@ from harness.compare.reading.frames import CLOCK, RUN, SEED, group_rows, tabulat
 from harness.compare.reading.labels import drop_unit, format_value, labelled, shorten_setting, split_settings
 from harness.compare.reading.roles import get_default_role
 from harness.compare.reading.run import CHANGES, METHOD, REPETITION
-from harness.compare.reading.settings import COLUMNS, UNSET, VERSIONS, WORKERS, list_swept_settings
+from harness.compare.reading.settings import COLUMNS, HOSTS, UNSET, VERSIONS, WORKERS, list_swept_settings
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -212,6 +213,8 @@ class Design:
         scope = [CLOCK] if setting == "hardware" else []
         if setting.startswith("algorithm."):
             scope = ["problem", "algorithm"]
+        elif setting == HOSTS:
+            scope = [CLOCK, "hardware", WORKERS]
         elif setting.startswith(OF_MACHINE):
             scope = [CLOCK, "hardware"]
         elif setting.startswith("problem."):

@@ -20,8 +20,10 @@ from harness.compare.plots.lines import Line
 from harness.compare.plots.style import BLUE, GREEN, GREY, ORANGE, PURPLE, RED, Axis, pale
 from harness.compare.ranking import lines as results
 from harness.compare.ranking.rows import Row, Table
-from harness.compare.reading.labels import shorten_labels
-from harness.compare.text.partners import name_algorithm, name_hardware
+from harness.compare.reading.labels import drop_settings, shorten_labels
+from harness.compare.reading.options import spell_label
+from harness.compare.reading.settings import HOSTS
+from harness.compare.text.partners import name_algorithm
 
 # Sky blue is left out, since it looks like a pale shade of blue.
 PALETTE = BLUE, ORANGE, GREEN, RED, PURPLE, "#442299", "#99992B", "#881144", "#00BBCC", "#664411"
@@ -149,12 +151,13 @@ def _name_cells(table: Table) -> dict[int, tuple[str, str, str]]:
     labels = shorten_labels(map(name_algorithm, cells))
     num_kinds = len({cell.kind for cell in cells})
     has_workers = len({cell.num_workers for cell in cells}) > 1
-    has_machines = len({(cell.kind, cell.hardware) for cell in cells}) > num_kinds
+    machines = _label_machines(cells)
+    has_machines = len({(cell.kind, machines[id(cell)]) for cell in cells}) > num_kinds
     is_one_machine = len({cell.machine for cell in cells}) == 1
     names = {}
     for cell in cells:
         pair = labels[name_algorithm(cell)]
-        hardware = name_hardware(cell)
+        hardware = spell_label(machines[id(cell)], cell.first_run)
         if has_machines and is_one_machine and hardware != cell.machine:
             pair += f", {hardware.removeprefix(cell.machine)[1:-1]}"
         elif has_machines:
@@ -167,6 +170,20 @@ def _name_cells(table: Table) -> dict[int, tuple[str, str, str]]:
             name += " (disturbed)"
         names[id(cell)] = pair, pair + kind, name
     return names
+
+
+def _label_machines(cells: Sequence[Cell]) -> dict[int, str]:
+    """Return the hardware of each cell by its id. Hosts that follow the workers are left out, so one line joins all."""
+    hosts_by_point: dict[tuple, set[int | None]] = {}
+    for cell in cells:
+        point = cell.machine, cell.num_workers
+        hosts_by_point.setdefault(point, set()).add(cell.first_run.settings.get(HOSTS))
+    has_choice = any(len(hosts) > 1 for hosts in hosts_by_point.values())
+    labels = {}
+    for cell in cells:
+        num_hosts = cell.first_run.settings.get(HOSTS)
+        labels[id(cell)] = drop_settings(cell.hardware, [] if has_choice or not num_hosts else [f"hosts={num_hosts}"])
+    return labels
 
 
 def legend_keys(found: Sequence[Look], by_workers: bool = False) -> list[Line]:
@@ -233,13 +250,14 @@ def colours(table: Table) -> dict[int, str]:
 
 def _identify_pairs(rows: Sequence[Row]) -> list[tuple[str, str]]:
     """Return each row's algorithm and machine. A real machine takes the name of its simulated twin from any row."""
+    machines = _label_machines([line.cell for row in rows for line in row.lines])
     twin_machines: dict[str, str] = {}
     for row in rows:
         if row.real and row.simulated:
-            twin_machines.setdefault(row.first_cell.hardware, row.last_cell.hardware)
+            twin_machines.setdefault(machines[id(row.first_cell)], machines[id(row.last_cell)])
     pairs = []
     for row in rows:
-        hardware = row.last_cell.hardware
+        hardware = machines[id(row.last_cell)]
         pairs.append((row.alias or row.name, twin_machines.get(hardware, hardware)))
     return pairs
 

@@ -8,7 +8,8 @@ from pathlib import Path
 from harness.compare.grouping.cells import Cell
 from harness.compare.reading.run import Run
 from harness.errors import UserError
-from harness.terminal.commands import typed
+from harness.records.manifest import read_num_hosts
+from harness.terminal.commands import name_launcher, typed
 
 DROPPED = ("seed", "sweep", "replay", "resume", "tracking.id")  # settings that belong to the earlier run or its sweep
 
@@ -36,7 +37,7 @@ def command(cell: Cell, settings: Sequence[str], seeds: Sequence[int] = ()) -> s
     arguments.append("seed=" + ",".join(str(seed) for seed in seeds))
     words = shlex.join([*arguments, *settings])
     if cell.machine == "torchrun":
-        return f"the same launcher with {words}"
+        return f"{name_launcher(read_num_hosts(cell.first_run.manifest))} {words}"
     # Relative paths and the user's modules are resolved from that folder.
     if folder.is_dir() and not folder.samefile("."):
         return f"(cd {shlex.quote(str(folder))} && twinclock run {words})"

@@ -23,14 +23,14 @@ from harness.records.metrics import Summary
 from harness.runner.advice.loading import suggest_more_loaders
 from harness.runner.baselines.setups import FOUND, make_baseline
 from harness.runner.checks.loader import why_no_loaders
-from harness.runner.identity import find_changed_settings
+from harness.runner.identity import count_hosts, find_changed_settings
 from harness.runner.setup import Setup
 from harness.runner.shard_sizes import BY_SIZE, describe_unequal_shards, find_obstacle
 from harness.settings.arguments import of_hydra
 from harness.settings.build import class_path
 from harness.settings.folders import shown
 from harness.settings.options import option_files, with_parts
-from harness.terminal.commands import typed
+from harness.terminal.commands import name_launcher, typed
 
 Kind = Literal[
     "contention",
@@ -95,7 +95,7 @@ def format_command(setup: Setup, settings: Sequence[str]) -> str:
     """Return the command line of this run with new settings, quoted for a shell."""
     folders = [shown(Path(each)) for each in setup.invocation.config_dirs]
     arguments = [*(f"--config-dir={each}" for each in folders), *merge_overrides(setup.invocation.overrides, settings)]
-    program = "the same launcher with" if setup.choices["hardware"] == "torchrun" else typed("run")
+    program = name_launcher(count_hosts(setup)) if setup.choices["hardware"] == "torchrun" else typed("run")
     return f"{program} {shlex.join(arguments)}"
 
 

@@ -12,7 +12,7 @@ from typing import Any, Literal
 from omegaconf import DictConfig
 from typing_extensions import override
 
-from hardware.real.world.world import SRUN, find_world
+from hardware.real.world.world import SRUN, SUBMITIT, find_world
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.data_files import reads
 from harness.errors import TooManyFaults, UserError, require
@@ -21,6 +21,7 @@ from harness.records import users_code
 from harness.records.canonical import differences, list_settings_kept_off, plain, state_old_behaviour
 from harness.records.changed_files import ChangedFile, FileChanges
 from harness.records.jobs import AUTO, Command, Job, jobs_of
+from harness.records.manifest import read_num_hosts
 from harness.records.mentions import texts_in
 from harness.records.places import MOST_FILES, Places, places_entry
 from harness.records.record import Record, has_run
@@ -197,11 +198,18 @@ def explain_resuming(setup: Setup, directory: Path, failure: BaseException | Non
     if not setup.settings.checkpoint.is_on or (latest := CheckpointFolder(directory).latest()) is None:
         return ""
     command = typed("run")
-    if setup.hardware.joins_world and (world := find_world(os.environ)):
-        script = "run.py" if command.endswith("run.py") else f"--no-python {command}"
-        command = f"srun -n {world.size} {command}" if world.launcher == SRUN else f"torchrun ... {script}"
     epoch = latest.samples / setup.problem.num_samples
     words = [f"resume={shown(directory)}"]
+    world = find_world(os.environ) if setup.hardware.joins_world else None
+    if world is not None:
+        num_hosts = read_num_hosts(Record(directory).manifest())
+        script = "run.py" if command.endswith("run.py") else f"--no-python {command}"
+        if world.launcher == SUBMITIT:
+            words = ["-m", f"resume={shown(Path(setup.invocation.sweep.directory))}"]
+        elif world.launcher == SRUN:
+            command = f"srun -n {world.size} -N {num_hosts} {command}"
+        else:
+            command = f"torchrun ... {script}" if num_hosts == 1 else f"torchrun --nnodes {num_hosts} ... {script}"
     if isinstance(failure, TooManyFaults):  # the same faults come again, and would end the run at the same time
         faults = setup.settings.faults
         words.append(f"faults.max_restarts={max(10 * faults.max_restarts, len(faults.times_s), 10)}")

@@ -49,6 +49,7 @@ def prepare_resume(
     whence = f"epoch {start.samples / size:.3g}, checkpoint {start.number}" if start else "the start: none was saved"
     notes = [RESUMING + whence]
     notes += [f"{key} was {old!r}, and is {new!r} from {whence}" for key, old, new in resume.changes]
+    notes += [f"the number of hosts was {old}, and is {new} from {whence}" for _, old, new in resume.rehosting]
     edited_files = _select_edited_files(resume, changed_files)
     edited = name_files(edited_files)
     if edited:
@@ -121,7 +122,7 @@ def _identify_run(resume: Resume, edited: str) -> RunInfo:
     """
     manifest = resume.manifest
     info = resume.info
-    new = [*resume.moving, *resume.steering, *(resume.limits if _bends_schedule(resume) else ())]
+    new = [*resume.moving, *resume.rehosting, *resume.steering, *(resume.limits if _bends_schedule(resume) else ())]
     epoch = resume.samples / resume.setup.problem.num_samples
     changes = [*manifest.get("changes", ()), *([f"at epoch {epoch:.3g}, {format_changes(new)}"] if new else [])]
     if edited:
@@ -149,4 +150,6 @@ def describe_identity(info: RunInfo, setup: Setup, manifest: dict[str, Any]) -> 
         manifest["tags"][0],
     ) or setup.algorithm.batch_size != manifest["config"]["algorithm"]["batch_size"]:
         changed["was_resharded"] = True
+    if info.num_hosts or "num_hosts" in manifest:
+        changed["num_hosts"] = info.num_hosts
     return found | changed | {"num_workers": info.num_workers, "tags": tags, "step_samples": setup.update_samples}

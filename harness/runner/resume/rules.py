@@ -12,7 +12,7 @@ from algorithms.parts.compression.compressor import Uncompressed
 from harness.core.checkpoints.folder import Checkpoint, CheckpointFolder
 from harness.errors import UserError, require
 from harness.records.canonical import differences, is_same_class, plain
-from harness.records.manifest import RunInfo
+from harness.records.manifest import RunInfo, read_num_hosts
 from harness.runner.program.stream_division import divide_stream, is_divided
 from harness.runner.resume.stored_settings import KEPT, LAYOUT, Typed, has_other_rate
 from harness.runner.setup import Setup
@@ -74,6 +74,13 @@ class Resume:
     def moving(self) -> list[Change]:
         """The changed settings that decide which rank computes what."""
         return [each for each in self.changes if each[0] in MOVING or _find_algorithm_field(each[0]) in LAYOUT]
+
+    @cached_property
+    def rehosting(self) -> list[Change]:
+        """The change of the number of hosts, if there is one. It alters the times, and no values."""
+        before = read_num_hosts(self.manifest)
+        now = self.info.num_hosts
+        return [("hosts", before, now)] if before and now and before != now else []
 
     @cached_property
     def steering(self) -> list[Change]:
