@@ -1,4 +1,4 @@
-"""The sweeper of `twinclock run -m`. Hydra only finds sweepers in the package `hydra_plugins`.
+"""The sweeper of `twinclock run -m`, and its launcher for Slurm. Hydra only finds them in the package `hydra_plugins`.
 
 Hydra imports this module at every start, so it imports heavy modules only when a sweep begins.
 """
@@ -7,6 +7,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from hydra.core.plugins import Plugins
+from hydra.core.utils import JobReturn
+from hydra.plugins.launcher import Launcher
 from hydra.plugins.sweeper import Sweeper
 from hydra.types import HydraContext, TaskFunction
 from omegaconf import DictConfig
@@ -77,3 +79,25 @@ class TwinclockSweeper(Sweeper):
             launch_job,
             holds_devices,
         )
+
+
+class JournalledLauncher(Launcher):
+    """Replaces `submitit_slurm` under another sweeper, such as Optuna's, and takes the same settings.
+
+    Hydra's own launcher records no ids, and ends the search with a traceback if one job is lost.
+    """
+
+    def __init__(self, **settings: Any) -> None:
+        from hydra_plugins.hydra_submitit_launcher.submitit_launcher import SlurmLauncher  # noqa: PLC0415 - optional
+
+        self._launcher = SlurmLauncher(**settings)
+
+    def setup(self, *, hydra_context: HydraContext, task_function: TaskFunction, config: DictConfig) -> None:
+        """Set up Hydra's launcher, which each job calls."""
+        self._launcher.setup(hydra_context=hydra_context, task_function=task_function, config=config)
+
+    def launch(self, job_overrides: Sequence[Sequence[str]], initial_job_idx: int) -> Sequence[JobReturn]:
+        """Run some jobs, and return their objectives."""
+        from harness.commands.slurm.sweep import launch_trials  # noqa: PLC0415 - Hydra imports this file at every start
+
+        return launch_trials(self._launcher, job_overrides, initial_job_idx)

@@ -117,8 +117,9 @@ class Torchrun(Hardware):
         world = self._world
         needed = self.workers_offered
         if needed != world.size:
+            verb = "would start" if world.planned_hosts else "has started"
             raise UserError(
-                f"hardware=torchrun: {world.launcher} has started {_ranks(world.size)}, and this run has "
+                f"hardware=torchrun: {world.launcher} {verb} {_ranks(world.size)}, and this run has "
                 f"{needed}, servers included: start it by {_command(world.launcher, needed)}"
             )
 
@@ -141,6 +142,8 @@ class Torchrun(Hardware):
             UserError: with the launcher's setting.
         """
         check_stragglers(self.stragglers, self.workers_offered)
+        if self._world.planned_hosts:  # only the run's own job sees its ranks
+            return []
         if self.backend == "nccl":
             rule = "must be {} with hardware.backend=nccl, since only CPUs can be slowed"
             require(not self.stragglers, "hardware.stragglers", rule, self.stragglers)
@@ -202,6 +205,7 @@ class Torchrun(Hardware):
     def _cards(self) -> list[Card]:
         from hardware.real.world.leader import cards_of  # noqa: PLC0415 - imports torch.distributed lazily
 
+        assert not self._world.planned_hosts
         return cards_of(self._world, self.timeout_s)
 
     @property
@@ -303,6 +307,8 @@ class _WorldWithServers(Torchrun):
     @override
     def check(self, num_servers: int = 0) -> list[str]:
         notices = super().check(num_servers)
+        if self._world.planned_hosts:
+            return notices
         of_workers = {card.machine for card in self._cards[: self.servers.start]}
         shared = of_workers & {self._cards[rank].machine for rank in self.servers}
         wanted = 0 if self.have_own_hosts else min(len(of_workers), len(self.servers))

@@ -1,14 +1,15 @@
 """Lets the processes of a pool do a piece of work once: the first to claim it works, and the others wait.
 
 A claim locks one byte of a file that the processes share, so it ends when its process dies. The file's content lists
-the work that is done. Outside a pool, a claim has no effect.
+the work that is done. The jobs of a launcher count as a pool. Outside a pool, a claim has no effect.
 """
 
 import fcntl
 import os
 import zlib
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from pathlib import Path
 
 _PROCESS_OFFSET = 2**32  # the bytes below belong to keys, and those above to process ids
 _descriptor: int | None = None  # global, since a lock belongs to the whole process
@@ -18,6 +19,20 @@ def share_claims(descriptor: int) -> None:
     """Let this process see the claims of all others that use a file, which is open for reading and appending."""
     global _descriptor
     _descriptor = descriptor
+
+
+@contextmanager
+def share_claims_in(path: Path) -> Iterator[None]:
+    """Share the claims in a file within this block. On a file system without locks, each process works for itself."""
+    global _descriptor
+    with path.open("a+b") as file:
+        with suppress(OSError):
+            fcntl.lockf(file, fcntl.LOCK_SH | fcntl.LOCK_NB, 1, _PROCESS_OFFSET)  # no process has the id 0
+            _descriptor = file.fileno()
+        try:
+            yield
+        finally:
+            _descriptor = None
 
 
 def are_claims_shared() -> bool:

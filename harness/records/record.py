@@ -28,6 +28,7 @@ FILES: tuple[str, ...] = (
     "timeline.pt.trace.json.gz",
     "interleaving.json",
 )
+BASELINE_JOB_FILE = "baseline_job.json"  # the results of the job that trains a run's baselines, until the sweep ends
 KEPT_BASELINES = "baselines.json"
 PROBES = "probes.jsonl"
 FILES += ("model.safetensors", "model.rest.safetensors", "adapter_model.safetensors", "adapter_config.json", PROBES)

@@ -14,6 +14,7 @@ TIMING_FACTOR = "speedup/timing_factor"  # the factor of the run's original base
 BEST_FACTOR = "speedup/best_timing_factor"  # the factor of the baseline that has replaced it
 TIMINGS = "time/timings_s"  # the timings of a short run, beginning with the one that its files have
 COMMAND_ID = "run/command_id"
+AWAITS_BASELINE = "speedup/awaits_baseline"
 RECORD_AGE = "time/age_s"  # only in memory: the age of a baseline that counts with its recorded time
 
 _TIMES: tuple[str, ...] = ("time/run_s", "time/exchange_s", "target/time_s", "target/exchange_s")

@@ -14,6 +14,9 @@ from harness.settings.folders import CONF
 from harness.settings.from_environment import as_written, unless_read
 from harness.settings.varied import varied_in
 
+RUN_PART = "run"
+BASELINE_PART = "baseline"
+
 
 @dataclass(frozen=True)
 class Invocation:
@@ -48,6 +51,11 @@ class Invocation:
         if self.config is None or not OmegaConf.select(self.hydra, "callbacks.report.command_id"):
             return None
         return self.hydra.callbacks.report if self.is_job else None
+
+    @property
+    def part(self) -> str:
+        """The part that this process trains, if a run and its baselines are separate jobs on Slurm; else ""."""
+        return "" if self.sweep is None else self.sweep.get("part", "")
 
     @property
     def directory(self) -> Path:

@@ -13,6 +13,7 @@ from hydra.experimental.callback import Callback
 from hydra.types import RunMode
 from omegaconf import DictConfig, OmegaConf, open_dict
 
+from harness.commands.sweeps.launchers import is_slurm
 from harness.commands.unneeded_devices import hide_devices_from_runs
 from harness.records.manifest import new_run_id
 from harness.settings.arguments import is_override, of_hydra
@@ -91,6 +92,8 @@ class Report(Callback):
         passed = {"directory": directory, "varies": f"[{','.join(varies)}]", "width": report.width}
         passed["command_id"] = report.command_id
         overrides.hydra += [f"++hydra.callbacks.report.{key}={value}" for key, value in passed.items()]
+        if is_slurm(config.hydra) and not config.hydra.sweeper._target_.endswith(".TwinclockSweeper"):
+            config.hydra.launcher._target_ = "hydra_plugins.twinclock_sweeper.JournalledLauncher"
 
     def on_multirun_end(self, config: DictConfig, **kwargs: Any) -> None:
         """Print the comparison of the runs, and how many finished."""

@@ -1,10 +1,10 @@
 """Runs a rank other than 0, which composes its own command line. It creates no folder and runs no Hydra callback."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from hydra.core.utils import setup_globals
-from omegaconf import OmegaConf
+from omegaconf import DictConfig, OmegaConf
 
 from hardware.real.world.follower import follow
 from hardware.real.world.job import Job
@@ -28,10 +28,21 @@ def following(world: World, arguments: Sequence[str]) -> int:
 
 
 def _program(rank: int, arguments: Sequence[str], job: Job) -> Program:
+    return build_program(rank, partial(_compose, arguments), job)
+
+
+def _compose(arguments: Sequence[str]) -> DictConfig:
+    setup_globals()
+    whole = composed_command(arguments)
+    make_current(whole)
+    return OmegaConf.masked_copy(whole, [str(key) for key in whole if key != "hydra"])
+
+
+def build_program(rank: int, compose: Callable[[], DictConfig], job: Job) -> Program:
+    """Return a rank's program for rank 0's job, from the rank's own configuration."""
     try:
-        setup_globals()
-        make_current(whole := composed_command(arguments))
-        setup = build_setup(config := OmegaConf.masked_copy(whole, [str(key) for key in whole if key != "hydra"]))
+        config = compose()
+        setup = build_setup(config)
     except MISTAKES as error:
         raise UserError(f"rank {rank} cannot build the run that rank 0 has built: {sentence(error)}") from error
     return build_rank_program(apply_recorded_settings(config, setup, job), job, rank)

@@ -43,7 +43,9 @@ def apply_recorded_settings(config: DictConfig, setup: Setup, job: Job) -> Setup
     run = job.run_folder
     if run is None or not (run / "manifest.json").is_file():
         return setup
-    named = (Path(each).expanduser().resolve() for each in (setup.settings.runs_dir, setup.invocation.hydra.run.dir))
+    invocation = setup.invocation
+    folder = invocation.directory if invocation.is_job else invocation.hydra.run.dir
+    named = (Path(path).expanduser().resolve() for path in (setup.settings.runs_dir, folder))
     if not any(map(run.resolve().is_relative_to, named)):
         return setup
     settings = cast(dict[str, Any], OmegaConf.to_container(config, resolve=True))

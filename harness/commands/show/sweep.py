@@ -3,14 +3,16 @@
 from pathlib import Path
 
 from harness.commands.show.run_state import describe_state, summarize_progress
+from harness.commands.slurm.states import SUPPORT, NoAnswer, read_jobs
 from harness.commands.sweeps import journal
-from harness.commands.sweeps.resume import how_to_continue
+from harness.commands.sweeps.resume import how_to_continue, how_to_end
 from harness.commands.sweeps.saved import SavedJob, SavedSweep
 from harness.compare.reading.runs import read_runs
 from harness.compare.text.sentences import counted
 from harness.compare.text.table import show
 from harness.errors import UserError
 from harness.records.record import Record, has_run
+from harness.records.time_scale import AWAITS_BASELINE
 from harness.runner.resume.lock import has_live_holder
 from harness.settings.folders import shown
 from harness.terminal.commands import typed
@@ -27,25 +29,40 @@ def show_sweep(directory: Path) -> None:
     if sweep is None:
         raise UserError(f"the sweep in {shown(directory)} cannot be read: give its folder to `{typed('compare')}`")
     console = Terminal()
-    is_running = bool(has_live_holder(directory))
-    ended = journal.read(directory)
+    try:
+        ended = read_jobs(directory)
+        support = read_jobs(directory / SUPPORT)
+    except NoAnswer as error:
+        console.say(f"note: {error}")
+        ended = journal.read(directory)
+        support = journal.read(directory / SUPPORT)
+    entries = [*ended.values(), *support.values()]
+    is_running = bool(has_live_holder(directory)) or any(job.is_open for job in entries)
+    states = {number: f"; {job.result}" for number, job in ended.items() if job.is_open}
     begun = _find_begun_jobs(sweep, ended)
     ended = {number: job for number, job in ended.items() if number not in begun}
     console.say(f"{shown(directory)}: {_count_jobs(sweep, ended, is_running)}")
 
     labels = {number: _label_job(job, sweep) for number, job in begun.items()}
-    width = max([0, *map(len, labels.values()), *(len(job.label) for job in ended.values())])
+    width = max([0, *map(len, labels.values()), *(len(job.label) for job in entries)])
     for number in sorted({*ended, *begun}):
         if number in ended:
             console.say(ended[number].line(width))
         else:
-            console.say(f"{number:>3}  {labels[number]:<{width}}  {_describe_job(directory / begun[number].folder)}")
+            progress = _describe_job(directory / begun[number].folder)
+            console.say(f"{number:>3}  {labels[number]:<{width}}  {progress}{states.get(number, '')}")
+    for job in support.values():
+        console.say(job.line(width))
 
     runs, skipped = read_runs(directory / job.folder for job in ended.values() if job.status == "finished")
     if runs:
         show(runs, skipped, console)
-    if not is_running and _lacks_jobs(sweep, ended):
+    is_incomplete = any(job.is_settled for job in ended.values())
+    is_incomplete |= any(AWAITS_BASELINE in run.summary for run in runs)
+    if not is_running and (is_incomplete or _lacks_jobs(sweep, ended)):
         console.say(how_to_continue(directory))
+    if any(job.job_id for job in entries):
+        console.say(how_to_end(directory))
 
 
 def _find_begun_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended]) -> dict[int, SavedJob]:
@@ -59,7 +76,8 @@ def _find_begun_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended]) -> dict
 
 
 def _is_repeated(job: journal.Ended, folder: Path) -> bool:
-    return job.status != "finished" and bool(has_live_holder(folder))
+    # The last sign of life of a killed job counts for minutes, so Slurm knows better.
+    return job.status != "finished" and not job.is_settled and bool(has_live_holder(folder))
 
 
 def _count_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended], is_running: bool) -> str:
@@ -71,7 +89,7 @@ def _count_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended], is_running: 
     statuses = [job.status for job in ended.values()]
     total = counted(len(sweep.jobs), "job") if sweep.jobs else "its jobs"
     text = f"{state}, {statuses.count('finished')} of {total} finished"
-    for status in ("failed", "refused"):
+    for status in ("queued", "failed", "refused"):
         if status in statuses:
             text += f", {statuses.count(status)} {status}"
     return text

@@ -1,19 +1,29 @@
-"""Ends a sweep: prints its notes and its answer, gives its jobs one baseline, and saves its report and workspace."""
+"""Ends a sweep or any folders of runs: prints the notes and the answer, shares one baseline, and saves the report."""
 
 import shlex
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from harness.commands.compare import write_html
 from harness.commands.dashboard import end_with_workspace
+from harness.commands.slurm.states import SUPPORT, settle_sweep
 from harness.commands.sweeps import journal
+from harness.commands.sweeps.journal import Ended
+from harness.commands.sweeps.launchers import CLAIMS
 from harness.commands.sweeps.lines import list_notes
 from harness.commands.sweeps.rebasing import rebase
+from harness.commands.sweeps.resume import how_to_continue
+from harness.commands.sweeps.tape_folder import delete_tape_folders
+from harness.commands.tune.folder import ARGUMENTS
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped, read_runs, with_readable_rows
 from harness.compare.text.brief import show_briefly
 from harness.compare.text.sentences import counted
 from harness.environment.hidden import scrubbed
+from harness.errors import UserError
+from harness.records.time_scale import AWAITS_BASELINE
+from harness.runner.resume.lock import has_live_holder
 from harness.settings.folders import shown
 from harness.terminal.commands import typed
 from harness.terminal.console import Terminal
@@ -23,29 +33,78 @@ REPORT = "report.html"
 
 def conclude(directory: Path) -> int:
     """Print and save the results of a sweep, and return how many of its jobs did not finish."""
-    ended = journal.read(directory).values()
     console = Terminal()
-    failed = [each for each in ended if each.status != "finished"]
     try:
-        runs, skipped = read_runs([directory])
-        # the reasons of failed jobs have been printed already, in each job's line
-        reported = {(directory / each.folder).resolve() for each in failed}
-        notes = list(list_notes(directory, [*ended], runs))
-        if notes:
-            console.say("\n".join(["", *notes]))
-        if runs:
-            show_briefly(runs, [each for each in skipped if each.directory.resolve() not in reported], console)
-            for sentence in rebase(runs):
-                console.say(sentence)
-            console.say(f"details     {typed('compare')} {shlex.quote(shown(directory))}")
-            console.say(_write_report(runs, skipped, directory / REPORT))
+        _delete_shared_files(directory)
+        end_runs([str(directory)], console)
         for line in end_with_workspace(directory):
             console.say(line)
     except KeyboardInterrupt as interrupt:
         raise KeyboardInterrupt(f"after the last job: the results of all jobs are in {shown(directory)}") from interrupt
     finally:
-        console.say(f"{counted(len(ended) - len(failed), 'job')} finished, {len(failed)} failed: {shown(directory)}")
-    return len(failed)
+        console.say(_count_jobs(directory))
+    return sum(job.status != "finished" for job in journal.read(directory).values())
+
+
+def review_slurm_jobs(directory: Path, console: Terminal) -> bool:
+    """Print which jobs of a sweep on Slurm have not finished. Return False if the folder has no such sweep."""
+    if not any(job.job_id for job in journal.read(directory).values()):
+        return False
+    try:
+        if not settle_sweep(directory) and not has_live_holder(directory):
+            _delete_shared_files(directory)
+    except UserError as error:
+        console.say(f"note: {error}")
+    support = {job.folder: job for job in journal.read(directory / SUPPORT).values()}
+    unfinished = [job for job in (*journal.read(directory).values(), *support.values()) if job.status != "finished"]
+    for job in unfinished:
+        console.say(job.line(max(len(other.label) for other in unfinished)))
+    console.say(_count_jobs(directory))
+    return True
+
+
+def end_runs(paths: Sequence[str], console: Terminal) -> None:
+    """Rank the runs of some folders, and give their records the ranking's speedups. One folder also gets a report."""
+    runs, skipped = read_runs(paths)
+    reported = set()  # the reasons of failed jobs are in their lines
+    for directory in map(Path, paths):
+        jobs = [*journal.read(directory).values()]
+        reported |= {(directory / job.folder).resolve() for job in jobs if job.status != "finished"}
+        notes = [*list_notes(directory, jobs, runs), *_note_missing_baselines(directory, jobs, runs)]
+        if notes:
+            console.say("\n".join(["", *notes]))
+    if not runs:
+        return
+    show_briefly(runs, [folder for folder in skipped if folder.directory.resolve() not in reported], console)
+    for sentence in rebase(runs):
+        console.say(sentence)
+    console.say(f"details     {typed('compare')} {shlex.join(shown(Path(path)) for path in paths)}")
+    folder = Path(paths[0])
+    if len(paths) == 1 and folder.is_dir() and not (folder / ARGUMENTS).exists():  # a tuning has a report of its own
+        console.say(_write_report(runs, skipped, folder / REPORT))
+
+
+def _note_missing_baselines(directory: Path, jobs: Sequence[Ended], runs: Sequence[Run]) -> list[str]:
+    folders = {run.directory.resolve() for run in runs if AWAITS_BASELINE in run.summary}
+    numbers = [str(job.number) for job in jobs if (directory / job.folder).resolve() in folders]
+    if not numbers:
+        return []
+    return [f"note: these jobs still lack their own baseline: {', '.join(numbers)}; {how_to_continue(directory)}"]
+
+
+def _count_jobs(directory: Path) -> str:
+    jobs = journal.read(directory).values()
+    finished = sum(job.status == "finished" for job in jobs)
+    alive = sum(job.is_open for job in jobs)
+    queued = f", {alive} still on Slurm" if alive else ""
+    return f"{counted(finished, 'job')} finished, {len(jobs) - finished - alive} failed{queued}: {shown(directory)}"
+
+
+def _delete_shared_files(directory: Path) -> None:
+    delete_tape_folders(directory)
+    for file in directory.glob(f"{CLAIMS}*"):
+        with suppress(OSError):
+            file.unlink()
 
 
 def _write_report(runs: Sequence[Run], skipped: Sequence[Skipped], path: Path) -> str:

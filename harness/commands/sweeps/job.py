@@ -3,7 +3,8 @@
 import os
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -12,18 +13,19 @@ from rich.console import Console
 
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.journal import Ended, Status
+from harness.commands.sweeps.launchers import CLAIMS, find_tasks_world, is_slurm
 from harness.commands.sweeps.lines import print_job
 from harness.commands.sweeps.log import LOG, redirect_output, terminal
 from harness.commands.sweeps.objective import DEFAULT, get_worst_objective, read_objective
 from harness.commands.sweeps.tape_folder import begin_job
 from harness.compare.grouping.quantities import step_samples
-from harness.environment.claims import are_claims_shared
+from harness.environment.claims import are_claims_shared, share_claims_in
 from harness.environment.hidden import scrubbed
 from harness.environment.user_signals import as_sigterm
 from harness.records.metrics import Summary
 from harness.runner.run import run_config
 from harness.settings.from_environment import unless_read
-from harness.settings.invocation import Invocation
+from harness.settings.invocation import RUN_PART, Invocation
 from harness.settings.mistakes import MISTAKES, say, sentence
 from harness.settings.varied import label, parsed
 from harness.target import BLEW_UP, Target, is_rough
@@ -36,8 +38,24 @@ def run_job(config: DictConfig, key: str, raises: bool = False) -> float:
     Args:
         raises: whether a failure is raised instead, which ends the sweep.
     """
-    with nullcontext() if is_local(Invocation.current().hydra) else as_sigterm():
+    hydra = Invocation.current().hydra
+    if is_local(hydra):
         return _run_job(config, key, raises)
+    world = find_tasks_world(hydra)
+    with as_sigterm(), share_claims_of_sweep():
+        if world is None:
+            return _run_job(config, key, raises)
+        from harness.commands.run.ranks import run_as_rank  # noqa: PLC0415 - other jobs have no ranks
+
+        return run_as_rank(world, config, partial(_run_job, config, key, raises))
+
+
+def share_claims_of_sweep() -> AbstractContextManager[None]:
+    """Return a context in which the jobs of a launcher share their claims, as those in the sweep's own pool do."""
+    sweep = Invocation.current().sweep
+    if sweep is None or are_claims_shared():
+        return nullcontext()
+    return share_claims_in(Path(sweep.directory, CLAIMS + sweep.command_id))
 
 
 def _run_job(config: DictConfig, key: str, raises: bool) -> float:
@@ -56,13 +74,17 @@ def _run_job(config: DictConfig, key: str, raises: bool) -> float:
             raise
         return get_worst_objective()
     origin = "" if trained_by is None else f" (trained by job {trained_by})"
-    _end("finished", start_s, directory, _result(summary, key) + origin)
+    _end("finished", start_s, directory, _result(summary, key) + origin, value)
     return value
 
 
 def _run_or_reuse(config: DictConfig, screen: Console | None) -> tuple[Summary, int | None]:
     """Return the summary of a job, and the number of the job whose training it has timed, if it has not trained."""
     number = _get_number(Invocation.current().hydra)
+    if Invocation.current().part == RUN_PART:
+        from harness.commands.slurm.baselines import run_and_join  # noqa: PLC0415 - only jobs on Slurm need it
+
+        return run_and_join(config), None
     waiting = begin_job(number)
     if waiting is None:
         return run_config(config, screen), None
@@ -97,13 +119,14 @@ def _failure_in_log() -> Iterator[None]:
         raise
 
 
-def _end(status: Status, start_s: float, directory: Path, result: str) -> None:
+def _end(status: Status, start_s: float, directory: Path, result: str, objective: float | None = None) -> None:
     hydra = Invocation.current().hydra
     report = hydra.callbacks.report
     number = _get_number(hydra)
     varies = label(parsed(unless_read(hydra.overrides.task)), report.varies)
     folder = os.path.relpath(directory, report.directory)
-    ended = Ended(number, varies, folder, status, time.monotonic() - start_s, result)
+    job_id = str(hydra.job.id) if is_slurm(hydra) else ""
+    ended = Ended(number, varies, folder, status, time.monotonic() - start_s, result, job_id, objective=objective)
     journal.add(Path(report.directory), ended)
     if is_local(hydra) and status != "interrupted":  # the command line reports interrupts
         print_job(Path(report.directory), ended, report.width)

@@ -1,7 +1,7 @@
 """Records how the jobs of a sweep ended: one line each in `jobs.jsonl` of the sweep's folder.
 
 The process that ran the job writes the line. Launchers may run jobs in other processes, which share only files with the
-sweep.
+sweep. A job on Slurm also gets a line with its id when it is submitted.
 """
 
 import json
@@ -19,7 +19,7 @@ from harness.terminal.progress import duration
 
 FILE = "jobs.jsonl"
 EVERY_S = 0.5  # the interval at which the file is polled
-Status = Literal["finished", "failed", "refused", "interrupted", "skipped"]
+Status = Literal["finished", "failed", "refused", "interrupted", "skipped", "queued", "running"]
 
 
 @dataclass(frozen=True)
@@ -27,12 +27,15 @@ class Ended:
     """How one job ended.
 
     Args:
-        number: the job's number, from 0.
+        number: the job's number, from 0. It is negative for a calibration or a baseline on Slurm.
         label: the values of the swept settings, as typed.
         folder: the job's folder, relative to the sweep's.
         status: "refused" if the job never began.
         took_s: wall time in seconds, including its baselines.
         result: the result in a few words, or one sentence on why it failed.
+        job_id: Slurm's id of the job; "" without Slurm.
+        is_settled: whether Slurm has confirmed the end of a job that did not finish.
+        objective: the number that a finished job on Slurm returns to its sweeper; infinity is a text in JSON.
     """
 
     number: int
@@ -41,6 +44,14 @@ class Ended:
     status: Status
     took_s: float
     result: str
+    job_id: str = ""
+    is_settled: bool = False
+    objective: float | str | None = None
+
+    @property
+    def is_open(self) -> bool:
+        """Whether Slurm may still have the job. It may requeue one that was interrupted or has failed."""
+        return bool(self.job_id) and self.status not in ("finished", "skipped") and not self.is_settled
 
     def again(self) -> "Ended":
         """Return the entry for a job that a resumed sweep skips, because it finished before."""
@@ -52,7 +63,9 @@ class Ended:
         >>> Ended(2, "seed=1", "2-sgd-cpu-s1", "finished", 4.2, "target after 12 ms").line(width=10)
         '  2  seed=1      finished    4 s  target after 12 ms'
         """
-        return f"{self.number:>3}  {self.label:<{width}}  {self.status:<8}  {duration(self.took_s):>5}  {self.result}"
+        number = self.number if self.number >= 0 else ""
+        took = "" if self.job_id and not self.took_s else duration(self.took_s)
+        return f"{number:>3}  {self.label:<{width}}  {self.status:<8}  {took:>5}  {self.result}"
 
 
 def add(directory: Path, ended: Ended) -> None:
@@ -62,8 +75,11 @@ def add(directory: Path, ended: Ended) -> None:
         UserError: if the folder cannot be written.
     """
     path = directory / FILE
+    entry = asdict(ended)
+    if not ended.job_id:
+        del entry["job_id"], entry["is_settled"], entry["objective"]
     try:
-        append_line(path, to_json(asdict(ended)))
+        append_line(path, to_json(entry))
     except OSError as error:
         raise UserError(unwritable(path, error)) from error
 
@@ -95,9 +111,14 @@ def followed(directory: Path, tell: Callable[[Ended], None]) -> Iterator[None]:
 
 
 def read(directory: Path) -> dict[int, Ended]:
-    """Return the latest entry of each job by its number, except for jobs that never ended or whose folder is gone."""
-    ended = read_lines(directory / FILE, _parse_entry).entries
-    return {each.number: each for each in ended if (directory / each.folder).is_dir()}
+    """Return the latest entry of each job by its number, except for jobs that have none or whose folder is gone."""
+    latest: dict[int, Ended] = {}
+    for entry in read_lines(directory / FILE, _parse_entry).entries:
+        # A quick job may end before its submission is written.
+        is_late = entry.status == "queued" and entry.number in latest and latest[entry.number].job_id == entry.job_id
+        if not is_late and (directory / entry.folder).is_dir():
+            latest[entry.number] = entry
+    return latest
 
 
 def _parse_entry(line: bytes) -> Ended:

@@ -16,7 +16,7 @@ from harness.terminal.console import Terminal
 
 def print_job(directory: Path, ended: Ended, width: int, console: Terminal | None = None) -> None:
     """Print how a job of the sweep in a folder has ended. An error that has been printed is only referred to."""
-    if ended.status in ("failed", "refused"):
+    if ended.status in ("failed", "refused") and ended.number >= 0:
         first = _get_printed_errors(directory.resolve()).setdefault(ended.result, ended.number)
         if first != ended.number:
             ended = replace(ended, result=f"see job {first}")

@@ -4,7 +4,7 @@ import itertools
 import math
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -14,13 +14,13 @@ from hydra.core.override_parser.types import Override
 from omegaconf import DictConfig, OmegaConf, open_dict
 from rich.console import Console
 
-from hardware.simulated.costs.compute import Fixed, Roofline
-from hardware.simulated.machine import Simulated
-from harness.calibration.in_use import is_twin
+from hardware.real.world.world import assume_world
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.fitting import Fitted, explain_omissions, fit_settings
+from harness.commands.sweeps.launchers import plan_launchers_world
 from harness.commands.sweeps.log import terminal
 from harness.commands.sweeps.matching import Matcher, Settings, read_settings
+from harness.commands.sweeps.needs import Needs, check_named_calibration, find_needs, measures_cores, must_run_alone
 from harness.commands.sweeps.saved import ONLY_LIKE, SavedJob, SavedSweep
 from harness.commands.sweeps.shared_training import Training, identify_training
 from harness.commands.sweeps.typed_values import read_values
@@ -28,12 +28,10 @@ from harness.commands.unneeded_devices import needs_devices
 from harness.environment.sizes import JOBS
 from harness.errors import UserError, require
 from harness.problems.users.custom.supervised import Supervised
-from harness.records import stored_calibration
 from harness.runner.build import build_setup
 from harness.runner.building.folder_name import name_folder_
 from harness.runner.defaults.batch import find_num_workers
 from harness.runner.settings import WORKERS
-from harness.runner.setup import Setup
 from harness.settings.default_problem import USUAL_PROBLEM
 from harness.settings.invocation import Invocation, make_current, restored
 from harness.settings.mistakes import MISTAKES
@@ -55,6 +53,7 @@ class Job:
         is_new: whether the sweep's folder does not know the job yet.
         avoids_devices: whether the job leaves the sweep's process if that sees the GPUs.
         training: what the job may share with others; None if it always trains by itself.
+        needs: what the job needs of Slurm.
     """
 
     number: int
@@ -66,6 +65,7 @@ class Job:
     is_new: bool = True
     avoids_devices: bool = False
     training: Training | None = None
+    needs: Needs = field(default_factory=Needs)
 
     def for_launcher(self) -> list[str]:
         """Return the job's overrides with its folder and number, since launchers number their jobs anew."""
@@ -93,6 +93,7 @@ class JobChecks:
         self.runs_alone: dict[tuple[str, ...], bool] = {}
         self.avoids_devices: dict[tuple[str, ...], bool] = {}
         self.trainings: dict[tuple[str, ...], Training | None] = {}
+        self.needs: dict[tuple[str, ...], Needs] = {}
         self.settings: dict[tuple[str, ...], Settings] = {}
         self._options: dict[tuple[str, ...], Mapping[str, str]] = {}
 
@@ -126,7 +127,7 @@ class JobChecks:
         with open_dict(config):
             config.hydra.job.num = number
         name_folder_(config, "hydra.sweep.subdir")
-        with restored():
+        with restored(), assume_world(plan_launchers_world(config.hydra)):
             make_current(config)
             yield config
 
@@ -328,9 +329,10 @@ def _check_job(checks: JobChecks, overrides: tuple[str, ...], number: int) -> Ma
     try:
         with checks.compose(overrides, number) as config:
             checks.folders[overrides] = number, str(config.hydra.sweep.subdir)
+            check_named_calibration(config)
             setup = build_setup(config)
-            checks.runs_alone[overrides] = _must_run_alone(setup)
-            checks.avoids_devices[overrides] = not (_measures_cores(setup) or needs_devices(config))
+            checks.runs_alone[overrides] = must_run_alone(setup)
+            checks.avoids_devices[overrides] = not (measures_cores(setup) or needs_devices(config))
             if checks.is_resumed:
                 options = {group: config.hydra.runtime.choices.get(group) for group in GROUPS}
                 checks.settings[overrides] = options | read_settings(config) | {WORKERS: find_num_workers(setup)}
@@ -338,29 +340,12 @@ def _check_job(checks: JobChecks, overrides: tuple[str, ...], number: int) -> Ma
                 with suppress(UserError):  # the job reports that
                     setup.problem.import_code()  # `find_overwritten_file` looks at the files that this opens
             checks.trainings[overrides] = identify_training(setup)
+            checks.needs[overrides] = find_needs(config, setup)
     except MISTAKES:
         raise
     except Exception:
         return {}  # a bug in the user's own component: let the job run and show the traceback
     return {group: config.hydra.runtime.choices.get(group) for group in ("algorithm", "problem")}
-
-
-def _must_run_alone(setup: Setup) -> bool:
-    """Return whether no other job may run beside a job.
-
-    Real runs and twins of this machine measure its cores. A run with checkpoints needs its own handlers of signals.
-    """
-    hardware = setup.hardware
-    if not isinstance(hardware, Simulated) or _measures_cores(setup) or setup.settings.checkpoint.is_on:
-        return True
-    return hardware.values_on != 1 or not all(isinstance(device, Roofline | Fixed) for device in hardware.devices)
-
-
-def _measures_cores(setup: Setup) -> bool:
-    """Return whether a job is a real run, or a twin that measures this machine."""
-    if not isinstance(setup.hardware, Simulated):
-        return True
-    return is_twin(setup.calibration) and not stored_calibration.is_named()
 
 
 def _explain_problems(sweep: DictConfig, fitted: Sequence[Fitted[Mapping[str, str]]]) -> list[str]:
@@ -387,7 +372,8 @@ def _make_job(checks: JobChecks, number: int, fitted: Fitted, folder: str = "") 
     runs_alone = checks.runs_alone.get(fitted.overrides, True)
     job = Job(number, [*fitted.overrides], folder, label(given, varies), fitted.refusal, runs_alone)
     avoids_devices = checks.avoids_devices.get(fitted.overrides, False)
-    return replace(job, avoids_devices=avoids_devices, training=checks.trainings.get(fitted.overrides))
+    needs = checks.needs.get(fitted.overrides, Needs())
+    return replace(job, avoids_devices=avoids_devices, training=checks.trainings.get(fitted.overrides), needs=needs)
 
 
 def choices(sweep: DictConfig, overrides: Sequence[str]) -> Mapping[str, Any]:

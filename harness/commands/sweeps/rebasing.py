@@ -16,18 +16,22 @@ from harness.compare.ranking.references import ID
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.run import Run
 from harness.errors import UserError
-from harness.records.record import Record
-from harness.records.time_scale import BEST_FACTOR, scale_times
+from harness.records.record import BASELINE_JOB_FILE, Record
+from harness.records.time_scale import AWAITS_BASELINE, BEST_FACTOR, scale_times
 
 
 def rebase(runs: Sequence[Run]) -> Iterator[str]:
     """Rewrite the summary of each job whose baseline is not the best one, also on W&B; yield lines for the user.
 
-    A job with `baseline=none` stays without speedups.
+    A job with `baseline=none` stays without speedups. W&B also gets the speedups from a baseline's job on Slurm.
     """
     recorded = {run.directory: run for run in runs}
     cells = (line.cell for table in tables(runs) for line in table.lines)
-    changed = []
+    joined = []
+    for run in runs:
+        if AWAITS_BASELINE not in run.summary and (run.directory / BASELINE_JOB_FILE).exists():
+            joined.append(run.directory)
+    changed = [*joined]
     for run in (run for cell in cells for run in (*cell.runs, *cell.replaced)):
         if _has_new_baseline(run, recorded[run.directory]):
             try:
@@ -36,7 +40,10 @@ def rebase(runs: Sequence[Run]) -> Iterator[str]:
             except UserError as error:
                 yield f"note: a job keeps the speedups against its own baseline: {error}"
     if changed:
-        yield from update_runs(changed)
+        yield from update_runs(dict.fromkeys(changed))
+    for directory in joined:
+        with suppress(OSError):  # the folder may be another user's
+            (directory / BASELINE_JOB_FILE).unlink()
 
 
 def _has_new_baseline(run: Run, recorded: Run) -> bool:

@@ -54,6 +54,11 @@ def how_to_continue(directory: Path) -> str:
     return f"to continue: {typed('run')} -m {shlex.quote(KEY + shown(directory))}"
 
 
+def how_to_end(directory: Path) -> str:
+    """Return a sentence with the command that ends a sweep on Slurm, without submitting anything."""
+    return f"for the ranking, the report and the dashboard: {typed('dashboard')} {shlex.quote(shown(directory))}"
+
+
 def sweep_restarted(arguments: Sequence[str], is_asked: bool) -> list[str]:
     """Return a sweep's arguments, changed to resume the earlier sweep if the launcher's job has restarted.
 

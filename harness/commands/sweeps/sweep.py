@@ -12,18 +12,20 @@ from omegaconf import DictConfig, OmegaConf
 
 from harness.calibration.in_use import share_calibration
 from harness.commands.job_server import wait_for_job_server
+from harness.commands.slurm.states import settle_sweep
 from harness.commands.sweeps import journal, shared_training
 from harness.commands.sweeps.changed_files import explain_changed_files
 from harness.commands.sweeps.cores import choose_cores, choose_one_core, find_overwritten_file
 from harness.commands.sweeps.job import is_local
 from harness.commands.sweeps.journal import Ended
+from harness.commands.sweeps.launchers import is_slurm
 from harness.commands.sweeps.lines import print_job
 from harness.commands.sweeps.plan import Job, choices, plan
 from harness.commands.sweeps.resume import begin, extend, how_to_continue
 from harness.commands.sweeps.saved import HYDRA_FILE, SavedJob, SavedSweep
 from harness.commands.sweeps.side_by_side import LaunchJob, run_side_by_side
-from harness.commands.sweeps.tape_folder import open_tape_folder
-from harness.errors import require
+from harness.commands.sweeps.tape_folder import offer_tape_folder, open_tape_folder
+from harness.errors import UserError, require
 from harness.records.record import Record
 from harness.runner.resume.lock import lock_folder
 from harness.settings.folders import shown
@@ -74,14 +76,29 @@ def sweep(
         if not continues:
             begin(directory, arguments, continues=False, jobs=_describe_jobs(jobs))
             lock.enter_context(lock_folder(directory, "sweep"))
+        _check_cluster(config, directory)
         finished = _find_finished(directory, jobs)
         if saved is not None and (not saved.is_repeated_by(overrides) or any(job.is_new for job in jobs)):
             _extend(saved, arguments, jobs, finished)
         OmegaConf.save(config, directory / HYDRA_FILE)
         if note := explain_changed_files([directory / ended.folder for ended in finished.values()], _runs_dir(config)):
             Terminal().say(f"note: {note}")
-        calibrate()
+        if not is_slurm(config.hydra):  # there, a job calibrates
+            calibrate()
         return _launched(config, launcher, launch_job, jobs, at_once, finished, holds_devices)
+
+
+def _check_cluster(config: DictConfig, directory: Path) -> None:
+    """Record the jobs that Slurm has lost. Refuse another launcher beside its jobs, and note other numbers of nodes."""
+    job_ids = settle_sweep(directory)
+    if job_ids and not is_slurm(config.hydra):
+        fix = f"wait for them with hydra/launcher=submitit_slurm, or end them with `scancel {' '.join(job_ids)}`"
+        raise UserError(f"resume={shown(directory)} names a sweep that still has jobs on Slurm: {fix}")
+    if (directory / HYDRA_FILE).is_file() and is_slurm(config.hydra):
+        before = OmegaConf.select(OmegaConf.load(directory / HYDRA_FILE), "hydra.launcher.nodes")
+        now = config.hydra.launcher.nodes
+        if before not in (None, now):
+            Terminal().say(f"note: hydra.launcher.nodes was {before}, and is {now}: each number of hosts has its rows")
 
 
 def _describe_jobs(jobs: Sequence[Job]) -> list[SavedJob]:
@@ -103,7 +120,9 @@ def _find_finished(directory: Path, jobs: Sequence[Job]) -> dict[int, Ended]:
     for job in jobs:
         if job.number in entries and entries[job.number].status == "finished":
             finished[job.number] = replace(entries[job.number], label=job.label)
-        elif (directory / job.folder).is_dir():  # a job on a cluster may outlive the command that has started it
+        elif job.number in entries and entries[job.number].job_id:
+            continue  # Slurm has told whether it runs
+        elif (directory / job.folder).is_dir():  # a launcher's job may outlive the command that has started it
             with lock_folder(directory / job.folder, "job"):
                 pass
     return finished
@@ -140,6 +159,12 @@ def _launched(
     trainings = {job.number: job.training for job in left}
     train_once = shared_training.read_setting(config)
     keys = shared_training.group_jobs(trainings, train_once)
+    if is_slurm(config.hydra):
+        from harness.commands.slurm.sweep import SlurmSweep  # noqa: PLC0415 - other sweeps need none of it
+
+        with _continuable(directory), offer_tape_folder(directory, keys):
+            SlurmSweep(config, launcher).run(jobs, left, at_once)
+        return []
     num_cores = 1
     with _continuable(directory), open_tape_folder(directory, keys):
         shared = [job for job in left if not job.runs_alone]

@@ -13,8 +13,9 @@ from harness.terminal.commands import typed
 
 _EPILOG = """Settings are those of `twinclock run`, and each combination of their comma-separated values is tuned.
 resume=FOLDER or resume=last continues a tuning that was interrupted. hydra/launcher=NAME runs the
-simulated trials through a launcher of Hydra. --recipe tunes all_reduce with three global batches, unless you list
-others, and adds its option to the folder of --config-dir, or else to ./recipes. See docs/guides/tune.md."""
+simulated trials through a launcher of Hydra, and all trials on Slurm. --recipe tunes all_reduce with three global
+batches, unless you list others, and adds its option to the folder of --config-dir, or else to ./recipes. See
+docs/guides/tune.md."""
 
 
 def parsed(arguments: list[str]) -> argparse.Namespace:

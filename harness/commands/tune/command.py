@@ -11,10 +11,12 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from harness.commands.dashboard import end_with_workspace, update_runs
+from harness.commands.slurm.calls import JobLost
 from harness.commands.tune import lines, pool
 from harness.commands.tune.answer import Contest, Entry
 from harness.commands.tune.cases import Case, Row, rows_of
 from harness.commands.tune.changed_files import check_files
+from harness.commands.tune.cluster import Cluster
 from harness.commands.tune.folder import began_with, begin
 from harness.commands.tune.forecast import Forecast
 from harness.commands.tune.journal import Journal
@@ -66,35 +68,32 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
     settings = [each for each in given.settings if not of_hydra(each)]
     hide_devices_from_runs([*map(quoted, settings)], partial(composed, config_dir=given.config_dir))
     keys = [key if "." in key else f"algorithm.{key}" for each in given.tune for key in each.split(",")]
+    keys = [key for key in dict.fromkeys(keys) if key != RATE]
+    cluster = Cluster.chosen_by([*filter(of_hydra, given.settings)])
     with ExitStack() as stack:
         keeps = "tracking=none" not in settings
-        hidden = [] if keeps else [f"runs_dir={stack.enter_context(TemporaryDirectory(prefix='twinclock-'))}"]
-        keys = [key for key in dict.fromkeys(keys) if key != RATE]
-
-        def make_rows(overrides: Sequence[str]) -> list[Row]:
-            return rows_of(overrides, keys, given.config_dir, hidden)[0]
-
+        hidden = []
+        if not keeps:  # the nodes of a cluster do not see this host's temporary files
+            temporary = TemporaryDirectory(prefix="twinclock-", dir=Path.cwd() if cluster else None)
+            hidden.append(f"runs_dir={stack.enter_context(temporary)}")
         is_for_recipe = given.recipe and (folder is None or began_with(folder, "--recipe"))
-        if is_for_recipe:  # any other tuning keeps its rows
-            settings = add_recipe_settings(settings, make_rows)
-        rows, refused = rows_of(settings, keys, given.config_dir, hidden)
-        scheduled = list_scheduled_rows(rows) if is_for_recipe else []
-        if scheduled:
-            rows, refused = rows_of(replace_schedule(settings, scheduled[0], make_rows), keys, given.config_dir, hidden)
+        make_rows = partial(_make_rows, settings, keys, given.config_dir, hidden, is_for_recipe)
+        on_node = cluster.choose_caller([*settings, *hidden], given.config_dir) if cluster else None
+        rows, refused, was_scheduled = on_node(lambda: _drop_data(*make_rows())) if on_node else make_rows()
         options_folder = (given.config_dir or USUAL_FOLDER).absolute()
         if given.recipe:
             check_recipe_rows(rows, options_folder / "problem")
-        for each in refused:
-            console.say(f"note: {each}")
+        for note in [*refused, *(cluster.list_notes(rows) if cluster else [])]:
+            console.say(f"note: {note}")
         folder = folder or begin(Path(rows[0].setup.settings.runs_dir), arguments)
         stack.enter_context(lock_folder(folder, "tuning"))
-        for note in check_files(rows, folder):
-            console.say(f"note: {note}")
         stack.enter_context(share_steps(folder))
         try:
-            _time_own_steps(rows, console)
-            answers = _answers(rows, given, folder, Progress(console))
-        except KeyboardInterrupt:
+            # A job makes the rows again, since only so does it learn which files they read.
+            for line in on_node(lambda: _prepare(make_rows()[0], folder)) if on_node else _prepare(rows, folder):
+                console.say(line)
+            answers = _answers(rows, given, folder, Progress(console), cluster)
+        except (KeyboardInterrupt, JobLost):
             if keeps:
                 console.say(f"to continue: {typed('tune')} {shlex.quote(f'resume={shown(folder)}')}")
             raise
@@ -107,22 +106,48 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
             offer_recipes(console, contests)
         _write(answers, entries, folder if keeps else None, given, console)
         if given.recipe:
-            if scheduled:
+            if was_scheduled:
                 console.say(f"\nnote: {WITHOUT_SCHEDULE}")
             write_recipes(console, contests, options_folder)
     return entries, not refused and all(each["time_to_target_s"] is not None for each in entries)
 
 
-def _time_own_steps(rows: Sequence[Row], console: Terminal) -> None:
-    """Let twins of this machine time their steps before the first trial, while the cores are idle."""
-    compared = (replace(row.setup, settings=replace(row.setup.settings, baseline="tuned")) for row in rows)
-    setups = [add_own_steps(each, Progress(console)) for each in compared]
-    for warning in dict.fromkeys(warn_about_measurements(each, each.calibration) for each in setups):
-        if warning:
-            console.say(f"warning: {warning}")
+def _make_rows(
+    settings: Sequence[str], keys: Sequence[str], config_dir: Path | None, hidden: Sequence[str], is_for_recipe: bool
+) -> tuple[list[Row], list[str], bool]:
+    """Return the result of `rows_of`, and whether a recipe's rows have lost their schedule."""
+
+    def make_rows(overrides: Sequence[str]) -> list[Row]:
+        return rows_of(overrides, keys, config_dir, hidden)[0]
+
+    if is_for_recipe:  # any other tuning keeps its rows
+        settings = add_recipe_settings(settings, make_rows)
+    rows, refused = rows_of(settings, keys, config_dir, hidden)
+    scheduled = list_scheduled_rows(rows) if is_for_recipe else []
+    if scheduled:
+        rows, refused = rows_of(replace_schedule(settings, scheduled[0], make_rows), keys, config_dir, hidden)
+    return rows, refused, bool(scheduled)
 
 
-def _answers(rows: Sequence[Row], given: Namespace, folder: Path, progress: Progress) -> list[Answered]:
+def _drop_data(rows: Sequence[Row], *others: Any) -> tuple:
+    """Return the result of `_make_rows` without the loaded data, which may be too large or impossible to pickle."""
+    return [replace(row, setup=replace(row.setup, problem=row.setup.problem.without_data())) for row in rows], *others
+
+
+def _prepare(rows: Sequence[Row], folder: Path) -> list[str]:
+    """Check the tuning's files, and let twins time their steps while the cores are idle. Return lines to print."""
+    messages = [f"note: {note}" for note in check_files(rows, folder)]
+    for row in rows:
+        compared = replace(row.setup, settings=replace(row.setup.settings, baseline="tuned"))
+        setup = add_own_steps(compared, Progress(Terminal()))
+        if warning := warn_about_measurements(setup, setup.calibration):
+            messages.append(f"warning: {warning}")
+    return [*dict.fromkeys(messages)]
+
+
+def _answers(
+    rows: Sequence[Row], given: Namespace, folder: Path, progress: Progress, cluster: Cluster | None
+) -> list[Answered]:
     forecast = Forecast()
 
     def search() -> Search[list[Answered]]:
@@ -134,7 +159,7 @@ def _answers(rows: Sequence[Row], given: Namespace, folder: Path, progress: Prog
     on_gpu = any(needs_devices(row.case.config()) for row in rows if not row.case.is_real)
     of_launcher = [each for each in given.settings if of_hydra(each)]
     with (
-        pool.processes(given.jobs or count_usable_cores(), cores, on_gpu) as own,
+        pool.processes(1 if cluster else given.jobs or count_usable_cores(), cores, on_gpu) as own,
         progress.phase("tuning", None, "expected trials", "") as update,
     ):
 
@@ -142,9 +167,11 @@ def _answers(rows: Sequence[Row], given: Namespace, folder: Path, progress: Prog
             progress.expect(forecast.total)
             update(forecast.done)
 
-        parallel = pool.launcher(of_launcher, folder / "jobs") if of_launcher else own
+        pools: list[pool.Pool] = [pool.launcher(of_launcher, folder / "jobs") if of_launcher else own, pool.here]
+        if cluster:
+            pools = [partial(cluster.run_trials, folder / "jobs")] * 2
         journal = Journal(folder)
-        run = partial(_run_trials, journal=journal, parallel=parallel, forecast=forecast, show_progress=show_progress)
+        run = partial(_run_trials, journal=journal, pools=pools, forecast=forecast, show_progress=show_progress)
         answers = driven(search(), partial(_answer_trials, journal=journal, repeats=Repeats(rows), run=run))
         show_progress()  # a resumed tuning may have run no trial
     for contest, _ in answers:
@@ -171,16 +198,20 @@ def _answer_trials(
 
 
 def _run_trials(
-    trials: list[Trial], journal: Journal, parallel: pool.Pool, forecast: Forecast, show_progress: Callable[[], None]
+    trials: list[Trial],
+    journal: Journal,
+    pools: Sequence[pool.Pool],
+    forecast: Forecast,
+    show_progress: Callable[[], None],
 ) -> list[Result]:
-    """Run the trials that the journal lacks. Real trials run one at a time, and take turns by seed."""
+    """Run the trials that the journal lacks: simulated ones in the first pool, and real ones by seed in the second."""
     missing = [trial for trial in dict.fromkeys(trials) if journal.get(trial) is None]
     forecast.ask(trials)
     for trial in {*trials} - {*missing}:
         forecast.end(trial)
     real = [trial for trial in missing if isinstance(trial.case, Case) and trial.case.is_real]
     simulated = sorted((each for each in missing if each not in real), key=lambda trial: -trial.stop_epochs)
-    for run, own in ((parallel, simulated), (pool.here, sorted(real, key=lambda trial: trial.seed))):
+    for run, own in zip(pools, (simulated, sorted(real, key=lambda trial: trial.seed)), strict=True):
         asked = {journal.keep_definition(trial): trial for trial in own}
         for trial, result in run([*asked]) if asked else ():
             journal.add(asked[trial], result)

@@ -1,4 +1,4 @@
-"""Runs simulated trials in parallel: in a process for each core, or through a launcher of Hydra."""
+"""Runs trials in parallel: in a process for each core, or through a launcher of Hydra."""
 
 import pickle
 from collections.abc import Callable, Iterator, Sequence
@@ -61,14 +61,7 @@ def launcher(overrides: Sequence[str], folder: Path) -> Pool:
     Raises:
         UserError: if Hydra refuses the overrides.
     """
-    setup_globals()
-    loader = ConfigLoaderImpl(create_config_search_path(str(CONF)))
-    try:
-        config = loader.load_configuration(
-            "config", [*overrides, "hydra.sweep.subdir=${hydra.job.num}"], RunMode.MULTIRUN
-        )
-    except MISTAKES as error:
-        raise UserError(sentence(error, overrides)) from error
+    loader, config = compose_launcher(overrides)
 
     def run(trials: Sequence[Trial]) -> Iterator[tuple[Trial, Result]]:
         folder.mkdir(exist_ok=True)
@@ -84,6 +77,17 @@ def launcher(overrides: Sequence[str], folder: Path) -> Pool:
         return zip(trials, (each.return_value for each in returned), strict=True)
 
     return run
+
+
+def compose_launcher(overrides: Sequence[str]) -> tuple[ConfigLoaderImpl, DictConfig]:
+    """Return a configuration with overrides of Hydra's own section, after its loader. A mistake is a `UserError`."""
+    setup_globals()
+    loader = ConfigLoaderImpl(create_config_search_path(str(CONF)))
+    arguments = [*overrides, "hydra.sweep.subdir=${hydra.job.num}"]
+    try:
+        return loader, loader.load_configuration("config", arguments, RunMode.MULTIRUN)
+    except MISTAKES as error:
+        raise UserError(sentence(error, overrides)) from error
 
 
 def _run_job(path: Path, config: DictConfig) -> Result:

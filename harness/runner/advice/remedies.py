@@ -95,7 +95,9 @@ def format_command(setup: Setup, settings: Sequence[str]) -> str:
     """Return the command line of this run with new settings, quoted for a shell."""
     folders = [shown(Path(each)) for each in setup.invocation.config_dirs]
     arguments = [*(f"--config-dir={each}" for each in folders), *merge_overrides(setup.invocation.overrides, settings)]
-    program = name_launcher(count_hosts(setup)) if setup.choices["hardware"] == "torchrun" else typed("run")
+    keeps_workers = not any(setting.startswith("hardware.num_workers=") for setting in settings)
+    num_hosts = count_hosts(setup) if keeps_workers else None
+    program = name_launcher(num_hosts) if setup.choices["hardware"] == "torchrun" else typed("run")
     return f"{program} {shlex.join(arguments)}"
 
 

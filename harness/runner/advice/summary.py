@@ -2,6 +2,7 @@
 
 from harness.records import accuracy
 from harness.records.manifest import RunInfo
+from harness.records.metrics import Summary
 from harness.records.outcome import Outcome
 from harness.runner.advice.fixed_rate import warn_about_fixed_rate
 from harness.runner.advice.loading import advise_on_loading
@@ -30,15 +31,20 @@ def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: Refer
     if outcome.failure is None and setup.invocation.has_directory:
         store_caveats_(summary, [Caveat("unlogged", warn_about_early_calls(summary, setup.invocation.directory))])
     if references is not None and outcome.failure is None:
-        if references.baseline is None or not references.baseline.limit:
-            summary.update(summarize_tuning(setup))
-        if "speedup/advice" in summary and references.baseline and setup.settings.baseline in FOUND:
-            baseline = make_sequential_baseline(setup)
-            decayed = blame_decayed_rate(summary["speedup/advice"], baseline, references.baseline.rows)
-            if decayed:
-                summary["speedup/advice"] = f"the baseline missed the target, and {decayed}"
-        is_measured = info.kind == "real" or "measured/step_s" in summary
-        if is_measured and references.baseline and has_cheaper_step(info.config, references.baseline.summary):
-            summary[CHEAPER_STEP] = True
-        summary.update(explain_slowdown(setup, summary, references))
-        store_caveats_(summary, [warn_about_efficiency(setup, summary) or warn_about_fixed_rate(setup, summary)])
+        advise_on_speedup_(summary, setup, info, references)
+
+
+def advise_on_speedup_(summary: Summary, setup: Setup, info: RunInfo, references: References) -> None:
+    """Add the advice that needs the baselines to the summary of a finished run."""
+    if references.baseline is None or not references.baseline.limit:
+        summary.update(summarize_tuning(setup))
+    if "speedup/advice" in summary and references.baseline and setup.settings.baseline in FOUND:
+        baseline = make_sequential_baseline(setup)
+        decayed = blame_decayed_rate(summary["speedup/advice"], baseline, references.baseline.rows)
+        if decayed:
+            summary["speedup/advice"] = f"the baseline missed the target, and {decayed}"
+    is_measured = info.kind == "real" or "measured/step_s" in summary
+    if is_measured and references.baseline and has_cheaper_step(info.config, references.baseline.summary):
+        summary[CHEAPER_STEP] = True
+    summary.update(explain_slowdown(setup, summary, references))
+    store_caveats_(summary, [warn_about_efficiency(setup, summary) or warn_about_fixed_rate(setup, summary)])

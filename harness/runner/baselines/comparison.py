@@ -10,19 +10,21 @@ from harness.records.index import RunIndex
 from harness.records.metrics import Summary
 from harness.records.outcome import Outcome
 from harness.records.record import Status
-from harness.records.time_scale import COMMAND_ID
+from harness.records.time_scale import AWAITS_BASELINE, COMMAND_ID
 from harness.runner.baselines.kept import KeptBaselines
-from harness.runner.baselines.references import References
+from harness.runner.baselines.references import Reference, References
 from harness.runner.baselines.retiming import CommandTimings, summarize_margins, summarize_timings, time_short_run
 from harness.runner.baselines.search import confirm_references, find_references, find_stored_references
 from harness.runner.baselines.setups import FOUND, make_sequential_baseline, match_run_length
 from harness.runner.baselines.tuned import tune_baseline_once
 from harness.runner.program.timed_as import why_untimed
 from harness.runner.setup import Setup
+from harness.settings.invocation import RUN_PART
 from harness.target import BLEW_UP
 from harness.terminal.progress import Progress
 
 Keep = Callable[[Outcome, Status], None]
+_AWAITED = References(Reference([], {}, limit="is a job of its own, which has not finished"), Reference([], {}))
 
 
 @dataclass
@@ -66,15 +68,13 @@ class Baselines:
         if BLEW_UP in outcome.summary:
             self.references = None
             return outcome
-        may_end_early = self.setup.settings.budget.may_end_early
-        setup = match_run_length(self.setup, outcome) if may_end_early else self.setup
+        if _awaits_job(self.setup):
+            outcome.summary.update(_AWAITED.compare(outcome, None) | {AWAITS_BASELINE: True})
+            return outcome
         try:
-            found = self.references
-            if may_end_early or found is not None:
+            if self.setup.settings.budget.may_end_early or self.references is not None:
                 keep(outcome, "running")
-            if may_end_early:
-                found = find_references(setup, self.index, self.progress, self.tuned, self.kept, outcome)
-            self.references = confirm_references(found, outcome, setup, self.index, self.progress, self.kept)
+            self._find_after(outcome)
         except (TwinclockError, KeyboardInterrupt) as failure:
             return replace(outcome, failure=failure)
         except Exception as error:
@@ -89,6 +89,23 @@ class Baselines:
                 outcome = replace(outcome, was_told_to_stop=True)
         outcome.summary.update(self._summarize(outcome))
         return outcome
+
+    def complete(self, outcome: Outcome | None) -> References:
+        """Return the timed baselines of a run in another job. Without its outcome, they must not need its length."""
+        if outcome is not None:
+            self._find_after(outcome)
+            self._time_references(has_run=True)
+        assert self.references is not None
+        return self.references
+
+    def _find_after(self, outcome: Outcome) -> None:
+        """Find or train the baselines that need the run's length, and replace those with another initial loss."""
+        setup = self.setup
+        references = self.references
+        if setup.settings.budget.may_end_early:
+            setup = match_run_length(setup, outcome)
+            references = find_references(setup, self.index, self.progress, self.tuned, self.kept, outcome)
+        self.references = confirm_references(references, outcome, setup, self.index, self.progress, self.kept)
 
     def _time_references(self, has_run: bool) -> None:
         """Give the baselines this command's timings, or else their age. A resumed run keeps the timings that it had."""
@@ -116,17 +133,24 @@ class Baselines:
             outcome.summary.update(time_short_run(self.setup, summary, self.progress))
 
     def _summarize(self, outcome: Outcome) -> Summary:
-        """Return the summary entries of the speedups, and of the timings on which they rest."""
         assert self.references is not None
-        entries = self.references.compare(outcome, self.setup.settings.target)
-        if self.timings is None or "speedup/throughput" not in entries:
-            return entries
-        timings = summarize_margins(self.references, self.tuned or make_sequential_baseline(self.setup))
-        timings[COMMAND_ID] = self.timings.command_id
-        if self.references.baseline is not None:
-            timings |= summarize_timings(outcome.summary | entries, self.references.baseline)
-        timed = replace(outcome, summary=outcome.summary | timings)  # the intervals follow the range of the timings
-        return timings | self.references.compare(timed, self.setup.settings.target)
+        command_id = self.timings.command_id if self.timings else None
+        return summarize_speedups(outcome, self.setup, self.references, command_id, self.tuned)
+
+
+def summarize_speedups(
+    outcome: Outcome, setup: Setup, references: References, command_id: str | None, tuned: Setup | None = None
+) -> Summary:
+    """Return the summary entries of the speedups and, given the command that has made them, of their timings."""
+    entries = references.compare(outcome, setup.settings.target)
+    if command_id is None or "speedup/throughput" not in entries:
+        return entries
+    timings = summarize_margins(references, tuned or make_sequential_baseline(setup))
+    timings[COMMAND_ID] = command_id
+    if references.baseline is not None:
+        timings |= summarize_timings(outcome.summary | entries, references.baseline)
+    timed = replace(outcome, summary=outcome.summary | timings)  # the intervals follow the range of the timings
+    return timings | references.compare(timed, setup.settings.target)
 
 
 def find_baselines(setup: Setup, progress: Progress, folder: Path | None) -> Baselines:
@@ -142,11 +166,18 @@ def find_baselines(setup: Setup, progress: Progress, folder: Path | None) -> Bas
         raise refusal
     index = RunIndex(Path(setup.settings.runs_dir))
     kept = KeptBaselines(setup, folder if setup.settings.checkpoint.is_on else None)
+    if _awaits_job(setup):
+        return Baselines(setup, index, progress, kept, None, None)
     timings = CommandTimings(setup, index, progress) if needs_timings(setup) else None
     tuned = tune_baseline_once(setup, index, progress, kept) if setup.settings.baseline == "tuned" else None
     baselines = Baselines(setup, index, progress, kept, tuned, timings)
     baselines.prepare()
     return baselines
+
+
+def _awaits_job(setup: Setup) -> bool:
+    """Return whether another job trains the run's baselines. A resume that changes the run takes them away."""
+    return setup.invocation.part == RUN_PART and needs_timings(setup)
 
 
 def needs_timings(setup: Setup) -> bool:

@@ -16,6 +16,7 @@ from harness.runner.baselines.setups import CONSTANT as CONSTANT
 from harness.runner.input_files import collect_dependencies
 from harness.runner.setup import Setup
 from harness.settings.build import class_path
+from harness.settings.invocation import BASELINE_PART
 
 PACKAGES = ("algorithms", "harness", "hardware")
 measured_here: set[str] = set()  # ids of this process's runs, so that a busy machine measures no baseline twice
@@ -72,8 +73,13 @@ def describe_hardware(setup: Setup) -> dict[str, Any]:
 
 
 def _describe_host(setup: Setup) -> dict[str, Any]:
-    """Return this host with the models of the GPUs that a real run would take."""
+    """Return this host with the models of the GPUs that a real run would take.
+
+    A baseline that is a job on Slurm belongs to its sweep instead, on all nodes with the same processor and GPU.
+    """
     gpus = cuda.devices()[: setup.num_workers] if setup.hardware.has_gpus else []
+    if setup.invocation.part == BASELINE_PART:
+        return {"sweep": setup.invocation.sweep.directory, "cpu": host()["cpu"], "gpus": [gpu.name for gpu in gpus]}
     return host() | {"gpus": [asdict(gpu) for gpu in gpus]}
 
 

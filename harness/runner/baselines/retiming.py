@@ -24,6 +24,7 @@ from harness.records.time_scale import RECORD_AGE, TIMING_FACTOR, TIMINGS, find_
 from harness.runner.baselines.references import ROLES, Reference, References
 from harness.runner.baselines.repetition import SHORT_S, Span, Timing
 from harness.runner.setup import Setup
+from harness.settings.invocation import BASELINE_PART
 from harness.terminal.progress import Progress
 
 FILE = "baseline_timings.jsonl"  # in the folder of a sweep
@@ -44,6 +45,7 @@ class CommandTimings:
 
     def __init__(self, setup: Setup, index: RunIndex, progress: Progress) -> None:
         self._progress = progress
+        self._repeats_new = setup.invocation.part != BASELINE_PART  # the runs of such a job are timed once too
         self._stored = {entry.id: entry.created for entry in index.entries()}
         self._timings: dict[str, list[Timing]] = {}
         self._file: Path | None = None
@@ -88,6 +90,7 @@ class CommandTimings:
         timings = []
         if summary["run/id"] not in self._stored:
             timings.append(Timing(1.0, summary.get("perf/disturbed_frac", 0.0)))
+            may_repeat &= self._repeats_new
         span = Span.of(reference.setup, summary, "target" if "target/samples_per_s" in summary else "run")
         if not may_repeat or span.repetition_s > LONGEST_S:
             return timings

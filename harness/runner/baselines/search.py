@@ -39,6 +39,7 @@ from harness.runner.baselines.training import is_far_from_limit, lift_limit, mea
 from harness.runner.checks.budget import why_length_matters
 from harness.runner.identity import describe_run
 from harness.runner.setup import Setup
+from harness.settings.invocation import BASELINE_PART
 from harness.target import Target, has_ended_too_soon, in_order
 from harness.terminal.caveats import is_disturbed
 from harness.terminal.numbers import written
@@ -185,7 +186,8 @@ class _Search:
             return self._measure_briefly(short, "an earlier job ended during a baseline")
         ended = self.ended.summary if self.ended else {}
         pace = size.Pace(min(samples, ended.get("progress/sample", samples)), ended.get("time/run_s", 0.0))
-        watch = pace if may_shorten and size.shorten_run(wanted) is not None else None
+        delays_run = self.setup.invocation.part != BASELINE_PART
+        watch = pace if may_shorten and delays_run and size.shorten_run(wanted) is not None else None
         # The problem's learning rate may diverge where the run's own optimizer does not.
         may_diverge = role == "alone" or _has_other_defaults(wanted, self.setup)
         try:

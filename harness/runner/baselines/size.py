@@ -3,7 +3,8 @@
 With ideal scaling, the two baselines of a run on 8 workers take 16 times as long as the run. So a real baseline takes
 only `FEW_STEPS` if its model is large, or about `PILOT_S` if it would need more than `LONG_S`. It then gives only a
 throughput, which includes its slow first step. A baseline that follows its run may take twice the run's time. Nothing
-is shortened for these reasons with `baseline=full`, or for a run of one worker without checkpoints.
+is shortened for these reasons with `baseline=full`, or for a run of one worker without checkpoints. A baseline that
+is a job of its own on Slurm is shortened only if its model is large.
 
 The run on one worker takes about `TIMED_STEPS`, and its other steps count at the rate of the second half of these. It
 runs whole with `baseline=full`.

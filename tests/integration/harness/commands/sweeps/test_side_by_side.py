@@ -11,7 +11,7 @@ from composed import unchecked
 from omegaconf import OmegaConf
 
 from harness.commands.sweeps import cores, journal
-from harness.commands.sweeps.plan import _must_run_alone
+from harness.commands.sweeps.needs import must_run_alone
 from harness.environment.system import is_linux
 
 pytestmark = pytest.mark.skipif(not is_linux(), reason="needs Linux, which can fork a process that has imported torch")
@@ -254,8 +254,8 @@ def test_an_interrupt_ends_all_running_jobs_with_their_records_and_the_sweep_res
 
 @pytest.mark.parametrize("setting", ["hardware=cpu", "hardware/compute=measured", "checkpoint.every_s=10"])
 def test_a_job_that_measures_the_host_or_saves_checkpoints_runs_alone(setting):
-    assert not _must_run_alone(unchecked("algorithm=all_reduce", *SMALL))
-    assert _must_run_alone(unchecked("algorithm=all_reduce", *SMALL, setting))
+    assert not must_run_alone(unchecked("algorithm=all_reduce", *SMALL))
+    assert must_run_alone(unchecked("algorithm=all_reduce", *SMALL, setting))
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,162 @@
+"""Trains the baselines of a real run in another job of its sweep, and gives the run its speedups.
+
+The baseline's job writes `FILE` into the run's folder. Both jobs first write their results and then look for the
+other's, so the one that ends last joins them. That needs the user's code, which the ending of a sweep never imports.
+The ending sends the joined summary to W&B, and deletes the file.
+"""
+
+import json
+import math
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from omegaconf import DictConfig
+
+from hardware.real.world.world import World, assume_world, plan_world
+from harness.commands.sweeps.launchers import plan_launchers_world
+from harness.compare.grouping.machines import identify_machine
+from harness.compare.reading.run import Run
+from harness.compare.reading.settings import list_shared_versions
+from harness.compare.reading.versions import PROBLEM_CODE, number_versions
+from harness.errors import UserError
+from harness.records.canonical import to_json
+from harness.records.index import RunIndex
+from harness.records.metrics import Summary
+from harness.records.outcome import Outcome
+from harness.records.record import BASELINE_JOB_FILE, Record
+from harness.records.time_scale import AWAITS_BASELINE
+from harness.records.tracking.wandb_baseline import read_info
+from harness.runner.advice.summary import advise_on_speedup_
+from harness.runner.baselines.comparison import find_baselines, summarize_speedups
+from harness.runner.baselines.references import ROLES, Reference, References
+from harness.runner.baselines.search import ROUNDING
+from harness.runner.build import build_setup
+from harness.runner.check import check_setup
+from harness.runner.data_turns import take_turn_to_load
+from harness.runner.identity import identify_problem
+from harness.runner.run import run_config, train_and_evaluate
+from harness.runner.setup import Setup
+from harness.settings.invocation import Invocation
+from harness.terminal.console import Terminal
+from harness.terminal.progress import Progress
+
+FILE = BASELINE_JOB_FILE
+_LIMIT = "speedup/baseline_limit"
+
+
+def is_waiting(folder: Path) -> bool:
+    """Return whether the run in a folder has finished, and has not got its baseline yet."""
+    summary = _read_summary(folder)
+    return summary.get("run/status") == "finished" and AWAITS_BASELINE in summary
+
+
+def lacks_baseline(folder: Path) -> bool:
+    """Return whether the run in a folder needs a job for its baseline. It need not have begun."""
+    if _read_summary(folder).get("run/status") == "finished":
+        return is_waiting(folder)
+    return not (folder / FILE).exists()
+
+
+def run_and_join(config: DictConfig) -> Summary:
+    """Do a run without its baselines, and join them if their job has ended. Return the summary before that."""
+    trained = []
+
+    def train(setup: Setup, *arguments: Any) -> Outcome:
+        trained.append(setup)
+        return train_and_evaluate(setup, *arguments)
+
+    summary = run_config(config, train=train)
+    if trained:
+        join_baselines(trained[0])
+    return summary
+
+
+def train_baselines(config: DictConfig) -> None:
+    """Train the baselines of the current job's run, unless its sweep has them, and join them if the run has finished.
+
+    Raises:
+        UserError: if the run is refused, or gets no sequential baseline.
+    """
+    record = Record(Invocation.current().directory)
+    outcome = _read_outcome(record) if is_waiting(record.directory) else None
+    with assume_world(_find_runs_world(record if outcome else None)):
+        with take_turn_to_load(config):
+            setup, _ = check_setup(build_setup(config))
+        if setup.settings.baseline == "fresh":  # no baseline outlasts its sweep, and the sweep trains it once
+            setup = replace(setup, settings=replace(setup.settings, baseline="auto"))
+        references = find_baselines(setup, Progress(Terminal()), None).complete(outcome)
+        content = {"command_id": setup.invocation.sweep.command_id, "problem_id": identify_problem(setup)}
+        for role in ROLES:
+            reference = getattr(references, role)
+            content[role] = reference and vars(reference) | {"setup": None}
+        record.attach(FILE, lambda path: path.write_text(to_json(content), encoding="utf-8"))
+        refusal = join_baselines(setup)
+    if references.baseline and references.baseline.extent == "none":
+        refusal = references.baseline.limit
+    if refusal:
+        raise UserError(f"{ROLES['baseline']} {refusal}")
+
+
+def join_baselines(setup: Setup) -> str:
+    """Give a run its speedups, if it and its baselines have ended. Return why they do not belong together, or ""."""
+    record = Record(setup.invocation.directory)
+    if not is_waiting(record.directory) or not (record.directory / FILE).exists():
+        return ""
+    content = json.loads((record.directory / FILE).read_text(encoding="utf-8"))
+    baseline, alone = (content[role] and Reference(**content[role]) for role in ROLES)
+    references = References(baseline, alone, is_tuned=setup.settings.baseline == "tuned")
+    difference = _find_difference(record, references, RunIndex(Path(setup.settings.runs_dir)))
+    if content["problem_id"] != record.manifest()["problem_id"]:
+        difference = "it had other data than the run"
+    if difference:
+        baseline = Reference.left_out(difference)
+        references = References(baseline, Reference([], {}))
+    outcome = _read_outcome(record)
+    for key in (AWAITS_BASELINE, _LIMIT, "speedup/baseline_extent"):
+        outcome.summary.pop(key, None)
+    outcome.summary.update(summarize_speedups(outcome, setup, references, content["command_id"]))
+    if baseline and baseline.extent == "none":  # a resume tries again
+        outcome.summary[AWAITS_BASELINE] = True
+    else:
+        advise_on_speedup_(outcome.summary, setup, read_info(record), references)
+    record.finish(outcome.summary, "finished")
+    return baseline.limit if difference else ""
+
+
+def _find_difference(record: Record, references: References, index: RunIndex) -> str:
+    """Return why baselines from another job do not suit a run; "" if they do."""
+    run = Run(record.directory, record.manifest(), record.summary())
+    for _, reference in references.list_trained():
+        stored = index.get(reference.summary["run/id"])
+        if stored is None:
+            return "the index of runs has lost it"
+        baseline = Run(stored.directory, stored.manifest(), reference.summary)
+        if identify_machine(baseline) != identify_machine(run):
+            return "its job had another processor or GPU (hydra.launcher.constraint chooses equal nodes)"
+        versions = {list_shared_versions(side.manifest).get(PROBLEM_CODE) for side in number_versions([run, baseline])}
+        if len(versions) > 1:
+            return "your code was edited between its job and the run's"
+        losses = [side.rows[0].get("train/loss", 0.0) for side in (run, baseline)]
+        if reference.is_reused and not reference.limit and not math.isclose(*losses, rel_tol=ROUNDING):
+            return "the loss of the initial model has changed"
+    return ""
+
+
+def _find_runs_world(finished: Record | None) -> World | None:
+    """Return the ranks that a run has had, or else those that the launcher's settings give it."""
+    hosts = finished.manifest()["facts"].get("hosts") if finished else None
+    if hosts:
+        return plan_world(sum(len(host["ranks"]) for host in hosts), len(hosts))
+    return plan_launchers_world(Invocation.current().hydra)
+
+
+def _read_outcome(record: Record) -> Outcome:
+    return Outcome(record.rows(), record.summary(), {}, [], None, probes=record.probes())
+
+
+def _read_summary(folder: Path) -> Summary:
+    with suppress(UserError):  # the run has not begun
+        return Record(folder).summary()
+    return {}

@@ -1,0 +1,72 @@
+"""Calls functions in jobs of Slurm, and returns their results. The jobs are cancelled if this process stops waiting."""
+
+import signal
+from collections.abc import Callable, Generator, Mapping, Sequence
+from functools import partial
+from typing import Any
+
+from harness.commands.slurm import states
+from harness.commands.slurm.submitting import TIME_LIMIT, defer_signals, handle_signal, submit
+from harness.environment.interrupts import interrupt
+from harness.environment.user_signals import as_sigterm
+from harness.errors import TwinclockError, WorkerFailed
+from harness.settings.folders import shown
+from harness.terminal.console import Terminal
+
+
+class JobLost(WorkerFailed):
+    """A job has ended without a result."""
+
+
+def call_in_jobs(
+    settings: Mapping[str, Any], functions: Sequence[Callable[[], Any]]
+) -> Generator[tuple[int, Any], None, None]:
+    """Call each function in a job of one task, and yield its index and its result as soon as it has ended.
+
+    Raises:
+        TwinclockError: the first failure, once all other results have been yielded.
+    """
+    waiting: dict[int, Any] = {}
+    failures = []
+    with handle_signal(signal.SIGHUP, interrupt):
+        try:
+            with defer_signals():
+                waiting.update(enumerate(submit(settings, [partial(_call, function) for function in functions])))
+            Terminal().say(f"waiting for Slurm: {', '.join(job.job_id for job in waiting.values())}")
+            for known in states.keep_asking(lambda: states.ask_states([job.job_id for job in waiting.values()])):
+                for index, job in [*waiting.items()]:
+                    if known is None or known[job.job_id].is_alive:
+                        continue
+                    result = _read_result(waiting.pop(index), known[job.job_id])
+                    if isinstance(result, TwinclockError):
+                        failures.append(result)
+                    else:
+                        yield index, result
+                if not waiting:
+                    break
+        finally:
+            states.cancel_jobs([job.job_id for job in waiting.values()])
+    if failures:
+        raise failures[0]
+
+
+def _call(function: Callable[[], Any]) -> Any:
+    from submitit.core.utils import UncompletedJobError  # noqa: PLC0415 - an optional package
+
+    signal.signal(signal.SIGTERM, interrupt)  # submitit would ignore scancel until Slurm kills the job
+    try:
+        with as_sigterm():
+            return function()
+    except UncompletedJobError:
+        return JobLost(f"a job has no result, since {TIME_LIMIT}")
+    except TwinclockError as error:  # submitit would keep only its traceback
+        return error
+
+
+def _read_result(job: Any, state: states.State) -> Any:
+    if state.text.startswith("COMPLETED") or job.paths.result_pickle.exists():
+        # Unlike `result`, this needs no sacct. It waits some seconds for a file that a network has yet to show.
+        outcome, result = job._get_outcome_and_result()
+        if outcome == "success":
+            return result
+    return JobLost(f"Slurm's job {job.job_id} is lost: {state.text}; its logs are in {shown(job.paths.folder)}")

@@ -1,0 +1,203 @@
+"""Submits all jobs of a sweep to Slurm, and waits until its journal has the end of each.
+
+    the calibration   one job, if twins need it. They start only if it succeeds
+    the runs          an array for those with ranks, and one for those of a single task
+    the baselines     one job for each. It follows its runs if it needs their lengths
+
+No job needs this process. Ctrl-C cancels them, while SIGTERM and a hang-up only end the wait.
+"""
+
+import signal
+from collections.abc import Sequence
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Any, NoReturn
+
+from hydra.core.utils import JobReturn, JobStatus
+from omegaconf import DictConfig, OmegaConf
+
+from harness.calibration.in_use import COPY
+from harness.commands.slurm import baselines, states
+from harness.commands.slurm.states import SUPPORT
+from harness.commands.slurm.submitting import ONE_CPU, defer_signals, handle_signal, submit
+from harness.commands.slurm.tasks import BaselineTask, CalibrationTask, RunTask, SupportTask
+from harness.commands.sweeps import journal
+from harness.commands.sweeps.journal import Ended
+from harness.commands.sweeps.lines import print_job
+from harness.commands.sweeps.objective import get_worst_objective
+from harness.commands.sweeps.plan import Job, JobChecks
+from harness.commands.sweeps.resume import how_to_continue, how_to_end
+from harness.compare.text.sentences import counted
+from harness.errors import UserError
+from harness.records.stored_calibration import use_copy
+from harness.settings import varied
+from harness.terminal.console import Terminal
+
+CALIBRATION = "calibration"
+
+
+class _Left(KeyboardInterrupt):
+    """SIGTERM has ended the wait."""
+
+
+class SlurmSweep:
+    """The jobs of one sweep on Slurm.
+
+    Args:
+        launcher: Hydra's launcher, which has the settings for Slurm, and runs one job when it is called.
+        is_search: whether this process chooses further jobs from the results of these.
+    """
+
+    def __init__(self, config: DictConfig, launcher: Any, is_search: bool = False) -> None:
+        self._is_search = is_search
+        self._launcher = launcher
+        self._directory = Path(config.hydra.sweep.dir).absolute()
+        self._support = self._directory / SUPPORT
+        self._width = config.hydra.callbacks.report.width
+
+    def run(self, jobs: Sequence[Job], left: Sequence[Job], at_once: int | None) -> None:
+        """Submit the jobs that are left and not queued yet, with all that they lack, and wait for the whole sweep."""
+        entries = journal.read(self._directory)
+        earlier_ids = {job.job_id for job in self._list_jobs() if not job.is_open}
+        new = []
+        for job in left:
+            entry = entries.get(job.number)
+            if entry is None or self._is_search or not (entry.is_open or entry.status == "finished"):
+                new.append(job)
+        if not self._launcher.params["cpus_per_task"] and any(job.needs.cpus for job in new):
+            Terminal().say(f"note: {ONE_CPU}")
+        try:
+            with handle_signal(signal.SIGTERM, _leave):
+                with defer_signals():
+                    self._submit_runs(new, at_once)
+                    self._submit_baselines(jobs, new)
+                if "mode" in self._launcher.config.hydra.sweep:  # as Hydra's launcher does
+                    self._directory.chmod(int(str(self._launcher.config.hydra.sweep.mode), 8))
+                self._wait([job for job in self._list_jobs() if job.job_id not in earlier_ids])
+        except _Left:
+            raise KeyboardInterrupt(f"the wait, and the jobs go on\n{how_to_end(self._directory)}") from None
+        except KeyboardInterrupt:
+            job_ids = self._list_open_ids()
+            states.cancel_jobs(job_ids)
+            for alive in states.keep_asking(lambda: states.settle_sweep(self._directory)):
+                if not alive:  # running jobs save first, and a resume would wait for them instead of submitting them
+                    break
+            raise KeyboardInterrupt(f"in mid-sweep, and cancelled {counted(len(job_ids), 'job')} on Slurm") from None
+        except UserError:
+            if job_ids := self._list_open_ids():
+                Terminal().say(f"note: Slurm has the jobs {', '.join(job_ids)}; {how_to_continue(self._directory)}")
+            raise
+
+    def _submit_runs(self, jobs: Sequence[Job], at_once: int | None) -> None:
+        copy = self._directory / COPY
+        arrays: dict[tuple[bool, bool], list[Job]] = {}
+        for job in jobs:
+            arrays.setdefault((job.needs.ranks, job.needs.calibration and not copy.is_file()), []).append(job)
+        after_batch: list[str] = []
+        for (has_ranks, lacks_calibration), array in arrays.items():
+            after = []
+            if lacks_calibration:
+                queued = self._find_support(CALIBRATION)
+                after = [f"afterok:{queued or self._submit_support(CalibrationTask, CALIBRATION, CALIBRATION, array)}"]
+            size = at_once or len(array)
+            for start in range(0, len(array), size):
+                with use_copy(copy) if lacks_calibration else nullcontext():
+                    array_id = self._submit_array(array[start : start + size], has_ranks, after + after_batch)
+                after_batch = [f"afterany:{array_id}"] if at_once else []
+
+    def _submit_array(self, jobs: Sequence[Job], has_ranks: bool, after: Sequence[str]) -> str:
+        tasks = []
+        for job in jobs:
+            entry = Ended(job.number, job.label, job.folder, "queued", 0.0, "")
+            tasks.append(RunTask(self._launcher, self._directory, entry, [job]))
+            (self._directory / job.folder / baselines.FILE).unlink(missing_ok=True)  # the user's code may be another
+        submitted = submit(self._launcher.params, tasks, has_ranks, after)
+        for task, slurm_job in zip(tasks, submitted, strict=True):
+            task.record_submission(slurm_job.job_id)
+        return submitted[0].job_id.partition("_")[0]
+
+    def _submit_baselines(self, jobs: Sequence[Job], new: Sequence[Job]) -> None:
+        entries = journal.read(self._directory)
+        groups: dict[str, list[Job]] = {}
+        for job in jobs:
+            if job.needs.baseline and not job.refusal:
+                groups.setdefault(job.needs.baseline, []).append(job)
+        for group in groups.values():
+            name = f"baseline-of-{group[0].number}"
+            queued = self._find_support(name)
+            lacking = [job for job in group if baselines.lacks_baseline(self._directory / job.folder)]
+            if not lacking or (queued and not any(job in new for job in lacking)):
+                continue
+            after = [f"afterany:{queued}"] if queued else []
+            for job in lacking:
+                if job.needs.length and entries[job.number].is_open:
+                    after.append(f"afterany:{entries[job.number].job_id}")
+            label = f"baseline of {', '.join(str(job.number) for job in lacking)}"
+            self._submit_support(BaselineTask, name, label, lacking, after)
+
+    def _submit_support(
+        self, kind: type[SupportTask], name: str, label: str, jobs: Sequence[Job], after: Sequence[str] = ()
+    ) -> str:
+        entry = Ended(min(journal.read(self._support), default=0) - 1, label, name, "queued", 0.0, "")
+        task = kind(self._launcher, self._support, entry, jobs)
+        (slurm_job,) = submit(self._launcher.params, [task], after=after)
+        task.record_submission(slurm_job.job_id)
+        return slurm_job.job_id
+
+    def _find_support(self, name: str) -> str:
+        """Return the id of the last job of a calibration or a baseline that is alive; "" if there is none."""
+        job_ids = [job.job_id for job in journal.read(self._support).values() if job.is_open and job.folder == name]
+        return job_ids[-1] if job_ids else ""
+
+    def _list_jobs(self) -> list[Ended]:
+        runs = sorted(journal.read(self._directory).values(), key=lambda job: job.number)
+        return [*runs, *journal.read(self._support).values()]
+
+    def _list_open_ids(self) -> list[str]:
+        return [job.job_id for job in self._list_jobs() if job.is_open]
+
+    def _wait(self, waiting: Sequence[Ended]) -> None:
+        """Print each job's id, and its line once it has ended."""
+        if not waiting:
+            return
+        width = max(self._width, *(len(job.label) for job in waiting))
+        for job in waiting:
+            print_job(self._directory, job, width)
+        if not self._is_search:
+            Terminal().say(f"Ctrl-C cancels these jobs, but you may log out; {how_to_end(self._directory)}")
+        job_ids = {job.job_id for job in waiting if job.is_open}
+        for _ in states.keep_asking(lambda: states.settle_sweep(self._directory)):
+            jobs = [job for job in self._list_jobs() if job.job_id in job_ids]
+            for job in jobs:
+                if not job.is_open:
+                    print_job(self._directory, job, width)
+            job_ids = {job.job_id for job in jobs if job.is_open}
+            if not job_ids:
+                return
+
+
+def launch_trials(launcher: Any, trials: Sequence[Sequence[str]], first_number: int) -> list[JobReturn]:
+    """Run the jobs that another sweeper has chosen, and return their objectives. A lost job has the worst one."""
+    sweep = launcher.config
+    checks = JobChecks(sweep, launcher.hydra_context.config_loader, is_resumed=False)
+    jobs = []
+    for number, overrides in enumerate(trials, first_number):
+        with checks.compose(overrides, number) as config:
+            # The folder's name may have Slurm's id, which is not known yet.
+            folder = OmegaConf.select(config, "hydra.sweep.subdir", throw_on_resolution_failure=False) or number
+            worst = get_worst_objective()
+        label = varied.label(varied.parsed(overrides), sweep.hydra.callbacks.report.varies)
+        jobs.append(Job(number, overrides, str(folder), label, ""))
+    SlurmSweep(sweep, launcher, is_search=True).run(jobs, jobs, None)
+    entries = journal.read(Path(sweep.hydra.sweep.dir))
+    returned = []
+    for job in jobs:
+        objective = entries[job.number].objective
+        value = worst if objective is None else float(objective)
+        returned.append(JobReturn(job.overrides, status=JobStatus.COMPLETED, _return_value=value))
+    return returned
+
+
+def _leave(*_: object) -> NoReturn:
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)  # `timeout` sends two
+    raise _Left

@@ -1,0 +1,80 @@
+"""Finds what a job of a sweep needs of the machine or the cluster that runs it."""
+
+from dataclasses import dataclass, replace
+
+from omegaconf import DictConfig
+
+from hardware.simulated.costs.compute import Fixed, Roofline
+from hardware.simulated.machine import Simulated
+from harness.calibration.in_use import is_calibrated, is_twin
+from harness.commands.slurm.submitting import needs_cpus
+from harness.commands.sweeps.launchers import is_slurm
+from harness.compare.ranking.baselines import is_speedup
+from harness.errors import require
+from harness.records import stored_calibration
+from harness.runner.baselines.comparison import needs_timings
+from harness.runner.baselines.origin import run_key
+from harness.runner.baselines.setups import FOUND, make_sequential_baseline, match_run_length
+from harness.runner.baselines.training import lift_limit
+from harness.runner.setup import Setup
+
+
+@dataclass(frozen=True)
+class Needs:
+    """What a job needs of Slurm.
+
+    Args:
+        ranks: whether it takes the launcher's nodes and tasks as its ranks. If the job could not be built, it may.
+        cpus: whether its workers take the CPUs of its one task.
+        calibration: whether its hardware has the constants of a compute node.
+        baseline: a key that jobs share if one job trains their baselines; "" if it needs no such job.
+        length: whether its baseline depends on how long it has trained.
+    """
+
+    ranks: bool = True
+    cpus: bool = False
+    calibration: bool = False
+    baseline: str = ""
+    length: bool = False
+
+
+def find_needs(config: DictConfig, setup: Setup) -> Needs:
+    """Return what a job needs of Slurm, and refuse a wrong number of ranks before it waits in the queue."""
+    if not is_slurm(config.hydra):
+        return Needs()
+    if setup.hardware.joins_world:
+        setup.machine.check_size()
+    is_measured = bool(setup.calibration) and not stored_calibration.is_named()
+    needs = Needs(setup.hardware.joins_world, needs_cpus(setup), is_measured)
+    # Without files nothing could be joined, and an objective is needed when the run ends.
+    can_wait = setup.tracking.writes_files and not is_speedup(str(config.get("objective")))
+    if not (can_wait and needs_timings(setup) and setup.settings.baseline in (*FOUND, "tuned")):
+        return needs
+    may_end_early = setup.settings.budget.may_end_early
+    baseline = make_sequential_baseline(match_run_length(setup, None) if may_end_early else setup)
+    return replace(needs, baseline=run_key(lift_limit(baseline) or baseline), length=may_end_early)
+
+
+def check_named_calibration(config: DictConfig) -> None:
+    """Refuse a named calibration that this host would have to measure for jobs on other hosts."""
+    if is_slurm(config.hydra) and stored_calibration.is_named() and is_calibrated(config.hardware):
+        rule = "must name a file that exists for jobs on Slurm: unset it, so that a job calibrates a compute node"
+        require(stored_calibration.is_usable(), stored_calibration.VARIABLE, rule, str(stored_calibration.path()))
+
+
+def must_run_alone(setup: Setup) -> bool:
+    """Return whether no other job may run beside a job.
+
+    Real runs and twins of this machine measure its cores. A run with checkpoints needs its own handlers of signals.
+    """
+    hardware = setup.hardware
+    if not isinstance(hardware, Simulated) or measures_cores(setup) or setup.settings.checkpoint.is_on:
+        return True
+    return hardware.values_on != 1 or not all(isinstance(device, Roofline | Fixed) for device in hardware.devices)
+
+
+def measures_cores(setup: Setup) -> bool:
+    """Return whether a job is a real run, or a twin that measures this machine."""
+    if not isinstance(setup.hardware, Simulated):
+        return True
+    return is_twin(setup.calibration) and not stored_calibration.is_named()
