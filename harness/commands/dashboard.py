@@ -1,4 +1,4 @@
-"""Save a W&B workspace with the report's figures and the runs of some folders; online, upload offline runs too."""
+"""Rank the runs of some folders as a sweep does at its end, and save their W&B workspace; online, upload them too."""
 
 import os
 import re
@@ -35,7 +35,7 @@ from harness.records.tracking.wandb_revisions import Revision, revise
 from harness.settings.folders import shown
 from harness.settings.from_environment import with_tracking
 from harness.terminal.commands import typed
-from harness.terminal.console import status_of
+from harness.terminal.console import Terminal, status_of
 
 if TYPE_CHECKING:
     from harness.records.tracking.wandb_workspace import ShownReport, Workspace
@@ -333,7 +333,15 @@ def main() -> int:
     parser = ArgumentParser(typed("dashboard"), description=__doc__)
     folders = "folders of runs, sweeps or tunings, or patterns (default: runs)"
     parser.add_argument("runs", nargs="*", default=["runs"], metavar="RUNS", help=folders)
-    print("\n".join(dashboard(parser.parse_args().runs)))
+    paths = parser.parse_args().runs
+    from harness.commands.sweeps.ending import end_runs, review_slurm_jobs  # noqa: PLC0415 - it imports this module
+
+    console = Terminal()
+    are_on_slurm = [review_slurm_jobs(Path(path), console) for path in paths]
+    end_runs(paths, console)
+    if all(are_on_slurm) and not _by_project(read_runs(paths)[0], []):
+        return 0  # such a sweep prints this command for its ending, whatever its tracking
+    print("\n".join(dashboard(paths)))
     return 0
 
 

@@ -23,7 +23,7 @@ COMMANDS = {  # each command's module and description, by the command's name
     ),
     "launch": ("harness.commands.launch", "run your own script for torchrun, on a simulated cluster or for real"),
     "weights": ("harness.commands.weights", "write the model of a checkpoint as model.safetensors"),
-    "dashboard": ("harness.commands.dashboard", "make a workspace on W&B for some runs, and upload them with it"),
+    "dashboard": ("harness.commands.dashboard", "rank some runs, make a workspace on W&B, and upload them with it"),
     "lecture": ("experiments.lectures", "run a sweep that shows one thing, such as Amdahl's law"),
 }
 COMPLETION_FLAGS = ("-sc", "--shell-completion")

@@ -15,7 +15,6 @@ from harness.commands.sweeps.lines import list_notes
 from harness.commands.sweeps.rebasing import rebase
 from harness.commands.sweeps.resume import how_to_continue
 from harness.commands.sweeps.tape_folder import delete_tape_folders
-from harness.commands.tune.folder import ARGUMENTS
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped, read_runs, with_readable_rows
 from harness.compare.text.brief import show_briefly
@@ -36,7 +35,7 @@ def conclude(directory: Path) -> int:
     console = Terminal()
     try:
         _delete_shared_files(directory)
-        end_runs([str(directory)], console)
+        end_runs([str(directory)], console, is_sweep=True)
         for line in end_with_workspace(directory):
             console.say(line)
     except KeyboardInterrupt as interrupt:
@@ -63,8 +62,8 @@ def review_slurm_jobs(directory: Path, console: Terminal) -> bool:
     return True
 
 
-def end_runs(paths: Sequence[str], console: Terminal) -> None:
-    """Rank the runs of some folders, and give their records the ranking's speedups. One folder also gets a report."""
+def end_runs(paths: Sequence[str], console: Terminal, is_sweep: bool = False) -> None:
+    """Rank the runs of some folders, and give their records the ranking's speedups. One sweep also gets a report."""
     runs, skipped = read_runs(paths)
     reported = set()  # the reasons of failed jobs are in their lines
     for directory in map(Path, paths):
@@ -80,7 +79,8 @@ def end_runs(paths: Sequence[str], console: Terminal) -> None:
         console.say(sentence)
     console.say(f"details     {typed('compare')} {shlex.join(shown(Path(path)) for path in paths)}")
     folder = Path(paths[0])
-    if len(paths) == 1 and folder.is_dir() and not (folder / ARGUMENTS).exists():  # a tuning has a report of its own
+    # Any other folder may have a file of that name that is the user's, or a tuning's.
+    if is_sweep or (len(paths) == 1 and (folder / journal.FILE).exists()):
         console.say(_write_report(runs, skipped, folder / REPORT))
 
 

@@ -18,6 +18,7 @@ from harness.compare.reading.run import Run
 from harness.errors import UserError
 from harness.records.record import BASELINE_JOB_FILE, Record
 from harness.records.time_scale import AWAITS_BASELINE, BEST_FACTOR, scale_times
+from harness.runner.resume.lock import has_live_holder
 
 
 def rebase(runs: Sequence[Run]) -> Iterator[str]:
@@ -29,7 +30,8 @@ def rebase(runs: Sequence[Run]) -> Iterator[str]:
     cells = (line.cell for table in tables(runs) for line in table.lines)
     joined = []
     for run in runs:
-        if AWAITS_BASELINE not in run.summary and (run.directory / BASELINE_JOB_FILE).exists():
+        is_joined = AWAITS_BASELINE not in run.summary and (run.directory / BASELINE_JOB_FILE).exists()
+        if is_joined and not has_live_holder(run.directory):  # a live job may still be writing to W&B
             joined.append(run.directory)
     changed = [*joined]
     for run in (run for cell in cells for run in (*cell.runs, *cell.replaced)):

@@ -30,6 +30,7 @@ def run_fields(settings: "WandB", info: RunInfo, tags: Sequence[str] = ()) -> di
     """Return the arguments of `wandb.init` that describe a run, with further `tags`."""
     group = settings.group or info.group
     options = dict(zip(OPTIONS, info.tags, strict=False))
+    hosts = {"num_hosts": info.num_hosts} if info.num_hosts else {}
     return {
         "id": settings.run_id(info.id),
         "name": shorten_name(settings.name or info.name),
@@ -37,7 +38,7 @@ def run_fields(settings: "WandB", info: RunInfo, tags: Sequence[str] = ()) -> di
         "group": group and shorten_name(group),
         "job_type": info.kind,
         "tags": list(dict.fromkeys(shorten_name(tag, MAX_TAG) for tag in (*info.tags, *settings.tags, *tags))),
-        "config": plain(info.config) | {"pair_id": info.pair_id, "option": options, LABEL: info.label},
+        "config": plain(info.config) | {"pair_id": info.pair_id, "option": options, LABEL: info.label} | hosts,
     }
 
 
