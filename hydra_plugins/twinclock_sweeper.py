@@ -82,12 +82,12 @@ class TwinclockSweeper(Sweeper):
 
 
 class JournalledLauncher(Launcher):
-    """Replaces `submitit_slurm` under another sweeper, such as Optuna's, and takes the same settings.
+    """Replaces `submitit_slurm` under another sweeper, such as Optuna's.
 
     Hydra's own launcher records no ids, and ends the search with a traceback if one job is lost.
     """
 
-    def __init__(self, **settings: Any) -> None:
+    def __init__(self, settings: Mapping[str, Any]) -> None:
         from hydra_plugins.hydra_submitit_launcher.submitit_launcher import SlurmLauncher  # noqa: PLC0415 - optional
 
         self._launcher = SlurmLauncher(**settings)
@@ -98,6 +98,6 @@ class JournalledLauncher(Launcher):
 
     def launch(self, job_overrides: Sequence[Sequence[str]], initial_job_idx: int) -> Sequence[JobReturn]:
         """Run some jobs, and return their objectives."""
-        from harness.commands.slurm.sweep import launch_trials  # noqa: PLC0415 - Hydra imports this file at every start
+        from harness.commands.sweeps.on_slurm import launch_trials  # noqa: PLC0415 - Hydra imports this file at every start
 
         return launch_trials(self._launcher, job_overrides, initial_job_idx)

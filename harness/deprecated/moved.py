@@ -599,6 +599,7 @@ MOVED = {
     "harness.commands.dashboard:AXES": "harness.records.tracking.wandb_workspace:AXES",
     "harness.commands.dashboard:BARS": "harness.records.tracking.wandb_workspace:BARS",
     "harness.commands.dashboard:COLUMNS": "harness.records.tracking.wandb_workspace:COLUMNS",
+    "harness.commands.run.own_folder": "harness.settings.own_folder",
     "harness.commands.launch.launch:TIMELINE": "hardware.timeline:FILE",
     "harness.commands.plan.model:Model.activation_bytes": (
         "harness.deprecated.signatures.plan:estimate_activation_bytes"

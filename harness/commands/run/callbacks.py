@@ -93,7 +93,12 @@ class Report(Callback):
         passed["command_id"] = report.command_id
         overrides.hydra += [f"++hydra.callbacks.report.{key}={value}" for key, value in passed.items()]
         if is_slurm(config.hydra) and not config.hydra.sweeper._target_.endswith(".TwinclockSweeper"):
-            config.hydra.launcher._target_ = "hydra_plugins.twinclock_sweeper.JournalledLauncher"
+            launcher: Any = OmegaConf.to_container(config.hydra.launcher, resolve=True)
+            del launcher["_target_"]
+            target = "hydra_plugins.twinclock_sweeper.JournalledLauncher"
+            with open_dict(config.hydra):
+                del config.hydra["launcher"]
+                config.hydra.launcher = {"_target_": target, "settings": launcher}
 
     def on_multirun_end(self, config: DictConfig, **kwargs: Any) -> None:
         """Print the comparison of the runs, and how many finished."""

@@ -3,10 +3,11 @@
 from pathlib import Path
 
 from harness.commands.show.run_state import describe_state, summarize_progress
-from harness.commands.slurm.states import SUPPORT, NoAnswer, read_jobs
+from harness.commands.slurm.states import NoAnswer
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.resume import how_to_continue, how_to_end
 from harness.commands.sweeps.saved import SavedJob, SavedSweep
+from harness.commands.sweeps.slurm_journal import SUPPORT, read_jobs
 from harness.compare.reading.runs import read_runs
 from harness.compare.text.sentences import counted
 from harness.compare.text.table import show

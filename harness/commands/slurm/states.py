@@ -1,4 +1,4 @@
-"""Asks Slurm about jobs, and marks the lost ones in a sweep's journal. This module imports nothing heavy.
+"""Asks Slurm about jobs, and cancels them. This module imports nothing heavy.
 
 `squeue` decides whether a job is alive, since it needs no accounting database. `sacct` only adds how a job has ended
 once `squeue` has forgotten it.
@@ -8,22 +8,17 @@ import subprocess
 import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
-from dataclasses import replace
-from pathlib import Path
 from typing import NamedTuple, TypeVar
 
-from harness.commands.sweeps import journal
-from harness.commands.sweeps.journal import Ended, Status
 from harness.errors import UserError
 from harness.terminal.console import Terminal
 
-SUPPORT = "support"  # the folder in a sweep with the journal and the logs of its calibration and its baselines
 ANSWER_S = 120.0  # the longest wait for one of Slurm's commands
 SHORTEST_PAUSE_S = 1.0
 LONGEST_PAUSE_S = 30.0  # between two questions to Slurm, whose controller serves all users
 _ENDS = {"COMPLETED", "FAILED", "CANCELLED", "TIMEOUT", "OUT_OF_MEMORY"}
 _ENDS |= {"BOOT_FAIL", "DEADLINE", "NODE_FAIL", "PREEMPTED"}
-_FORGOTTEN = "no longer in the queue"
+FORGOTTEN = "no longer in the queue"
 
 Answer = TypeVar("Answer")
 
@@ -53,7 +48,7 @@ def ask_states(job_ids: Collection[str]) -> dict[str, State]:
             for line in _call("sacct", "--parsable2", "--format=JobID,State", arrays):
                 job_id, name, *_ = line.split("|")
                 states.setdefault(job_id, State(False, name))
-    return {job_id: states.get(job_id, State(False, _FORGOTTEN)) for job_id in job_ids}
+    return {job_id: states.get(job_id, State(False, FORGOTTEN)) for job_id in job_ids}
 
 
 def cancel_jobs(job_ids: Collection[str]) -> None:
@@ -76,41 +71,6 @@ def keep_asking(ask: Callable[[], Answer]) -> Iterator[Answer | None]:
         has_answered = answer is not None
         yield answer
         time.sleep(min(LONGEST_PAUSE_S, SHORTEST_PAUSE_S + (time.monotonic() - start_s) / 60))
-
-
-def read_jobs(directory: Path) -> dict[int, Ended]:
-    """Return a journal with the states that Slurm reports, in which lost jobs have failed. Nothing is written."""
-    states = ask_states([job.job_id for job in journal.read(directory).values() if job.is_open])
-    jobs = journal.read(directory)  # only now, since a job writes its line before Slurm sees its end
-    for number, job in jobs.items():
-        if job.is_open and job.job_id in states:
-            jobs[number] = _apply_state(job, states[job.job_id])
-    return jobs
-
-
-def _apply_state(job: Ended, state: State) -> Ended:
-    if state.is_alive:
-        status: Status = "running" if state.text.startswith(("RUNNING", "COMPLETING")) else "queued"
-        return replace(job, status=status, result=f"Slurm's job {job.job_id} is {state.text}")
-    result = f"Slurm's job {job.job_id} is lost: {state.text}"
-    if job.status == "failed":  # it has given a reason, which may only follow from Slurm's
-        is_its_fault = state.text.startswith(("COMPLETED", "FAILED", _FORGOTTEN))
-        result = job.result if is_its_fault else f"{result}; {job.result}"
-    return replace(job, status="failed", result=result, is_settled=True)
-
-
-def settle_sweep(directory: Path) -> list[str]:
-    """Write the lost jobs of a sweep into its journals, and return the ids of those that are alive."""
-    alive = []
-    for folder in (directory, directory / SUPPORT):
-        jobs = read_jobs(folder)
-        for number, written in journal.read(folder).items():
-            job = jobs.get(number, written)
-            if written.is_open and job.is_settled and job.job_id == written.job_id:
-                journal.add(folder, job)
-            elif written.is_open:
-                alive.append(written.job_id)
-    return alive
 
 
 def _call(*command: str) -> list[str]:

@@ -6,15 +6,15 @@ from contextlib import suppress
 from pathlib import Path
 
 from harness.commands.compare import write_html
-from harness.commands.dashboard import end_with_workspace
-from harness.commands.slurm.states import SUPPORT, settle_sweep
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.journal import Ended
 from harness.commands.sweeps.launchers import CLAIMS
 from harness.commands.sweeps.lines import list_notes
 from harness.commands.sweeps.rebasing import rebase
 from harness.commands.sweeps.resume import how_to_continue
+from harness.commands.sweeps.slurm_journal import SUPPORT, settle_sweep
 from harness.commands.sweeps.tape_folder import delete_tape_folders
+from harness.commands.workspaces import end_with_workspace
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped, read_runs, with_readable_rows
 from harness.compare.text.brief import show_briefly

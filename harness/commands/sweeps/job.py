@@ -2,9 +2,10 @@
 
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
+from operator import call
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,7 @@ from rich.console import Console
 
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.journal import Ended, Status
-from harness.commands.sweeps.launchers import CLAIMS, find_tasks_world, is_slurm
+from harness.commands.sweeps.launchers import CLAIMS, is_slurm
 from harness.commands.sweeps.lines import print_job
 from harness.commands.sweeps.log import LOG, redirect_output, terminal
 from harness.commands.sweeps.objective import DEFAULT, get_worst_objective, read_objective
@@ -32,22 +33,17 @@ from harness.target import BLEW_UP, Target, is_rough
 from harness.terminal.summary import seconds, written
 
 
-def run_job(config: DictConfig, key: str, raises: bool = False) -> float:
+def run_job(config: DictConfig, key: str, raises: bool = False, as_rank: Callable[[Callable], float] = call) -> float:
     """Run a job, and return the value of `key` in its summary. If the job fails, return the worst possible value.
 
     Args:
         raises: whether a failure is raised instead, which ends the sweep.
+        as_rank: gets the function that runs the job, if a launcher may have started several tasks for it.
     """
-    hydra = Invocation.current().hydra
-    if is_local(hydra):
+    if is_local(Invocation.current().hydra):
         return _run_job(config, key, raises)
-    world = find_tasks_world(hydra)
     with as_sigterm(), share_claims_of_sweep():
-        if world is None:
-            return _run_job(config, key, raises)
-        from harness.commands.run.ranks import run_as_rank  # noqa: PLC0415 - other jobs have no ranks
-
-        return run_as_rank(world, config, partial(_run_job, config, key, raises))
+        return as_rank(partial(_run_job, config, key, raises))
 
 
 def share_claims_of_sweep() -> AbstractContextManager[None]:
@@ -82,7 +78,7 @@ def _run_or_reuse(config: DictConfig, screen: Console | None) -> tuple[Summary, 
     """Return the summary of a job, and the number of the job whose training it has timed, if it has not trained."""
     number = _get_number(Invocation.current().hydra)
     if Invocation.current().part == RUN_PART:
-        from harness.commands.slurm.baselines import run_and_join  # noqa: PLC0415 - only jobs on Slurm need it
+        from harness.commands.sweeps.baseline_jobs import run_and_join  # noqa: PLC0415 - only jobs on Slurm need it
 
         return run_and_join(config), None
     waiting = begin_job(number)

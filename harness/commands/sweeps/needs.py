@@ -21,7 +21,7 @@ from harness.runner.setup import Setup
 
 @dataclass(frozen=True)
 class Needs:
-    """What a job needs of Slurm.
+    """The resources and the other jobs that a job needs on Slurm.
 
     Args:
         ranks: whether it takes the launcher's nodes and tasks as its ranks. If the job could not be built, it may.

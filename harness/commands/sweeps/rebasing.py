@@ -9,8 +9,8 @@ import math
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
-from harness.commands.dashboard import update_runs
 from harness.commands.sweeps.log import LOG
+from harness.commands.workspaces import update_runs
 from harness.compare.ranking.baselines import TUNED, is_speedup
 from harness.compare.ranking.references import ID
 from harness.compare.ranking.rows import tables

@@ -12,7 +12,6 @@ from omegaconf import DictConfig, OmegaConf
 
 from harness.calibration.in_use import share_calibration
 from harness.commands.job_server import wait_for_job_server
-from harness.commands.slurm.states import settle_sweep
 from harness.commands.sweeps import journal, shared_training
 from harness.commands.sweeps.changed_files import explain_changed_files
 from harness.commands.sweeps.cores import choose_cores, choose_one_core, find_overwritten_file
@@ -24,6 +23,7 @@ from harness.commands.sweeps.plan import Job, choices, plan
 from harness.commands.sweeps.resume import begin, extend, how_to_continue
 from harness.commands.sweeps.saved import HYDRA_FILE, SavedJob, SavedSweep
 from harness.commands.sweeps.side_by_side import LaunchJob, run_side_by_side
+from harness.commands.sweeps.slurm_journal import settle_sweep
 from harness.commands.sweeps.tape_folder import offer_tape_folder, open_tape_folder
 from harness.errors import UserError, require
 from harness.records.record import Record
@@ -160,7 +160,7 @@ def _launched(
     train_once = shared_training.read_setting(config)
     keys = shared_training.group_jobs(trainings, train_once)
     if is_slurm(config.hydra):
-        from harness.commands.slurm.sweep import SlurmSweep  # noqa: PLC0415 - other sweeps need none of it
+        from harness.commands.sweeps.on_slurm import SlurmSweep  # noqa: PLC0415 - other sweeps need none of it
 
         with _continuable(directory), offer_tape_folder(directory, keys):
             SlurmSweep(config, launcher).run(jobs, left, at_once)

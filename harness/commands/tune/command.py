@@ -10,7 +10,6 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from harness.commands.dashboard import end_with_workspace, update_runs
 from harness.commands.slurm.calls import JobLost
 from harness.commands.tune import lines, pool
 from harness.commands.tune.answer import Contest, Entry
@@ -28,6 +27,7 @@ from harness.commands.tune.repeats import Repeats
 from harness.commands.tune.scaling import Scaling, scalings
 from harness.commands.tune.study import grouped, study
 from harness.commands.unneeded_devices import hide_devices_from_runs, needs_devices
+from harness.commands.workspaces import end_with_workspace, update_runs
 from harness.environment.limits import count_usable_cores
 from harness.environment.system import allowed_cpus
 from harness.environment.whole_files import explain_unwritable, replace_text
@@ -80,6 +80,8 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
         make_rows = partial(_make_rows, settings, keys, given.config_dir, hidden, is_for_recipe)
         on_node = cluster.choose_caller([*settings, *hidden], given.config_dir) if cluster else None
         rows, refused, was_scheduled = on_node(lambda: _drop_data(*make_rows())) if on_node else make_rows()
+        if on_node:
+            rows[-1].case.config()  # this makes it current, as making the rows here would have done
         options_folder = (given.config_dir or USUAL_FOLDER).absolute()
         if given.recipe:
             check_recipe_rows(rows, options_folder / "problem")

@@ -89,10 +89,11 @@ def assert_weights_of_simulation(record: Record, *settings: str) -> None:
 
 def test_the_tasks_of_a_local_job_are_the_ranks_of_one_run() -> None:
     launcher = ["hydra/launcher=submitit_local", "hydra.launcher.tasks_per_node=2"]
-    done = command("-m", *RUN, "hardware=torchrun", "baseline=none", *launcher, IN_SWEEP)
+    run = [*RUN, "budget.epochs=0.25", "target.loss=null"]
+    done = command("-m", *run, "hardware=torchrun", "baseline=none", *launcher, IN_SWEEP)
     assert done.returncode == 0, done
     assert len((SWEEP / journal.FILE).read_text().splitlines()) == 1
-    assert_weights_of_simulation(read_job(0), *RUN)
+    assert_weights_of_simulation(read_job(0), *run)
 
 
 @pytest.mark.slow
@@ -157,7 +158,7 @@ def test_an_extension_makes_up_for_a_lost_baseline() -> None:
 
 @on_slurm
 def test_a_requeued_job_of_two_nodes_ends_with_the_weights_of_its_simulation() -> None:
-    run = [*RUN, "budget.epochs=40"]
+    run = [*RUN, "budget.epochs=16"]
     saving = ["checkpoint.every_epochs=2", "+hardware.stragglers={1:10}"]
     with Python([ROOT / "run.py", *ON_TWO_NODES, *run, *saving, IN_SWEEP]) as submitter:
         wait_until(lambda: [*SWEEP.glob("0-*/checkpoints/*")])

@@ -1,10 +1,8 @@
-"""Rank the runs of some folders as a sweep does at its end, and save their W&B workspace; online, upload them too."""
+"""Saves a W&B workspace with the report's figures and the runs of some folders, and uploads offline runs."""
 
 import os
 import re
 import shlex
-import sys
-from argparse import ArgumentParser
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -35,7 +33,6 @@ from harness.records.tracking.wandb_revisions import Revision, revise
 from harness.settings.folders import shown
 from harness.settings.from_environment import with_tracking
 from harness.terminal.commands import typed
-from harness.terminal.console import Terminal, status_of
 
 if TYPE_CHECKING:
     from harness.records.tracking.wandb_workspace import ShownReport, Workspace
@@ -63,6 +60,11 @@ def dashboard(paths: Sequence[str]) -> Iterator[str]:
     for tracked in projects:
         yield from _note_unused_variables(tracked)
         yield from _upload(tracked, paths) if is_online else _keep_offline(tracked, paths)
+
+
+def has_tracked_runs(paths: Sequence[str]) -> bool:
+    """Return whether some folders have a finished run that is on W&B."""
+    return bool(_by_project(read_runs(paths)[0], []))
 
 
 def end_with_workspace(folder: Path) -> Iterator[str]:
@@ -326,24 +328,3 @@ def _workspace(
         _list_whole_groups(tracked, paths),
         _has_labelled_seeds(tracked),
     )
-
-
-def main() -> int:
-    """Run the command and return the exit status."""
-    parser = ArgumentParser(typed("dashboard"), description=__doc__)
-    folders = "folders of runs, sweeps or tunings, or patterns (default: runs)"
-    parser.add_argument("runs", nargs="*", default=["runs"], metavar="RUNS", help=folders)
-    paths = parser.parse_args().runs
-    from harness.commands.sweeps.ending import end_runs, review_slurm_jobs  # noqa: PLC0415 - it imports this module
-
-    console = Terminal()
-    are_on_slurm = [review_slurm_jobs(Path(path), console) for path in paths]
-    end_runs(paths, console)
-    if all(are_on_slurm) and not _by_project(read_runs(paths)[0], []):
-        return 0  # such a sweep prints this command for its ending, whatever its tracking
-    print("\n".join(dashboard(paths)))
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(status_of(main))

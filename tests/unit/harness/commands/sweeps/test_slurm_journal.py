@@ -8,6 +8,7 @@ import pytest
 from harness.commands.slurm import states
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.journal import Ended
+from harness.commands.sweeps.slurm_journal import settle_sweep
 
 QUEUED = Ended(0, "seed=0", ".", "queued", 0.0, "", "7_0")
 
@@ -33,7 +34,7 @@ def test_a_job_has_failed_only_once_slurm_has_ended_it(
 ) -> None:
     monkeypatch.setattr(states, "_call", lambda name, *_: squeue if name == "squeue" else sacct)
     journal.add(tmp_path, replace(QUEUED, status=status, result="its reason"))
-    assert states.settle_sweep(tmp_path) == ([] if result else ["7_0"])
+    assert settle_sweep(tmp_path) == ([] if result else ["7_0"])
     job = journal.read(tmp_path)[0]
     assert job.is_open == (result is None) and job.result.endswith(result or "its reason")
 
@@ -42,7 +43,7 @@ def test_no_job_is_lost_because_slurm_does_not_answer(tmp_path: Path, monkeypatc
     monkeypatch.setenv("PATH", str(tmp_path))
     journal.add(tmp_path, QUEUED)
     with pytest.raises(states.NoAnswer, match="squeue"):
-        states.settle_sweep(tmp_path)
+        settle_sweep(tmp_path)
     assert journal.read(tmp_path) == {0: QUEUED}
 
 

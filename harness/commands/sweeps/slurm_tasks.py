@@ -1,7 +1,8 @@
-"""What the jobs of a sweep do on their nodes: a run, a calibration or a baseline. Each writes its end to a journal."""
+"""Does the work of a job on its nodes, which is a run, a calibration or a baseline, and writes its end to a journal."""
 
 import os
 import signal
+import sys
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
@@ -16,10 +17,8 @@ from omegaconf import DictConfig
 from typing_extensions import override
 
 from harness.calibration.in_use import share_calibration
-from harness.commands.run.own_folder import keep_runs_together
-from harness.commands.slurm import baselines
 from harness.commands.slurm.submitting import TIME_LIMIT
-from harness.commands.sweeps import journal
+from harness.commands.sweeps import baseline_jobs, journal
 from harness.commands.sweeps.job import share_claims_of_sweep
 from harness.commands.sweeps.journal import Ended, Status
 from harness.commands.sweeps.log import LOG, redirect_output
@@ -31,6 +30,7 @@ from harness.errors import UserError
 from harness.runner.build import build_setup
 from harness.settings.invocation import BASELINE_PART, RUN_PART
 from harness.settings.mistakes import MISTAKES, sentence
+from harness.settings.own_folder import keep_runs_together
 
 _PART = "++hydra.callbacks.report.part="
 
@@ -69,6 +69,9 @@ class Task(ABC):
             if journal.read(self._directory).get(self._entry.number, self._entry).status != "finished":
                 self._record_end("failed", TIME_LIMIT)
             raise
+        except KeyboardInterrupt as signalled:
+            print(f"interrupted {signalled}", file=sys.stderr)
+            sys.exit(130)
         except Exception as error:
             self._record_end("failed", sentence(error) if isinstance(error, MISTAKES) else repr(error))
             raise
@@ -152,9 +155,9 @@ class BaselineTask(SupportTask):
         served = 0
         for job in self._jobs:
             folder = self._directory.parent / job.folder
-            if baselines.lacks_baseline(folder) and (baselines.is_waiting(folder) or not job.needs.length):
+            if baseline_jobs.lacks_baseline(folder) and (baseline_jobs.is_waiting(folder) or not job.needs.length):
                 try:
-                    self._call_as(job, baselines.train_baselines, _PART + BASELINE_PART)
+                    self._call_as(job, baseline_jobs.train_baselines, _PART + BASELINE_PART)
                     served += 1
                 except MISTAKES as error:  # the other jobs still need their baseline
                     failures.append(f"for job {job.number}, {sentence(error)}")

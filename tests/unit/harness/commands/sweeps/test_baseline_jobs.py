@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from trained_runs import curve, write_baseline, write_trained
 
-from harness.commands.slurm.baselines import _find_difference
+from harness.commands.sweeps.baseline_jobs import _find_difference
 from harness.records.index import RunIndex
 from harness.records.record import Record
 from harness.runner.baselines.references import Reference, References

@@ -16,6 +16,7 @@ from omegaconf import DictConfig
 
 from hardware.real.world.world import World, assume_world, plan_world
 from harness.commands.sweeps.launchers import plan_launchers_world
+from harness.commands.sweeps.log import LOG
 from harness.compare.grouping.machines import identify_machine
 from harness.compare.reading.run import Run
 from harness.compare.reading.settings import list_shared_versions
@@ -121,6 +122,8 @@ def join_baselines(setup: Setup) -> str:
         outcome.summary[AWAITS_BASELINE] = True
     else:
         advise_on_speedup_(outcome.summary, setup, read_info(record), references)
+        with (record.directory / LOG).open("a", encoding="utf-8") as log:
+            log.write("note: the baseline's job has finished, and summary.json now has the speedups\n")
     record.finish(outcome.summary, "finished")
     return baseline.limit if difference else ""
 

@@ -17,16 +17,16 @@ from hydra.core.utils import JobReturn, JobStatus
 from omegaconf import DictConfig, OmegaConf
 
 from harness.calibration.in_use import COPY
-from harness.commands.slurm import baselines, states
-from harness.commands.slurm.states import SUPPORT
+from harness.commands.slurm import states
 from harness.commands.slurm.submitting import ONE_CPU, defer_signals, handle_signal, submit
-from harness.commands.slurm.tasks import BaselineTask, CalibrationTask, RunTask, SupportTask
-from harness.commands.sweeps import journal
+from harness.commands.sweeps import baseline_jobs, journal
 from harness.commands.sweeps.journal import Ended
 from harness.commands.sweeps.lines import print_job
 from harness.commands.sweeps.objective import get_worst_objective
 from harness.commands.sweeps.plan import Job, JobChecks
 from harness.commands.sweeps.resume import how_to_continue, how_to_end
+from harness.commands.sweeps.slurm_journal import SUPPORT, settle_sweep
+from harness.commands.sweeps.slurm_tasks import BaselineTask, CalibrationTask, RunTask, SupportTask
 from harness.compare.text.sentences import counted
 from harness.errors import UserError
 from harness.records.stored_calibration import use_copy
@@ -79,7 +79,7 @@ class SlurmSweep:
         except KeyboardInterrupt:
             job_ids = self._list_open_ids()
             states.cancel_jobs(job_ids)
-            for alive in states.keep_asking(lambda: states.settle_sweep(self._directory)):
+            for alive in states.keep_asking(lambda: settle_sweep(self._directory)):
                 if not alive:  # running jobs save first, and a resume would wait for them instead of submitting them
                     break
             raise KeyboardInterrupt(f"in mid-sweep, and cancelled {counted(len(job_ids), 'job')} on Slurm") from None
@@ -110,7 +110,9 @@ class SlurmSweep:
         for job in jobs:
             entry = Ended(job.number, job.label, job.folder, "queued", 0.0, "")
             tasks.append(RunTask(self._launcher, self._directory, entry, [job]))
-            (self._directory / job.folder / baselines.FILE).unlink(missing_ok=True)  # the user's code may be another
+            (self._directory / job.folder / baseline_jobs.FILE).unlink(
+                missing_ok=True
+            )  # the user's code may be another
         submitted = submit(self._launcher.params, tasks, has_ranks, after)
         for task, slurm_job in zip(tasks, submitted, strict=True):
             task.record_submission(slurm_job.job_id)
@@ -125,7 +127,7 @@ class SlurmSweep:
         for group in groups.values():
             name = f"baseline-of-{group[0].number}"
             queued = self._find_support(name)
-            lacking = [job for job in group if baselines.lacks_baseline(self._directory / job.folder)]
+            lacking = [job for job in group if baseline_jobs.lacks_baseline(self._directory / job.folder)]
             if not lacking or (queued and not any(job in new for job in lacking)):
                 continue
             after = [f"afterany:{queued}"] if queued else []
@@ -166,7 +168,7 @@ class SlurmSweep:
         if not self._is_search:
             Terminal().say(f"Ctrl-C cancels these jobs, but you may log out; {how_to_end(self._directory)}")
         job_ids = {job.job_id for job in waiting if job.is_open}
-        for _ in states.keep_asking(lambda: states.settle_sweep(self._directory)):
+        for _ in states.keep_asking(lambda: settle_sweep(self._directory)):
             jobs = [job for job in self._list_jobs() if job.job_id in job_ids]
             for job in jobs:
                 if not job.is_open:
