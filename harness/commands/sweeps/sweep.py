@@ -80,6 +80,8 @@ def sweep(
         finished = _find_finished(directory, jobs)
         if saved is not None and (not saved.is_repeated_by(overrides) or any(job.is_new for job in jobs)):
             _extend(saved, arguments, jobs, finished)
+        elif saved is not None and saved.fits_settings and is_slurm(config.hydra):
+            extend(saved, arguments, _describe_jobs(jobs))  # the printed resume is to keep this launcher and its nodes
         OmegaConf.save(config, directory / HYDRA_FILE)
         if note := explain_changed_files([directory / ended.folder for ended in finished.values()], _runs_dir(config)):
             Terminal().say(f"note: {note}")

@@ -5,6 +5,7 @@ import os
 import shlex
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -27,6 +28,7 @@ WAIT_S = 360
 SMALL = ["problem=digits_mlp", "problem.hidden_sizes=[8]", "target.loss=2", "budget.epochs=4", "budget.observations=4"]
 RUN = [*SMALL, "algorithm=all_reduce", "tracking=files"]
 ON_TWO_NODES = ["-m", "hardware=torchrun", "hydra/launcher=submitit_slurm", "hydra.launcher.nodes=2"]
+SLOW_AND_SAVING = ["checkpoint.every_epochs=2", "+hardware.stragglers={1:10}"]
 HELD = "+hydra.launcher.additional_parameters.hold=true"
 SWEEP = Path("runs/sweep")
 IN_SWEEP = f"hydra.sweep.dir={SWEEP}"
@@ -132,7 +134,8 @@ def test_a_resume_queues_nothing_twice_and_ctrl_c_cancels() -> None:
     submit_and_signal(signal.SIGHUP, *ON_TWO_NODES, *RUN, "seed=0,1", HELD, IN_SWEEP)
     queued = list_queue()
     assert len(queued) == 4
-    assert "the jobs go on" in submit_and_signal(signal.SIGTERM, "-m", f"resume={SWEEP}")
+    assert "the jobs go on" in submit_and_signal(signal.SIGTERM, "-m", f"resume={SWEEP}", "hydra.launcher.nodes=1")
+    assert "hydra.launcher.nodes=1" in (SWEEP / "sweep.json").read_text()
     refused = command("-m", f"resume={SWEEP}", "hydra/launcher=submitit_local", "hydra.launcher.tasks_per_node=2")
     assert refused.returncode == 1 and "still has jobs on Slurm" in refused.stderr
     assert list_queue() == queued
@@ -159,8 +162,7 @@ def test_an_extension_makes_up_for_a_lost_baseline() -> None:
 @on_slurm
 def test_a_requeued_job_of_two_nodes_ends_with_the_weights_of_its_simulation() -> None:
     run = [*RUN, "budget.epochs=16"]
-    saving = ["checkpoint.every_epochs=2", "+hardware.stragglers={1:10}"]
-    with Python([ROOT / "run.py", *ON_TWO_NODES, *run, *saving, IN_SWEEP]) as submitter:
+    with Python([ROOT / "run.py", *ON_TWO_NODES, *run, *SLOW_AND_SAVING, IN_SWEEP]) as submitter:
         wait_until(lambda: [*SWEEP.glob("0-*/checkpoints/*")])
         call("scontrol", "requeue", journal.read(SWEEP)[0].job_id)
         printed = submitter.communicate(timeout=WAIT_S)
@@ -168,6 +170,18 @@ def test_a_requeued_job_of_two_nodes_ends_with_the_weights_of_its_simulation() -
     assert "resuming from epoch" in (read_job(0).directory / "log.txt").read_text()
     assert "speedup/time_to_target" in read_job(0).summary()
     assert_weights_of_simulation(read_job(0), *run)
+
+
+@on_slurm
+def test_the_printed_resume_keeps_the_hosts_and_another_number_is_a_change() -> None:
+    program = [sys.executable, str(ROOT / "run.py")]
+    run = [*RUN, "hardware=torchrun", "baseline=none", "budget.epochs=12", *SLOW_AND_SAVING, "hydra.run.dir=one"]
+    with subprocess.Popen(["srun", "-N2", "-n2", *program, *run], stderr=subprocess.PIPE, text=True) as first:
+        wait_until(lambda: [*Path().glob("one/checkpoints/*")])
+        call("scancel", "--signal=USR1", *list_queue())
+        assert "srun -n 2 -N 2 " in first.communicate(timeout=WAIT_S)[1]
+    assert "the number of hosts was 2, and is 1" in " ".join(call("srun", "-N1", "-n2", *program, "resume=one"))
+    assert "hosts" in Record(Path("one")).summary()["run/changes"]
 
 
 @on_slurm

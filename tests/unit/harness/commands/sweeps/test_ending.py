@@ -1,0 +1,18 @@
+"""The ending of a sweep serves any folder of runs."""
+
+from pathlib import Path
+
+import pytest
+from trained_runs import write_sweep
+
+from harness.commands.sweeps.ending import end_runs
+from harness.records.record import Record
+from harness.terminal.console import Terminal
+
+
+def test_separate_runs_get_the_best_baseline(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
+    records = [*map(Record, write_sweep(tmp_path, {0.1: [8], 0.4: [2]}).iterdir())]
+    against_best = min(record.summary()["speedup/time_to_target"] for record in records)
+    end_runs([str(tmp_path)], Terminal())
+    assert [record.summary()["speedup/time_to_target"] for record in records] == pytest.approx([against_best] * 2)
+    assert "ranking of" in capsys.readouterr().out and not (tmp_path / "report.html").exists()
