@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from hardware.real.cores import cuda
+from harness.environment.claims import is_done, mark_done
 from harness.environment.working_directory import project_folder
 from harness.records.dependencies import installed_packages
 from harness.records.index import RunIndex, code_digest, key
@@ -38,6 +39,12 @@ class Origin:
         is_changed = record.manifest().get("changes")
         index.add(key({"changed": self.key}) if is_changed else self.key, record)
         measured_here.add(record.manifest()["id"])
+        mark_done(record.manifest()["id"])
+
+
+def was_just_measured(run_id: str) -> bool:
+    """Return whether a run was made by this process, or by a job beside it."""
+    return run_id in measured_here or is_done(run_id)
 
 
 def run_key(setup: Setup) -> str:

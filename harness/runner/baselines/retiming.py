@@ -14,6 +14,7 @@ from dataclasses import asdict, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
+from harness.environment.claims import claim
 from harness.environment.json_lines import append_line, read_lines
 from harness.records.canonical import digest, to_json
 from harness.records.index import RunIndex
@@ -54,18 +55,23 @@ class CommandTimings:
         if sweep is not None:
             self.command_id = sweep.command_id
             self._file = Path(sweep.directory, FILE)
-            for line in read_lines(self._file).entries:
-                if line["command_id"] == self.command_id and "timings" in line:
-                    self._timings[line["run_id"]] = [Timing(*timing) for timing in line["timings"]]
-                elif line["command_id"] == self.command_id:
-                    self._stored.pop(line["run_id"], None)
+        self._read_shared()
+
+    def _read_shared(self) -> None:
+        for line in read_lines(self._file).entries if self._file else ():
+            if line["command_id"] == self.command_id and "timings" in line:
+                self._timings[line["run_id"]] = [Timing(*timing) for timing in line["timings"]]
+            elif line["command_id"] == self.command_id:
+                self._stored.pop(line["run_id"], None)
 
     def add_timings(self, reference: Reference, role: str, may_repeat: bool = True) -> Reference:
         """Return a baseline with this command's timings. It has none if it is stored, and cannot be repeated."""
         run_id = reference.summary["run/id"]
-        if run_id not in self._timings:
-            self._timings[run_id] = self._measure(reference, role, may_repeat)
-            self._share({"run_id": run_id, "timings": self._timings[run_id]})
+        with claim(f"timing {run_id}"):  # a launcher's job beside this one may be timing it
+            self._read_shared()
+            if run_id not in self._timings:
+                self._timings[run_id] = self._measure(reference, role, may_repeat)
+                self._share({"run_id": run_id, "timings": self._timings[run_id]})
         timings = self._timings[run_id]
         summary = dict(reference.summary)
         if timings and "perf/disturbed_frac" in summary:

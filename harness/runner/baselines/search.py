@@ -25,7 +25,7 @@ from harness.records.outcome import Outcome
 from harness.records.record import Record
 from harness.runner.baselines import size
 from harness.runner.baselines.kept import KeptBaselines
-from harness.runner.baselines.origin import Origin, measured_here, run_key
+from harness.runner.baselines.origin import Origin, run_key, was_just_measured
 from harness.runner.baselines.references import ROLES, Reference, References
 from harness.runner.baselines.setups import (
     FOUND,
@@ -268,7 +268,7 @@ def _find_recorded(wanted: Setup, index: RunIndex, progress: Progress) -> Refere
         progress.say(f"note: {found.summary()['run/name']} is measured again, since {changed[0]} may have changed")
         found = None
     usable = _read_if_intact(found, wanted.settings.target) if found else None
-    if usable and is_disturbed(usable.summary) and usable.summary["run/id"] not in measured_here:
+    if usable and is_disturbed(usable.summary) and not was_just_measured(usable.summary["run/id"]):
         progress.say(f"note: {usable.summary['run/name']} is measured again, since other programs disturbed it")
         usable = None
     return replace(usable, setup=wanted) if usable else None

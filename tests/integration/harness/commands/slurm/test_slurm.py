@@ -99,10 +99,13 @@ def test_the_tasks_of_a_local_job_are_the_ranks_of_one_run() -> None:
 
 
 @pytest.mark.slow
-def test_jobs_under_joblib_train_their_baseline_once() -> None:
-    swept = ["algorithm=all_reduce,local_sgd", "hardware=sim_ethernet", "hardware.num_workers=2"]
+@pytest.mark.parametrize("hardware", ["cpu", "sim_ethernet"])
+def test_jobs_under_joblib_train_and_time_their_baseline_once(hardware: str) -> None:
+    swept = ["algorithm=all_reduce,local_sgd", f"hardware={hardware}", "hardware.num_workers=2", IN_SWEEP]
     done = command("-m", *SMALL, *swept, "tracking=files", "hydra/launcher=joblib", "hydra.launcher.n_jobs=2")
-    assert done.returncode == 0 and Path("runs/index.jsonl").read_text().count('"sim-sgd') == 1
+    assert done.returncode == 0 and Path("runs/index.jsonl").read_text().count("-sgd(") == 1
+    first, second = (read_job(number).summary().get("time/baseline_timings_s") for number in (0, 1))
+    assert first == second
 
 
 @on_slurm
