@@ -94,9 +94,8 @@ class Torchrun(Hardware):
     @property
     def ranks_on_this_host(self) -> int:
         """The launcher's number of ranks on this host, else the number of GPUs, else all ranks. It does not block."""
-        world = find_world(os.environ)
-        if world is not None and world.planned_hosts:
-            return world.size // world.planned_hosts
+        if _is_planned():
+            return self._world.size // self._world.planned_hosts
         # Slurm's values look like "8(x4),2"
         names = ("LOCAL_WORLD_SIZE", "SLURM_STEP_TASKS_PER_NODE", "SLURM_TASKS_PER_NODE")
         given = re.match(r"\d+", next(filter(None, map(os.environ.get, names)), ""))
@@ -142,7 +141,7 @@ class Torchrun(Hardware):
             UserError: with the launcher's setting.
         """
         check_stragglers(self.stragglers, self.workers_offered)
-        if self._world.planned_hosts:  # only the run's own job sees its ranks
+        if _is_planned():  # only the run's own job sees its ranks
             return []
         if self.backend == "nccl":
             rule = "must be {} with hardware.backend=nccl, since only CPUs can be slowed"
@@ -205,7 +204,7 @@ class Torchrun(Hardware):
     def _cards(self) -> list[Card]:
         from hardware.real.world.leader import cards_of  # noqa: PLC0415 - imports torch.distributed lazily
 
-        assert not self._world.planned_hosts
+        assert not _is_planned()
         return cards_of(self._world, self.timeout_s)
 
     @property
@@ -307,7 +306,7 @@ class _WorldWithServers(Torchrun):
     @override
     def check(self, num_servers: int = 0) -> list[str]:
         notices = super().check(num_servers)
-        if self._world.planned_hosts:
+        if _is_planned():
             return notices
         of_workers = {card.machine for card in self._cards[: self.servers.start]}
         shared = of_workers & {self._cards[rank].machine for rank in self.servers}
@@ -334,6 +333,12 @@ class _WorldWithServers(Torchrun):
     @override
     def _crew(self) -> Crew:
         return replace(super()._crew, on_cpus=tuple(self.servers) if self.backend == "nccl" else ())
+
+
+def _is_planned() -> bool:
+    """Return whether this process only builds the run of another job."""
+    world = find_world(os.environ)
+    return world is not None and world.planned_hosts > 0
 
 
 def _ranks(number: int) -> str:

@@ -25,7 +25,7 @@ def share_claims(descriptor: int) -> None:
 def share_claims_in(path: Path) -> Iterator[None]:
     """Share the claims in a file within this block. On a file system without locks, each process works for itself."""
     global _descriptor
-    with path.open("a+b") as file:
+    with path.open("a+", encoding="utf-8") as file:
         with suppress(OSError):
             fcntl.lockf(file, fcntl.LOCK_SH | fcntl.LOCK_NB, 1, _PROCESS_OFFSET)  # no process has the id 0
             _descriptor = file.fileno()

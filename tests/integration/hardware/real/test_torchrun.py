@@ -36,10 +36,9 @@ def in_processes(*overrides):
 
 
 def documented(launcher):
-    """The arguments of the run that docs/guides/gpus.md starts by a launcher."""
-    (arguments,) = re.findall(
-        rf"^{launcher} (?:--no-python )?twinclock run ([^#\n]*)", page("docs/guides/gpus.md#Several hosts"), re.M
-    )
+    """The arguments of the run that the manual starts by a launcher."""
+    guides = page("docs/guides/gpus.md#Several hosts") + page("docs/guides/slurm.md#A single run")
+    (arguments,) = re.findall(rf"^{launcher} (?:--no-python )?twinclock run ([^#\n]*)", guides, re.M)
     return arguments.split()
 
 

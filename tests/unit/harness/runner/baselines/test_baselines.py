@@ -116,7 +116,7 @@ def test_a_disturbed_baseline_of_an_earlier_command_runs_again(monkeypatch, tmp_
     record = Record(write_run(tmp_path / "run", **rates))
     list_trained_(ran, monkeypatch)
     monkeypatch.setattr(
-        "harness.runner.baselines.search.measured_here", {record.summary()["run/id"]} if is_own else set()
+        "harness.runner.baselines.origin.measured_here", {record.summary()["run/id"]} if is_own else set()
     )
     index = SimpleNamespace(find=lambda key: record)
     find_references(setup("algorithm=hogwild", *SMALL), index, SimpleNamespace(say=print))
