@@ -98,11 +98,11 @@ def test_the_tasks_of_a_local_job_are_the_ranks_of_one_run() -> None:
     assert_weights_of_simulation(read_job(0), *run)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("hardware", ["cpu", "sim_ethernet"])
-def test_jobs_under_joblib_train_and_time_their_baseline_once(hardware: str) -> None:
+@pytest.mark.slow(all_cases=True)
+@pytest.mark.parametrize(("launcher", "hardware"), [("joblib", "sim_ethernet"), ("submitit_local", "cpu")])
+def test_a_launchers_jobs_train_and_time_their_baseline_once(launcher: str, hardware: str) -> None:
     swept = ["algorithm=all_reduce,local_sgd", f"hardware={hardware}", "hardware.num_workers=2", IN_SWEEP]
-    done = command("-m", *SMALL, *swept, "tracking=files", "hydra/launcher=joblib", "hydra.launcher.n_jobs=2")
+    done = command("-m", *SMALL, *swept, "tracking=files", f"hydra/launcher={launcher}")
     assert done.returncode == 0 and Path("runs/index.jsonl").read_text().count("-sgd(") == 1
     first, second = (read_job(number).summary().get("time/baseline_timings_s") for number in (0, 1))
     assert first == second
