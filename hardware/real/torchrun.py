@@ -204,7 +204,7 @@ class Torchrun(Hardware):
     def _cards(self) -> list[Card]:
         from hardware.real.world.leader import cards_of  # noqa: PLC0415 - imports torch.distributed lazily
 
-        assert not _is_planned()
+        assert not self._world.planned_hosts
         return cards_of(self._world, self.timeout_s)
 
     @property
