@@ -105,7 +105,8 @@ class Losses:
         for name, parameter in loss.named_parameters():
             if not (is_ordinary(parameter) and parameter.is_cpu and parameter.nbytes >= _SHARED_BYTES):
                 continue
-            if has_views(parameter) or parameter.const_data_ptr() in addresses:  # these would keep the old memory
+            # A view or an array would keep the old memory, and its writes would be lost.
+            if has_views(parameter) or (addresses and parameter.data_ptr() in addresses):
                 continue
             if name not in self._frozen:
                 self._frozen[name] = parameter.detach().clone()  # the memory of a loaded tensor cannot be shared
