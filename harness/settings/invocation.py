@@ -13,6 +13,7 @@ from omegaconf import DictConfig, OmegaConf, read_write
 from harness.settings.folders import CONF
 from harness.settings.from_environment import as_written, unless_read
 from harness.settings.varied import varied_in
+from harness.terminal.commands import select_slurm_overrides
 
 RUN_PART = "run"
 BASELINE_PART = "baseline"
@@ -102,6 +103,11 @@ class Invocation:
     def overrides(self) -> list[str]:
         """The settings and options that were typed, without Hydra's own."""
         return as_written(self.hydra.overrides.task)
+
+    @property
+    def slurm_overrides(self) -> list[str]:
+        """The typed settings that have sent this job to Slurm, which a printed command must keep."""
+        return select_slurm_overrides(self.hydra.overrides.hydra)
 
     @property
     def arguments(self) -> list[str]:

@@ -1,9 +1,11 @@
 """Formats commands as the user would type them, for messages. This module imports nothing heavy."""
 
+import re
 import shlex
 import shutil
 import sys
 import sysconfig
+from collections.abc import Sequence
 from pathlib import Path
 
 import twinclock_imports
@@ -33,3 +35,14 @@ def typed(word: str) -> str:
 def name_launcher(num_hosts: int | None) -> str:
     """Return the words that stand before the settings of a run whose launcher's own command is unknown."""
     return f"the same launcher on {num_hosts} hosts with" if num_hosts and num_hosts > 1 else "the same launcher with"
+
+
+def select_slurm_overrides(overrides: Sequence[str]) -> list[str]:
+    """Return the overrides that send a command's jobs to Slurm, except `setup`, whose lines may hold secrets.
+
+    >>> select_slurm_overrides(["seed=1", "hydra/launcher=submitit_slurm", "hydra.launcher.nodes=2"])
+    ['hydra/launcher=submitit_slurm', 'hydra.launcher.nodes=2']
+    """
+    if "hydra/launcher=submitit_slurm" not in overrides:
+        return []
+    return [override for override in overrides if re.match(r"\+*hydra[./]launcher(?!\.setup)", override)]

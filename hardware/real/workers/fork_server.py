@@ -55,6 +55,8 @@ def start_fork_server(modules: Sequence[str]) -> Any:
         RuntimeError: in a worker, if the main script starts a run whenever it is imported.
     """
     spawn.get_preparation_data("fork server")  # raises if this is a worker that is still importing the main script
+    if multiprocessing.get_start_method() not in multiprocessing.get_all_start_methods():
+        multiprocessing.set_start_method("spawn", force=True)  # a worker would inherit joblib's "loky", and lacks it
     context = multiprocessing.get_context("forkserver")
     preloaded = _preloaded(modules) if is_linux() else []
     context.set_forkserver_preload(

@@ -12,7 +12,7 @@ from harness.commands.sweeps.launchers import CLAIMS
 from harness.commands.sweeps.lines import list_notes
 from harness.commands.sweeps.rebasing import rebase
 from harness.commands.sweeps.resume import how_to_continue
-from harness.commands.sweeps.slurm_journal import SUPPORT, settle_sweep
+from harness.commands.sweeps.slurm_journal import SUPPORT, read_jobs, settle_sweep
 from harness.commands.sweeps.tape_folder import delete_tape_folders
 from harness.commands.workspaces import end_with_workspace
 from harness.compare.reading.run import Run
@@ -52,10 +52,12 @@ def review_slurm_jobs(directory: Path, console: Terminal) -> bool:
     try:
         if not settle_sweep(directory) and not has_live_holder(directory):
             _delete_shared_files(directory)
+        jobs = read_jobs(directory) | read_jobs(directory / SUPPORT)
     except UserError as error:
         console.say(f"note: {error}")
-    support = {job.folder: job for job in journal.read(directory / SUPPORT).values()}
-    unfinished = [job for job in (*journal.read(directory).values(), *support.values()) if job.status != "finished"]
+        jobs = journal.read(directory) | journal.read(directory / SUPPORT)
+    latest = {job.folder: job for job in jobs.values()}  # a baseline may have been submitted again
+    unfinished = [job for job in latest.values() if job.status != "finished"]
     for job in unfinished:
         console.say(job.line(max(len(other.label) for other in unfinished)))
     console.say(_count_jobs(directory))
@@ -75,7 +77,7 @@ def end_runs(paths: Sequence[str], console: Terminal, is_sweep: bool = False) ->
     if not runs:
         return
     show_briefly(runs, [folder for folder in skipped if folder.directory.resolve() not in reported], console)
-    for sentence in rebase(runs):
+    for sentence in rebase(runs, announces=not is_sweep):
         console.say(sentence)
     console.say(f"details     {typed('compare')} {shlex.join(shown(Path(path)) for path in paths)}")
     folder = Path(paths[0])
@@ -89,7 +91,9 @@ def _note_missing_baselines(directory: Path, jobs: Sequence[Ended], runs: Sequen
     numbers = [str(job.number) for job in jobs if (directory / job.folder).resolve() in folders]
     if not numbers:
         return []
-    return [f"note: these jobs still lack their own baseline: {', '.join(numbers)}; {how_to_continue(directory)}"]
+    is_queued = any(job.is_open for job in journal.read(directory / SUPPORT).values())
+    advice = "wait for the baselines that are still on Slurm" if is_queued else how_to_continue(directory)
+    return [f"note: these jobs still lack their own baseline: {', '.join(numbers)}; {advice}"]
 
 
 def _count_jobs(directory: Path) -> str:

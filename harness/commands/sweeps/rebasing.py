@@ -15,16 +15,20 @@ from harness.compare.ranking.baselines import TUNED, is_speedup
 from harness.compare.ranking.references import ID
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.run import Run
+from harness.compare.text.sentences import counted
 from harness.errors import UserError
 from harness.records.record import BASELINE_JOB_FILE, Record
 from harness.records.time_scale import AWAITS_BASELINE, BEST_FACTOR, scale_times
 from harness.runner.resume.lock import has_live_holder
 
 
-def rebase(runs: Sequence[Run]) -> Iterator[str]:
+def rebase(runs: Sequence[Run], announces: bool = False) -> Iterator[str]:
     """Rewrite the summary of each job whose baseline is not the best one, also on W&B; yield lines for the user.
 
     A job with `baseline=none` stays without speedups. W&B also gets the speedups from a baseline's job on Slurm.
+
+    Args:
+        announces: whether a line says that summaries were rewritten.
     """
     recorded = {run.directory: run for run in runs}
     cells = (line.cell for table in tables(runs) for line in table.lines)
@@ -41,6 +45,9 @@ def rebase(runs: Sequence[Run]) -> Iterator[str]:
                 changed.append(run.directory)
             except UserError as error:
                 yield f"note: a job keeps the speedups against its own baseline: {error}"
+    if announces and len(changed) > len(joined):
+        rewritten = counted(len(changed) - len(joined), "run")
+        yield f"note: the speedups against this ranking's baseline replace those in the files of {rewritten}"
     if changed:
         yield from update_runs(dict.fromkeys(changed))
     for directory in joined:

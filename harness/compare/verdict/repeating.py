@@ -9,7 +9,7 @@ from harness.compare.grouping.cells import Cell
 from harness.compare.reading.run import Run
 from harness.errors import UserError
 from harness.records.manifest import read_num_hosts
-from harness.terminal.commands import name_launcher, typed
+from harness.terminal.commands import name_launcher, select_slurm_overrides, typed
 
 DROPPED = ("seed", "sweep", "replay", "resume", "tracking.id")  # settings that belong to the earlier run or its sweep
 
@@ -29,14 +29,15 @@ def command(cell: Cell, settings: Sequence[str], seeds: Sequence[int] = ()) -> s
         replaced.add(_parse_key(setting))
     seeds = seeds or sorted({run.seed for run in cell.runs})
     arguments = []
-    if len(seeds) > 1:
+    is_on_slurm = bool(select_slurm_overrides(recorded_arguments))
+    if len(seeds) > 1 or is_on_slurm:
         arguments.append("-m")
     for argument in recorded_arguments:
         if _parse_key(argument) not in replaced:
             arguments.append(argument)
     arguments.append("seed=" + ",".join(str(seed) for seed in seeds))
     words = shlex.join([*arguments, *settings])
-    if cell.machine == "torchrun":
+    if cell.machine == "torchrun" and not is_on_slurm:
         return f"{name_launcher(read_num_hosts(cell.first_run.manifest))} {words}"
     # Relative paths and the user's modules are resolved from that folder.
     if folder.is_dir() and not folder.samefile("."):
@@ -83,7 +84,8 @@ def _find_command(cell: Cell) -> tuple[list[str], Path] | None:
     """Return the arguments of the cell's first run that kept them, and the folder in which it was started."""
     for run in cell.runs:
         arguments, folder = _read_hydra_command(run)
-        arguments = run.manifest.get("arguments", arguments)  # a resumed run's arguments are newer than Hydra's copy
+        if "arguments" in run.manifest:  # a resumed run's arguments are newer than Hydra's copy
+            arguments = [*run.manifest["arguments"], *select_slurm_overrides(arguments)]
         if arguments:
             return arguments, folder
     return None
@@ -107,7 +109,7 @@ def _read_hydra_command(run: Run) -> tuple[list[str], Path]:
         for override in hydra["overrides"]["hydra"]:
             if _parse_key(override) == "hydra.searchpath":
                 arguments.append(override)
-        arguments += hydra["overrides"]["task"]
+        arguments += hydra["overrides"]["task"] + select_slurm_overrides(hydra["overrides"]["hydra"])
         return arguments, Path(hydra["runtime"]["cwd"])
     except (OSError, LookupError, TypeError, ValueError, yaml.YAMLError):
         return [], Path()

@@ -96,6 +96,8 @@ def format_command(setup: Setup, settings: Sequence[str]) -> str:
     folders = [shown(Path(each)) for each in setup.invocation.config_dirs]
     arguments = [*(f"--config-dir={each}" for each in folders), *merge_overrides(setup.invocation.overrides, settings)]
     keeps_workers = not any(setting.startswith("hardware.num_workers=") for setting in settings)
+    if setup.invocation.slurm_overrides and (keeps_workers or not setup.hardware.joins_world):
+        return f"{typed('run')} -m {shlex.join([*arguments, *setup.invocation.slurm_overrides])}"
     num_hosts = count_hosts(setup) if keeps_workers else None
     program = name_launcher(num_hosts) if setup.choices["hardware"] == "torchrun" else typed("run")
     return f"{program} {shlex.join(arguments)}"

@@ -115,7 +115,7 @@ def _list_tuning_settings(setup: Setup) -> list[str]:
     ]
     if lacks_length(setup) and not why_length_matters(setup):
         settings.append("budget.until_target=true")
-    return settings
+    return [*settings, *setup.invocation.slurm_overrides]
 
 
 def _format_command(config_dirs: Sequence[str], arguments: list[str]) -> str:

@@ -46,7 +46,7 @@ class CommandTimings:
 
     def __init__(self, setup: Setup, index: RunIndex, progress: Progress) -> None:
         self._progress = progress
-        self._repeats_new = setup.invocation.part != BASELINE_PART  # the runs of such a job are timed once too
+        self._is_own_job = setup.invocation.part == BASELINE_PART  # its recorded time then serves its whole sweep
         self._stored = {entry.id: entry.created for entry in index.entries()}
         self._timings: dict[str, list[Timing]] = {}
         self._file: Path | None = None
@@ -94,11 +94,10 @@ class CommandTimings:
         assert reference.setup is not None
         summary = reference.summary
         timings = []
-        if summary["run/id"] not in self._stored:
+        if summary["run/id"] not in self._stored or self._is_own_job:
             timings.append(Timing(1.0, summary.get("perf/disturbed_frac", 0.0)))
-            may_repeat &= self._repeats_new
         span = Span.of(reference.setup, summary, "target" if "target/samples_per_s" in summary else "run")
-        if not may_repeat or span.repetition_s > LONGEST_S:
+        if self._is_own_job or not may_repeat or span.repetition_s > LONGEST_S:
             return timings
         return _repeat_span(span, timings, ROLES[role], ENOUGH_ALONE_S if role == "alone" else ENOUGH_S, self._progress)
 

@@ -99,7 +99,9 @@ def test_the_tasks_of_a_local_job_are_the_ranks_of_one_run() -> None:
 
 
 @pytest.mark.slow(all_cases=True)
-@pytest.mark.parametrize(("launcher", "hardware"), [("joblib", "sim_ethernet"), ("submitit_local", "cpu")])
+@pytest.mark.parametrize(
+    ("launcher", "hardware"), [("joblib", "sim_ethernet"), ("joblib", "cpu"), ("submitit_local", "cpu")]
+)
 def test_a_launchers_jobs_train_and_time_their_baseline_once(launcher: str, hardware: str) -> None:
     swept = ["algorithm=all_reduce,local_sgd", f"hardware={hardware}", "hardware.num_workers=2", IN_SWEEP]
     done = command("-m", *SMALL, *swept, "tracking=files", f"hydra/launcher={launcher}")
@@ -160,6 +162,20 @@ def test_an_extension_makes_up_for_a_lost_baseline() -> None:
     for record in map(read_job, (0, 1)):
         assert "speedup/time_to_target" in record.summary() and "speedup/baseline_limit" not in record.summary()
         assert record.manifest()["num_hosts"] == 2
+
+
+@on_slurm
+def test_an_extension_keeps_the_recorded_time_and_printed_commands_keep_the_launcher() -> None:
+    sweep = ["-m", *SMALL, "hardware=cpu", "tracking=files", "hydra/launcher=submitit_slurm"]
+    sweep.append("hydra.launcher.cpus_per_task=2")
+    for more in (["algorithm=all_reduce", IN_SWEEP], ["algorithm=all_reduce,local_sgd", f"resume={SWEEP}"]):
+        done = command(*sweep, *more, timeout_s=WAIT_S)
+        assert done.returncode == 0, done
+    for number in (0, 1):
+        summary = read_job(number).summary()
+        baseline = Record(Path("runs/baselines", summary["speedup/baseline_id"])).summary()
+        assert summary["speedup/time_to_target"] == pytest.approx(baseline["target/time_s"] / summary["target/time_s"])
+        assert "hydra/launcher=submitit_slurm hydra.launcher.cpus_per_task=2" in summary["speedup/tune_command"]
 
 
 @on_slurm

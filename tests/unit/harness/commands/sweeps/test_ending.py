@@ -15,4 +15,6 @@ def test_separate_runs_get_the_best_baseline(tmp_path: Path, capsys: pytest.Capt
     against_best = min(record.summary()["speedup/time_to_target"] for record in records)
     end_runs([str(tmp_path)], Terminal())
     assert [record.summary()["speedup/time_to_target"] for record in records] == pytest.approx([against_best] * 2)
-    assert "ranking of" in capsys.readouterr().out and not (tmp_path / "report.html").exists()
+    printed = capsys.readouterr().out
+    assert "replace those in the files of 1 run" in printed
+    assert "ranking of" in printed and not (tmp_path / "report.html").exists()
