@@ -48,16 +48,11 @@ class ChangedAttributes(NamedTuple):
     is_loss_shared: bool = False
 
 
+@cached_on_problem
 def find_changed_attributes(problem: Problem) -> ChangedAttributes:
     """Return the attributes that a dry run changes; none if it cannot be done."""
-    return ChangedAttributes(*_try_attributes(problem))
-
-
-@cached_on_problem
-def _try_attributes(problem: Problem) -> tuple:
-    """Return the fields of `ChangedAttributes` as plain values, which ranks on other hosts can be sent."""
     if problem.is_fake or not problem._has_users_script:
-        return ()
+        return ChangedAttributes()
     _ = problem.loss_terms  # its dry runs must not run inside this one
     # The user's code may raise anything, and training reports the errors that matter.
     with suppress(Exception), dry_run_model(problem, needs_values=True) as model:
@@ -70,8 +65,8 @@ def _try_attributes(problem: Problem) -> tuple:
             if attributes.changed and not attributes.missed:
                 with suppress(Exception):  # the number may have been an index
                     attributes = _train_and_restore(problem, model, function, skips_ahead=True)
-        return tuple(attributes._replace(is_loss_shared=shared is not None))
-    return ()
+        return attributes._replace(is_loss_shared=shared is not None)
+    return ChangedAttributes()
 
 
 def _train_and_restore(

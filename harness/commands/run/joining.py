@@ -18,9 +18,11 @@ from harness.core.serialization.codec import Decoder
 from harness.errors import UserError
 from harness.inspection.losses.terms import LossTerms
 from harness.inspection.traits import Traits
+from harness.problems.changed_attributes import ChangedAttributes
 from harness.problems.dry_runs import DryRunMode
 from harness.problems.on_meta import ModelFacts
 from harness.problems.outline import Outline
+from harness.problems.users.custom.eval_mode import EvalMode
 from harness.runner.checks import apply_checks
 from harness.runner.checks.algorithm import name_embeddings_for_muon
 from harness.runner.checks.schedule import check_scheduler
@@ -30,7 +32,19 @@ from harness.runner.setup import Setup
 from harness.state.parameters import Slot
 
 DRY_RUN_RESULTS = Decoder(
-    ModelFacts, DryRunMode, Traits, LossTerms, Trace, Outline, Slot, ContextPlan, Chunks, Sizes, InputPlan
+    ModelFacts,
+    DryRunMode,
+    Traits,
+    LossTerms,
+    Trace,
+    Outline,
+    Slot,
+    ContextPlan,
+    Chunks,
+    Sizes,
+    InputPlan,
+    ChangedAttributes,
+    EvalMode,
 )
 
 

@@ -53,16 +53,11 @@ class EvalMode(NamedTuple):
     refusal: str = ""
 
 
+@cached_on_problem
 def try_eval_mode(problem: Problem) -> EvalMode:
     """Return the result of a dry run in both modes."""
-    return EvalMode(*_try_both_modes(problem))
-
-
-@cached_on_problem
-def _try_both_modes(problem: Problem) -> tuple:
-    """Return the fields of `EvalMode` as plain values, which ranks on other hosts can be sent."""
     if problem.is_fake:
-        return ()
+        return EvalMode()
     _ = problem.loss_terms  # its dry runs must not run inside this one
     with suppress(torch.OutOfMemoryError), dry_run_model(problem, needs_values=True) as model:
         trained = _take_pass(problem, model)
@@ -73,9 +68,9 @@ def _try_both_modes(problem: Problem) -> tuple:
             with torch.no_grad(), use_eval_mode(loss_trains=True):
                 again = _take_pass(problem, model)
             if again.is_finite:
-                return True, _explain_refusal(trained, again)
-        return False, _explain_refusal(trained, evaluated)
-    return ()
+                return EvalMode(loss_trains=True, refusal=_explain_refusal(trained, again))
+        return EvalMode(refusal=_explain_refusal(trained, evaluated))
+    return EvalMode()
 
 
 def _explain_refusal(trained: _Pass, evaluated: _Pass) -> str:

@@ -101,9 +101,8 @@ def test_the_result_of_every_dry_run_can_be_sent_between_ranks():
     assert any(found.values())
     for path, name in ((path, name) for path, names in found.items() for name in names):
         function = getattr(import_module(".".join(path.relative_to(ROOT).with_suffix("").parts)), name)
-        result = get_type_hints(function, {"Layered": object, "Problem": object} | function.__wrapped__.__globals__)[
-            "return"
-        ]
+        problems = dict.fromkeys(["Layered", "Problem", "Supervised"], object)
+        result = get_type_hints(function, problems | function.__wrapped__.__globals__)["return"]
         assert Decoder(result).classes.keys() <= DRY_RUN_RESULTS.classes.keys(), name
 
 
