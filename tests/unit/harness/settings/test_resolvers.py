@@ -30,6 +30,7 @@ def test_a_sweep_resolves_the_batch_size_in_each_job(tmp_path, monkeypatch):
     monkeypatch.setattr(Report, "arguments", ["hardware.num_workers=1,2", "algorithm.batch_size=${per_worker:256}"])
     report = {"directory": None, "varies": [], "width": 0}
     hydra = {"overrides": {"task": [], "hydra": []}, "sweep": {"dir": str(tmp_path)}, "callbacks": {"report": report}}
+    hydra["launcher"] = {"_target_": "hydra._internal.core_plugins.basic_launcher.BasicLauncher"}
     config = OmegaConf.create({"hardware": {"num_workers": None}, "hydra": hydra})
     Report().on_multirun_start(config)
     assert config.hydra.callbacks.report.varies == ["hardware.num_workers"]
