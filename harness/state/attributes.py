@@ -63,7 +63,7 @@ def set_counters_(model: nn.Module, values: Counters) -> None:
     """Set a model's counters to the values that `counters` has returned for another model."""
     modules = dict(model.named_modules())
     for (path, name), value in values.items():
-        if path in modules and (buffer := modules[path]._buffers.get(name)) is not None:
+        if path in modules and (buffer := dict(modules[path]._buffers).get(name)) is not None:
             buffer.fill_(value)
         elif path in modules:
             setattr(modules[path], name, value)

@@ -19,6 +19,8 @@ statistics (algorithms/parts/step/statistics.py).
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import reduce
+from typing import Any
 
 import torch
 from torch import nn
@@ -52,19 +54,19 @@ class ChangedBuffers:
         """Run a block whose forward passes update copies of the buffers."""
         originals = [(table, dict(table)) for table in self._tables.values() if table]
         for table, buffers in originals:
-            table.update({name: buffer.clone() for name, buffer in buffers.items() if buffer is not None})
+            _assign_(table, _clone_buffers(buffers))
         try:
             yield
         finally:
             for table, buffers in originals:
-                table.update(buffers)
+                _assign_(table, buffers)
 
     def load_(self, copies: Buffers, device: torch.device) -> None:
         """Restore the result of `copies` in place. A buffer whose shape or dtype differs is replaced, on `device`."""
         for name, copy in copies.items():
             path, dot, attribute = name.rpartition(".")
             table = self._tables[path + dot]
-            present = self._frozen[name][0] if name in self._frozen else table.get(attribute)
+            present = self._frozen[name][0] if name in self._frozen else dict(table).get(attribute)
             if present is not None and (present.shape, present.dtype) == (copy.shape, copy.dtype):
                 present.detach().copy_(copy)
             else:
@@ -74,8 +76,8 @@ class ChangedBuffers:
 def load_buffers_(model: nn.Module, buffers: Buffers) -> None:
     """Copy these buffers into a model."""
     for name, buffer in buffers.items():
-        path, _, attribute = name.rpartition(".")
-        module = model.get_submodule(path)
+        *path, attribute = name.split(".")
+        module = reduce(getattr, path, model)  # a TorchScript module has no `get_submodule`
         if isinstance(present := getattr(module, attribute, None), torch.Tensor):
             present.data = buffer.to(dtype_for(present, buffer), copy=True)
         else:
@@ -92,15 +94,16 @@ def kept_buffers(model: nn.Module, frozen: Collection[str] = ()) -> Iterator[Non
     attributes = [(vars(module), dict(vars(module))) for module in model.modules()]
     parameters = [(each, each.data) for name, each in model.named_parameters() if any(map(name.endswith, frozen))]
     for table, originals in tables:
-        table.update({name: each.clone() for name, each in originals.items() if each is not None})
+        _assign_(table, _clone_buffers(originals))
     for parameter, values in parameters:
         parameter.data = values.clone()
     try:
         yield
     finally:
         for table, originals in (*tables, *attributes):
-            table.clear()
-            table.update(originals)
+            if isinstance(table, dict):  # a TorchScript module cannot have got new buffers
+                table.clear()
+            _assign_(table, originals)
         for parameter, values in parameters:
             parameter.data = values
 
@@ -125,6 +128,16 @@ def mean_buffers(of_workers: Sequence[Buffers]) -> dict[str, torch.Tensor]:
         has_mean = values[0].is_floating_point() and len({value.shape for value in values}) == 1
         means[name] = torch.stack(values).mean(dim=0) if has_mean else values[0]
     return means
+
+
+def _clone_buffers(buffers: Mapping[str, torch.Tensor | None]) -> Buffers:
+    return {name: buffer.clone() for name, buffer in buffers.items() if buffer is not None}
+
+
+def _assign_(table: Any, values: Mapping[str, Any]) -> None:
+    """Set some items of a module's table. That of a TorchScript module is no dict, and has no `update`."""
+    for name, value in values.items():
+        table[name] = value
 
 
 def _copy(tensor: torch.Tensor) -> torch.Tensor:

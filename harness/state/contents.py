@@ -66,7 +66,7 @@ class ModelContents:
         for name, (first, shape) in self._untrained.items():
             path, _, attribute = name.rpartition(".")
             module = None if path in elsewhere else self._modules.get(path)
-            tensor = None if module is None else (module._parameters | module._buffers).get(attribute)
+            tensor = None if module is None else {**module._parameters, **module._buffers}.get(attribute)
             if tensor is not None and is_dense(tensor) and not tensor.is_meta:
                 yield first, shape, _pieces(tensor.detach(), shape, vars(module).get(SHARDS, {}).get(attribute))
 

@@ -153,7 +153,12 @@ def _is_plain(parameter: nn.Parameter | None) -> bool:
 
 def _is_named(parameter: nn.Parameter, models: list[WeakValueDictionary[str, nn.Module]], name: str) -> bool:
     path, _, attribute = name.rpartition(".")
-    return any(path in modules and modules[path]._parameters.get(attribute) is parameter for modules in models)
+    return any(path in modules and _get_parameter(modules[path], attribute) is parameter for modules in models)
+
+
+def _get_parameter(module: nn.Module, attribute: str) -> nn.Parameter | None:
+    table = module._parameters
+    return table[attribute] if attribute in table else None  # noqa: SIM401 - TorchScript's table has no `get`
 
 
 def _check_memory(seen: _Seen) -> None:
@@ -170,7 +175,7 @@ def _check_memory(seen: _Seen) -> None:
 
 
 def _check_place(seen: _Seen, module: nn.Module) -> None:
-    if module._parameters.get(seen.attribute) is not seen.parameter:
+    if _get_parameter(module, seen.attribute) is not seen.parameter:
         fix = "write `weight.data.copy_(new)` in place of a new nn.Parameter"
         raise UserError(f"the model replaces the parameter {seen.name}, so the run would lose the new one: {fix}")
     if seen.gradient is not None and seen.parameter.grad is not seen.gradient:

@@ -19,6 +19,7 @@ from torch.utils.weak import WeakIdKeyDictionary
 from algorithms.parts.split_models.equal_blocks import fill_in_, skip_equal_blocks_
 from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.torch_private import FakeTensor, _disable_current_modes, tree_leaves
+from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
 from harness.problems.outline import shapes_of
@@ -95,6 +96,10 @@ def record_trace(problem: Problem, model: nn.Module) -> Trace:
     before = {} if problem.is_fake else counters(model.named_modules())
     with ExitStack() as hooks, _ValueReads(recorder.branch, recorder.attend), recorder:
         for name, module in model.named_modules():
+            if isinstance(module, torch.jit.ScriptModule):  # it takes no hooks
+                place = f"the module {name}" if name else "the model"
+                fix = "build it without torch.jit, or use algorithm=ddp"
+                raise UserError(f"{place} is a TorchScript module, so its layers cannot be split or replaced: {fix}")
             hooks.enter_context(module.register_forward_pre_hook(partial(recorder.enter, name), prepend=True))
             hooks.enter_context(module.register_forward_hook(recorder.leave))
         traced.loss(model, samples)

@@ -150,7 +150,7 @@ class _DryRun:
     def _needs_pairs(self) -> bool:
         try:
             gradient = self._passes.gradient(self._passes.forward(self._passes.batch(self._samples[1:2])).loss)
-        except (RuntimeError, ValueError, IndexError):
+        except Exception:  # the user's code may raise anything, as an `assert` or TorchScript does
             return True
         return not _shows_something(gradient)
 
