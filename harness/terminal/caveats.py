@@ -58,6 +58,7 @@ _BRIEF = "The baseline ran only briefly, which gives a throughput but no speedup
 _UNSOUND = "The simulation rests on a measurement that is missing, disturbed or in doubt."
 KINDS = WARNING_KINDS | {
     "short_baseline": Kind((SPEEDUP, EFFICIENCY), "baseline", footnote=_BRIEF),
+    "no_baseline": Kind((SPEEDUP, EFFICIENCY), "baseline", footnote="The run has no baseline, and so no speedup."),
     "old_baseline": Kind((SPEEDUP,), "age"),
     "speed_change": Kind((TIME, SPEEDUP), "timings"),
     "machines": Kind((SPEEDUP, EFFICIENCY), "machines"),
@@ -103,8 +104,9 @@ def list_caveats(summary: Mapping[str, Any]) -> list[Caveat]:
     fix = "repeat it on idle cores"
     baseline_fix = fix if "speedup/scaling" in summary else f"{fix} with baseline=fresh"  # scripts lack that setting
     disturbed_baseline = _describe_disturbance(summary, "speedup/baseline_disturbed_frac", "the baseline")
+    limit_kind = "no_baseline" if summary.get("speedup/baseline_extent") == "none" else "short_baseline"
     caveats = [
-        Caveat("short_baseline", summary.get("speedup/baseline_limit", "")),
+        Caveat(limit_kind, summary.get("speedup/baseline_limit", "")),
         Caveat("old_baseline", describe_age(summary), "baseline=fresh times a new one"),
         Caveat("speed_change", summary.get(SPEED_CHANGE, ""), "repeat the runs in one sweep, with several seeds"),
         Caveat("machines", summary.get(MACHINES, "")),

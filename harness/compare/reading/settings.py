@@ -13,7 +13,7 @@ COLUMNS = {  # maps each label of a run to the config groups whose settings it s
     "hardware": ("hardware",),
 }
 WORKERS = "hardware.num_workers"
-HOSTS = "host.hosts"  # the number of hosts on which a launcher has started the ranks
+HOSTS = "host.hosts"  # the number of hosts of a real run, which is 1 without a launcher
 SCHEDULE = ("checkpoint.every_epochs", "checkpoint.every_s", "faults.times_s", "faults.mtbf_s")
 MEASURED = ("step_s", "settings", "run", "collectives")
 SCALED = ("hardware.compute_factor", "hardware.protocol.timings")  # a baseline records these results of `measured`
@@ -167,8 +167,7 @@ def _read_hardware(manifest: Mapping[str, Any]) -> dict[str, Any]:
         for key in HOST:
             values[f"host.{key}"] = manifest.get("host", {}).get(key)
         values["host.gpu"] = " and ".join(sorted({device["name"] for device in facts.get("devices", [])}))
-        if num_hosts := read_num_hosts(manifest):
-            values[HOSTS] = num_hosts
+        values[HOSTS] = read_num_hosts(manifest) or 1
         if facts.get("workers") == "threads":  # only processes use a transport
             values.pop("hardware.transport", None)
     return values

@@ -183,12 +183,18 @@ def _format_line(
         PRODUCT: _format_speedup(line),
         **_format_speedup_error(row, line, table.checked_speedup),
         "* at\nvalue": _format_number(line.common_value),
-        "    ": "short baseline" if line.cell.values(LIMIT) else "",
+        "    ": _format_baseline_limit(line),
         **_format_shares(line),
         sent_header: _format_sent(line),
         "memory": _format_bytes(line.quantity("memory")),
         "MFU\n%": _format_percent(line.cell.values("predicted/mfu")),
     }
+
+
+def _format_baseline_limit(line: Line) -> str:
+    if not line.cell.values(LIMIT):
+        return ""
+    return "no baseline" if any(caveat.kind == "no_baseline" for caveat in line.caveats) else "short baseline"
 
 
 def _format_batch(line: Line) -> str:

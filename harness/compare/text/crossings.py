@@ -23,12 +23,7 @@ def compare_methods(contests: Sequence[Contest], most: int) -> list[str]:
     """Return at most so many sentences, each on the favourite of a map and one of its rivals."""
     sentences = []
     for favourite, rivals, meetings in list_rivalries(contests, most):
-        rival = rivals[0]
-        if len(rivals) > 2:
-            rival = f"the best of the {len(rivals)} other methods"
-        elif len(rivals) > 1:
-            rival = f"the faster of {join_words(rivals)}"
-        clauses = _describe_meetings(favourite, rival, meetings, contests)
+        clauses = _describe_meetings(favourite, _name_rivals(rivals), meetings, contests)
         empty = [meeting.contest for meeting in meetings if not meeting.outcome]
         if clauses and empty:
             clauses.append(f"neither has a result {_describe_region(empty, contests)}")
@@ -40,6 +35,14 @@ def compare_with_baseline(contests: Sequence[Contest]) -> str:
     """Return the sentence that says where one worker is faster than all methods; "" without a baseline."""
     meetings = list(map(meet_baseline, contests))
     return join_clauses(_describe_meetings(_name_baseline(contests), "the best method", meetings, contests))
+
+
+def _name_rivals(rivals: Sequence[str]) -> str:
+    if len(rivals) == 1:
+        return rivals[0]
+    if len(rivals) == 2:
+        return f"the faster of {join_words(rivals)}"
+    return f"the best of the {len(rivals)} other methods" if rivals else "the best of the other methods"
 
 
 def _describe_meetings(first: str, second: str, meetings: Sequence[Meeting], contests: Sequence[Contest]) -> list[str]:

@@ -110,11 +110,11 @@ def _describe_place(line: Line, sweep: Sweep) -> str:
 
 
 def describe_result(table: Table, line: Line, key: str) -> str:
-    """Return a cell's result, and how certain it is."""
+    """Return the result of the fastest cell, and how certain it is."""
     remarks = ["one run" if len(line.cell.runs) == 1 else counted(len(line.cell.runs), "run")]
     speedup = line.speedups.get("time_to_target")
     rate = quantity(line.cell, partial(value, key=THROUGHPUT))
-    if key == TARGET and speedup:
+    if key == TARGET and speedup and not _has_larger_speedup(table.on(line.cell.kind), speedup.value):
         about = "about " if line.has_rough_speedup else ""
         result = f"a speedup of {about}{describe_ratio(speedup)}"
         if speedup.is_known:
@@ -130,6 +130,15 @@ def describe_result(table: Table, line: Line, key: str) -> str:
         result = f"{written(rate.value)} samples a {second}"
     remarks += name_marks(line, SPEEDUP)
     return f"{result} ({', '.join(remarks)})"
+
+
+def _has_larger_speedup(lines: Sequence[Line], speedup: float) -> bool:
+    """Return whether a cell exceeds a speedup. A slower cell can, if another seed or machine gives it its baseline."""
+    for line in lines:
+        other = line.speedups.get("time_to_target")
+        if other and other.value > speedup and not line.failed_share:
+            return True
+    return False
 
 
 def _list_cells(lines: Sequence[Line], sweep: Sweep, named: Line | None = None) -> str:

@@ -8,7 +8,8 @@ from harness.compare.text.sentences import blank_details, counted, join_words
 from harness.compare.text.tuning import list_jobs, widen_tune_command
 from harness.terminal.caveats import Caveat
 
-LABELS = {"short_baseline": "short baselines"}  # a comparison has other lines on its baseline
+# A comparison has other lines on its baseline.
+LABELS = {"short_baseline": "short baselines", "no_baseline": "no baseline"}
 LISTED = 3  # the most values of a setting by which rows are named
 
 

@@ -32,7 +32,11 @@ class Meeting(NamedTuple):
 
 
 class Rivalry(NamedTuple):
-    """The meetings of the favourite with the best of some rivals."""
+    """The meetings of the favourite with the best of some rivals.
+
+    Args:
+        rivals: the names of the rivals; empty if they are not the same in all meetings.
+    """
 
     favourite: str
     rivals: list[str]
@@ -64,11 +68,14 @@ def _follow_duel(
     favourite: str, rivals: list[str], contests: Sequence[Contest], entries: Sequence[dict[str, list[Line]]]
 ) -> Rivalry:
     meetings = []
+    fields = set()
     for contest, lines_by_name in zip(contests, entries, strict=True):
-        others = [line for name in rivals for line in lines_by_name.get(name, ())]
-        if others and favourite in lines_by_name:
+        present = tuple(name for name in rivals if name in lines_by_name)
+        if present and favourite in lines_by_name:
+            others = [line for name in present for line in lines_by_name[name]]
             meetings.append(_meet(contest, lines_by_name[favourite], others))
-    return Rivalry(favourite, rivals, meetings)
+            fields.add(present)
+    return Rivalry(favourite, list(fields.pop()) if len(fields) == 1 else [], meetings)
 
 
 def meet_baseline(contest: Contest) -> Meeting:

@@ -108,7 +108,7 @@ def test_a_baseline_that_does_not_fit_is_left_out_and_the_summary_says_so(job, m
     assert not {"speedup/throughput", "speedup/self", "speedup/tune_command", *AT_TARGET} & summary.keys()
     assert "does not fit: no room, so it was left out; no speedup and no statistical efficiency" in job.printed
     (table,) = tables(read_runs([job.root])[0])
-    assert "in the row of all_reduce, the sequential baseline does not fit" in dict(answer(table))["short baselines"]
+    assert "in the row of all_reduce, the sequential baseline does not fit" in dict(answer(table))["no baseline"]
 
 
 def test_a_baseline_that_runs_out_of_memory_does_not_fail_the_run(job):

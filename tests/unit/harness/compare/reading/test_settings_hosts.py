@@ -29,3 +29,9 @@ def test_equal_ranks_on_other_hosts_are_not_averaged(tmp_path: Path) -> None:
 def test_hosts_that_grow_with_the_workers_give_one_line_of_speedups(tmp_path: Path) -> None:
     figure = time_speedup(compare_on_hosts(tmp_path, (2, 4)))
     assert figure is not None and [2, 4] in [list(trace.x) for trace in figure.data if trace.name == "ddp"]
+
+
+def test_a_run_without_a_launcher_has_one_host(tmp_path: Path) -> None:
+    write_trained(tmp_path / "cpu", "ddp", curve(1), kind="real", hardware="cpu")
+    (run,), _ = read_runs([tmp_path])
+    assert run.settings["host.hosts"] == 1

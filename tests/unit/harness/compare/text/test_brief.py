@@ -71,3 +71,11 @@ def test_one_worker_has_not_beaten_a_setting_that_stopped_too_early(tmp_path):
     study.add("local", 2.0, typed={"period": 1})
     study.add("local", 0.1, needs=40, typed={"period": 4})
     assert study.conclude().endswith("too early to be ranked. The best setting loses to sequential training.")
+
+
+def test_a_rival_is_not_named_under_a_condition_that_it_lacks(tmp_path):
+    study = Study(tmp_path)
+    for bandwidth, names in ((1e9, "abcd"), (1e10, "abce")):
+        for slowness, name in enumerate(names, start=1):
+            study.add(name, slowness * 0.5, bandwidth=bandwidth)
+    assert "a is 3.00x as fast as the best of the other methods under both conditions" in study.conclude()

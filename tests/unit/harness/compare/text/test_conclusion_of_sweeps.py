@@ -3,8 +3,8 @@
 import re
 
 import pytest
-from planted_sweeps import Study
-from trained_runs import curve, write_trained
+from planted_sweeps import EXACT, Study
+from trained_runs import curve, write_baseline, write_trained
 
 import twinclock
 from harness.records.record import Record
@@ -196,3 +196,10 @@ def test_a_large_grid_has_panels_and_short_legends(study):
             study.add("local", 1 / period, typed={"period": period, "rate": rate})
     for name, figure in study.compare().figures.items():
         assert sum(bool(trace.showlegend) for trace in figure.data) <= 26 and figure.layout.height < 2000, name
+
+
+def test_the_fastest_run_has_its_time_if_another_seed_has_the_larger_speedup(study):
+    study.baselines[1] = write_baseline(study.folder, "sgd", curve(8, rows=20), seed=1, **EXACT)
+    study.add("ddp", 0.25, workers=2)
+    study.add("ddp", 0.5, seed=1, workers=4)
+    assert re.search(r"at 2 workers \(the least tried\), with 500 virtual ms to the target", study.conclude())
