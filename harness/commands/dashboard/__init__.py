@@ -3,7 +3,7 @@
 from argparse import ArgumentParser
 from pathlib import Path
 
-from harness.commands.sweeps.ending import end_runs, review_slurm_jobs
+from harness.commands.sweeps.ending import end_runs, find_open_sweeps, review_slurm_jobs
 from harness.commands.workspaces import START_TIME as START_TIME
 from harness.commands.workspaces import dashboard as dashboard
 from harness.commands.workspaces import end_with_workspace as end_with_workspace
@@ -21,6 +21,9 @@ def main() -> int:
     paths = parser.parse_args().runs
     console = Terminal()
     are_on_slurm = [review_slurm_jobs(Path(path), console) for path in paths]
+    for path in paths:
+        for directory in find_open_sweeps(Path(path)):
+            review_slurm_jobs(directory, console)
     end_runs(paths, console)
     if all(are_on_slurm) and not has_tracked_runs(paths):
         return 0  # such a sweep prints this command for its ending, whatever its tracking

@@ -64,6 +64,16 @@ def review_slurm_jobs(directory: Path, console: Terminal) -> bool:
     return True
 
 
+def find_open_sweeps(parent: Path) -> list[Path]:
+    """Return the sweeps in a `runs_dir`, or in a folder of sweeps, whose jobs Slurm may still have."""
+    directories = []
+    for file in sorted([*parent.glob(f"*/{journal.FILE}"), *parent.glob(f"sweeps/*/{journal.FILE}")]):
+        jobs = journal.read(file.parent) | journal.read(file.parent / SUPPORT)
+        if file.parent.name != SUPPORT and any(job.is_open for job in jobs.values()):
+            directories.append(file.parent)
+    return directories
+
+
 def end_runs(paths: Sequence[str], console: Terminal, is_sweep: bool = False) -> None:
     """Rank the runs of some folders, and give their records the ranking's speedups. One sweep also gets a report."""
     runs, skipped = read_runs(paths)

@@ -137,12 +137,16 @@ class Measured:
 class Contest:
     """The tuned rows of one problem and clock, which are ranked against each other.
 
+    Args:
+        slurm_overrides: the settings that have sent the trials to Slurm, which the printed commands keep.
+
     Attributes:
         rows: the tuned rows, the fastest first.
         baseline: the tuned sequential run, or None if none reached the target.
     """
 
-    def __init__(self, winners: Sequence[Winner]) -> None:
+    def __init__(self, winners: Sequence[Winner], slurm_overrides: Sequence[str] = ()) -> None:
+        self._slurm_overrides = slurm_overrides
         measured = [Measured(each) for each in winners]
         self.rows = sorted((each for each in measured if not each.winner.row.case.is_sequential), key=Measured.order)
         (self.sequential,) = (each for each in measured if each.winner.row.case.is_sequential)
@@ -205,7 +209,7 @@ class Contest:
         found["loses_to_baseline"] = self.loses_to_baseline(row)
         found["outcome"] = self.rate(row)
         found["baseline"] = baseline and {"tuned": dict(baseline.winner.settings), **_times(baseline)}
-        found["command"] = command(winner) if winner.runs else None
+        found["command"] = command(winner, self._slurm_overrides) if winner.runs else None
         return found | {"error": "" if row.summaries else why_not(row)}
 
     def amend_records(self) -> None:
@@ -217,7 +221,7 @@ class Contest:
                     Record(Path(row.winner.runs[seed].record)).finish(found, summary["run/status"])
 
 
-def command(winner: Winner) -> str:
+def command(winner: Winner, slurm_overrides: Sequence[str] = ()) -> str:
     """Return the command that repeats a winner's run with its first seed."""
     case = winner.row.case
     seed, *_ = winner.runs
@@ -229,7 +233,10 @@ def command(winner: Winner) -> str:
     if run.settings.budget.until_target:
         more.append("budget.until_target=true")
     folders = [f"--config-dir={shown(Path(case.config_dir))}"] if case.config_dir else []
-    return f"{typed('run')} {shlex.join([*folders, *merge_overrides(case.overrides, [*more, 'baseline=tuned'])])}"
+    arguments = [*folders, *merge_overrides(case.overrides, [*more, "baseline=tuned"])]
+    if slurm_overrides:
+        arguments = ["-m", *arguments, *slurm_overrides]
+    return f"{typed('run')} {shlex.join(arguments)}"
 
 
 def why_not(row: Measured) -> str:

@@ -43,7 +43,7 @@ from harness.runner.twin.measuring import add_own_steps
 from harness.settings.arguments import of_hydra
 from harness.settings.composing import composed, quoted
 from harness.settings.folders import shown
-from harness.terminal.commands import typed
+from harness.terminal.commands import select_slurm_overrides, typed
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
 from harness.terminal.summary import show_lines
@@ -151,10 +151,11 @@ def _answers(
     rows: Sequence[Row], given: Namespace, folder: Path, progress: Progress, cluster: Cluster | None
 ) -> list[Answered]:
     forecast = Forecast()
+    slurm_overrides = select_slurm_overrides(given.settings)
 
     def search() -> Search[list[Answered]]:
         winners = yield from study(rows, given.seeds, folder / "runs", progress.say, forecast)
-        contests = [Contest(each) for each in grouped(winners, lambda winner: winner.row.contest)]
+        contests = [Contest(group, slurm_overrides) for group in grouped(winners, lambda winner: winner.row.contest)]
         return [*zip(contests, (yield from together([scalings(each) for each in contests])), strict=True)]
 
     cores = sorted(allowed_cpus())

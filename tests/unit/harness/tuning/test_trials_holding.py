@@ -125,6 +125,14 @@ def test_a_tuning_and_a_comparison_of_its_runs_have_the_same_outcome(tmp_path, r
     assert twinclock.compare(tmp_path / "row").to_dataframe()["simulated_outcome"].tolist() == [outcome]
 
 
+def test_a_winners_command_keeps_the_launcher_of_its_trials(tmp_path, row):
+    (sequential,) = baselines_of([row])
+    winners = [make_winner(tmp_path / name, case, [curve(2)]) for name, case in (("sgd", sequential), ("row", row))]
+    contest = Contest(winners, ["hydra/launcher=submitit_slurm"])
+    words = contest.entry(contest.rows[0])["command"].split()
+    assert "-m" in words and words[-1] == "hydra/launcher=submitit_slurm"
+
+
 def test_no_slower_row_beats_a_tuned_baseline_that_missed_the_target_with_one_seed(tmp_path, row):
     (sequential,) = baselines_of([row])
     baseline = make_winner(tmp_path / "baseline", sequential, [curve(2)] * 3)
