@@ -37,6 +37,15 @@ def test_trials_prints_one_line_of_json(tmp_path):
 
 
 @pytest.mark.slow
+def test_own_code_times_the_checks_and_weighs_the_ranks(tmp_path):
+    done = python("-m", "experiments.benchmarks.own_code", cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+    figures = json.loads(done.stdout)
+    assert figures["assumptions_s"].keys() == {"median", "most"}
+    assert figures["peak_mib"]["ratio"] < 2  # a copy of the network for each rank gives 6
+
+
+@pytest.mark.slow
 def test_ranks_counts_the_calls_of_workers_and_of_their_server(tmp_path):
     arguments = ["--workers", "2", "--steps", "20", "--cases", "synchronous_server"]
     done = python("-m", "experiments.benchmarks.ranks", *arguments, cwd=tmp_path)
