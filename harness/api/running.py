@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory, mkdtemp
-from typing import Any
+from typing import Any, NamedTuple
 
 from harness import errors
 from harness.api import forking
@@ -23,6 +23,18 @@ from twinclock_imports.shared_names import BEGIN
 
 STOP_S = 60.0  # how long an interrupted run may take to write its files
 Process = subprocess.Popen | forking.Forked
+
+
+class Objects(NamedTuple):
+    """The parts of a problem that a caller may pass as objects. `run` describes them."""
+
+    model: Any
+    dataset: Any
+    loss: Callable | str | None
+    test_dataset: Any
+    collate_fn: Callable | None
+    test_collate_fn: Callable | None
+    metrics: Mapping[str, Any] | None
 
 
 class _Temporary:
@@ -62,15 +74,7 @@ def run(
         UserError: for a setting or an object that cannot work.
         Diverged, WorkerFailed: if training fails. The run's folder has the rows up to then.
     """
-    given = dict(
-        model=model,
-        dataset=dataset,
-        loss=loss,
-        test_dataset=test_dataset,
-        collate_fn=collate_fn,
-        test_collate_fn=test_collate_fn,
-        metrics=metrics,
-    )
+    given = Objects(model, dataset, loss, test_dataset, collate_fn, test_collate_fn, metrics)._asdict()
     arguments, temporary = make_arguments("twinclock.run", settings, given, config_dir)
     return Result(Path(in_own_process("run", arguments, quiet)["folder"]), config_dir, temporary)
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from harness.api.comparison import Comparison, compare
-from harness.api.running import in_own_process, make_arguments
+from harness.api.running import Objects, in_own_process, make_arguments
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.journal import Ended
 from harness.errors import Diverged, TwinclockError, UserError, WorkerFailed
@@ -48,15 +48,7 @@ def sweep(
         UserError: for a setting or an object that cannot work.
         Diverged, WorkerFailed: if no job has finished, and the first one has failed in its training.
     """
-    given = dict(
-        model=model,
-        dataset=dataset,
-        loss=loss,
-        test_dataset=test_dataset,
-        collate_fn=collate_fn,
-        test_collate_fn=test_collate_fn,
-        metrics=metrics,
-    )
+    given = Objects(model, dataset, loss, test_dataset, collate_fn, test_collate_fn, metrics)._asdict()
     arguments, temporary = make_arguments("twinclock.sweep", settings, given, config_dir)
     folder = Path(in_own_process("sweep", ["-m", *arguments], quiet)["folder"])
     jobs = sorted(journal.read(folder).values(), key=lambda job: job.number)

@@ -5,7 +5,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from harness.api.running import in_own_process, with_objects
+from harness.api.running import Objects, in_own_process, with_objects
 from harness.errors import require
 
 
@@ -54,15 +54,7 @@ def tune(
         rule = "must be files or wandb for a recipe of model= and dataset=, whose option names their saved copies"
         require(model is None or "tracking=none" not in settings, "tracking", rule, "none")
         flags.append("--recipe")
-    given = dict(
-        model=model,
-        dataset=dataset,
-        loss=loss,
-        test_dataset=test_dataset,
-        collate_fn=collate_fn,
-        test_collate_fn=test_collate_fn,
-        metrics=metrics,
-    )
+    given = Objects(model, dataset, loss, test_dataset, collate_fn, test_collate_fn, metrics)._asdict()
     with TemporaryDirectory(prefix="twinclock-") as temporary:
         arguments = with_objects(settings, given, temporary if "tracking=none" in settings else None)
         entries: list[dict[str, Any]] = in_own_process("tuning", [*arguments, *flags], quiet)["entries"]
