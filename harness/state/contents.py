@@ -81,7 +81,8 @@ def _pieces(tensor: Any, shape: torch.Size, shard: Any) -> list[Piece]:
         dim = tensor.placements[-1].dim
         rows = [row for each in indices[dim] for row in each]
         count = -(-len(rows) // mesh.size(-1))
-        indices[dim], tensor = _ranges(rows[mesh.get_local_rank(mesh.ndim - 1) * count :][:count]), tensor.to_local()
+        indices[dim] = _ranges(rows[mesh.get_local_rank(mesh.ndim - 1) * count :][:count])
+        tensor = tensor.to_local()
     if [*tensor.shape] != [
         sum(map(len, each)) for each in indices
     ] or tensor.nbytes > tensor.untyped_storage().nbytes() == 0:

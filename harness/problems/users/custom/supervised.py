@@ -16,7 +16,6 @@ from typing_extensions import override
 from harness.environment.torch_private import (
     TreeSpec,
     _disable_current_modes,
-    tree_map,
     tree_structure,
     tree_unflatten,
 )
@@ -26,8 +25,6 @@ from harness.problems.batch import Layout, Samples
 from harness.problems.differentiating import keep_needed_autograd
 from harness.problems.dry_runs import cached_on_problem, get_dry_run_results, on_dry_run_device
 from harness.problems.evaluation.classes import MeanOutput, MeanProbability, subset
-from harness.problems.evaluation.share import current_share
-from harness.problems.evaluation.tested_samples import count_tested_samples, note_untested_samples
 from harness.problems.layered import Layered
 from harness.problems.named.metrics import build_metrics
 from harness.problems.named.targets import Target, imported, make_function, reported
@@ -36,7 +33,7 @@ from harness.problems.users.custom.batches import Batches
 from harness.problems.users.custom.casts import Caster
 from harness.problems.users.custom.datasets import extreme_targets, open_dataset, samples_with
 from harness.problems.users.custom.eval_mode import try_eval_mode
-from harness.problems.users.custom.evaluation import measure
+from harness.problems.users.custom.evaluated_sets import evaluate_set, list_test_set_notes
 from harness.problems.users.custom.first_batch import try_first_batch
 from harness.problems.users.custom.losses import Losses, use_eval_mode
 from harness.problems.users.custom.modules import build_on_cpu, build_on_meta
@@ -50,7 +47,6 @@ from harness.state.loss_state import RankLoss
 from harness.state.random_streams import forked_generators
 
 _PROBED = 64  # the number of samples whose shapes are compared
-EVALUATION_BYTES = 2**24  # a batch of evaluation grows until its forward pass allocates this much
 
 
 class _PerProcess(dict):
@@ -194,8 +190,8 @@ class Supervised(Layered):
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the loss of a fixed random subset of each dataset, the test accuracy, and the user's metrics."""
-        train = self._measure(model, "dataset", {} if self.test_dataset else self._metrics)
-        test = self._measure(model, "test_dataset", self._metrics) if self.test_dataset else {}
+        train = evaluate_set(self, model, "dataset", {} if self.test_dataset else self._metrics)
+        test = evaluate_set(self, model, "test_dataset", self._metrics) if self.test_dataset else {}
         own = {key: value for key, value in train.items() if key != "accuracy" or (key in self._metrics and not test)}
         return {f"train/{key}": own[key] for key in own} | {f"eval/{key}": test[key] for key in test}
 
@@ -223,26 +219,13 @@ class Supervised(Layered):
     @override
     def notices(self) -> list[str]:
         _ = self._metrics  # build the metrics now, so that a mistake is reported before the run
-        notes = self._note_untested_samples()
-        tested = self._batches("test_dataset").dataset if self.test_dataset and not self.is_fake else None
-        if isinstance(tested, Stream) and not tested.is_repeatable:
-            notes.append("problem.test_dataset has no seed, so runs may measure eval/* on different samples")
+        notes = list_test_set_notes(self)
         if self.loss_terms.grows_with_samples:
             notes.append(
                 "the loss is a sum over samples, so each reported loss grows with the number of evaluated samples: "
                 "for a mean, divide by the length of the batch, and not by a constant"
             )
         return notes
-
-    def _note_untested_samples(self) -> list[str]:
-        size = len(self._batches("test_dataset").dataset) if self.test_dataset and not self.is_fake else 0
-        if size and self.has_test_target:
-            is_cut = isinstance(self._batches("test_dataset").dataset, Stream) and size == self.evaluated_samples
-            return note_untested_samples(self, self.evaluated_samples, None if is_cut else size)
-        some = f"eval/* are measured on {self.evaluated_samples:,} of the {size:,} samples of problem.test_dataset"
-        return (
-            [f"{some}: for all of them set problem.evaluated_samples={size}"] if size > self.evaluated_samples else []
-        )
 
     @override
     def tensor_plan(self) -> Mapping[str, str]:
@@ -326,36 +309,6 @@ class Supervised(Layered):
             return loss, _unwrapped(outputs), targets
         outputs = _unwrapped(outside_of_loss(model, *args, **kwargs))
         return self.objective(outputs, targets), outputs, targets
-
-    @torch.no_grad()
-    def _measure(self, model: nn.Module, name: str, metrics: Mapping[str, Any]) -> dict[str, float]:
-        batches = self._batches(name)
-        most = self.evaluated_samples if name == "dataset" else count_tested_samples(self, self.evaluated_samples)
-        samples = subset(len(batches.dataset), most, self.seed)
-        device = next(model.parameters()).device
-
-        def compute(part: torch.Tensor) -> tuple[torch.Tensor, Any, Any]:
-            batch = outside_of_loss(batches.read, part.tolist())
-            return self._of_batch(model, *tree_map(lambda each: unwrap_row(each.to(device)), batch))
-
-        parts = list(samples.split(max(self._choose_evaluation_batch_size(), 1 + self.traits.fails_on_one)))
-        if len(parts[-1]) < self.traits.min_batch_size:
-            parts[-2:] = [torch.cat(parts[-2:])]
-        terms = replace(self.loss_terms, is_mixed=False) if self._pools_mixed_loss else self.loss_terms
-        with self._use_eval_mode():
-            return measure(compute, parts, terms, metrics, batches.field)
-
-    def _choose_evaluation_batch_size(self) -> int:
-        """Return `minibatch_size`, or more for a small model whose loss does not depend on the batch size."""
-        size = self.minibatch_size
-        if self.loss_terms.is_mixed and not self._pools_mixed_loss:
-            return self.mixed_loss_batch_size or size
-        if self.loss_terms.difference:
-            return size
-        if self._batches_may_grow and not self.loss_terms.is_untested:
-            names = ("dataset", "test_dataset") if self.test_dataset else ("dataset",)
-            size = max(size, EVALUATION_BYTES // max(try_first_batch(self, name) for name in names))
-        return min(size, current_share().batch_size)
 
     @property
     def _batches_may_grow(self) -> bool:

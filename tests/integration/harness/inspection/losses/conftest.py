@@ -2,9 +2,9 @@
 
 import pytest
 
-from harness.problems.users.custom import supervised
+from harness.problems.users.custom import evaluated_sets
 
 
 @pytest.fixture(autouse=True)
 def evaluate_in_minibatches(monkeypatch):
-    monkeypatch.setattr(supervised, "EVALUATION_BYTES", 0)
+    monkeypatch.setattr(evaluated_sets, "EVALUATION_BYTES", 0)

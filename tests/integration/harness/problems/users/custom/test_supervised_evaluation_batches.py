@@ -6,7 +6,7 @@ from own_losses import problem_of
 from torch import nn
 from torch.utils.data import TensorDataset
 
-from harness.problems.users.custom.supervised import EVALUATION_BYTES
+from harness.problems.users.custom.evaluated_sets import EVALUATION_BYTES
 
 SAMPLES = 200
 BATCH_SIZE = 8
