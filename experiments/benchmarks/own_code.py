@@ -30,11 +30,12 @@ RUN = ["problem=custom", "algorithm=all_reduce", "hardware=sim_ethernet", "basel
 
 
 class Perceptual(nn.Module):
-    """Compares the features of a frozen network. Like that of VGG, its large head is never used."""
+    """Compares the features of a frozen network. As with VGG, its later layers are never used."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.network = nn.Sequential(nn.Linear(4, 4000), nn.Linear(4000, 4000)).requires_grad_(False)
+        layers = [nn.Linear(1000, 1000) for _ in range(16)]
+        self.network = nn.Sequential(nn.Linear(4, 1000), *layers).requires_grad_(False)
 
     def forward(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
         """Return the mean squared difference of the features."""

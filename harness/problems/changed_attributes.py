@@ -2,8 +2,8 @@
 
 An evaluated model has the trained parameters and buffers. Its other attributes are the initial ones, as is all state of
 the loss. So a dry run takes two training passes, restores the changed attributes one by one, and watches whether the
-loss in eval mode moves. A cache, or a value that each pass overwrites, does not move it. If nothing does, the dry run
-is repeated with its counters far ahead, since a change may begin after a warm-up.
+loss in eval mode moves. A cache, or a value that each pass overwrites, does not move it. A change may begin after a
+warm-up, so the dry run is repeated after the run, with the numbers and small tensors that rank 0 has ended with.
 """
 
 import math
@@ -24,9 +24,8 @@ from harness.state.kept_attributes import KeptAttributes, list_owners, locate_at
 from harness.state.lazy_copies import is_ordinary
 from harness.state.loss_state import LOSS_PATH, use_rank_loss
 from harness.state.random_streams import forked_generators
+from harness.state.small_attributes import MODEL_PATH, assign_values_
 
-MODEL_PATH = "model"
-_LATER_STEPS = 120_000  # a step after the usual warm-ups, and a multiple of the usual periods
 _PASSES = 2
 _TRIED = 12  # this many attributes are restored one by one, and the others at once
 _HASHED_ELEMENTS = 2**14  # hashing a vocabulary or a frozen network would take seconds
@@ -51,6 +50,11 @@ class ChangedAttributes(NamedTuple):
 @cached_on_problem
 def find_changed_attributes(problem: Problem) -> ChangedAttributes:
     """Return the attributes that a dry run changes; none if it cannot be done."""
+    return try_attributes(problem, {})
+
+
+def try_attributes(problem: Problem, trained: Mapping[str, Any]) -> ChangedAttributes:
+    """Return the attributes that a dry run changes, if it then gets these results of `SmallAttributes.list_changed`."""
     if problem.is_fake or not problem._has_users_script:
         return ChangedAttributes()
     _ = problem.loss_terms  # its dry runs must not run inside this one
@@ -60,25 +64,18 @@ def find_changed_attributes(problem: Problem) -> ChangedAttributes:
         loss = problem._build_rank_loss(device)
         shared = problem._find_shared_loss(device)
         with use_rank_loss(loss), warnings.catch_warnings(action="ignore"):
-            function = shared if loss is None else loss.function
-            attributes = _train_and_restore(problem, model, function, skips_ahead=False)
-            if attributes.changed and not attributes.missed:
-                with suppress(Exception):  # the number may have been an index
-                    attributes = _train_and_restore(problem, model, function, skips_ahead=True)
+            attributes = _train_and_restore(problem, model, shared if loss is None else loss.function, trained)
         return attributes._replace(is_loss_shared=shared is not None)
     return ChangedAttributes()
 
 
 def _train_and_restore(
-    problem: Problem, model: nn.Module, loss: Callable | None, skips_ahead: bool
+    problem: Problem, model: nn.Module, loss: Callable | None, trained: Mapping[str, Any]
 ) -> ChangedAttributes:
     of_model = _Attributes(list_owners(model, MODEL_PATH), tensors_too=False)
     of_loss = _Attributes(list_owners(loss, LOSS_PATH), tensors_too=True)
     with of_model.keep() as initial_model, of_loss.keep() as initial_loss:
-        for number in range(2 * _PASSES + 1 if skips_ahead else _PASSES + 1):
-            if number == _PASSES + 1:
-                of_model.skip_ahead_()
-                of_loss.skip_ahead_()
+        for number in range(_PASSES + 1):
             if number > 0:
                 problem.loss(model, first_samples(problem))
             of_model.take_reading()
@@ -87,6 +84,11 @@ def _train_and_restore(
         if isinstance(loss, nn.Module):
             loss.eval()
         evaluate = partial(_evaluate, problem, model, of_model, of_loss)
+        if trained:
+            of_model.assign_(trained)
+            of_loss.assign_(trained)
+            if math.isnan(evaluate()):  # the values fit only the run's batches, as a recurrent state does
+                return ChangedAttributes()
         missed = _find_missed(of_model, initial_model, evaluate) + _find_missed(of_loss, initial_loss, evaluate)
     changed = of_model.list_changed() + of_loss.list_changed()
     return ChangedAttributes(tuple(map(".".join, changed)), tuple(map(".".join, missed)))
@@ -113,7 +115,7 @@ class _Attributes:
                 if type(value) in (int, float):
                     reading[path, name] = value
                 elif isinstance(value, list | dict | set) and len(value) > _HASHED_ELEMENTS:
-                    reading[path, name] = str(len(value))
+                    reading[path, name] = str(_hash_items(value))
                 elif is_ordinary(value) and value.numel() > _HASHED_ELEMENTS:
                     reading[path, name] = str(checksum(value.contiguous()))
                 else:
@@ -128,12 +130,18 @@ class _Attributes:
                 changed.append(attribute)
         return changed
 
-    def skip_ahead_(self) -> None:
-        """Move each number that the last pass has changed to where about `_LATER_STEPS` such passes would take it."""
-        for (path, name), last in self._readings[-1].items():
-            previous = self._readings[-2].get((path, name))
-            if isinstance(last, int | float) and isinstance(previous, int | float) and abs(last - previous) > 0:
-                vars(self._owners[path])[name] = (_LATER_STEPS - 1) * (last - previous)
+    def assign_(self, values: Mapping[str, Any]) -> None:
+        """Give the attributes the values that a run has ended with, and note them."""
+        assign_values_(self._owners, self._tensors_too, values)
+        self.take_reading()
+
+
+def _hash_items(container: list | dict | set) -> int:
+    """Return a hash of a long container's items, in which a tensor counts by its identity; else its length."""
+    try:
+        return hash(tuple(container.values() if isinstance(container, dict) else container))
+    except TypeError:
+        return len(container)
 
 
 def _find_missed(attributes: _Attributes, initial: KeptAttributes, evaluate: Callable[[], float]) -> list[Attribute]:

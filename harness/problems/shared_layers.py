@@ -7,6 +7,7 @@ import warnings
 from typing import TYPE_CHECKING
 
 import torch
+from torch import nn
 
 from harness.inspection.eager import eager
 from harness.inspection.gradients import COMPARED, backward_without_memory
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from harness.problems.base import Problem
 
 Gradients = dict[str, torch.Tensor]
+_MOVE = 0.01  # the standard deviation of the change of each weight
 
 
 def examine_copies(problem: "Problem") -> ModelFacts:
@@ -46,11 +48,20 @@ def _compute_gradients(problem: "Problem") -> Gradients:
     try:
         with isolate_dry_run(problem, CPU, seed=0), warnings.catch_warnings(action="ignore"):
             model = problem.build_model(CPU, 0)
+            _move_weights_(model)
             with eager():
                 loss = problem.loss(model, torch.zeros(DRY_RUN_SAMPLES, dtype=torch.int32))
                 return backward_without_memory(model, [loss], COMPARED)
     except Exception:  # the user's code may raise anything, which a later dry run reports
         return {}
+
+
+@torch.no_grad()
+def _move_weights_(model: nn.Module) -> None:
+    """Move the weights, as training does. A penalty on their distance from the initial ones has no gradient before."""
+    for parameter in model.parameters():
+        if parameter.requires_grad:
+            parameter.add_(torch.randn_like(parameter), alpha=_MOVE)
 
 
 def _are_equal(first: Gradients, second: Gradients) -> bool:

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from hardware.base import Execution
 from hardware.real.control.signals import deferred
 from harness.core.evaluation.final_weights import write_models
+from harness.core.measuring.measures import TRAINED_ATTRIBUTES
 from harness.core.program.program import Program
 from harness.environment.whole_files import add_files
 from harness.errors import Diverged, TwinclockError, Unexpected
@@ -16,6 +17,7 @@ from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary, rates, retarget, summarise
 from harness.records.outcome import Outcome
 from harness.runner.checks.streams import suggest_stream_length
+from harness.runner.evaluation.code_caveats import list_code_caveats
 from harness.runner.evaluation.failures import (
     find_diverged_search,
     find_divergence,
@@ -136,7 +138,9 @@ def _summarize_execution(
         summary[GIVEN_UP] = True
     if is_whole and has_blown_up(summary, live.rows):
         summary[BLEW_UP] = True
-    store_caveats_(summary, find_warnings(setup, summary, live.rows, due_samples if is_whole else None, stall))
+    of_code = list_code_caveats(setup.problem, summary.pop(TRAINED_ATTRIBUTES, {}))
+    warnings = find_warnings(setup, summary, live.rows, due_samples if is_whole else None, stall)
+    store_caveats_(summary, [*of_code, *warnings])
     return choose_kind(setup.problem, setup.timed_as).complete_summary(setup, execution, summary)
 
 

@@ -11,11 +11,13 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from types import CellType, FunctionType
-from typing import Any
+from typing import Any, NoReturn
 
 from torch import nn
+from torch.utils.weak import WeakIdKeyDictionary
 
 from harness.environment.torch_private import _disable_current_modes
+from harness.errors import UserError, summarize_error
 from harness.state.buffers import kept_buffers
 from harness.state.deferred.model import bytes_of
 from harness.state.deferred.recording import Recording
@@ -23,10 +25,13 @@ from harness.state.kept_attributes import locate_attributes
 from harness.state.lazy_copies import copy_lazily, is_ordinary
 from harness.state.random_streams import forked_generators
 
+NEW_MODEL = "make new layers in each call, and do not use the model through a global variable"
 _SHARED = "shared by two builds"
+_EDITS = "edits a shared model"
 _UNCOPIED = ("copies train differently",)
 _HOOKS = ("_forward_pre_hooks", "_forward_hooks", "_backward_pre_hooks", "_backward_hooks")
 _lent: ContextVar[ExitStack | None] = ContextVar("restores the originals that are lent", default=None)
+_originals: ContextVar[WeakIdKeyDictionary | None] = ContextVar("the originals that a rank has copied", default=None)
 
 
 class ModelCopies:
@@ -57,29 +62,52 @@ class ModelCopies:
 
     def build(self, make: Callable[[], nn.Module], name: str) -> nn.Module:
         """Return the result of the function with this name, or a copy if two of its results share something."""
+        if (_EDITS, name) in self._results:  # a further call would meet the edited model, and hide the cause
+            raise UserError(self._results[_EDITS, name])
         if (_SHARED, name) in self._results:
             model = make()
         else:
-            model, self._results[_SHARED, name] = self._make_twice(make)
+            model, self._results[_SHARED, name] = self._make_twice(make, name)
         if self.has_given_up or not self._results[_SHARED, name]:
             return model
         lent = _lent.get()
         if lent is None:
+            _note_originals(model)
             return _copy_model(model)
         lent.enter_context(kept_buffers(model, dict(model.named_parameters())))
         return model
 
-    def _make_twice(self, make: Callable[[], nn.Module]) -> tuple[nn.Module, tuple[str, ...]]:
-        """Return the second of two models, and the names of the parts that it shares with the first."""
+    def _make_twice(self, make: Callable[[], nn.Module], name: str) -> tuple[nn.Module, tuple[str, ...]]:
+        """Return the second of two models, and the names of the parts that it shares with the first.
+
+        Raises:
+            UserError: if each call edits the same layers again, as when it wraps one in an adapter.
+        """
         with forked_generators():
             first = make()
         if not isinstance(first, nn.Module):  # a later check refuses it
             return first, ()
         earlier = weakref.WeakValueDictionary({_identify(part): part for _, part in _list_parts(first)})
+        first_names = set(dict(first.named_parameters()))
         if sum(map(bytes_of, first.parameters())) >= self._large_bytes:
             del first
-        second = make()
-        return second, tuple(name for name, part in _list_parts(second) if _identify(part) in earlier)
+        try:
+            second = make()
+        except UserError as error:
+            cause: BaseException = error
+            while cause.__cause__:
+                cause = cause.__cause__
+            self._refuse_edit(name, f"fails ({summarize_error(cause)})")
+        shared = tuple(path for path, part in _list_parts(second) if _identify(part) in earlier)
+        for path, _ in second.named_parameters() if shared else ():
+            if path not in first_names:
+                self._refuse_edit(name, f"adds the parameter {path}")
+        return second, shared
+
+    def _refuse_edit(self, name: str, effect: str) -> NoReturn:
+        fix = "if it edits a model that was made at import, let it edit a `copy.deepcopy` of that"
+        self._results[_EDITS, name] = f"{name} is called for each worker, but its second call {effect}: {fix}"
+        raise UserError(self._results[_EDITS, name])
 
 
 @contextmanager
@@ -88,6 +116,36 @@ def lend_originals() -> Iterator[None]:
     with ExitStack() as undo:
         undo.callback(_lent.reset, _lent.set(undo))
         yield
+
+
+@contextmanager
+def watch_originals() -> Iterator[None]:
+    """Run a block that trains copies. A term of the loss may reach an original only after a warm-up.
+
+    Raises:
+        UserError: if an original has got a gradient, which the copy then lacks.
+    """
+    originals = WeakIdKeyDictionary()  # each parameter's name and gradient
+    token = _originals.set(originals)
+    try:
+        yield
+    finally:
+        _originals.reset(token)
+    for parameter, (name, mark) in originals.items():
+        if _mark_gradient(parameter) != mark:
+            cause = f"the loss reads {name} of the model that was made at import, but the run has trained a copy"
+            raise UserError(f"{cause}: {NEW_MODEL}")
+
+
+def _note_originals(model: nn.Module) -> None:
+    originals = _originals.get()
+    if originals is not None:
+        for name, parameter in model.named_parameters():
+            originals.setdefault(parameter, (name, _mark_gradient(parameter)))
+
+
+def _mark_gradient(parameter: nn.Parameter) -> Any:
+    return None if parameter.grad is None else (id(parameter.grad), parameter.grad._version)
 
 
 def _list_parts(model: nn.Module) -> Iterator[tuple[str, Any]]:

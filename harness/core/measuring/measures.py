@@ -18,6 +18,7 @@ USERS_SUMMARY = "wandb.summary of rank "  # with a rank, the key of the values t
 SKETCHES = "sketches of rank "  # with a rank, the key of the hashes of the samples that it has read from a stream
 LOSS_WARNING = "loss warning of rank "  # with a rank, the key of its warning about a term that lacks a weight
 DATA_WARNING = "data warning of rank "  # with a rank, the key of its warning that its process has made other samples
+TRAINED_ATTRIBUTES = "attributes of rank 0"  # the key of the numbers and small tensors that its training has changed
 OTHER_SAMPLES = "data/other_samples"
 OVERLAP = "data/overlap"
 DIFFERS_AT = "data/differs_at"

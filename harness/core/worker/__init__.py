@@ -54,6 +54,7 @@ from harness.problems.batch import Samples, read_by
 from harness.state.building import BuiltModels, keep_built_models
 from harness.state.kept_attributes import list_owners
 from harness.state.loss_state import LOSS_PATH, keep_rank_loss, use_rank_loss
+from harness.state.model_copies import watch_originals
 from harness.state.parts import copy_algorithm, find_users_parts
 from harness.state.random_streams import GlobalGenerators, forked_generators
 
@@ -299,10 +300,15 @@ class Worker:
         algorithm = program.algorithm
         self.state._start.begin_setup()
         saves = program.attempt.folder is not None
-        models = BuiltModels(self.clock.paused, frozen_too=not algorithm.splits_model, attributes_too=saves)
+        is_whole = not algorithm.splits_model
+        attributes = self.watch.attributes
+        if attributes is not None and self._loss is not None:
+            attributes.add(list_owners(self._loss.function, LOSS_PATH), tensors_too=True)
+        models = BuiltModels(self.clock.paused, is_whole, saves, attributes if is_whole else None)
         self.state._runtime[MODELS] = models
         with (
             models.watching(),
+            watch_originals(),
             use_rank_loss(self._loss),
             self._observer.point.collecting(),
             self.watch.parameters.watching(),

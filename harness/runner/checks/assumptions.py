@@ -13,8 +13,9 @@
 from harness.errors import UserError
 from harness.problems.users.custom.eval_mode import try_eval_mode
 from harness.problems.users.custom.supervised import Supervised
-from harness.runner.evaluation.code_caveats import NEW_MODEL, describe_sharing, list_code_caveats
+from harness.runner.evaluation.code_caveats import describe_sharing, list_code_caveats
 from harness.runner.setup import Setup
+from harness.state.model_copies import NEW_MODEL
 
 
 def check_assumptions(setup: Setup) -> list[str]:

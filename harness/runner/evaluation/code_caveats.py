@@ -1,23 +1,31 @@
 """Lists the caveats about a user's code that breaks an assumption (harness/runner/checks/assumptions.py)."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from typing import Any
 
 from harness.problems.base import Problem
-from harness.problems.changed_attributes import ChangedAttributes, find_changed_attributes
+from harness.problems.changed_attributes import ChangedAttributes, find_changed_attributes, try_attributes
 from harness.problems.users.custom.supervised import Supervised
 from harness.state.loss_state import LOSS_PATH
+from harness.state.model_copies import NEW_MODEL
 from harness.terminal.caveats import Caveat
 
-NEW_MODEL = "make new layers in each call, and do not use the model through a global variable"
 
+def list_code_caveats(problem: Problem, trained: Mapping[str, Any] | None = None) -> list[Caveat]:
+    """Return the reasons why the run's metrics may differ from those of the user's own training loop.
 
-def list_code_caveats(problem: Problem) -> list[Caveat]:
-    """Return the reasons why the run's metrics may differ from those of the user's own training loop."""
+    Args:
+        trained: after a run, the attributes that it has changed, with their values.
+    """
     caveats = []
     sharing = describe_sharing(problem)
     if sharing:
         caveats.append(Caveat("evaluation", f"{sharing}, so the initial loss may be wrong", NEW_MODEL))
-    caveats += _describe_attributes(find_changed_attributes(problem))
+    attributes = find_changed_attributes(problem)
+    if trained and not attributes.missed:
+        at_end = try_attributes(problem, trained)
+        attributes = at_end if at_end.missed else attributes
+    caveats += _describe_attributes(attributes)
     setting = problem.find_random_test_setting() if isinstance(problem, Supervised) else ""
     if setting:
         sentence = f"problem.{setting} is random, so eval/* are measured on augmented test samples"

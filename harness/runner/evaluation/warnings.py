@@ -16,7 +16,6 @@ from harness.problems.streams.sketch import measure_copies
 from harness.problems.streams.stream import Stream
 from harness.records.metrics import Row, Summary
 from harness.runner.data_turns import warn_about_unfinished_files
-from harness.runner.evaluation.code_caveats import list_code_caveats
 from harness.runner.evaluation.vanished_rate import describe_vanished_rate
 from harness.runner.program.stream_division import divide_stream, get_stream, is_divided
 from harness.runner.setup import Setup
@@ -46,7 +45,6 @@ def find_warnings(
         Caveat("state", summary.get(LOST_STATE, "")),
         _describe_shared_state(summary),
         _describe_drift(summary),
-        *list_code_caveats(setup.problem),
         _warn_about_met_target(setup.settings.target, summary, rows),
         unsteady,
     ]

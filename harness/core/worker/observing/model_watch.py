@@ -7,13 +7,14 @@ from zlib import crc32
 from torch import nn
 
 from harness.core.contract.place import Place
-from harness.core.measuring.measures import CHECKSUMS, Conclusion
+from harness.core.measuring.measures import CHECKSUMS, TRAINED_ATTRIBUTES, Conclusion
 from harness.core.program.program import Program
 from harness.errors import UserError
 from harness.state.attributes import Counters, counters
 from harness.state.buffers import checksum
 from harness.state.building import changed_buffers
 from harness.state.parameters import trainable
+from harness.state.small_attributes import MODEL_PATH, SmallAttributes
 from harness.state.watched_parameters import WatchedParameters
 
 Batch = TypeVar("Batch")
@@ -36,6 +37,7 @@ class ModelWatch:
         self.is_on = is_users and algorithm.uses_standard_step
         rewritten = (lambda: problem.traits.rewritten) if is_users else tuple
         self.parameters = WatchedParameters(algorithm.loses_writes_to, rewritten)
+        self.attributes = SmallAttributes() if is_users and place.rank == 0 and problem._has_users_script else None
         self._modules: dict[str, nn.Module] = {}  # this rank's modules of a split model
         self._counters: Counters = {}
         self._replica: dict[str, nn.Parameter] = {}  # the parameters that all workers should have equal
@@ -84,6 +86,8 @@ class ModelWatch:
                     self._try_again()
         if self._replica:
             self._record_checksums()
+        if self.attributes is not None:
+            self._record_attributes(self.attributes)
         self._compare_paths()
 
     def _has_users_model(self) -> bool:
@@ -97,6 +101,14 @@ class ModelWatch:
             checksums = {name: checksum(each) for name, each in self._replica.items()}
         self._place.measures[f"{CHECKSUMS}{self._place.rank}"] = Conclusion(checksums)
         self._replica = {}
+
+    def _record_attributes(self, attributes: SmallAttributes) -> None:
+        self._place.settle_model()
+        with self._place.clock.paused():
+            changed = attributes.list_changed()
+        if changed:
+            self._place.measures[TRAINED_ATTRIBUTES] = Conclusion(changed)
+        self.attributes = None  # it keeps the model in memory
 
     def _compare_paths(self) -> None:
         """Compare the workers' paths without messages: the last to end checks that the weighted hashes sum to 0."""
@@ -129,6 +141,8 @@ class ModelWatch:
         if len(self._program.algorithm.loses_writes_to) > 1 and not self._modules:  # the model is split
             self._modules = dict(self.parameters.modules())
             self._counters = counters(self._modules.items())
+            if self.attributes is not None:  # not earlier, since splitting changes sizes and frees modules
+                self.attributes.add({f"{MODEL_PATH}.{path}".rstrip("."): part for path, part in self._modules.items()})
 
     def _try_again(self) -> None:
         program = self._program

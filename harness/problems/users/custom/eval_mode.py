@@ -31,12 +31,12 @@ class _Pass(NamedTuple):
 
     Args:
         form: the shapes of the model's outputs.
-        takes_rows: whether the loss has iterated over one of the outputs, or has indexed it with a number.
+        unpacked_ndims: the dimensions of the outputs that the loss has iterated over, or has indexed with a number.
     """
 
     form: str
     is_finite: bool
-    takes_rows: bool
+    unpacked_ndims: set[int]
     broadcasts: bool
     error: Exception | None
 
@@ -77,7 +77,7 @@ def _explain_refusal(trained: _Pass, evaluated: _Pass) -> str:
     if trained.error is not None:  # the mode is not the cause
         return ""
     if evaluated.form not in ("", trained.form):
-        is_misread = evaluated.broadcasts or (evaluated.takes_rows and not trained.takes_rows)
+        is_misread = evaluated.broadcasts or not evaluated.unpacked_ndims <= trained.unpacked_ndims
         if is_misread or evaluated.error is not None:
             forms = f"problem.model returns {trained.form} in train mode and {evaluated.form} in eval mode"
             return f"{forms}, so its loss cannot be evaluated: {_FIX}"
@@ -106,7 +106,7 @@ def _take_pass(problem: Problem, model: nn.Module) -> _Pass:
             raise
         except Exception as raised:  # the user's code may raise anything
             error = raised
-    return _Pass(watcher.form, is_finite, watcher.takes_rows, has_broadcast(warned), error)
+    return _Pass(watcher.form, is_finite, watcher.unpacked_ndims, has_broadcast(warned), error)
 
 
 class _OutputWatcher(TorchFunctionMode):
@@ -116,7 +116,7 @@ class _OutputWatcher(TorchFunctionMode):
         super().__init__()
         self._outputs: list[Any] = []
         self.form = ""
-        self.takes_rows = False
+        self.unpacked_ndims: set[int] = set()
 
     def watch(self, model: nn.Module, inputs: Any, outputs: Any) -> None:
         self._outputs = tree_leaves(outputs)
@@ -128,5 +128,5 @@ class _OutputWatcher(TorchFunctionMode):
     def __torch_function__(self, func: Callable, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         name = getattr(func, "__name__", "")
         if (name == "unbind" and args[1:] == (0,)) or (name == "__getitem__" and isinstance(args[1], int)):
-            self.takes_rows |= any(args[0] is output for output in self._outputs)
+            self.unpacked_ndims.update(output.ndim for output in self._outputs if output is args[0])
         return func(*args, **(kwargs or {}))

@@ -10,6 +10,7 @@ import numpy as np
 import torch
 from torch import nn
 
+from harness.environment.system import return_freed_memory
 from harness.environment.torch_private import _disable_current_modes
 from harness.inspection.losses.reductions import outside_of_loss
 from harness.problems.named.targets import Target, imported
@@ -96,6 +97,8 @@ class Losses:
         if isinstance(loss, nn.Module):
             with _disable_current_modes():
                 self._share_parameters_(loss)
+            if self._frozen:  # each simulated rank is a thread, whose own heap would keep the copy's first values
+                return_freed_memory()
         return loss
 
     def _share_parameters_(self, loss: nn.Module) -> None:

@@ -5,8 +5,11 @@ from types import SimpleNamespace
 import pytest
 import torch
 from own_losses import padded, problem_of, tagger, tokens
+from own_models import executed
 from torch import nn
 
+from harness.core.measuring.measures import TRAINED_ATTRIBUTES
+from harness.problems.base import Problem
 from harness.problems.changed_attributes import find_changed_attributes
 from harness.runner.evaluation.code_caveats import list_code_caveats
 
@@ -14,7 +17,8 @@ from harness.runner.evaluation.code_caveats import list_code_caveats
 class Stateful(nn.Module):
     """Changes all of its state in train mode. `used` says which part its outputs depend on."""
 
-    def __init__(self, used: str) -> None:
+    def __init__(self, used: str, counts_in_buffer: bool = True) -> None:
+        self.counts_in_buffer = counts_in_buffer
         super().__init__()
         self.used = used
         self.temperature = 8.0
@@ -30,17 +34,18 @@ class Stateful(nn.Module):
         if self.training:
             self.temperature *= 0.9
             self.mean += 1
-            if self.steps > 0 and self.steps % 8 == 0:
+            if self.steps == 2:
                 self.stepped /= 2
             self.ramp.level += 1
-            self.buffer += 1
+            if self.counts_in_buffer:
+                self.buffer += 1
         if not self.is_cached:
             self.cache = torch.ones(())
             self.is_cached = True
         scores = self.teacher.eval()(scores)
         self.last = len(scores)
         self.steps += self.training
-        factors = {"steps": self.steps > 1000, "ramp": self.ramp.level}
+        factors = {"steps": self.steps > 2, "ramp": self.ramp.level}
         return scores * (1 + factors.get(self.used, getattr(self, self.used)))
 
 
@@ -52,14 +57,55 @@ class StatefulLoss(Stateful):
 CRITERION = StatefulLoss("last")
 
 
-@pytest.mark.parametrize("used", ["temperature", "mean", "ramp", "steps", "stepped"])
+@pytest.mark.parametrize("used", ["temperature", "mean", "ramp"])
 def test_an_attribute_that_evaluation_lacks_is_named(used: str) -> None:
     assert find_changed_attributes(problem_of(tagger(Stateful(used)), padded(), tokens)).missed == (f"model.4.{used}",)
 
 
+def list_caveats_after_run(problem: Problem, *overrides: str) -> list[str]:
+    execution, _ = executed(problem, *overrides)
+    return [caveat.sentence for caveat in list_code_caveats(problem, execution.metrics.get(TRAINED_ATTRIBUTES))]
+
+
+@pytest.mark.parametrize("algorithm", ["all_reduce", pytest.param("fsdp", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("used", ["steps", "stepped"])
+def test_a_change_after_a_warm_up_is_named_after_the_run(used: str, algorithm: str) -> None:
+    problem = problem_of(tagger(Stateful(used, counts_in_buffer=False)), padded(), tokens)
+    assert not list_code_caveats(problem)
+    (sentence,) = list_caveats_after_run(problem, f"algorithm={algorithm}")
+    assert sentence.startswith(f"training changes model.4.{used},")
+
+
+def test_so_is_that_of_a_loss() -> None:
+    (sentence,) = list_caveats_after_run(
+        problem_of(tagger(), padded(), StatefulLoss("stepped")), "algorithm=all_reduce"
+    )
+    assert sentence.startswith("training changes problem.loss.stepped,")
+
+
+def test_a_change_that_the_run_does_not_reach_gives_no_caveat() -> None:
+    problem = problem_of(tagger(Stateful("stepped")), padded(), tokens)
+    assert list_caveats_after_run(problem, "algorithm=all_reduce", "budget.steps=2") == []
+
+
 @pytest.mark.parametrize("used", ["cache", "last", "buffer"])
 def test_caches_overwritten_values_and_buffers_give_no_caveat(used: str) -> None:
-    assert list_code_caveats(problem_of(tagger(Stateful(used), nn.Dropout()), padded(), tokens)) == []
+    problem = problem_of(tagger(Stateful(used), nn.Dropout()), padded(), tokens)
+    assert list_caveats_after_run(problem, "algorithm=all_reduce") == []
+
+
+class Weighted(nn.Module):
+    def __init__(self) -> None:
+        super().__init__()
+        self.weights = dict.fromkeys(range(20_000), 1.0)
+
+    def forward(self, scores: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
+        self.weights[0] *= 0.9 if self.training else 1.0
+        return self.weights[0] * tokens(scores, labels)
+
+
+def test_a_value_in_a_long_dict_is_noticed() -> None:
+    assert find_changed_attributes(problem_of(tagger(), padded(), Weighted())).missed == ("problem.loss.weights",)
 
 
 def test_the_evaluated_loss_lacks_even_its_buffers() -> None:

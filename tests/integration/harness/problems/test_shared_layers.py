@@ -15,6 +15,7 @@ from torch import nn
 
 from harness.errors import UserError
 from harness.problems.base import Problem
+from harness.runner.program.making import make_program
 
 FACTORIES: list[Callable[[], nn.Module]] = []
 
@@ -78,6 +79,43 @@ def test_a_loss_that_reads_the_original_is_refused_in_a_simulation() -> None:
 
     with pytest.raises(UserError, match=r"same parameter 0\.weight.*global variable"):
         checked(problem_with(lambda: model, penalized), "algorithm=all_reduce")
+
+
+def test_so_is_a_penalty_that_has_no_gradient_at_the_initial_weights() -> None:
+    model = tagger()
+    anchor = model[1].weight.detach().clone()
+
+    def anchored(scores: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
+        return tokens(scores, labels) + (model[1].weight - anchor).square().sum()
+
+    with pytest.raises(UserError, match="global variable"):
+        checked(problem_with(lambda: model, anchored), "algorithm=all_reduce")
+    assert torch.equal(model[1].weight, anchor)
+
+
+def test_a_penalty_that_reaches_the_original_only_in_training_fails_the_run() -> None:
+    model = tagger()
+    factors = [0.0]
+
+    def late(scores: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
+        return tokens(scores, labels) + (model[1].weight.square().sum() if factors[0] else 0)
+
+    setup, _ = checked(problem_with(lambda: model, late), "algorithm=all_reduce")
+    factors[0] = 1.0
+    failure = setup.machine.execute(make_program(setup), lambda samples: None).failure
+    assert "the loss reads 1.weight of the model that was made at import" in str(failure)
+
+
+@pytest.mark.parametrize(("wraps", "effect"), [(True, "adds the parameter"), (False, "fails.*in_features")])
+def test_a_function_that_edits_the_same_model_again_is_refused(wraps: bool, effect: str) -> None:
+    model = tagger()
+
+    def edit_model() -> nn.Module:
+        model[1] = nn.Sequential(model[1] if wraps else nn.Linear(model[1].in_features, 6), nn.Linear(6, 6))
+        return model
+
+    with pytest.raises(UserError, match=f"its second call {effect}.*deepcopy"):
+        checked(problem_with(edit_model), "algorithm=all_reduce")
 
 
 PENALIZED = """

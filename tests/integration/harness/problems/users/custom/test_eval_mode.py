@@ -36,6 +36,19 @@ def test_a_loss_that_needs_both_heads_is_refused(loss: Callable) -> None:
         checked(problem_of(TwoHeads(CLASSES, CLASSES), DATA, loss), "algorithm=all_reduce")
 
 
+class StackedHeads(TwoHeads):
+    def forward(self, inputs: torch.Tensor) -> torch.Tensor:
+        return torch.stack(super().forward(inputs)) if self.training else super().forward(inputs)
+
+
+def test_so_is_a_loop_over_heads_that_are_stacked_in_one_tensor() -> None:
+    def loss(outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
+        return sum((head - targets).square().mean() for head in outputs)
+
+    with pytest.raises(UserError, match=r"float64\[2, 2, 4\] in train mode"):
+        checked(problem_of(StackedHeads(CLASSES, CLASSES), DATA, loss), "algorithm=all_reduce")
+
+
 def test_a_loss_that_takes_both_forms_is_evaluated() -> None:
     model = TwoHeads(CLASSES, CLASSES).double().eval()
     problem = problem_of(model, DATA, lambda heads, y: mse_loss(heads[1] if isinstance(heads, tuple) else heads, y))
