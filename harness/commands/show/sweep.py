@@ -52,7 +52,7 @@ def show_sweep(directory: Path) -> None:
         else:
             progress = _describe_job(directory / begun[number].folder)
             console.say(f"{number:>3}  {labels[number]:<{width}}  {progress}{states.get(number, '')}")
-    for job in support.values():
+    for job in {job.folder: job for job in support.values()}.values():  # a baseline may have been submitted again
         console.say(job.line(width))
 
     runs, skipped = read_runs(directory / job.folder for job in ended.values() if job.status == "finished")

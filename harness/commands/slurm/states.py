@@ -42,7 +42,9 @@ def ask_states(job_ids: Collection[str]) -> dict[str, State]:
     states = {}
     for line in _call("squeue", "--noheader", "--array", "--states=all", "--format=%i|%T|%r", arrays):
         job_id, name, reason = line.split("|", 2)
-        states[job_id] = State(name not in _ENDS, name if reason == "None" else f"{name} ({reason})")
+        # A cancelled job keeps the reason for which it was waiting, which would read as the cause.
+        has_reason = reason != "None" and (name != "CANCELLED" or reason == "DependencyNeverSatisfied")
+        states[job_id] = State(name not in _ENDS, f"{name} ({reason})" if has_reason else name)
     if not states.keys() >= {*job_ids}:
         with suppress(NoAnswer):
             for line in _call("sacct", "--parsable2", "--format=JobID,State", arrays):

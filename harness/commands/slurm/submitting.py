@@ -51,7 +51,7 @@ def submit(
             return executor.submit_array(tasks)
     except (RuntimeError, NameError, ValueError) as error:
         reason = " ".join(str(error).partition("Valid param")[0].split())
-        fix = "type it on the cluster, with settings of hydra.launcher that sbatch accepts"
+        fix = "give hydra.launcher settings that Slurm accepts, on a host that has sbatch"
         raise UserError(f"hydra/launcher=submitit_slurm cannot submit ({reason}): {fix}") from error
 
 

@@ -9,7 +9,7 @@ No job needs this process. Ctrl-C cancels them, while SIGTERM and a hang-up only
 
 import signal
 from collections.abc import Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -25,7 +25,7 @@ from harness.commands.sweeps.lines import print_job
 from harness.commands.sweeps.objective import get_worst_objective
 from harness.commands.sweeps.plan import Job, JobChecks
 from harness.commands.sweeps.resume import how_to_continue, how_to_end
-from harness.commands.sweeps.slurm_journal import SUPPORT, settle_sweep
+from harness.commands.sweeps.slurm_journal import SUPPORT, read_jobs, settle_sweep
 from harness.commands.sweeps.slurm_tasks import BaselineTask, CalibrationTask, RunTask, SupportTask
 from harness.compare.text.sentences import counted
 from harness.errors import UserError
@@ -34,6 +34,7 @@ from harness.settings import varied
 from harness.terminal.console import Terminal
 
 CALIBRATION = "calibration"
+_ONE_TASK = "each job gets one task on one node: only hardware=torchrun uses hydra.launcher.nodes and tasks_per_node"
 
 
 class _Left(KeyboardInterrupt):
@@ -66,6 +67,9 @@ class SlurmSweep:
                 new.append(job)
         if not self._launcher.params["cpus_per_task"] and any(job.needs.cpus for job in new):
             Terminal().say(f"note: {ONE_CPU}")
+        num_tasks = self._launcher.params["nodes"] * self._launcher.params["tasks_per_node"]
+        if new and num_tasks > 1 and not any(job.needs.ranks for job in new):
+            Terminal().say(f"note: {_ONE_TASK}")
         try:
             with handle_signal(signal.SIGTERM, _leave):
                 with defer_signals():
@@ -163,8 +167,12 @@ class SlurmSweep:
         if not waiting:
             return
         width = max(self._width, *(len(job.label) for job in waiting))
+        queued = {}
+        with suppress(states.NoAnswer):  # Slurm's words may show that a job can never start
+            known = [*read_jobs(self._directory).values(), *read_jobs(self._support).values()]
+            queued = {job.job_id: job for job in known if job.status == "queued"}
         for job in waiting:
-            print_job(self._directory, job, width)
+            print_job(self._directory, queued.get(job.job_id, job), width)
         if not self._is_search:
             Terminal().say(f"Ctrl-C cancels these jobs, but you may log out; {how_to_end(self._directory)}")
         job_ids = {job.job_id for job in waiting if job.is_open}

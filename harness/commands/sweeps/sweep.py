@@ -25,7 +25,7 @@ from harness.commands.sweeps.saved import HYDRA_FILE, SavedJob, SavedSweep
 from harness.commands.sweeps.side_by_side import LaunchJob, run_side_by_side
 from harness.commands.sweeps.slurm_journal import settle_sweep
 from harness.commands.sweeps.tape_folder import offer_tape_folder, open_tape_folder
-from harness.errors import UserError, require
+from harness.errors import UserError, WorkerFailed, require
 from harness.records.record import Record
 from harness.runner.resume.lock import lock_folder
 from harness.settings.folders import shown
@@ -184,7 +184,7 @@ def _launched(
         if launch_job is not None and apart and holds_devices and not find_overwritten_file():
             returned += run_side_by_side(config, launch_job, apart, [choose_one_core()])
             left = [job for job in left if not job.avoids_devices]
-        with _reported(config):
+        with _reported(config), _explain_lost_process(directory):
             while left:
                 some, left = left[:at_once], left[at_once:] if at_once else []
                 returned += launcher.launch([job.for_launcher() for job in some], initial_job_idx=some[0].number)
@@ -219,6 +219,18 @@ def _reported(config: DictConfig) -> Iterator[None]:
     width = config.hydra.callbacks.report.width
     with journal.followed(directory, lambda ended: print_job(directory, ended, width)):
         yield
+
+
+@contextmanager
+def _explain_lost_process(directory: Path) -> Iterator[None]:
+    """Turn the error with which joblib or `submitit_local` gives up after a killed job into one sentence."""
+    try:
+        yield
+    except Exception as error:
+        if type(error).__name__ not in ("TerminatedWorkerError", "UncompletedJobError"):  # the packages are optional
+            raise
+        cause = "the process of a job was killed, perhaps for lack of memory, and hydra/launcher has given up"
+        raise WorkerFailed(f"{cause}; {how_to_continue(directory)}") from error
 
 
 @contextmanager

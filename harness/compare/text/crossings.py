@@ -72,9 +72,9 @@ def _name_baseline(contests: Sequence[Contest]) -> str:
         for line in contest.lines:
             machines.add(line.cell.machine)
             baseline_machines.update(run.baseline.machine for run in line.cell.runs if run.baseline)
-    if len(machines) > 1 and len(baseline_machines) == 1:
-        return f"{ONE_WORKER} of {baseline_machines.pop()}"
-    return ONE_WORKER
+    has_single_workers = any(line.cell.num_workers == 1 for contest in contests for line in contest.lines)
+    name = "the sequential baseline" if has_single_workers else ONE_WORKER
+    return f"{name} of {baseline_machines.pop()}" if len(machines) > 1 and len(baseline_machines) == 1 else name
 
 
 def _describe_region(some: Sequence[Contest], contests: Sequence[Contest]) -> str:

@@ -95,12 +95,24 @@ def format_command(setup: Setup, settings: Sequence[str]) -> str:
     """Return the command line of this run with new settings, quoted for a shell."""
     folders = [shown(Path(each)) for each in setup.invocation.config_dirs]
     arguments = [*(f"--config-dir={each}" for each in folders), *merge_overrides(setup.invocation.overrides, settings)]
+    if setup.invocation.slurm_overrides:
+        return f"{typed('run')} -m {shlex.join([*arguments, *_size_launcher(setup, settings)])}"
     keeps_workers = not any(setting.startswith("hardware.num_workers=") for setting in settings)
-    if setup.invocation.slurm_overrides and (keeps_workers or not setup.hardware.joins_world):
-        return f"{typed('run')} -m {shlex.join([*arguments, *setup.invocation.slurm_overrides])}"
     num_hosts = count_hosts(setup) if keeps_workers else None
     program = name_launcher(num_hosts) if setup.choices["hardware"] == "torchrun" else typed("run")
     return f"{program} {shlex.join(arguments)}"
+
+
+def _size_launcher(setup: Setup, settings: Sequence[str]) -> list[str]:
+    """Return the overrides that send a run to Slurm, with the nodes and tasks that it needs with new settings."""
+    overrides = setup.invocation.slurm_overrides
+    num_workers = dict(setting.split("=", 1) for setting in settings if "=" in setting).get("hardware.num_workers")
+    if num_workers is None or not setup.hardware.joins_world:
+        return overrides
+    num_ranks = int(num_workers) + (0 if "algorithm=sgd" in settings else setup.num_servers)
+    tasks = math.gcd(num_ranks, setup.invocation.hydra.launcher.tasks_per_node)
+    others = [override for override in overrides if not re.search(r"launcher\.(nodes|tasks_per_node)=", override)]
+    return [*others, f"hydra.launcher.nodes={num_ranks // tasks}", f"hydra.launcher.tasks_per_node={tasks}"]
 
 
 def _suggest_sequential_run(setup: Setup, is_faster_alone: bool) -> list[str]:

@@ -39,8 +39,10 @@ def summarize_twin(setup: Setup) -> Summary:
     if stragglers := setup.hardware.known_settings.stragglers:
         own.append(f"+hardware.stragglers={str(stragglers).replace(' ', '')}")
     arguments = [*_list_repeated_arguments(setup), machine[0], *own, *machine[1:]]
-    command = f"{typed('run')} {shlex.join([*arguments, *_undo_files(setup, arguments)])}"
-    found: Summary = {"run/twin_command": command}
+    arguments += _undo_files(setup, arguments)
+    if setup.invocation.slurm_overrides and machine[0] == f"hardware={TWIN}":  # else it would model the login host
+        arguments = ["-m", *(word for word in arguments if word != "hydra.mode=RUN"), *setup.invocation.slurm_overrides]
+    found: Summary = {"run/twin_command": f"{typed('run')} {shlex.join(arguments)}"}
     lacking = [name for name, usual in UNMODELLED.items() if getattr(setup.hardware, name, usual) != usual]
     return found | ({"run/twin_ignores": ", ".join(f"hardware.{name}" for name in lacking)} if lacking else {})
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shlex
 import signal
 import subprocess
@@ -10,15 +11,19 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from types import SimpleNamespace
 
 import pytest
 import torch
 from commands import ROOT, Python, command, module
 from extras import needs
+from omegaconf import OmegaConf
 from safetensors.torch import load_file
+from small_study import CHOICES, write_study
 
 from harness.commands.sweeps import journal
 from harness.records.record import Record
+from harness.runner.advice.remedies import format_command
 
 pytestmark = [needs("submitit"), pytest.mark.linux("hardware=torchrun")]
 
@@ -110,6 +115,25 @@ def test_a_launchers_jobs_train_and_time_their_baseline_once(launcher: str, hard
     assert first == second
 
 
+@pytest.mark.slow(all_cases=True)
+@pytest.mark.parametrize("launcher", ["joblib", "submitit_local"])
+def test_a_killed_job_of_a_local_launcher_ends_the_sweep_with_a_sentence(launcher: str) -> None:
+    dying = "def dataset():\n    import os\n    os.kill(os.getpid(), 9)\nNet = criterion = dataset"
+    write_study(Path(), dying)
+    sweep = ["-m", *CHOICES, "algorithm=all_reduce", "hardware=sim_ethernet", "seed=0,1", f"hydra/launcher={launcher}"]
+    done = command(*sweep, IN_SWEEP)
+    assert done.returncode == 1 and "Traceback" not in done.stderr and f"resume={SWEEP}" in done.stderr, done
+
+
+@pytest.mark.parametrize(("settings", "nodes"), [([], 2), (["algorithm=sgd", "hardware.num_workers=1"], 1)])
+def test_a_suggested_command_asks_for_the_nodes_that_it_needs(settings: list[str], nodes: int) -> None:
+    hydra = OmegaConf.create({"launcher": {"tasks_per_node": 1}})
+    invocation = SimpleNamespace(config_dirs=[], overrides=RUN, slurm_overrides=ON_TWO_NODES[2:], hydra=hydra)
+    setup = SimpleNamespace(invocation=invocation, hardware=SimpleNamespace(joins_world=True), num_servers=0)
+    words = format_command(setup, settings).split()
+    assert "-m" in words and [word for word in words if ".nodes=" in word] == [f"hydra.launcher.nodes={nodes}"]
+
+
 @on_slurm
 def test_the_guides_study_outlives_its_submitter_and_a_cancelled_job() -> None:
     typed = next(line for line in GUIDE.read_text().splitlines() if line.startswith("twinclock run"))
@@ -176,6 +200,7 @@ def test_an_extension_keeps_the_recorded_time_and_printed_commands_keep_the_laun
         baseline = Record(Path("runs/baselines", summary["speedup/baseline_id"])).summary()
         assert summary["speedup/time_to_target"] == pytest.approx(baseline["target/time_s"] / summary["target/time_s"])
         assert "hydra/launcher=submitit_slurm hydra.launcher.cpus_per_task=2" in summary["speedup/tune_command"]
+        assert re.search("-m .*hardware=sim_here .*hydra/launcher=submitit_slurm", summary["run/twin_command"])
 
 
 @on_slurm

@@ -20,6 +20,7 @@ QUEUED = Ended(0, "seed=0", ".", "queued", 0.0, "", "7_0")
         ("failed", ["7_0|PENDING|BeginTime"], [], None),
         ("interrupted", ["7_0|TIMEOUT|TimeLimit"], [], "is lost: TIMEOUT (TimeLimit)"),
         ("queued", [], ["JobID|State", "7_0|OUT_OF_MEMORY", "7_0.0|FAILED"], "is lost: OUT_OF_MEMORY"),
+        ("queued", ["7_0|CANCELLED|Dependency"], [], "is lost: CANCELLED"),
         ("queued", [], [], "is lost: no longer in the queue"),
         ("failed", ["7_0|NODE_FAIL|None"], [], "is lost: NODE_FAIL; its reason"),
     ],
