@@ -128,7 +128,8 @@ class _Attributes:
             values = {repr(reading.get(attribute)) for reading in self._readings}  # as a text, nan equals itself
             if len(values) > 1 and attribute[1] != "training":  # evaluation sets the mode itself
                 changed.append(attribute)
-        return changed
+        # Numbers come first, since tensors are mostly stored activations.
+        return sorted(changed, key=lambda attribute: isinstance(self._readings[-1][attribute], str))
 
     def assign_(self, values: Mapping[str, Any]) -> None:
         """Give the attributes the values that a run has ended with, and note them."""

@@ -4,29 +4,31 @@ It does not if the user's code reaches the original through a global variable, a
 """
 
 import warnings
-from typing import TYPE_CHECKING
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
 
 import torch
-from torch import nn
 
+from harness.environment.dispatch_mode import DispatchMode
+from harness.environment.torch_private import tree_leaves
 from harness.inspection.eager import eager
 from harness.inspection.gradients import COMPARED, backward_without_memory
 from harness.inspection.traits import DRY_RUN_SAMPLES
 from harness.problems.dry_runs import isolate_dry_run
 from harness.problems.on_meta import CPU, ModelFacts, examine
-from harness.state.model_copies import lend_originals
+from harness.state.lazy_copies import is_ordinary
+from harness.state.model_copies import lend_originals, watch_originals
 
 if TYPE_CHECKING:
     from harness.problems.base import Problem
 
 Gradients = dict[str, torch.Tensor]
-_MOVE = 0.01  # the standard deviation of the change of each weight
 
 
 def examine_copies(problem: "Problem") -> ModelFacts:
     """Return the facts of a problem's model. If its copies would train differently, no further ones are made."""
     facts = examine(problem)
-    if problem._model_copies.shared and _do_copies_differ(problem):
+    if problem._model_copies.shared and (_uses_original(problem) or _do_copies_differ(problem)):
         problem._model_copies.give_up()
         facts = examine(problem)
     return facts
@@ -48,7 +50,6 @@ def _compute_gradients(problem: "Problem") -> Gradients:
     try:
         with isolate_dry_run(problem, CPU, seed=0), warnings.catch_warnings(action="ignore"):
             model = problem.build_model(CPU, 0)
-            _move_weights_(model)
             with eager():
                 loss = problem.loss(model, torch.zeros(DRY_RUN_SAMPLES, dtype=torch.int32))
                 return backward_without_memory(model, [loss], COMPARED)
@@ -56,12 +57,39 @@ def _compute_gradients(problem: "Problem") -> Gradients:
         return {}
 
 
-@torch.no_grad()
-def _move_weights_(model: nn.Module) -> None:
-    """Move the weights, as training does. A penalty on their distance from the initial ones has no gradient before."""
-    for parameter in model.parameters():
-        if parameter.requires_grad:
-            parameter.add_(torch.randn_like(parameter), alpha=_MOVE)
+def _uses_original(problem: "Problem") -> bool:
+    """Return whether the loss of a copy computes with a trainable parameter of the original, or writes to one.
+
+    Gradients need not show that: a penalty or a limit on the weights may have no effect on the initial ones.
+    """
+    watcher = _UseWatcher()
+    # The user's code may raise anything, which a later dry run reports.
+    with suppress(Exception), isolate_dry_run(problem, CPU, seed=0), watch_originals() as originals:
+        model = problem.build_model(CPU, 0)
+        watcher.addresses = {_locate(parameter) for parameter in originals if parameter.requires_grad} - {0}
+        with eager(), warnings.catch_warnings(action="ignore"), watcher:
+            problem.loss(model, torch.zeros(DRY_RUN_SAMPLES, dtype=torch.int32))
+    return watcher.has_seen_use
+
+
+class _UseWatcher(DispatchMode):
+    """Notices if an operator gets a tensor whose memory is at one of some addresses."""
+
+    supports_higher_order_operators = True
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.addresses: set[int] = set()
+        self.has_seen_use = False
+
+    def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+        self.has_seen_use |= any(_locate(value) in self.addresses for value in tree_leaves((args, kwargs)))
+        return func(*args, **(kwargs or {}))
+
+
+def _locate(value: Any) -> int:
+    """Return a number that a dense tensor shares with its views; 0 for any other value."""
+    return value.untyped_storage()._cdata if is_ordinary(value) else 0
 
 
 def _are_equal(first: Gradients, second: Gradients) -> bool:

@@ -7,7 +7,7 @@ evaluations would then overwrite each other's weights. So they get copies, and t
 
 import copy
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from types import CellType, FunctionType
@@ -18,12 +18,12 @@ from torch.utils.weak import WeakIdKeyDictionary
 
 from harness.environment.torch_private import _disable_current_modes
 from harness.errors import UserError, summarize_error
-from harness.state.buffers import kept_buffers
+from harness.state.buffers import checksum, kept_buffers
 from harness.state.deferred.model import bytes_of
 from harness.state.deferred.recording import Recording
 from harness.state.kept_attributes import locate_attributes
 from harness.state.lazy_copies import copy_lazily, is_ordinary
-from harness.state.random_streams import forked_generators
+from harness.state.random_streams import GeneratorStates, forked_generators
 
 NEW_MODEL = "make new layers in each call, and do not use the model through a global variable"
 _SHARED = "shared by two builds"
@@ -78,7 +78,7 @@ class ModelCopies:
         return model
 
     def _make_twice(self, make: Callable[[], nn.Module], name: str) -> tuple[nn.Module, tuple[str, ...]]:
-        """Return the second of two models, and the names of the parts that it shares with the first.
+        """Return a model, and the names of the parts that it shares with an earlier one.
 
         Raises:
             UserError: if each call edits the same layers again, as when it wraps one in an adapter.
@@ -88,25 +88,32 @@ class ModelCopies:
         if not isinstance(first, nn.Module):  # a later check refuses it
             return first, ()
         earlier = weakref.WeakValueDictionary({_identify(part): part for _, part in _list_parts(first)})
-        first_names = set(dict(first.named_parameters()))
         if sum(map(bytes_of, first.parameters())) >= self._large_bytes:
             del first
+        generators = GeneratorStates.now()
+        second = self._make_again(make, name)
+        shared = tuple(path for path, part in _list_parts(second) if _identify(part) in earlier)
+        if not shared:
+            return second, ()
+        before = _describe_model(second)
+        generators.restore()
+        third = self._make_again(make, name)
+        for path, _ in sorted(_describe_model(third).items() ^ before.items()):
+            self._refuse_edit(name, f"changes {path} again")
+        return third, shared
+
+    def _make_again(self, make: Callable[[], nn.Module], name: str) -> nn.Module:
         try:
-            second = make()
+            return make()
         except UserError as error:
             cause: BaseException = error
             while cause.__cause__:
                 cause = cause.__cause__
             self._refuse_edit(name, f"fails ({summarize_error(cause)})")
-        shared = tuple(path for path, part in _list_parts(second) if _identify(part) in earlier)
-        for path, _ in second.named_parameters() if shared else ():
-            if path not in first_names:
-                self._refuse_edit(name, f"adds the parameter {path}")
-        return second, shared
 
     def _refuse_edit(self, name: str, effect: str) -> NoReturn:
         fix = "if it edits a model that was made at import, let it edit a `copy.deepcopy` of that"
-        self._results[_EDITS, name] = f"{name} is called for each worker, but its second call {effect}: {fix}"
+        self._results[_EDITS, name] = f"{name} is called for each worker, but a further call {effect}: {fix}"
         raise UserError(self._results[_EDITS, name])
 
 
@@ -119,8 +126,11 @@ def lend_originals() -> Iterator[None]:
 
 
 @contextmanager
-def watch_originals() -> Iterator[None]:
+def watch_originals() -> Iterator[Iterable[nn.Parameter]]:
     """Run a block that trains copies. A term of the loss may reach an original only after a warm-up.
+
+    Yields:
+        the parameters of which the block has got copies so far.
 
     Raises:
         UserError: if an original has got a gradient, which the copy then lacks.
@@ -128,7 +138,7 @@ def watch_originals() -> Iterator[None]:
     originals = WeakIdKeyDictionary()  # each parameter's name and gradient
     token = _originals.set(originals)
     try:
-        yield
+        yield originals
     finally:
         _originals.reset(token)
     for parameter, (name, mark) in originals.items():
@@ -156,6 +166,15 @@ def _list_parts(model: nn.Module) -> Iterator[tuple[str, Any]]:
         forward = vars(type(module)).get("forward")
         if isinstance(forward, FunctionType) and "training" in forward.__code__.co_names:
             yield name, module
+
+
+def _describe_model(model: nn.Module) -> dict[str, str]:
+    """Return the class of each module and a checksum of each tensor that has values, by name."""
+    description = {path: type(module).__name__ for path, module in model.named_modules()}
+    with _disable_current_modes():
+        for path, tensor in (*model.named_parameters(), *model.named_buffers()):
+            description[path] = str(checksum(tensor.contiguous())) if is_ordinary(tensor) else ""
+    return description
 
 
 def _identify(part: Any) -> int:

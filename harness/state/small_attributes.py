@@ -1,4 +1,4 @@
-"""Notes which numbers and small tensors training changes in the attributes of a model and its loss.
+"""Notes which numbers, texts and small tensors training changes in the attributes of a model and its loss.
 
 The values are plain data, so they reach the process that evaluates, where `changed_attributes.py` tries them.
 """
@@ -62,7 +62,7 @@ def _read_values(path: str, owner: Any, tensors_too: bool) -> dict[str, Any]:
         value = table[name]
         if isinstance(value, float):
             values[f"{path}.{name}"] = float(value)  # NumPy's float64 is one too
-        elif type(value) in (bool, int) and name != "training":
+        elif type(value) in (bool, int, str) and name != "training":
             values[f"{path}.{name}"] = value
         elif is_ordinary(value) and value.numel() <= _SMALL_ELEMENTS and not value.is_complex():
             with _disable_current_modes():

@@ -12,6 +12,7 @@ from own_models import by_twinclock, checked
 from safetensors.torch import load_file
 from small_study import run_study, write_study
 from torch import nn
+from torch.nn.utils import prune
 
 from harness.errors import UserError
 from harness.problems.base import Problem
@@ -106,15 +107,39 @@ def test_a_penalty_that_reaches_the_original_only_in_training_fails_the_run() ->
     assert "the loss reads 1.weight of the model that was made at import" in str(failure)
 
 
-@pytest.mark.parametrize(("wraps", "effect"), [(True, "adds the parameter"), (False, "fails.*in_features")])
-def test_a_function_that_edits_the_same_model_again_is_refused(wraps: bool, effect: str) -> None:
+def test_so_is_a_loss_that_limits_the_weights_of_the_original() -> None:
+    model = tagger()
+
+    def limiting(scores: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
+        model[1].weight.data.clamp_(-10, 10)
+        return tokens(scores, labels)
+
+    with pytest.raises(UserError, match="global variable"):
+        checked(problem_with(lambda: model, limiting), "algorithm=all_reduce")
+
+
+def test_a_loss_may_ask_the_original_for_its_device() -> None:
+    model = tagger()
+    problem = problem_with(lambda: model, lambda scores, labels: tokens(scores, labels.to(model[1].weight.device)))
+    torch.testing.assert_close(by_twinclock(problem, "algorithm=all_reduce"), by_pytorch(model, padded(), tokens))
+
+
+EDITS = {
+    "changes 1.0": lambda model: model.add_module("1", nn.Sequential(model[1])),
+    "changes 1.weight_mask": lambda model: prune.l1_unstructured(model[1], "weight", 0.3),
+    "fails.*in_features": lambda model: model.add_module("1", nn.Sequential(nn.Linear(model[1].in_features, 6))),
+}
+
+
+@pytest.mark.parametrize("effect", EDITS)
+def test_a_function_that_edits_the_same_model_again_is_refused(effect: str) -> None:
     model = tagger()
 
     def edit_model() -> nn.Module:
-        model[1] = nn.Sequential(model[1] if wraps else nn.Linear(model[1].in_features, 6), nn.Linear(6, 6))
+        EDITS[effect](model)
         return model
 
-    with pytest.raises(UserError, match=f"its second call {effect}.*deepcopy"):
+    with pytest.raises(UserError, match=f"a further call {effect}.*deepcopy"):
         checked(problem_with(edit_model), "algorithm=all_reduce")
 
 
