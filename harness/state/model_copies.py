@@ -99,7 +99,7 @@ class ModelCopies:
         generators.restore()
         third = self._make_again(make, name)
         for path, _ in sorted(_describe_model(third).items() ^ before.items()):
-            self._refuse_edit(name, f"changes {path} again")
+            self._refuse_edit(name, f"changes model.{path} again")
         return third, shared
 
     def _make_again(self, make: Callable[[], nn.Module], name: str) -> nn.Module:

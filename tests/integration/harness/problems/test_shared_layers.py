@@ -125,8 +125,8 @@ def test_a_loss_may_ask_the_original_for_its_device() -> None:
 
 
 EDITS = {
-    "changes 1.0": lambda model: model.add_module("1", nn.Sequential(model[1])),
-    "changes 1.weight_mask": lambda model: prune.l1_unstructured(model[1], "weight", 0.3),
+    "changes model.1.0": lambda model: model.add_module("1", nn.Sequential(model[1])),
+    "changes model.1.weight_mask": lambda model: prune.l1_unstructured(model[1], "weight", 0.3),
     "fails.*in_features": lambda model: model.add_module("1", nn.Sequential(nn.Linear(model[1].in_features, 6))),
 }
 
