@@ -21,11 +21,12 @@ from harness.terminal.summary import show
 MISCOUNTED = "`train` observed 10 of 40 samples, so that times are wrong: call worker.observe after each update"
 
 
-def write_run_with_all_caveats(folder):
+def write_run_with_all_caveats(folder, extent):
     disturbed = {"kind": "real", "perf__disturbed_frac": 0.5}
     baseline = write_baseline(folder, "sgd", curve(2, rows=10), **disturbed)
     record = Record(write_trained(folder / "sweep/0", "ddp", curve(2, epoch_s=0.1, rows=10), baseline, **disturbed))
     summary = record.summary() | {"speedup/baseline_limit": "the baseline was cut", "data/advice": "workers waited"}
+    summary |= {"speedup/baseline_extent": extent}
     summary |= {"measured/warning": "the step was not timed", "sim/unpriced_operators": {"unique": 1}}
     summary |= {"speedup/baseline_age_s": 9000, SPEED_CHANGE: "the speed changed", MACHINES: "there are two machines"}
     store_caveats_(summary, [Caveat(kind, f"a case of {kind.replace('_', ' ')}", "mend it") for kind in WARNING_KINDS])
@@ -33,11 +34,12 @@ def write_run_with_all_caveats(folder):
     return record
 
 
-def test_every_kind_reaches_every_output(tmp_path, monkeypatch, capsys):
+@pytest.mark.parametrize(("extent", "other_kind"), [("partial", "no_baseline"), ("none", "short_baseline")])
+def test_every_kind_reaches_every_output(extent, other_kind, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
-    record = write_run_with_all_caveats(tmp_path)
+    record = write_run_with_all_caveats(tmp_path, extent)
     caveats = list_caveats(record.summary())
-    assert {caveat.kind for caveat in caveats} == set(KINDS)
+    assert {caveat.kind for caveat in caveats} == set(KINDS) - {other_kind}
 
     outputs = {}
     show(Terminal(), "run", record.summary(), "", "")
