@@ -28,7 +28,7 @@ from harness.runner.evaluation.failures import (
 )
 from harness.runner.evaluation.live import Live
 from harness.runner.evaluation.measurements import summarize_measurements
-from harness.runner.evaluation.missed_target import revise_target_advice, summarize_advice
+from harness.runner.evaluation.missed_target import diagnose_run, revise_target_advice
 from harness.runner.evaluation.replicas import add_exchanges_
 from harness.runner.evaluation.snapshots import Evaluator, Point, join_snapshots
 from harness.runner.evaluation.stalling import describe_lost_patience
@@ -177,9 +177,10 @@ def _finish_summary(
         if summary.get("target/time_s"):
             summary = drop_crossing(summary)
     if failure is None:
-        advice = summarize_advice(summary, rows, setup.algorithm, setup.settings.budget.until_target)
-        advice = revise_target_advice(advice, setup, summary.get("progress/sample", 0), rows)
-        summary = summary | _lift_other_limits(advice, setup)
+        advice = diagnose_run(summary, rows, setup.algorithm, setup.settings.budget.until_target)
+        if advice:
+            text = revise_target_advice(advice, setup, summary.get("progress/sample", 0), rows)
+            summary = summary | {"target/advice": _lift_other_limits(text, setup)}
     if info.mixes_clocks:  # virtual and wall seconds do not add up
         summary = {key: value for key, value in summary.items() if not key.startswith(_TIMED)}
     return summary
@@ -216,13 +217,13 @@ def _summarize_attempts(summary: Summary, attempts: Attempts, num_samples: int) 
     return summary
 
 
-def _lift_other_limits(advice: Summary, setup: Setup) -> Summary:
+def _lift_other_limits(advice: str, setup: Setup) -> str:
     """Return the advice with overrides that lift the run's other limits, which would cut `budget.epochs` short."""
     budget = setup.settings.budget
     others = {"steps": budget.steps, "tokens": budget.tokens, "rounds": budget.rounds, "seconds": budget.seconds}
     lifted = "".join(f"budget.{name}=null " for name, limit in others.items() if limit is not None)
     lifted += "".join(f"{each} " for each in suggest_stream_length(setup))
-    return {key: text.replace("budget.epochs=", f"{lifted}budget.epochs=") for key, text in advice.items()}
+    return advice.replace("budget.epochs=", f"{lifted}budget.epochs=")
 
 
 def write_final_weights(setup: Setup, last: Point, home: Path | None, folder: Path) -> None:

@@ -7,9 +7,10 @@ from numbers that a comparison may change, as when it takes another baseline, so
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
+from harness.terminal.calls import TUNE, describe_call, is_python_caller
 from harness.terminal.doubts import explain_doubt
 from harness.terminal.guesses import describe_missing_tests, describe_unpriced_operators
-from harness.terminal.speedup import describe_age
+from harness.terminal.speedup import FAIR, describe_age
 
 CAVEATS = "run/caveats"
 WARNING = "run/warning"  # the text of all warnings, which is all that earlier releases have stored
@@ -96,11 +97,20 @@ class Caveat(NamedTuple):
 
 
 def list_caveats(summary: Mapping[str, Any]) -> list[Caveat]:
-    """Return all caveats of a run of any release.
+    """Return all caveats of a run of any release, in the words for their reader.
 
     >>> list_caveats({"perf/disturbed_frac": 0.5, "speedup/baseline_disturbed_frac": 0.01})[0].text
     "other programs took a worker's core for 50% of the run: repeat it on idle cores"
     """
+    caveats = _collect_caveats(summary)
+    if is_python_caller():
+        fix = FAIR + describe_call("tune", **summary.get(TUNE, {}))
+        caveats = [caveat._replace(fix=fix) if caveat.fix.startswith(FAIR) else caveat for caveat in caveats]
+    return caveats
+
+
+def _collect_caveats(summary: Mapping[str, Any]) -> list[Caveat]:
+    """Return all caveats of a run as its summary stores them, with shell commands."""
     fix = "repeat it on idle cores"
     baseline_fix = fix if "speedup/scaling" in summary else f"{fix} with baseline=fresh"  # scripts lack that setting
     disturbed_baseline = _describe_disturbance(summary, "speedup/baseline_disturbed_frac", "the baseline")
@@ -124,7 +134,7 @@ def list_caveats(summary: Mapping[str, Any]) -> list[Caveat]:
 
 def store_caveats_(summary: dict[str, Any], warnings: Iterable[Caveat | None] = ()) -> None:
     """Add some warnings to a summary, and bring its list of caveats up to date."""
-    caveats = [*list_caveats(summary), *(warning for warning in warnings if warning and warning.sentence)]
+    caveats = [*_collect_caveats(summary), *(warning for warning in warnings if warning and warning.sentence)]
     summary.pop(CAVEATS, None)
     if caveats:
         summary[CAVEATS] = [caveat._asdict() | {"affects": list(caveat.traits.affects)} for caveat in caveats]

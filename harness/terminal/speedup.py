@@ -7,6 +7,7 @@ from harness.target import ROUGH, Target
 from harness.terminal.numbers import format_estimate, written
 
 AGE = "speedup/baseline_age_s"
+FAIR = "for a fair comparison: "  # in the fix of a caveat, the command that tunes the run follows these words
 NOTABLE_MARGIN = 0.12  # the first line leaves out a narrower interval, unless it includes 1
 EXACT_MARGIN = 0.01  # only a number with a smaller margin gets three digits
 
@@ -104,7 +105,7 @@ def describe_tuning(summary: dict[str, Any]) -> str:
     if summary.get("speedup/baseline_from_recipe"):
         return "it has the learning rate and batch size that the problem's recipe has measured as the best"
     command = summary.get("speedup/tune_command")
-    if command and command in summary.get("run/warning", ""):
+    if command and FAIR in summary.get("run/warning", ""):
         return "not tuned, so the speedup may be too large; the warning's command tunes it"
     return f"not tuned, so the speedup may be too large; to tune it and this run: {command}" if command else ""
 

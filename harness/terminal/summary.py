@@ -8,6 +8,7 @@ from rich.console import Console
 from rich.text import Text
 
 from harness.target import DECIDED, NOISE, Target, is_rough
+from harness.terminal.calls import is_python_caller, reword_commands
 from harness.terminal.caveats import list_caveats
 from harness.terminal.goodput import goodput
 from harness.terminal.guesses import describe_own_step
@@ -35,9 +36,12 @@ def show(
         files: the run's directory.
         tracking: how to look at the run in its tracker, or "".
         tracker: the label of that line.
-        details_command: a command that prints the details. If there is one, it is printed in their place.
+        details_command: a command that prints the details. If there is one, it is printed in their place,
+            except for a caller in Python.
     """
-    details = [("details", details_command)] if details_command else _list_details(summary)
+    summary = reword_commands(summary)
+    is_brief = details_command and not is_python_caller()
+    details = [("details", details_command)] if is_brief else _list_details(summary)
     show_lines(console, title, [*_list_results(summary), *details, ("files", files), (tracker, tracking)])
     if table := primitives(summary):
         console.print("\n".join(table), highlight=False, markup=False, soft_wrap=True)

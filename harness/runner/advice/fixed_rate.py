@@ -13,6 +13,7 @@ from harness.runner.defaults.recipe import build_recipe_optimizer, get_recipe, i
 from harness.runner.setup import Setup
 from harness.runner.shard_sizes import describe_unequal_shards
 from harness.terminal.caveats import Caveat
+from harness.terminal.speedup import FAIR
 
 ABOUT = 1.4  # an efficiency counts as 1 / workers if it is within this factor of it
 
@@ -27,7 +28,7 @@ def warn_about_fixed_rate(setup: Setup, summary: Summary) -> Caveat | None:
         return None
     cause = "since the workers average their steps at the learning rate of one worker"
     fair = summary.get("speedup/tune_command")
-    fix = f"for a fair comparison: {fair}" if fair else "for a fair comparison, raise algorithm.learning_rate"
+    fix = FAIR + fair if fair else "for a fair comparison, raise algorithm.learning_rate"
     return Caveat("unfair", f"the statistical efficiency is about 1 / workers, {cause}", fix)
 
 

@@ -16,9 +16,10 @@ from algorithms.parts.federation.clients import WithClients
 from harness.records.metrics import Summary
 from harness.records.noise import SELF_MARGIN, Noise
 from harness.runner.advice.better_problem import describe_better_problem, suggest_gaining_run
-from harness.runner.advice.remedies import REPLICAS, Kind, format_command, suggest_remedy
+from harness.runner.advice.remedies import REPLICAS, Kind, format_command, merge_overrides, suggest_remedy
 from harness.runner.baselines.references import References
 from harness.runner.setup import Setup
+from harness.terminal.calls import TRY, find_changes
 from harness.terminal.summary import written
 
 NOTABLE = 1.2  # a cause other than the largest is named only if it costs at least this factor
@@ -91,6 +92,8 @@ def explain_slowdown(setup: Setup, summary: Summary, references: References) -> 
         sentences.append(f"replicas avoid that, but more than {REPLICAS} of them can blow up")
     if settings:
         advice["speedup/command"] = format_command(setup, settings)
+        overrides = setup.invocation.overrides
+        advice[TRY] = find_changes(overrides, merge_overrides(overrides, settings))
     return {"speedup/cause": "; ".join(sentences)} | advice
 
 

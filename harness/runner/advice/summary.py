@@ -1,5 +1,7 @@
 """Collects the advice on a run that has ended, as entries of its summary."""
 
+import shlex
+
 from harness.records import accuracy
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Summary
@@ -13,8 +15,10 @@ from harness.runner.advice.twin_command import summarize_twin
 from harness.runner.advice.unrecorded import warn_about_early_calls
 from harness.runner.baselines.references import References
 from harness.runner.baselines.setups import FOUND, make_sequential_baseline
-from harness.runner.evaluation.missed_target import blame_decayed_rate
+from harness.runner.evaluation.missed_target import blame_decayed_rate, diagnose_baseline
 from harness.runner.setup import Setup
+from harness.settings.arguments import is_override
+from harness.terminal.calls import TWIN, find_changes
 from harness.terminal.caveats import Caveat, store_caveats_
 from harness.terminal.doubts import CHEAPER_STEP, has_cheaper_step
 
@@ -27,6 +31,10 @@ def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: Refer
         known = accuracy.sentence(hardware, algorithm, problem, info.num_workers)
         summary["sim/accuracy"] = accuracy.NO_PREDICTION if "measured/is_whole_run" in summary else known
     summary.update(summarize_twin(setup))
+    if "run/twin_command" in summary:
+        overrides = [word for word in shlex.split(summary["run/twin_command"]) if is_override(word)]
+        typed = [word for word in setup.invocation.arguments if is_override(word)]
+        summary[TWIN] = find_changes([*typed, *setup.invocation.slurm_overrides], overrides)
     summary.update(advise_on_loading(setup, summary))
     if outcome.failure is None and setup.invocation.has_directory:
         store_caveats_(summary, [Caveat("unlogged", warn_about_early_calls(summary, setup.invocation.directory))])
@@ -39,8 +47,9 @@ def advise_on_speedup_(summary: Summary, setup: Setup, info: RunInfo, references
     if references.baseline is None or not references.baseline.limit:
         summary.update(summarize_tuning(setup))
     if "speedup/advice" in summary and references.baseline and setup.settings.baseline in FOUND:
-        baseline = make_sequential_baseline(setup)
-        decayed = blame_decayed_rate(summary["speedup/advice"], baseline, references.baseline.rows)
+        rows = references.baseline.rows
+        advice = diagnose_baseline(rows, setup.settings.target)
+        decayed = blame_decayed_rate(advice, make_sequential_baseline(setup), rows)
         if decayed:
             summary["speedup/advice"] = f"the baseline missed the target, and {decayed}"
     is_measured = info.kind == "real" or "measured/step_s" in summary

@@ -16,6 +16,7 @@ from harness.runner.checks.streams import lacks_length
 from harness.runner.defaults.recipe import build_recipe_optimizer, get_recipe
 from harness.runner.setup import Setup
 from harness.settings.folders import shown
+from harness.terminal.calls import TUNE, find_changes
 from harness.terminal.commands import typed
 
 # A recipe is measured on one worker, whatever the run's algorithm and its share of the data are.
@@ -40,6 +41,7 @@ def summarize_tuning(setup: Setup) -> Summary:
     config_dirs = setup.invocation.config_dirs
     entries: Summary = {"speedup/baseline_tuned": False}
     entries["speedup/tune_command"] = _format_command(config_dirs, _list_tuning_settings(setup))
+    entries[TUNE] = _find_tuning_changes(setup)
     if has_measured_baseline(setup):
         entries["speedup/baseline_from_recipe"] = True
     if would_follow_recipe(setup):
@@ -77,13 +79,18 @@ def format_recipe_command(setup: Setup, config_dirs: Sequence[str], hidden: Sequ
     Args:
         hidden: the run's overrides that the user has not typed.
     """
+    return _format_command(config_dirs, ["--recipe", *list_recipe_settings(setup, hidden)])
+
+
+def list_recipe_settings(setup: Setup, hidden: Sequence[str]) -> list[str]:
+    """Return the overrides of the tuning that measures a recipe for a run, without those that are `hidden`."""
     settings = [word for word in _list_tuning_settings(setup) if is_kept_for_recipe(word) and word not in hidden]
     optimizer = setup.invocation.choices.get("algorithm/optimizer") or "sgd"
     if optimizer != "sgd" and f"algorithm/optimizer={optimizer}" not in settings:  # the algorithm's file has chosen it
         settings.insert(0, f"algorithm/optimizer={optimizer}")
     if "problem" not in map(get_key, settings):  # the default problem depends on the algorithm
         settings.insert(0, f"problem={setup.choices['problem']}")
-    return _format_command(config_dirs, ["--recipe", *settings])
+    return settings
 
 
 def is_kept_for_recipe(override: str) -> bool:
@@ -116,6 +123,14 @@ def _list_tuning_settings(setup: Setup) -> list[str]:
     if lacks_length(setup) and not why_length_matters(setup):
         settings.append("budget.until_target=true")
     return [*settings, *setup.invocation.slurm_overrides]
+
+
+def _find_tuning_changes(setup: Setup) -> dict[str, list[str]]:
+    """Return how the settings of a tuning differ from those of a run, or of the sweep to which the run belongs."""
+    varied = setup.invocation.varied if setup.invocation.is_job else {}
+    refused = [key for key in ("seed", "algorithm.learning_rate") if key in varied]  # a tuning takes one value of these
+    settings = [word for word in _list_tuning_settings(setup) if get_key(word) not in refused]
+    return find_changes([*setup.invocation.overrides, *setup.invocation.slurm_overrides], settings)
 
 
 def _format_command(config_dirs: Sequence[str], arguments: list[str]) -> str:

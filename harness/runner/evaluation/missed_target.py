@@ -6,10 +6,10 @@ too, as with `algorithm.linear_scaling`, but the curve does not show which rates
 """
 
 import math
-import re
 from collections.abc import Sequence
 from decimal import ROUND_CEILING, Context
 from statistics import correlation, linear_regression
+from typing import NamedTuple
 
 from algorithms.base import Algorithm
 from harness.records.metrics import Row, Summary
@@ -28,36 +28,48 @@ STEADY = 0.8  # the loss falls steadily if a fit explains this fraction of the v
 HUGE = 99.0  # a cap on log(epochs), far beyond any budget
 
 
-def summarize_advice(
-    summary: Summary, rows: Sequence[Row], algorithm: Algorithm, until_target: bool = False
-) -> Summary:
-    """Return the summary entry `target/advice`: why a finished run missed its target, and what would reach it.
+class Advice(NamedTuple):
+    """Why a target was missed, and what may reach it.
 
-    The result is empty if the run reached its target or has none, if its loss rose (`run/warning` reports that), if
+    Args:
+        trains_on: whether the advice counts on further training with the run's schedule.
+        epochs: the `budget.epochs` that reach the target, judging by the curve; None if the curve does not show them.
+    """
+
+    text: str
+    trains_on: bool = False
+    epochs: float | None = None
+
+
+def diagnose_run(
+    summary: Summary, rows: Sequence[Row], algorithm: Algorithm, until_target: bool = False
+) -> Advice | None:
+    """Return why a finished run missed its target, and what would reach it.
+
+    The result is None if the run reached its target or has none, if its loss rose (`run/warning` reports that), if
     it was stopped for lack of progress, or if the curve is inconclusive.
 
     Args:
         until_target: whether the run has `budget.until_target` already.
     """
     if summary.get("target/reached", True) or "run/warning" in summary or STOPPED in summary:
-        return {}
+        return None
     target = Target.of(summary)
     if target.metric != LOSS:
         best = _describe_best_value(rows, target)
-        if min(rows, key=target.gap)["progress/epoch"] < rows[-1]["progress/epoch"] / 2:  # more epochs have not helped
-            fix = f"try {', or '.join(algorithm.suggest_steadier_settings())}"
-        else:
+        have_epochs_helped = min(rows, key=target.gap)["progress/epoch"] >= rows[-1]["progress/epoch"] / 2
+        if have_epochs_helped:
             fix = "raise the budget" if until_target else "set budget.until_target=true"
-        return {"target/advice": f"{best}: {fix}, or set another {target.setting}"}
+        else:
+            fix = f"try {', or '.join(algorithm.suggest_steadier_settings())}"
+        return Advice(f"{best}: {fix}, or set another {target.setting}", trains_on=have_epochs_helped)
     if "search/trials" in summary:
-        found = advise_on_search(rows, summary["target/value"], summary["search/trials"])
-    else:
-        found = advise_on_curve(rows, summary["target/value"], algorithm, summary["run/num_workers"])
-    return {"target/advice": found} if found else {}
+        return diagnose_search(rows, summary["target/value"], summary["search/trials"])
+    return diagnose_curve(rows, summary["target/value"], algorithm, summary["run/num_workers"])
 
 
-def revise_target_advice(advice: Summary, setup: Setup, samples: int = 0, rows: Sequence[Row] = ()) -> Summary:
-    """Return the advice on a missed target with a cause that the curve does not show, if there is one.
+def revise_target_advice(advice: Advice, setup: Setup, samples: int = 0, rows: Sequence[Row] = ()) -> str:
+    """Return the text of the advice on a missed target, or a cause that the curve does not show, if there is one.
 
     A vanished or decayed learning rate is such a cause. So are unequal shards, unless more epochs reach the target.
 
@@ -65,26 +77,21 @@ def revise_target_advice(advice: Summary, setup: Setup, samples: int = 0, rows: 
         samples: the number of samples that the run has trained on.
         rows: the run's history.
     """
-    if advice and (vanished := describe_vanished_rate(setup, samples)):
-        return {"target/advice": vanished}
-    decayed = blame_decayed_rate(advice.get("target/advice", ""), setup, rows)
-    if decayed:
-        return {"target/advice": decayed}
-    if not advice or "reaches the target" in advice["target/advice"]:
-        return advice
-    return {"target/advice": blame_unequal_shards(setup) or advice["target/advice"]}
+    cause = describe_vanished_rate(setup, samples) or blame_decayed_rate(advice, setup, rows)
+    if not cause and advice.epochs is None:
+        cause = blame_unequal_shards(setup)
+    return cause or advice.text
 
 
-def blame_decayed_rate(advice: str, setup: Setup, rows: Sequence[Row]) -> str:
+def blame_decayed_rate(advice: Advice, setup: Setup, rows: Sequence[Row]) -> str:
     """Return what to say in place of advice that counts on further training at a decayed rate; else ""."""
-    if not rows or setup.algorithm.compared_with != "sgd" or not re.search("budget|still falling", advice):
+    if not rows or setup.algorithm.compared_with != "sgd" or not advice.trains_on:
         return ""
-    advised = re.search(r"budget\.epochs=([\d.e+-]+)", advice)
-    return describe_decayed_rate(setup, rows, float(advised[1]) if advised else 2 * rows[-1]["progress/epoch"])
+    return describe_decayed_rate(setup, rows, advice.epochs or 2 * rows[-1]["progress/epoch"])
 
 
-def advise_on_curve(rows: Sequence[Row], target_loss: float, algorithm: Algorithm, num_workers: int) -> str:
-    """Return why a curve ends above its target and which settings would reach it; "" if the curve does not show it.
+def diagnose_curve(rows: Sequence[Row], target_loss: float, algorithm: Algorithm, num_workers: int) -> Advice | None:
+    """Return why a curve ends above its target and which settings would reach it; None if the curve does not show it.
 
     Args:
         rows: the run's history, from `harness.records.metrics.history`.
@@ -97,13 +104,13 @@ def advise_on_curve(rows: Sequence[Row], target_loss: float, algorithm: Algorith
     half = [(epoch, loss) for epoch, loss in curve if epoch >= epochs / 2]
     # A straggler's own model may be observed so late that all evaluation points have the same epoch.
     if half[0][0] == epochs:
-        return ""
+        return None
     if len(half) < FEWEST or not rows[-2]["progress/update"] or min(target_loss, *(loss for _, loss in half)) <= 0:
-        return ""
+        return None
     needed = extrapolate_epochs(half, target_loss)
     if needed is None:
         ways = ", or ".join(algorithm.suggest_steadier_settings())
-        return f"train/loss did not fall steadily in the second half of the run: try {ways}"
+        return Advice(f"train/loss did not fall steadily in the second half of the run: try {ways}")
     batch = rows[-2]["progress/sample"] / rows[-2]["progress/update"]  # the last update may have fewer samples
     updates = f"{rows[-1]['progress/update']:,} updates of {batch:.0f} samples"
     ran = f"{epochs:.3g} epoch{'' if round_to_digits(epochs) == 1 else 's'}"
@@ -111,8 +118,11 @@ def advise_on_curve(rows: Sequence[Row], target_loss: float, algorithm: Algorith
     size = suggest_batch_size(needed / epochs, batch, algorithm, num_workers)
     smaller = f" or algorithm.batch_size={size}" if size else ""
     if needed == math.inf:
-        return f"{fell}, but too slowly to say when it meets the target: try a larger algorithm.learning_rate{smaller}"
-    return f"{fell}: judging by its curve, budget.epochs={format_epochs(needed)}{smaller} reaches the target"
+        fix = f"try a larger algorithm.learning_rate{smaller}"
+        return Advice(f"{fell}, but too slowly to say when it meets the target: {fix}", trains_on=True)
+    budget = format_epochs(needed)
+    promise = f"judging by its curve, budget.epochs={budget}{smaller} reaches the target"
+    return Advice(f"{fell}: {promise}", trains_on=True, epochs=float(budget))
 
 
 def _describe_best_value(rows: Sequence[Row], target: Target) -> str:
@@ -124,12 +134,17 @@ def _describe_best_value(rows: Sequence[Row], target: Target) -> str:
 
 def advise_on_baseline(rows: Sequence[Row], target_loss: Target | float, is_tuned: bool = False) -> str:
     """Return a sentence that says that the baseline missed the target, and which settings would fix that."""
+    return diagnose_baseline(rows, target_loss, is_tuned).text
+
+
+def diagnose_baseline(rows: Sequence[Row], target_loss: Target | float, is_tuned: bool = False) -> Advice:
+    """Return that the baseline missed the target, and which settings would fix that."""
     target = target_loss
     if isinstance(target, Target):
         if target.metric != LOSS:
             best = _describe_best_value(rows, target)
             tuning = "" if is_tuned else ", or set baseline=tuned"
-            return f"the baseline missed the target: its {best}: raise the budget{tuning}"
+            return Advice(f"the baseline missed the target: its {best}: raise the budget{tuning}", trains_on=True)
         assert target.level is not None
         target_loss = target.level
     assert not isinstance(target_loss, Target)
@@ -137,7 +152,8 @@ def advise_on_baseline(rows: Sequence[Row], target_loss: Target | float, is_tune
     lowest = min(loss for _, loss in curve)
     half = [point for point in curve if point[0] >= curve[-1][0] / 2]
     needed = extrapolate_epochs(half, target_loss) if len(half) >= FEWEST and target_loss > 0 else None
-    fixes = [f"set budget.epochs={format_epochs(needed)}" if needed and needed < math.inf else "raise budget.epochs"]
+    epochs = float(format_epochs(needed)) if needed and needed < math.inf else None
+    fixes = [f"set budget.epochs={epochs:g}" if epochs else "raise budget.epochs"]
     reached = float(Context(3, ROUND_CEILING).create_decimal(str(lowest)))
     if reached < curve[0][1]:
         fixes.append(f"set target.loss={reached:g}")
@@ -145,30 +161,33 @@ def advise_on_baseline(rows: Sequence[Row], target_loss: Target | float, is_tune
         fixes.append("set baseline=tuned for a better learning rate")
     if len(fixes) > 1:
         fixes[-1] = f"or {fixes[-1]}"
-    return f"the baseline missed the target, with a train/loss of {lowest:.4g} at best: {', '.join(fixes)}"
+    missed = f"the baseline missed the target, with a train/loss of {lowest:.4g} at best"
+    return Advice(f"{missed}: {', '.join(fixes)}", trains_on=True, epochs=epochs)
 
 
-def advise_on_search(rows: Sequence[Row], target_loss: float, trials: int) -> str:
-    """Return advice on the `budget.epochs` that a search needs to reach the target; "" if it cannot be estimated.
+def diagnose_search(rows: Sequence[Row], target_loss: float, trials: int) -> Advice | None:
+    """Return advice on the `budget.epochs` that a search needs to reach the target; None if it cannot be estimated.
 
     Trials share the epochs and each starts afresh, so the rows of a search do not form one curve. The estimate assumes
     that the best model's loss has decayed exponentially from the initial loss.
 
     >>> rows = [{"progress/epoch": 0.0, "train/loss": 1.0}, {"progress/epoch": 10.0, "train/loss": 0.5}]
-    >>> advise_on_search(rows, target_loss=0.25, trials=16)
+    >>> diagnose_search(rows, target_loss=0.25, trials=16).text
     '16 trials shared 10 epochs, too few for the best of them: judging by its loss, budget.epochs=60 reaches the target'
     """
     first = rows[0]["train/loss"]
     last = rows[-1]["train/loss"]
     epochs = rows[-1]["progress/epoch"]
     if not 0 < target_loss < last < first:
-        return ""
+        return None
     # Use twice the safety factor, since short trials vary more.
     needed = 2 * RESERVE * epochs * math.log(first / target_loss) / math.log(first / last)
     shared = f"{trials} trials shared {epochs:.3g} epochs, too few for the best of them"
     if needed > epochs * FURTHEST:
-        return f"{shared}: try a larger budget.epochs"
-    return f"{shared}: judging by its loss, budget.epochs={format_epochs(needed)} reaches the target"
+        return Advice(f"{shared}: try a larger budget.epochs", trains_on=True)
+    budget = format_epochs(needed)
+    promise = f"judging by its loss, budget.epochs={budget} reaches the target"
+    return Advice(f"{shared}: {promise}", trains_on=True, epochs=float(budget))
 
 
 def suggest_batch_size(times: float, batch: float, algorithm: Algorithm, num_workers: int) -> int | None:

@@ -13,7 +13,7 @@ from harness.errors import UserError
 from harness.runner.advice.fixed_rate import warn_about_fixed_rate
 from harness.runner.advice.remedies import suggest_remedy
 from harness.runner.advice.shard_sizes import warn_about_efficiency
-from harness.runner.evaluation.missed_target import revise_target_advice
+from harness.runner.evaluation.missed_target import Advice, revise_target_advice
 from harness.runner.evaluation.snapshots import average_snapshots
 from harness.runner.program.making import make_program
 
@@ -145,7 +145,7 @@ def test_unequal_shards_are_noted_and_blamed_instead_of_the_rate():
     summary = {"stat/efficiency_ratio": 0.25}
     assert not warn_about_fixed_rate(run, summary)
     assert BY_SIZE in warn_about_efficiency(run, summary).text
-    advice = revise_target_advice({"target/advice": "try a larger algorithm.learning_rate"}, run)["target/advice"]
+    advice = revise_target_advice(Advice("try a larger algorithm.learning_rate"), run)
     assert BY_SIZE in advice and "learning_rate" not in advice
     assert suggest_remedy("epochs", run, reached=False, is_faster_alone=True) == [BY_SIZE]
 

@@ -3,7 +3,7 @@
 import pytest
 from composed import checked
 
-from harness.runner.evaluation.missed_target import revise_target_advice
+from harness.runner.evaluation.missed_target import Advice, revise_target_advice
 
 RUN = ["algorithm=all_reduce", "problem=digits_mlp", "hardware=sim_ethernet", "hardware.num_workers=2"]
 TORCH = "torch algorithm.schedule.interval=epoch algorithm.schedule.name=torch.optim.lr_scheduler."
@@ -27,4 +27,5 @@ def test_more_epochs_are_advised_only_if_they_keep_their_rate(schedule, words):
     run, _ = checked(*RUN, "budget.epochs=14", *f"algorithm/schedule={schedule}".split())
     size = run.problem.num_samples
     rows = [{"progress/epoch": epoch, "progress/sample": epoch * size, "eval/loss": 1.0} for epoch in range(15)]
-    assert words in revise_target_advice({"target/advice": PROMISE}, run, 14 * size, rows)["target/advice"]
+    assert words in revise_target_advice(Advice(PROMISE, trains_on=True, epochs=30), run, 14 * size, rows)
+    assert revise_target_advice(Advice("change the budget"), run, 14 * size, rows) == "change the budget"

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from rich.console import Console
 
 from harness.errors import UserError
-from harness.runner.evaluation.missed_target import advise_on_baseline, extrapolate_epochs, summarize_advice
+from harness.runner.evaluation.missed_target import advise_on_baseline, diagnose_run, extrapolate_epochs
 from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
 from harness.terminal.progress import Progress
@@ -105,7 +105,7 @@ def test_advice_names_no_setting_that_the_run_has():
     missed = {"target/reached": False, "target/metric": "eval/accuracy", "target/value": 0.9, "target/mode": "max"}
 
     def advise(rows, until_target):
-        return summarize_advice(missed, rows, run.algorithm, until_target)["target/advice"]
+        return diagnose_run(missed, rows, run.algorithm, until_target).text
 
     rising = list_accuracies(0.1, 0.4, 0.6, 0.7)
     assert "budget.until_target=true" in advise(rising, until_target=False)
