@@ -36,12 +36,14 @@ class Crossing:
         samples: the sample count at that position.
         noise_samples: by how many samples the curve's noise may have moved it; 0 if the curve is monotone.
         is_decided: whether the curve is long enough that further evaluations would not move the crossing.
+        deviation: the standard deviation of the evaluations around the fit, in the unit of the gaps.
     """
 
     position: float
     samples: float
     noise_samples: float = 0.0
     is_decided: bool = False
+    deviation: float = 0.0
 
 
 def find_crossing(samples: Sequence[float], gaps: Sequence[float]) -> Crossing | None:
@@ -99,11 +101,14 @@ def _cross_fit(samples: Sequence[float], gaps: Sequence[float]) -> Crossing | No
     following = bisect_left(samples, at, first_met, latest)
     spacing = samples[following] - samples[following - 1]
     position = following - (samples[following] - at) / spacing if spacing else following
-    return Crossing(position, at, _measure_noise(samples, gaps, fitted, middle))
+    noise_samples, deviation = _measure_noise(samples, gaps, fitted, middle)
+    return Crossing(position, at, noise_samples, deviation=deviation)
 
 
-def _measure_noise(samples: Sequence[float], gaps: Sequence[float], fitted: Sequence[float], reached: int) -> float:
-    """Return the samples in which the fit falls by one standard deviation of the evaluations around it.
+def _measure_noise(
+    samples: Sequence[float], gaps: Sequence[float], fitted: Sequence[float], reached: int
+) -> tuple[float, float]:
+    """Return the samples in which the fit falls by one standard deviation of the evaluations, and that deviation.
 
     Args:
         reached: the index at which the fit meets the target. The curve counts from half of its samples on.
@@ -111,6 +116,7 @@ def _measure_noise(samples: Sequence[float], gaps: Sequence[float], fitted: Sequ
     first = max(0, bisect_left(samples, samples[reached] / 2) - 1)
     distance = math.dist(gaps[first:], fitted[first:])
     if distance <= ROUNDING * gaps[0]:
-        return 0.0
+        return 0.0, 0.0
     freedom = max(1, len(fitted[first:]) - len(set(fitted[first:])))
-    return distance / math.sqrt(freedom) * (samples[-1] - samples[first]) / (fitted[first] - fitted[-1])
+    deviation = distance / math.sqrt(freedom)
+    return deviation * (samples[-1] - samples[first]) / (fitted[first] - fitted[-1]), deviation

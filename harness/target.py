@@ -9,7 +9,7 @@ initial model.
 import math
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from statistics import median_low
 from typing import Any, Literal, TypeVar
 
@@ -20,6 +20,9 @@ from harness.rules import Component
 LOSS = "train/loss"
 EXCHANGE = "time/exchange_s"  # a row has this key if its model is an average that the workers would still have to form
 ROUGH = 0.2  # a crossing is rough if the evaluations around it are further apart than this fraction of its samples
+NOISY = 0.35  # a target lies in the noise if that may have moved its crossing by this fraction of the samples
+CLEAR = 0.1  # a clearer target is crossed with at most this much noise
+CLEAR_DEVIATIONS = 4  # and it is this many standard deviations easier, so that it is clear with other seeds too
 COLLAPSED = 0.5  # a run has collapsed if most of its last evaluations miss the target by this part of the initial gap
 BLOWN_UP = 0.25  # a run has blown up if its last training loss exceeds the initial one by this fraction of it
 BLEW_UP = "run/blew_up"
@@ -27,9 +30,12 @@ GIVEN_UP = "run/given_up"
 STOPPED = "run/stopped"
 DECIDED = "target/decided"
 NOISE = "target/noise_frac"
+CLEARER = "target/clearer_value"
+BASELINE_NOISE = "speedup/baseline_noise_frac"
+BASELINE_CLEARER = "speedup/baseline_clearer_value"
 EARLIER_RULE = "target/earlier_rule"
 CROSSING_KEYS: tuple[str, ...] = ("target/time_s", "target/samples_per_s", "target/exchange_s", "target/sent_bytes")
-CROSSING_KEYS += (DECIDED, NOISE, EARLIER_RULE)
+CROSSING_KEYS += (DECIDED, NOISE, CLEARER, EARLIER_RULE)
 CROSSING_KEYS += ("target/uncertainty_frac", "stat/epochs_to_target", "stat/steps_to_target")
 KEYS: tuple[str, ...] = ("target/value", "target/metric", "target/mode", "target/reached", "target/lost")
 KEYS += ("target/advice", *CROSSING_KEYS)
@@ -124,7 +130,9 @@ class Target(Component):
         if crossing is None or (crossing.position > 0 and self.has_collapsed(in_order(rows, probes))):
             has_touched = any(self.gap(row) <= 0 for row in curve)
             return goal | {"target/reached": False} | ({"target/lost": True} if has_touched else {})
-        return goal | {"target/reached": True} | self._interpolate(curve, crossing, bool(probes))
+        entries = goal | {"target/reached": True} | self._interpolate(curve, crossing, bool(probes))
+        clearer = self._find_clearer_level(curve, crossing) if entries.get(NOISE, 0.0) >= NOISY else None
+        return entries if clearer is None else entries | {CLEARER: clearer}
 
     def is_confirmed(self, initial: _Row, probes: Sequence[_Row]) -> bool:
         """Return whether the probes so far have decided the crossing, so that later ones cannot move it."""
@@ -162,6 +170,20 @@ class Target(Component):
             entries["target/uncertainty_frac"] = spacing / at["progress/sample"] + entries[NOISE]
             entries["target/samples_per_s"] = at["progress/sample"] / time_s
         return entries
+
+    def _find_clearer_level(self, curve: Sequence[_Row], crossing: Crossing) -> float | None:
+        """Return the nearest round and easier level that a noisy curve crosses clearly; None if it has none."""
+        assert self.level is not None
+        distance = CLEAR_DEVIATIONS * crossing.deviation
+        while 0 < distance < self.gap(curve[0]):
+            decimals = -math.floor(math.log10(distance))
+            units = (self.level - distance if self.rises else self.level + distance) * 10**decimals
+            level = round((math.floor(units) if self.rises else math.ceil(units)) / 10**decimals, decimals)
+            easier = replace(self, value=level)._find_crossing(curve)
+            if easier and easier.position > 1 and easier.noise_samples <= CLEAR * easier.samples:
+                return level
+            distance *= 1.5
+        return None
 
     def _join(self, rows: Sequence[_Row], probes: Sequence[_Row]) -> list[_Row]:
         """Return the initial model, the probes, and the rows after them, with one evaluation per sample count."""

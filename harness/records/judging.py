@@ -8,13 +8,23 @@ from harness.crossing import DECIDING_GROWTH
 from harness.errors import UserError
 from harness.records.metrics import COMMON_KEYS, INTERVAL_KEYS, TIMING_KEYS, Row, Summary
 from harness.records.record import Record
-from harness.target import DECIDED, EARLIER_RULE, KEYS, NOISE, Target, drop_crossing, in_order
+from harness.target import (
+    BASELINE_CLEARER,
+    BASELINE_NOISE,
+    DECIDED,
+    EARLIER_RULE,
+    KEYS,
+    NOISE,
+    Target,
+    drop_crossing,
+    in_order,
+)
 
 # These keys of a summary depend on when its run reached the target.
 AT_TARGET = {"speedup/time_to_target", "stat/efficiency_ratio", "speedup/parallel_efficiency", "speedup/baseline_s"}
 AT_TARGET |= {"speedup/throughput", "speedup/throughput_over", "speedup/self", "speedup/self_over"}
 AT_TARGET |= {"speedup/cause", "speedup/command", "speedup/better_problem", "speedup/advice"}
-AT_TARGET |= {*COMMON_KEYS, *INTERVAL_KEYS, *TIMING_KEYS}
+AT_TARGET |= {*COMMON_KEYS, *INTERVAL_KEYS, *TIMING_KEYS, BASELINE_NOISE, BASELINE_CLEARER}
 
 _TIME = "target/time_s"
 _EPOCHS = "stat/epochs_to_target"

@@ -21,7 +21,7 @@ from harness.errors import require
 from harness.records.noise import Noise, estimate_curve_margin, estimate_margin
 from harness.records.time_scale import RECORD_AGE, get_factor, scale_times
 from harness.records.time_scale import TIMING_FACTOR as TIMING_FACTOR
-from harness.target import KEYS, Target
+from harness.target import BASELINE_CLEARER, BASELINE_NOISE, CLEARER, KEYS, NOISE, NOISY, Target
 
 if TYPE_CHECKING:
     from hardware.base import Execution, WorkerReport
@@ -215,6 +215,10 @@ def compare_at_target(summary: Mapping[str, Any], baseline: Mapping[str, Any]) -
         product = entries["speedup/throughput"] * entries["stat/efficiency_ratio"]
         assert math.isclose(entries["speedup/time_to_target"], product, rel_tol=1e-9), (entries, product)
         entries |= _estimate_intervals(entries, summary, baseline)
+        if baseline.get(NOISE, 0.0) >= NOISY:
+            entries[BASELINE_NOISE] = baseline[NOISE]
+        if CLEARER in baseline:
+            entries[BASELINE_CLEARER] = baseline[CLEARER]
     return entries
 
 

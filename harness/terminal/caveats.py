@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from harness.terminal.calls import TUNE, describe_call, is_python_caller
 from harness.terminal.doubts import explain_doubt
 from harness.terminal.guesses import describe_missing_tests, describe_unpriced_operators
+from harness.terminal.noisy_target import explain_noisy_target
 from harness.terminal.speedup import FAIR, describe_age
 
 CAVEATS = "run/caveats"
@@ -55,6 +56,7 @@ WARNING_KINDS = {
     "other": Kind(RESULTS),
 }
 _SHARED = "Other programs shared the cores of"
+_NOISY = "The target lies in the noise of training, so the time to it is largely luck."
 _BRIEF = "The baseline ran only briefly, which gives a throughput but no speedup to the target."
 _UNSOUND = "The simulation rests on a measurement that is missing, disturbed or in doubt."
 KINDS = WARNING_KINDS | {
@@ -66,6 +68,7 @@ KINDS = WARNING_KINDS | {
     "disturbed": Kind((TIME, SPEEDUP), "disturbed", "!", f"{_SHARED} a run, so the time is too long."),
     "disturbed_baseline": Kind((SPEEDUP,), "disturbed", "!", f"{_SHARED} the baseline, so the speedup is too large."),
     "doubt": Kind((SPEEDUP,), "doubt", "?"),
+    "noisy_target": Kind((TIME, SPEEDUP, EFFICIENCY), "noise", footnote=_NOISY),
     "measurement": Kind((TIME, SPEEDUP), footnote=_UNSOUND),
     "unpriced": Kind((TIME, SPEEDUP), "unpriced"),
     "slow_data": Kind((TIME, SPEEDUP), "data", footnote="The workers waited for data, which is part of the time."),
@@ -123,6 +126,7 @@ def _collect_caveats(summary: Mapping[str, Any]) -> list[Caveat]:
         Caveat("disturbed", _describe_disturbance(summary, "perf/disturbed_frac", "the run"), fix),
         Caveat("disturbed_baseline", disturbed_baseline, baseline_fix),
         Caveat("doubt", *explain_doubt(summary)),
+        Caveat("noisy_target", *explain_noisy_target(summary)),
         Caveat("measurement", summary.get("measured/warning", "")),
         Caveat("measurement", describe_missing_tests(summary)),
         Caveat("unpriced", describe_unpriced_operators(summary)),

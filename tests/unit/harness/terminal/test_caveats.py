@@ -26,7 +26,7 @@ def write_run_with_all_caveats(folder, extent):
     baseline = write_baseline(folder, "sgd", curve(2, rows=10), **disturbed)
     record = Record(write_trained(folder / "sweep/0", "ddp", curve(2, epoch_s=0.1, rows=10), baseline, **disturbed))
     summary = record.summary() | {"speedup/baseline_limit": "the baseline was cut", "data/advice": "workers waited"}
-    summary |= {"speedup/baseline_extent": extent}
+    summary |= {"speedup/baseline_extent": extent, "target/noise_frac": 0.9, "target/clearer_value": 0.6}
     summary |= {"measured/warning": "the step was not timed", "sim/unpriced_operators": {"unique": 1}}
     summary |= {"speedup/baseline_age_s": 9000, SPEED_CHANGE: "the speed changed", MACHINES: "there are two machines"}
     store_caveats_(summary, [Caveat(kind, f"a case of {kind.replace('_', ' ')}", "mend it") for kind in WARNING_KINDS])
