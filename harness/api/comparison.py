@@ -9,6 +9,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from harness.api.notebook import print_once
 from harness.compare.ranking.rows import Table, tables
 from harness.compare.reading.frames import make_frame, tabulate_evaluations, tabulate_runs
 from harness.compare.reading.naming import distinguished
@@ -23,6 +24,7 @@ from harness.compare.text.answer import answer
 from harness.compare.text.table import show, title
 from harness.compare.verdict.contests import KINDS, list_races
 from harness.errors import UserError, require
+from harness.terminal.calls import advise_python_caller
 from harness.terminal.console import Terminal
 
 if TYPE_CHECKING:
@@ -87,16 +89,19 @@ class Comparison:
         self._kept_alive = keeps_alive
 
     @cached_property
+    @advise_python_caller()
     def runs(self) -> pd.DataFrame:
         """A row for each run: its settings that vary, its seed, and its summary with the comparison's speedups."""
         return tabulate_runs(list_ranked_runs(self._tables))
 
     @cached_property
+    @advise_python_caller()
     def evaluations(self) -> pd.DataFrame:
         """A row for each evaluation of each run: the run's settings that vary, and the row of its history."""
         return tabulate_evaluations(list_ranked_runs(self._tables))
 
     @cached_property
+    @advise_python_caller()
     def winners(self) -> pd.DataFrame:
         """A row for each condition under which methods compete, with the `outcome`, the `winner` and its `lead`."""
         return tabulate_winners(self._tables)
@@ -107,6 +112,7 @@ class Comparison:
         return dict(self._runs[0].roles) | {"seed": "repetition"}
 
     @cached_property
+    @advise_python_caller()
     def figures(self) -> dict[str, go.Figure]:
         """Plotly figures by name, such as "loss_over_time". With several tables the names end in "_2" and so on."""
         from harness.compare.plots.catalogue import drawn  # noqa: PLC0415 - imports Plotly
@@ -119,11 +125,13 @@ class Comparison:
         return figures
 
     @cached_property
+    @advise_python_caller()
     def answers(self) -> dict[str, list[tuple[str, str]]]:
         """The conclusions at the top of each table, as (label, sentence) pairs, keyed by the table's title."""
         return {title(table): list(answer(table)) for table in self._tables}
 
     @cached_property
+    @advise_python_caller()
     def undecided(self) -> list[str]:
         """For each row that stopped too early to be ranked, the command or settings of a run that would rank it."""
         commands = []
@@ -132,18 +140,22 @@ class Comparison:
                 commands += [race.command or " ".join(race.settings) for race in list_races(table, kind)]
         return commands
 
+    @advise_python_caller()
     def to_dataframe(self) -> pd.DataFrame:
         """Return a row for each method under each condition, with the columns of `twinclock compare --csv`."""
         return make_frame(records(self._runs, self._metrics))
 
+    @advise_python_caller()
     def to_latex(self) -> str:
         """Return the means and intervals of the ranking as LaTeX tables, which need no package."""
         return write_latex(self._tables)
 
+    @advise_python_caller()
     def to_markdown(self) -> str:
         """Return the means and intervals of the ranking as Markdown tables."""
         return write_markdown(self._tables)
 
+    @advise_python_caller()
     def to_html(self) -> str:
         """Return the report of `twinclock compare --html`, one page that works offline."""
         from harness.compare.reports.report import html  # noqa: PLC0415 - imports Plotly
@@ -157,14 +169,16 @@ class Comparison:
                 figure.show()
 
     @cached_property
+    @advise_python_caller()
     def _tables(self) -> list[Table]:
         return tables(self._runs, self._metrics)
 
+    @advise_python_caller()
     def __repr__(self) -> str:
         text = io.StringIO()
         show(self._runs, self._skipped, Terminal(file=text, force_jupyter=False, force_terminal=False), self._metrics)
         return text.getvalue().strip()
 
     def _ipython_display_(self) -> None:
-        print(self)
+        print_once(self)
         self.show_figures("loss_over_time")

@@ -46,7 +46,7 @@ def as_settings(objects: Mapping[str, Any], folder: Path) -> list[str]:
             settings.append(f"problem.loss={each}")
             continue
         reader = "iterated" if isgeneratorfunction(each) else "loaded"
-        path = QuotedString(str(_written(name, each, folder)).replace("${", r"\${"), Quote.single).with_quotes()
+        path = QuotedString(str(write_object(name, each, folder)).replace("${", r"\${"), Quote.single).with_quotes()
         settings.append(f"++problem.{name}={{_target_:{__name__}.{reader},path:{path}}}")
     return settings
 
@@ -70,7 +70,8 @@ def usual_loss(outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
     return loss(outputs, targets)
 
 
-def _written(name: str, value: Any, folder: Path) -> Path:
+def write_object(name: str, value: Any, folder: Path) -> Path:
+    """Pickle the value of an argument into a file that is named by its content, and return that file."""
     aside = folder / f".{os.getpid()}.{id(value)}"
     try:
         folder.mkdir(parents=True, exist_ok=True)

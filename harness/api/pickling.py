@@ -1,5 +1,6 @@
 """Adapts cloudpickle: it writes parametrized modules, which torch refuses, and changes no class of the caller's."""
 
+import dataclasses
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -18,6 +19,8 @@ class Pickler(cloudpickle.Pickler):
 
     def reducer_override(self, obj: Any) -> Any:
         """Return how to rebuild a parametrized module. Other objects are left to cloudpickle."""
+        if obj is dataclasses.MISSING:  # a copy would count as the default of a dataclass's field
+            return getattr, (dataclasses, "MISSING")
         if not (isinstance(obj, nn.Module) and "parametrizations" in vars(obj).get("_modules", ())):
             return super().reducer_override(obj)
         original: Any = parametrize.type_before_parametrizations(obj)

@@ -21,8 +21,10 @@ from harness.errors import REMEDIES, TwinclockError, Unexpected, UserError, unwr
 from harness.settings.folders import CONF
 from harness.settings.invocation import Invocation
 from harness.settings.mistakes import MISTAKES, sentence
+from harness.terminal.calls import advise_python_caller
 
 
+@advise_python_caller()
 def main() -> None:
     """Do the run, the sweep or the tuning that the JSON of the first argument asks for."""
     end_quickly()

@@ -9,8 +9,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from harness.api.comparison import Comparison, compare
+from harness.api.notebook import print_once
 from harness.errors import UserError
 from harness.records.record import Record
+from harness.terminal.calls import advise_python_caller
 from harness.terminal.console import Terminal
 from harness.terminal.summary import show
 
@@ -85,6 +87,7 @@ class Result:
     def __fspath__(self) -> str:
         return str(self.folder)
 
+    @advise_python_caller()
     def __repr__(self) -> str:
         name = self.summary.get("run/name", self.folder.name)
         status = self.summary.get("run/status")
@@ -95,7 +98,7 @@ class Result:
         return text.getvalue().strip()
 
     def _ipython_display_(self) -> None:
-        print(self)
+        print_once(self)
         if self.summary.get("run/status") == "finished":
             self._alone.show_figures("loss_over_time")
 

@@ -3,10 +3,12 @@
 import codecs
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
 import sys
+import warnings
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -16,6 +18,7 @@ from typing import Any, NamedTuple
 
 from harness import errors
 from harness.api import forking
+from harness.api.notebook import note_printed
 from harness.api.result import Result
 from harness.environment import hash_seed
 from harness.errors import UserError, WorkerFailed, require
@@ -56,6 +59,7 @@ def run(
     quiet: bool = False,
     metrics: Mapping[str, Any] | None = None,
     test_collate_fn: Callable | None = None,
+    algorithm: Any = None,
 ) -> Result:
     """Do one run, as `twinclock run` does with the same settings, and return its summary, history and model.
 
@@ -69,18 +73,23 @@ def run(
         config_dir: a folder with options and modules of your own, as for --config-dir.
         quiet: whether to print nothing.
         metrics: maps names to functions of (outputs, targets), torchmetrics metrics, or functions of `sklearn.metrics`.
+        algorithm: a subclass of `Algorithm` or an instance of one, which needs no YAML file. It becomes an option
+            with the name of the class, and its fields become settings, such as "algorithm.period=4".
 
     Raises:
         UserError: for a setting or an object that cannot work.
         Diverged, WorkerFailed: if training fails. The run's folder has the rows up to then.
     """
     given = Objects(model, dataset, loss, test_dataset, collate_fn, test_collate_fn, metrics)._asdict()
-    arguments, temporary = make_arguments("twinclock.run", settings, given, config_dir)
-    return Result(Path(in_own_process("run", arguments, quiet)["folder"]), config_dir, temporary)
+    arguments, temporary = make_arguments("twinclock.run", settings, given, config_dir, algorithm)
+    result = Result(Path(in_own_process("run", arguments, quiet)["folder"]), config_dir, temporary)
+    if not quiet:
+        note_printed(result)
+    return result
 
 
 def make_arguments(
-    function: str, settings: Sequence[str], given: Mapping[str, Any], config_dir: str | Path | None
+    function: str, settings: Sequence[str], given: Mapping[str, Any], config_dir: str | Path | None, algorithm: Any
 ) -> tuple[list[str], _Temporary | None]:
     """Return the command line of a call, and with `tracking=none` the folder that has to live as long as its result.
 
@@ -100,10 +109,7 @@ def make_arguments(
             raise UserError("resume=last needs the files of a sweep, and tracking=none keeps none: use tracking=files")
         temporary = _Temporary()
         arguments += ["tracking=files", f"runs_dir={temporary.name}"]
-    arguments = with_objects(arguments, given)
-    if config_dir is not None:
-        arguments.append(f"--config-dir={config_dir}")
-    return arguments, temporary
+    return with_algorithm(with_objects(arguments, given), algorithm, config_dir), temporary
 
 
 def with_objects(settings: Sequence[str], given: Mapping[str, Any], runs_dir: str | None = None) -> list[str]:
@@ -114,8 +120,28 @@ def with_objects(settings: Sequence[str], given: Mapping[str, Any], runs_dir: st
 
     rule = "must be left out with model= and dataset=, which are the problem"
     require(_value(settings, "problem") in (None, "custom"), "problem", rule, _value(settings, "problem"))
-    folder = Path(runs_dir or _value(settings, "runs_dir") or "runs").expanduser().absolute() / "objects"
-    return [*as_settings(objects, folder), *settings]
+    return [*as_settings(objects, _find_objects_dir(settings, runs_dir)), *settings]
+
+
+def with_algorithm(
+    settings: Sequence[str], algorithm: Any, config_dir: str | Path | None, runs_dir: str | None = None
+) -> list[str]:
+    """Return the settings with --config-dir, and with the option of an algorithm that is given as an object."""
+    if algorithm is None:
+        return [*settings] if config_dir is None else [*settings, f"--config-dir={config_dir}"]
+    from harness.api.algorithm_option import find_class, write_option  # noqa: PLC0415 - imports torch
+
+    name = find_class(algorithm).__name__
+    options = _value(settings, "algorithm")
+    if options and name not in re.findall(r"\w+", options):
+        warnings.warn(f'algorithm={name} has no effect, since "algorithm={options}" chooses another one', stacklevel=2)
+    folder = write_option(algorithm, _find_objects_dir(settings, runs_dir), config_dir)
+    choice = [] if options else [f"algorithm={name}"]
+    return [*choice, *settings, f"--config-dir={folder}"]
+
+
+def _find_objects_dir(settings: Sequence[str], runs_dir: str | None) -> Path:
+    return Path(runs_dir or _value(settings, "runs_dir") or "runs").expanduser().absolute() / "objects"
 
 
 def _value(settings: Sequence[str], key: str) -> str | None:

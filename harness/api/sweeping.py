@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from harness.api.comparison import Comparison, compare
+from harness.api.notebook import note_printed
 from harness.api.running import Objects, in_own_process, make_arguments
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.journal import Ended
@@ -36,6 +37,7 @@ def sweep(
     quiet: bool = False,
     metrics: Mapping[str, Any] | None = None,
     test_collate_fn: Callable | None = None,
+    algorithm: Any = None,
 ) -> Comparison:
     """Run every combination of the values, as `twinclock run -m` does, and return the comparison of the finished jobs.
 
@@ -43,13 +45,14 @@ def sweep(
         settings: overrides, such as "seed=0,1,2". With "resume=last" or "resume=auto" they extend an earlier sweep.
         model, dataset, loss, test_dataset, collate_fn, test_collate_fn, config_dir, metrics: as for `twinclock.run`.
         quiet: whether to print nothing. Failed jobs then give a warning.
+        algorithm: as for `twinclock.run`. A setting such as "algorithm=ddp,Mine" compares it with other options.
 
     Raises:
         UserError: for a setting or an object that cannot work.
         Diverged, WorkerFailed: if no job has finished, and the first one has failed in its training.
     """
     given = Objects(model, dataset, loss, test_dataset, collate_fn, test_collate_fn, metrics)._asdict()
-    arguments, temporary = make_arguments("twinclock.sweep", settings, given, config_dir)
+    arguments, temporary = make_arguments("twinclock.sweep", settings, given, config_dir, algorithm)
     folder = Path(in_own_process("sweep", ["-m", *arguments], quiet)["folder"])
     jobs = sorted(journal.read(folder).values(), key=lambda job: job.number)
     failed = [job for job in jobs if job.status != "finished"]
@@ -58,7 +61,10 @@ def sweep(
     if failed and quiet:
         count = f"{len(failed)} of {len(jobs)} jobs in {folder} have failed, and the comparison lacks them"
         warnings.warn(f"{count}: {_describe_failure(failed[0])}", RuntimeWarning, stacklevel=2)
-    return compare(_KeptFolder(folder, temporary))
+    comparison = compare(_KeptFolder(folder, temporary))
+    if not quiet:
+        note_printed(comparison)
+    return comparison
 
 
 def _describe_failure(job: Ended) -> str:

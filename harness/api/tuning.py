@@ -5,8 +5,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from harness.api.running import Objects, in_own_process, with_objects
-from harness.errors import require
+from harness.api.running import Objects, in_own_process, with_algorithm, with_objects
+from harness.errors import UserError, require
 
 
 def tune(
@@ -24,6 +24,7 @@ def tune(
     metrics: Mapping[str, Any] | None = None,
     test_collate_fn: Callable | None = None,
     recipe: bool = False,
+    algorithm: Any = None,
 ) -> list[dict[str, Any]]:
     """Do what `twinclock tune` does with the same settings, and return the entries of its --json, best first.
 
@@ -35,6 +36,7 @@ def tune(
         model, dataset, loss, test_dataset, collate_fn, test_collate_fn: as for `twinclock.run`.
         config_dir, quiet, metrics: as for `twinclock.run`.
         recipe: whether to write a problem option with a recipe, as --recipe does.
+        algorithm: as for `twinclock.sweep`.
 
     Raises:
         UserError: for a setting or an object that cannot work.
@@ -48,14 +50,15 @@ def tune(
         flags.append(f"--seeds={seeds}")
     if jobs is not None:
         flags.append(f"--jobs={jobs}")
-    if config_dir is not None:
-        flags.append(f"--config-dir={config_dir}")
     if recipe:
+        if algorithm is not None:
+            raise UserError("recipe=True measures a problem with all_reduce, for all algorithms: leave out algorithm=")
         rule = "must be files or wandb for a recipe of model= and dataset=, whose option names their saved copies"
         require(model is None or "tracking=none" not in settings, "tracking", rule, "none")
         flags.append("--recipe")
     given = Objects(model, dataset, loss, test_dataset, collate_fn, test_collate_fn, metrics)._asdict()
     with TemporaryDirectory(prefix="twinclock-") as temporary:
-        arguments = with_objects(settings, given, temporary if "tracking=none" in settings else None)
+        runs_dir = temporary if "tracking=none" in settings else None
+        arguments = with_algorithm(with_objects(settings, given, runs_dir), algorithm, config_dir, runs_dir)
         entries: list[dict[str, Any]] = in_own_process("tuning", [*arguments, *flags], quiet)["entries"]
     return entries
