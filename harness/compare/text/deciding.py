@@ -7,6 +7,7 @@ from harness.compare.text.sentences import deciding_sentence, describe_wait
 from harness.compare.verdict.contests import KINDS, Contest, list_races, list_reported_contests
 from harness.compare.verdict.more_seeds import count_needed_seeds, plan_more_seeds
 from harness.environment.sizes import MOST_SEEDS
+from harness.terminal.calls import choose_wording
 
 COMMANDS = 3  # the most commands for longer runs per clock; the notes below the tables list the others
 
@@ -34,7 +35,8 @@ def _ask_for_seeds(contests: Sequence[Contest]) -> str:
         sentence = f"at least {num_seeds} seeds in all are needed"
     else:
         sentence = f"about {num_seeds} seeds in all are needed"
-    command, wait_s = plan_more_seeds(contests)
+    command, wait_s, settings = plan_more_seeds(contests)
+    command = command and choose_wording(command, "sweep", settings)
     sentence += describe_wait(wait_s)
     if contests[0].lines[0].cell.first_run.is_retargeted:
         sentence += ", and then name this target again"

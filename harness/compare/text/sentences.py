@@ -14,6 +14,7 @@ from harness.compare.verdict.judge import TIED
 from harness.compare.verdict.undecided import Undecided
 from harness.records.accuracy import signed
 from harness.target import NOISE
+from harness.terminal.calls import describe_call, is_python_caller
 from harness.terminal.caveats import TIME
 from harness.terminal.numbers import format_estimate, format_ratio
 from harness.terminal.summary import seconds, written
@@ -173,6 +174,8 @@ def deciding_sentence(race: Undecided) -> str:
     The sentence ends with a command to copy.
     """
     command = race.command
+    if command and is_python_caller():
+        command = f"for {described(race.line.cell)}, {describe_call('run', race.settings)}"
     if command:
         return f"run this{describe_wait(race.wait_s)}, and compare its folder too: {command}"
     return f"repeat {described(race.line.cell)} with {' '.join(race.settings)}"

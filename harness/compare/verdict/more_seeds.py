@@ -24,10 +24,15 @@ MOST_COMMANDS = 3  # runs that are no jobs of one sweep need a command for each 
 
 
 class MoreSeeds(NamedTuple):
-    """A command that adds seeds, or "" if it is unknown, and about how long its runs take one after the other."""
+    """A command that adds seeds, or "" if it is unknown, and about how long its runs take one after the other.
+
+    Args:
+        settings: the overrides by which the command differs from that of the runs.
+    """
 
     command: str = ""
     wait_s: float = 0.0
+    settings: Sequence[str] = ()
 
 
 def count_needed_seeds(contests: Sequence[Contest]) -> int:
@@ -50,12 +55,13 @@ def plan_more_seeds(contests: Sequence[Contest]) -> MoreSeeds:
         wait_s += max(0, num_seeds - _count_seeds(cell)) * fmean(durations_s[run.directory] for run in cell.runs)
     sweeps = {next(iter(find_sweep_folders([run])), None) for run in runs}
     folder = sweeps.pop() if len(sweeps) == 1 else None
-    extension = _extend_sweep(folder, runs, num_seeds) if folder else ""
-    if extension or len(cells) > MOST_COMMANDS or any(cell.machine == "torchrun" for cell in cells):
-        return MoreSeeds(extension, wait_s)
+    extension = _extend_sweep(folder, runs, num_seeds) if folder else MoreSeeds()
+    if extension.command or len(cells) > MOST_COMMANDS or any(cell.machine == "torchrun" for cell in cells):
+        return extension._replace(wait_s=wait_s)
     new_seeds = _choose_new_seeds({run.seed for run in runs}, num_seeds - fewest)
     commands = [command(cell, [], new_seeds) for cell in cells]
-    return MoreSeeds(" && ".join(commands) if all(commands) else "", wait_s)
+    seeds = f"seed={','.join(map(str, new_seeds))}"
+    return MoreSeeds(" && ".join(commands) if all(commands) else "", wait_s, [seeds])
 
 
 def _count_seeds(cell: Cell) -> int:
@@ -96,8 +102,8 @@ def _list_open_cells(contests: Sequence[Contest]) -> list[Cell]:
     return list(cells.values())
 
 
-def _extend_sweep(folder: Path, runs: Sequence[Run], num_seeds: int) -> str:
-    """Return a sweep's own command with more seeds for the settings of some runs; "" if it has saved none."""
+def _extend_sweep(folder: Path, runs: Sequence[Run], num_seeds: int) -> MoreSeeds:
+    """Return a sweep's own command with more seeds for the settings of some runs, if it has saved its command."""
     from harness.settings.arguments import is_override, of_hydra  # noqa: PLC0415 - imports Hydra
     from harness.settings.defaults import SWEEP_FILE  # noqa: PLC0415
     from harness.settings.folders import shown  # noqa: PLC0415
@@ -105,7 +111,7 @@ def _extend_sweep(folder: Path, runs: Sequence[Run], num_seeds: int) -> str:
 
     saved = SavedCommand.read(folder, SWEEP_FILE)
     if saved is None or not saved.arguments:
-        return ""
+        return MoreSeeds()
     overrides = []
     for argument in filter(is_override, saved.arguments):
         if not of_hydra(argument) and not argument.lstrip("+").startswith(("seed=", "runs_dir=", "resume=")):
@@ -117,12 +123,13 @@ def _extend_sweep(folder: Path, runs: Sequence[Run], num_seeds: int) -> str:
     values = ",".join(map(str, seeds))
     if len(seeds) > LISTED and seeds == list(range(len(seeds))):
         values = f"range({len(seeds)})"
-    overrides.append(f"seed={values}")
+    added = [f"seed={values}"]
     folders = {run.directory.absolute() for run in runs}
     numbers = [str(setting.number) for setting in settings if not folders.isdisjoint(setting.folders)]
     if 0 < len(numbers) < len(settings) and not _find_lacking_baselines(runs):
-        overrides.append(f"+hydra.sweeper.only_like=[{','.join(numbers)}]")
-    return f"{typed('run')} {shlex.join(['-m', *overrides, f'resume={shown(folder)}'])}"
+        added.append(f"+hydra.sweeper.only_like=[{','.join(numbers)}]")
+    added.append(f"resume={shown(folder)}")
+    return MoreSeeds(f"{typed('run')} {shlex.join(['-m', *overrides, *added])}", settings=added)
 
 
 class _Setting(NamedTuple):

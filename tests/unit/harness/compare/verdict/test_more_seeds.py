@@ -23,8 +23,9 @@ def write_sweep(folder, seeds, typed):
 
 def read_arguments(*folders):
     (command,) = twinclock.compare(*folders).winners["seeds_command"]
-    assert command in repr(twinclock.compare(*folders))
     words = shlex.split(command)
+    added = ", ".join(f'"{word}"' for word in words if word.startswith(("seed=", "+hydra.", "resume=")))
+    assert f"twinclock.sweep with the same arguments and {added}" in repr(twinclock.compare(*folders))
     return words[words.index("-m") :]
 
 

@@ -9,6 +9,7 @@ from commands import command
 from trained_runs import curve, keep_command, write_trained
 
 import twinclock
+from harness.commands.compare import compare, parser
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.runs import read_runs
 from harness.compare.verdict.decisions import choices, winner
@@ -24,12 +25,15 @@ def race(tmp_path, monkeypatch):
     return write_trained(tmp_path / "short", "diloco", curve(20, epoch_s=0.1))
 
 
-def test_every_output_says_undecided_and_shows_the_command_that_would_decide(race):
+def test_every_output_says_undecided_and_shows_the_command_that_would_decide(race, capsys):
     keep_command(race, "algorithm=diloco", "sweep=seeds", "seed=0", "replay=a", "+budget.seconds=1", "x=[1, 2]")
     comparison = twinclock.compare(race.parent)
     expected = f"twinclock run algorithm=diloco 'x=[1, 2]' seed=0 budget.epochs=null {DECIDING}"
     assert comparison.undecided == [expected]
-    assert all(expected in text for text in (repr(comparison), unescape(comparison.to_html())))
+    call = 'twinclock.run with the same arguments and "budget.epochs=null", "budget.seconds=4.8"'
+    assert all(call in text for text in (repr(comparison), unescape(comparison.to_html())))
+    compare(parser().parse_args([str(race.parent)]))
+    assert expected in capsys.readouterr().out
     assert "fastest simulated: undecided: ddp" in repr(comparison)
     table = comparison.to_dataframe()
     assert list(table["simulated_undecided"]) == [True, True] and table["simulated_deciding_command"][1] == expected
