@@ -24,6 +24,7 @@ from harness.errors import UserError
 from harness.records.time_scale import AWAITS_BASELINE
 from harness.runner.resume.lock import has_live_holder
 from harness.settings.folders import shown
+from harness.terminal.calls import is_python_caller
 from harness.terminal.commands import typed
 from harness.terminal.console import Terminal
 
@@ -89,7 +90,8 @@ def end_runs(paths: Sequence[str], console: Terminal, is_sweep: bool = False) ->
     show_briefly(runs, [folder for folder in skipped if folder.directory.resolve() not in reported], console)
     for sentence in rebase(runs, announces=not is_sweep):
         console.say(sentence)
-    console.say(f"details     {typed('compare')} {shlex.join(shown(Path(path)) for path in paths)}")
+    details = f"{typed('compare')} {shlex.join(shown(Path(path)) for path in paths)}"
+    console.say(f"details     {'print the result of twinclock.sweep' if is_python_caller() else details}")
     folder = Path(paths[0])
     # Any other folder may have a file of that name that is the user's, or a tuning's.
     if is_sweep or (len(paths) == 1 and (folder / journal.FILE).exists()):

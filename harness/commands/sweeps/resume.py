@@ -17,6 +17,7 @@ from harness.settings.arguments import is_override, of_hydra
 from harness.settings.defaults import SWEEP_FILE
 from harness.settings.folders import CONF, CONFIG_DIR, folders, shown
 from harness.settings.saved_command import SavedCommand
+from harness.terminal.calls import choose_wording
 from harness.terminal.commands import typed
 
 FILE = SWEEP_FILE
@@ -51,7 +52,8 @@ def extend(saved: SavedSweep, arguments: Sequence[str], jobs: Sequence[SavedJob]
 
 def how_to_continue(directory: Path) -> str:
     """Return a sentence with the command that continues a sweep."""
-    return f"to continue: {typed('run')} -m {shlex.quote(KEY + shown(directory))}"
+    resume = KEY + shown(directory)
+    return "to continue: " + choose_wording(f"{typed('run')} -m {shlex.quote(resume)}", "sweep", [resume])
 
 
 def how_to_end(directory: Path) -> str:

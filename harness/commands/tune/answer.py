@@ -36,6 +36,7 @@ from harness.runner.checks.streams import suggest_stream_length
 from harness.runner.program.timed_as import describe_sources
 from harness.settings.folders import shown
 from harness.target import is_rough
+from harness.terminal.calls import describe_call
 from harness.terminal.caveats import has_invalid_time, is_disturbed
 from harness.terminal.commands import typed
 from harness.tuning.trials import BATCH, RATE
@@ -224,6 +225,23 @@ class Contest:
 def command(winner: Winner, slurm_overrides: Sequence[str] = ()) -> str:
     """Return the command that repeats a winner's run with its first seed."""
     case = winner.row.case
+    folders = [f"--config-dir={shown(Path(case.config_dir))}"] if case.config_dir else []
+    arguments = [*folders, *merge_overrides(case.overrides, _list_winning_settings(winner))]
+    if slurm_overrides:
+        arguments = ["-m", *arguments, *slurm_overrides]
+    return f"{typed('run')} {shlex.join(arguments)}"
+
+
+def describe_repeating_call(winner: Winner) -> str:
+    """Return the call in Python that repeats a winner's run: the tuning's own, with one value for each setting."""
+    row = winner.row
+    of_row = ("algorithm=", "hardware=", "hardware.num_workers=")
+    chosen = [word for word in row.case.overrides if word in row.varied or word.startswith(of_row)]
+    return describe_call("run", merge_overrides(chosen, _list_winning_settings(winner)))
+
+
+def _list_winning_settings(winner: Winner) -> list[str]:
+    """Return the overrides that turn a row of a tuning into its winner's run with the first seed."""
     seed, *_ = winner.runs
     own = winner.row.setup.settings
     run = stop_at_target(winner.row.setup, seed, max(each.spent_epochs for each in winner.runs.values()))
@@ -232,11 +250,7 @@ def command(winner: Winner, slurm_overrides: Sequence[str] = ()) -> str:
     more.append(f"budget.epochs={run.epochs:g}")
     if run.settings.budget.until_target:
         more.append("budget.until_target=true")
-    folders = [f"--config-dir={shown(Path(case.config_dir))}"] if case.config_dir else []
-    arguments = [*folders, *merge_overrides(case.overrides, [*more, "baseline=tuned"])]
-    if slurm_overrides:
-        arguments = ["-m", *arguments, *slurm_overrides]
-    return f"{typed('run')} {shlex.join(arguments)}"
+    return [*more, "baseline=tuned"]
 
 
 def why_not(row: Measured) -> str:

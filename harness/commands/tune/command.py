@@ -12,7 +12,7 @@ from typing import Any
 
 from harness.commands.slurm.calls import JobLost
 from harness.commands.tune import lines, pool
-from harness.commands.tune.answer import Contest, Entry
+from harness.commands.tune.answer import Contest, Entry, describe_repeating_call
 from harness.commands.tune.cases import Case, Row, rows_of
 from harness.commands.tune.changed_files import check_files
 from harness.commands.tune.cluster import Cluster
@@ -43,6 +43,7 @@ from harness.runner.twin.measuring import add_own_steps
 from harness.settings.arguments import of_hydra
 from harness.settings.composing import composed, quoted
 from harness.settings.folders import shown
+from harness.terminal.calls import choose_wording, is_python_caller
 from harness.terminal.commands import select_slurm_overrides, typed
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
@@ -97,7 +98,9 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
             answers = _answers(rows, given, folder, Progress(console), cluster)
         except (KeyboardInterrupt, JobLost):
             if keeps:
-                console.say(f"to continue: {typed('tune')} {shlex.quote(f'resume={shown(folder)}')}")
+                resume = f"resume={shown(folder)}"
+                command = choose_wording(f"{typed('tune')} {shlex.quote(resume)}", "tune", [resume])
+                console.say(f"to continue: {command}")
             raise
         entries = [contest.entry(row) for contest, _ in answers for row in contest.rows]
         for contest, found in answers:
@@ -229,6 +232,8 @@ def _show(console: Terminal, contest: Contest, found: Sequence[Scaling]) -> None
     if predicted := lines.predictions(contest, found):
         parts.append(["predictions, which were neither tuned nor run:", *lines.aligned(predicted)])
     commands = [contest.entry(row)["command"] for row in contest.rows if row.winner.runs]
+    if is_python_caller():
+        commands = [describe_repeating_call(row.winner) for row in contest.rows if row.winner.runs]
     parts.append([f"{rank:>2}  {each}" for rank, each in enumerate(commands, 1)])
     for part in filter(None, parts):
         console.say("\n".join(["", *part]))
@@ -240,8 +245,10 @@ def _ask_for_seeds(console: Terminal, contests: Sequence[Contest], num_seeds: in
     if needed <= num_seeds:
         return
     command = f"repeat the command with --seeds {needed}"
-    if folder is not None:
-        command = f"{typed('tune')} {shlex.quote(f'resume={shown(folder)}')} --seeds {needed}"
+    resume = [] if folder is None else [f"resume={shown(folder)}"]
+    if resume:
+        command = f"{typed('tune')} {shlex.join(resume)} --seeds {needed}"
+    command = choose_wording(command, "tune", resume, f"seeds={needed}")
     console.say(f"\nto decide: about {needed} seeds in all are needed: {command}")
 
 

@@ -7,10 +7,11 @@ from pathlib import Path
 from harness.commands.tune.cases import WORKERS, Row
 from harness.commands.tune.study import grouped
 from harness.errors import UserError, require
-from harness.runner.advice.tune_command import format_recipe_command, has_constant_schedule
+from harness.runner.advice.tune_command import format_recipe_command, has_constant_schedule, list_recipe_settings
 from harness.runner.baselines.setups import make_matching_baseline
 from harness.runner.defaults.batch import averages_every_step
 from harness.runner.setup import Setup
+from harness.terminal.calls import describe_call, find_changes, is_python_caller
 from harness.tuning.critical_batch import FEWEST_BATCHES
 from harness.tuning.trials import BATCH
 
@@ -56,9 +57,14 @@ def format_batches(batches: Sequence[int]) -> str:
     return f"{BATCH}={','.join(map(str, batches))}"
 
 
-def format_command(row: Row) -> str:
-    """Return the command that measures a recipe for the problem of a row."""
-    return format_recipe_command(row.setup, [row.case.config_dir] if row.case.config_dir else [], row.case.hidden)
+def format_command(row: Row, added: Sequence[str] = ()) -> str:
+    """Return the command or the call in Python that measures a recipe for a row's problem, with added overrides."""
+    case = row.case
+    if is_python_caller():
+        changes = find_changes(case.overrides, [*list_recipe_settings(row.setup, case.hidden), *added])
+        return describe_call("tune", changes["settings"], changes["dropped"], "recipe=True")
+    command = format_recipe_command(row.setup, [case.config_dir] if case.config_dir else [], case.hidden)
+    return " ".join([command, *added])
 
 
 def is_large_batch_training(setup: Setup) -> bool:

@@ -69,4 +69,4 @@ def _describe_limit(findings: Findings) -> str:
         return ""
     batches = format_batches([largest // FACTOR or 1, largest, FACTOR * largest])
     limit = f"the recipe limits the global batch to {largest}, and a larger one would still save steps"
-    return f"{limit}; for many workers, measure it with {format_command(findings.best.winner.row)} {batches}"
+    return f"{limit}; for many workers, measure it with {format_command(findings.best.winner.row, [batches])}"
