@@ -5,8 +5,10 @@ with fake tensors, autocast or another dtype, under `torch.compile`, for a model
 a user's subclass. The pass is one node of autograd's graph, so DDP, FSDP and hooks on parameters work as usual.
 """
 
+import threading
 from abc import abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
@@ -20,6 +22,33 @@ from harness.environment.torch_private import _has_any_global_hook
 from harness.kernels.minibatch import are_passes_allowed
 from harness.problems.base import Problem
 from harness.problems.batch import Batch, Samples, rows_from_reader
+
+
+@dataclass
+class PassesTaken:
+    """How a worker has called the native pass. Autograd adds its bookkeeping to the time of every step."""
+
+    through_autograd: bool = False
+    directly: bool = False
+
+
+class _Thread(threading.local):
+    def __init__(self) -> None:
+        self.passes = PassesTaken()
+
+
+_thread = _Thread()
+
+
+@contextmanager
+def note_passes() -> Iterator[PassesTaken]:
+    """Yield a record of the native passes that the calling thread takes in the block."""
+    before = _thread.passes
+    _thread.passes = PassesTaken()
+    try:
+        yield _thread.passes
+    finally:
+        _thread.passes = before
 
 
 class NativePass(NamedTuple):
@@ -57,6 +86,7 @@ class NativeLoss(Problem):
         weights = self._native_weights(model, samples)
         if not weights:
             return self.torch_loss(model, samples)
+        _thread.passes.through_autograd = True
         run = partial(self._run_pass, samples)
         return _Pass.apply(run, partial(self.torch_loss, model, samples), *weights)
 
@@ -66,6 +96,7 @@ class NativeLoss(Problem):
         gradients = [each.grad for each in weights if _takes_gradient_directly(each)]
         if not weights or len(gradients) < len(weights):
             return False
+        _thread.passes.directly = True
         self._run_pass(samples, weights, gradients)
         increment_version(gradients)  # type: ignore[arg-type]
         return True

@@ -51,6 +51,7 @@ from harness.errors import UserError, require
 from harness.inspection.losses.graph import collect_warnings
 from harness.problems.base import Problem
 from harness.problems.batch import Samples, read_by
+from harness.problems.native_loss import PassesTaken, note_passes
 from harness.state.building import BuiltModels, keep_built_models
 from harness.state.kept_attributes import list_owners
 from harness.state.loss_state import LOSS_PATH, keep_rank_loss, use_rank_loss
@@ -315,6 +316,7 @@ class Worker:
             read_by(self.sampler._reader),
             send_calls_to(RankReceiver(self), is_rank=True),
             collect_warnings() as loss_warnings,
+            note_passes() as passes,
         ):
             if self.rank < self.num_workers:
                 algorithm.train(self, self.sampler._weigh(program.problem))
@@ -330,6 +332,15 @@ class Worker:
             self.measure("data/stream_samples", float(stream_samples))
         if loss_warnings:
             self.conclude(f"{LOSS_WARNING}{self.rank}", loss_warnings[0])
+        if self.rank == 0:
+            self._report_passes(passes)
+
+    def _report_passes(self, passes: PassesTaken) -> None:
+        """Record whether this worker has skipped autograd, if the problem has given it the choice."""
+        if passes.directly or self.program.algorithm.releases_gil(self.program.problem):
+            self.conclude("run/skips_autograd", True)
+        elif passes.through_autograd:
+            self.conclude("run/skips_autograd", False)
 
     def _serve_rows(self, problem: Problem) -> None:
         """Send rows to the workers, as a data server, until all of them have finished. The harness calls this."""
