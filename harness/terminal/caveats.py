@@ -13,8 +13,9 @@ from harness.terminal.speedup import describe_age
 
 CAVEATS = "run/caveats"
 WARNING = "run/warning"  # the text of all warnings, which is all that earlier releases have stored
-SPEED_CHANGE = "table/speed_change"  # a comparison gives its runs these two sentences, in memory only
+SPEED_CHANGE = "table/speed_change"  # a comparison gives its runs these three sentences, in memory only
 MACHINES = "table/machines"
+AUTOGRAD = "table/autograd"
 DISTURBED = 0.1  # a run is disturbed if a worker loses this fraction of its time to other programs
 TIME = "time"
 SPEEDUP = "speedup"
@@ -56,12 +57,14 @@ WARNING_KINDS = {
 _SHARED = "Other programs shared the cores of"
 _BRIEF = "The baseline ran only briefly, which gives a throughput but no speedup to the target."
 _UNSOUND = "The simulation rests on a measurement that is missing, disturbed or in doubt."
+_SKIP_AUTOGRAD = "a GradientAlgorithm skips it with FlatModel(self, problem, module, guard=False).backward(batch)"
 KINDS = WARNING_KINDS | {
     "short_baseline": Kind((SPEEDUP, EFFICIENCY), "baseline", footnote=_BRIEF),
     "no_baseline": Kind((SPEEDUP, EFFICIENCY), "baseline", footnote="The run has no baseline, and so no speedup."),
     "old_baseline": Kind((SPEEDUP,), "age"),
     "speed_change": Kind((TIME, SPEEDUP), "timings"),
     "machines": Kind((SPEEDUP, EFFICIENCY), "machines"),
+    "autograd": Kind((TIME, SPEEDUP), "autograd"),
     "disturbed": Kind((TIME, SPEEDUP), "disturbed", "!", f"{_SHARED} a run, so the time is too long."),
     "disturbed_baseline": Kind((SPEEDUP,), "disturbed", "!", f"{_SHARED} the baseline, so the speedup is too large."),
     "doubt": Kind((SPEEDUP,), "doubt", "?"),
@@ -110,6 +113,7 @@ def list_caveats(summary: Mapping[str, Any]) -> list[Caveat]:
         Caveat("old_baseline", describe_age(summary), "baseline=fresh times a new one"),
         Caveat("speed_change", summary.get(SPEED_CHANGE, ""), "repeat the runs in one sweep, with several seeds"),
         Caveat("machines", summary.get(MACHINES, "")),
+        Caveat("autograd", summary.get(AUTOGRAD, ""), _SKIP_AUTOGRAD),
         Caveat("disturbed", _describe_disturbance(summary, "perf/disturbed_frac", "the run"), fix),
         Caveat("disturbed_baseline", disturbed_baseline, baseline_fix),
         Caveat("doubt", *explain_doubt(summary)),

@@ -14,7 +14,16 @@ from harness.records.record import Record
 from harness.records.tracker import report_record
 from harness.records.tracking import WandB
 from harness.records.tracking.wandb_revisions import Revision
-from harness.terminal.caveats import KINDS, MACHINES, SPEED_CHANGE, WARNING_KINDS, Caveat, list_caveats, store_caveats_
+from harness.terminal.caveats import (
+    AUTOGRAD,
+    KINDS,
+    MACHINES,
+    SPEED_CHANGE,
+    WARNING_KINDS,
+    Caveat,
+    list_caveats,
+    store_caveats_,
+)
 from harness.terminal.console import Terminal
 from harness.terminal.summary import show
 
@@ -29,6 +38,7 @@ def write_run_with_all_caveats(folder, extent):
     summary |= {"speedup/baseline_extent": extent}
     summary |= {"measured/warning": "the step was not timed", "sim/unpriced_operators": {"unique": 1}}
     summary |= {"speedup/baseline_age_s": 9000, SPEED_CHANGE: "the speed changed", MACHINES: "there are two machines"}
+    summary |= {AUTOGRAD: "the gradients go through autograd"}
     store_caveats_(summary, [Caveat(kind, f"a case of {kind.replace('_', ' ')}", "mend it") for kind in WARNING_KINDS])
     record.finish(summary, "finished")
     return record
