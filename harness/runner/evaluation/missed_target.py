@@ -9,23 +9,16 @@ import math
 import re
 from collections.abc import Sequence
 from decimal import ROUND_CEILING, Context
-from statistics import correlation, linear_regression
 
 from algorithms.base import Algorithm
 from harness.records.metrics import Row, Summary
+from harness.records.trend import FEWEST, FURTHEST, RESERVE, Trend, extrapolate_epochs, judge_trend
 from harness.runner.evaluation.decayed_rate import describe_decayed_rate
 from harness.runner.evaluation.vanished_rate import describe_vanished_rate
 from harness.runner.setup import Setup
 from harness.runner.shard_sizes import blame_unequal_shards
 from harness.target import LOSS, STOPPED, Target
 from harness.terminal.numbers import round_to_digits
-
-FEWEST = 4  # the fewest rows to which a curve is fitted
-# A safety factor on the predicted epochs. It was enough for 97% of the recorded curves that were truncated to test it.
-RESERVE = 1.5
-FURTHEST = 10.0  # no fit is extrapolated beyond this multiple of the run's epochs
-STEADY = 0.8  # the loss falls steadily if a fit explains this fraction of the variance of log(loss)
-HUGE = 99.0  # a cap on log(epochs), far beyond any budget
 
 
 def summarize_advice(
@@ -124,15 +117,17 @@ def _describe_best_value(rows: Sequence[Row], target: Target) -> str:
 
 def advise_on_baseline(rows: Sequence[Row], target_loss: Target | float, is_tuned: bool = False) -> str:
     """Return a sentence that says that the baseline missed the target, and which settings would fix that."""
-    target = target_loss
-    if isinstance(target, Target):
-        if target.metric != LOSS:
-            best = _describe_best_value(rows, target)
-            tuning = "" if is_tuned else ", or set baseline=tuned"
-            return f"the baseline missed the target: its {best}: raise the budget{tuning}"
-        assert target.level is not None
-        target_loss = target.level
-    assert not isinstance(target_loss, Target)
+    target = target_loss if isinstance(target_loss, Target) else Target(target_loss)
+    if judge_trend(rows, target) == Trend.STALLED:
+        tuning = "" if is_tuned else "set baseline=tuned for a better learning rate, or "
+        best = _describe_best_value(rows, target)
+        return f"the baseline missed the target, and has stalled: its {best}: {tuning}set another {target.setting}"
+    if target.metric != LOSS:
+        best = _describe_best_value(rows, target)
+        tuning = "" if is_tuned else ", or set baseline=tuned"
+        return f"the baseline missed the target: its {best}: raise the budget{tuning}"
+    assert target.level is not None
+    target_loss = target.level
     curve = [(row["progress/epoch"], row["train/loss"]) for row in rows if "train/loss" in row]
     lowest = min(loss for _, loss in curve)
     half = [point for point in curve if point[0] >= curve[-1][0] / 2]
@@ -202,36 +197,3 @@ def format_epochs(epochs: float) -> str:
     digit = 10.0 ** (math.floor(math.log10(epochs)) - 1)
     multiple = math.ceil(round(epochs / digit, 9))  # a rounding error must not add one
     return f"{multiple * digit:g}"
-
-
-def extrapolate_epochs(curve: Sequence[tuple[float, float]], target_loss: float) -> float | None:
-    """Return the epochs needed to reach the target if the loss keeps its trend, including a safety factor.
-
-    Args:
-        curve: at least two (epochs, loss) pairs, with both values above 0.
-
-    Returns:
-        infinity if the loss falls too slowly to extrapolate; None if it does not fall steadily.
-
-    >>> halved = [(epoch, 2.0**-epoch) for epoch in range(4, 9)]  # the loss, in every epoch
-    >>> extrapolate_epochs(halved, target_loss=2.0**-10), extrapolate_epochs(halved, target_loss=2.0**-100)
-    (15.0, inf)
-    >>> extrapolate_epochs([(4, 0.5), (5, 0.6), (6, 0.5)], target_loss=0.1)
-    """
-    losses = [math.log(loss) for _, loss in curve]
-    last = curve[-1][0]
-    if min(losses) == max(losses):
-        return None
-    exponential = [epoch for epoch, _ in curve]
-    power = [math.log(epoch) for epoch, _ in curve]
-    law = min(exponential, power, key=lambda scale: correlation(scale, losses))
-    fit = correlation(law, losses)
-    line = linear_regression(law, losses)
-    if fit >= 0:
-        return None
-    meets = (math.log(target_loss) - line.intercept) / line.slope
-    needed = RESERVE * max(last, meets if law is exponential else math.exp(min(meets, HUGE)))
-    noise = 1 - fit**2
-    if needed <= last * FURTHEST and needed * noise <= last:
-        return needed
-    return math.inf if noise <= 1 - STEADY else None
