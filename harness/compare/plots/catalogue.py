@@ -24,7 +24,7 @@ from harness.compare.plots import (
     winners,
 )
 from harness.compare.plots.captions import describe_tuning, get_caption
-from harness.compare.plots.panels import has_panels, in_two_columns
+from harness.compare.plots.panels import can_share_legend, has_panels, in_two_columns
 from harness.compare.plots.style import mark_timed
 from harness.compare.ranking.lines import SPEEDUPS, TARGET, Line
 from harness.compare.ranking.rows import Table
@@ -172,7 +172,8 @@ def _name_setting(sweep: Sweep) -> str:
 def choose_overview(figures: Mapping[str, go.Figure]) -> list[str]:
     """Return the names of the figures that make the overview, given a table's figures in the order of `drawn`.
 
-    If the first figure has panels of its own, it is the overview.
+    If the first figure has panels of its own, it is the overview. A figure whose legend would repeat the algorithms of
+    the others under further names is left out.
     """
     first, *others = figures
     if has_panels(figures[first]):
@@ -181,7 +182,11 @@ def choose_overview(figures: Mapping[str, go.Figure]) -> list[str]:
     for name in others:
         if name != WINNERS.name and not has_panels(figures[name]) and figures[name].layout.width is None:
             fitting.append(name)
-    return [first, *fitting[: OVERVIEW - 1]]
+    chosen = [first]
+    for name in fitting[: OVERVIEW - 1]:
+        if all(can_share_legend(figures[earlier], figures[name]) for earlier in chosen):
+            chosen.append(name)
+    return chosen
 
 
 def overview(figures: Mapping[str, go.Figure]) -> go.Figure:

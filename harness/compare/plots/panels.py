@@ -77,6 +77,20 @@ def has_panels(figure: go.Figure) -> bool:
     return "xaxis2" in figure.layout
 
 
+def can_share_legend(first: go.Figure, second: go.Figure) -> bool:
+    """Return whether two figures call the lines of each algorithm by the same names.
+
+    Otherwise one legend would list an algorithm twice, as "local_sgd" and "local_sgd(period=4)" with the same colour.
+    """
+    traces = _share_legend([first.to_plotly_json()["data"], second.to_plotly_json()["data"]])
+    names_by_algorithm: dict[str, dict[str, set[str]]] = {}  # the entries of an algorithm, by the axis of their panel
+    for trace in traces:
+        algorithm = re.split("[(,]", trace["legendgroup"])[0]
+        names = names_by_algorithm.setdefault(algorithm, {"x": set(), "x2": set()})
+        names[trace["xaxis"]].add(trace["legendgroup"])
+    return all(names["x"] <= names["x2"] or names["x2"] <= names["x"] for names in names_by_algorithm.values())
+
+
 def _lay_out_grid(panels: Sequence[Plan], per_row: int, width: float) -> Plan:
     """Return figures as panels of this width, row by row, above one legend."""
     traces = _share_legend([panel["data"] for panel in panels])

@@ -1,16 +1,13 @@
 """Writes figures as files for papers. Kaleido draws all of them in one browser, without a network."""
 
-import asyncio
-import logging
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import ExitStack
 from pathlib import Path
 
 import plotly.graph_objects as go
 
-from harness.compare.plots.catalogue import Plot, choose_overview, drawn, overview
+from harness.compare.plots.catalogue import WINNERS, Plot, choose_overview, drawn, overview
 from harness.compare.plots.selection import left_out, omission
 from harness.compare.plots.style import WIDTH
 from harness.compare.ranking.rows import tables
@@ -18,6 +15,8 @@ from harness.compare.reading.run import Run
 from harness.compare.text.sentences import join_words
 from harness.environment.whole_files import replace_text, replace_whole
 from harness.errors import UserError
+from harness.terminal.console import Terminal
+from harness.terminal.progress import Progress
 
 SCALE = 3  # PNG pixels per pixel of the figure: about 300 dpi in a column of a paper
 
@@ -61,18 +60,19 @@ def write_drawn(problems: Iterable[tuple[str, Mapping[str, Captioned]]], folder:
         prefix = stem if seen[stem] == 1 else f"{stem}-{seen[stem]}"
         if figures:
             named[f"{prefix}-overview"] = _draw_overview(figures, prefix)
-        for name, captioned in figures.items():
-            named[f"{prefix}-{name}"] = captioned
+        for name in sorted(figures, key=lambda name: name != WINNERS.name):  # a report begins with that map
+            named[f"{prefix}-{name}"] = figures[name]
     folder.mkdir(parents=True, exist_ok=True)
     files = {}
     for name, (_, figure) in named.items():
         for suffix in ("pdf", "svg", "png"):
             files[folder / f"{name}.{suffix}"] = figure
-    save(files)
     captions = []
     for name, (reading, figure) in named.items():
         captions.append(_format_caption(name, reading, figure))
+    # The captions come first, so that an interrupt leaves no figure without one.
     replace_text(folder / "captions.txt", "\n".join(captions))
+    save(files)
 
 
 def _draw_overview(figures: Mapping[str, Captioned], prefix: str) -> Captioned:
@@ -112,31 +112,32 @@ def find_browser() -> str:
 
 
 def save(figures: Mapping[Path, go.Figure]) -> None:
-    """Write figures into files, whose suffixes decide the format.
+    """Write figures into files, whose suffixes decide the format. Each is written when it is ready, in this order.
 
     Raises:
         UserError: if Kaleido or a browser is missing.
     """
     browser = find_browser()  # check first, since a failed Kaleido leaves threads behind
-    import kaleido  # noqa: PLC0415 - an optional dependency
     from choreographer.browsers import BrowserFailedError  # noqa: PLC0415 - it comes with Kaleido
 
-    settings = {"path": browser, "mathjax": False}  # otherwise Kaleido would download MathJax
-    # Choreographer logs the browser's normal exit as an error.
-    logging.getLogger("choreographer").setLevel(logging.CRITICAL)
-    with ExitStack() as files:
-        requests = []
-        for path, figure in figures.items():
-            aside = files.enter_context(replace_whole(path))
-            requests.append({"fig": _drop_hidden_lines(figure), "path": aside, "opts": _choose_size(figure, path)})
-        try:
-            asyncio.run(kaleido.write_fig_from_object(requests, cancel_on_error=True, kopts=settings))
-        except BrowserFailedError as error:
-            raise UserError(f"{NEEDED}: {browser} does not start") from error
+    from harness.compare.reports.browser import open_browser  # noqa: PLC0415 - imports Kaleido, which is optional
+
+    progress = Progress(Terminal()).phase("figures", len(figures), of="files", rate="")
+    try:
+        with progress as update, open_browser(browser) as render:
+            update(0)
+            for number, (path, figure) in enumerate(figures.items(), start=1):
+                image = render(_drop_hidden_lines(figure), _choose_options(figure, path))
+                with replace_whole(path) as aside:
+                    aside.write_bytes(image)
+                update(number)
+    except BrowserFailedError as error:
+        raise UserError(f"{NEEDED}: {browser} does not start") from error
 
 
-def _choose_size(figure: go.Figure, path: Path) -> dict[str, float]:
-    return {"width": figure.layout.width or WIDTH, "scale": SCALE if path.suffix == ".png" else 1}
+def _choose_options(figure: go.Figure, path: Path) -> dict[str, str | float]:
+    scale = SCALE if path.suffix == ".png" else 1
+    return {"format": path.suffix.removeprefix("."), "width": figure.layout.width or WIDTH, "scale": scale}
 
 
 def _drop_hidden_lines(figure: go.Figure) -> go.Figure:

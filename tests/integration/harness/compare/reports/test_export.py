@@ -1,9 +1,13 @@
 """Figures as files for papers."""
 
+import signal
 import struct
+import subprocess
 import sys
+import time
 from xml.etree import ElementTree
 
+import psutil
 import pytest
 from studies import write_study
 
@@ -27,6 +31,28 @@ def test_one_browser_exports_both_bitmap_and_vector_figures(browser, tmp_path):
     width, _ = struct.unpack(">II", paths[1].read_bytes()[16:24])  # of a PNG
     assert width == 3 * 460
     assert paths[2].read_bytes().startswith(b"%PDF")
+
+
+@pytest.mark.slow
+def test_ctrl_c_keeps_the_finished_figures_and_leaves_no_browser(browser, tmp_path):
+    runs = write_study(tmp_path / "runs", ("all_reduce",), seeds=(0,), rows=3)
+    folder = tmp_path / "figures"
+    words = [sys.executable, "-m", "harness.commands.compare", runs, "--figures", folder]
+    with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            while process.poll() is None and not list(folder.glob("*-overview.png")):
+                time.sleep(0.05)
+            descendants = psutil.Process(process.pid).children(recursive=True)
+            process.send_signal(signal.SIGINT)
+            printed, errors = process.communicate(timeout=60)
+        finally:
+            process.kill()
+    assert (process.returncode, errors) == (130, "interrupted\n")
+    assert "figures: " in printed and " files, ended in " in printed
+    _, alive = psutil.wait_procs(descendants, timeout=10)
+    assert descendants and all(child.status() == psutil.STATUS_ZOMBIE for child in alive)
+    assert (folder / "logistic_regression-overview.pdf").read_bytes().startswith(b"%PDF")
+    assert (folder / "captions.txt").exists() and not list(folder.glob(".*"))
 
 
 def test_a_missing_export_dependency_is_reported_with_its_install_command(monkeypatch, tmp_path):

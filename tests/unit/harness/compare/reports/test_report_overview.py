@@ -6,6 +6,7 @@ import re
 from html import unescape
 
 import pytest
+from planted_sweeps import Study
 from trained_runs import curve, write_baseline, write_trained
 
 import twinclock
@@ -119,6 +120,19 @@ def test_the_first_panels_are_exported_as_one_figure_with_one_legend(sweep, monk
     assert {line.xaxis for line in figure.data} == {"x", "x2", "x3", "x4"}
     legend = [line.name for line in figure.data if line.showlegend]
     assert len(legend) == len({*legend}) and {*NEEDS, "real", "simulated", "baseline"} <= {*legend}
+
+
+@pytest.mark.parametrize("swept", [{"typed": {"period": 8}}, {"workers": 8}])
+def test_the_overview_lists_each_algorithm_once(swept, monkeypatch, tmp_path):
+    study = Study(tmp_path)
+    study.add("local", 0.5, typed={"period": 2} if "typed" in swept else None)
+    study.add("local", 0.4, **swept)
+    asked = {}
+    monkeypatch.setattr("harness.compare.reports.export.save", asked.update)
+    write_figures(read_runs([tmp_path])[0], tmp_path / "figures")
+    figure = asked[tmp_path / "figures/logistic_regression-overview.svg"]
+    assert [line.name for line in figure.data if line.showlegend] == ["local", "baseline"]
+    assert {line.xaxis for line in figure.data} == {"x", "x2", "x3"}
 
 
 def test_the_bar_of_a_single_run_has_the_interval_of_its_speedup(comparison):

@@ -1,0 +1,57 @@
+"""Runs the browser in which Kaleido draws, and closes it however the caller ends.
+
+Kaleido's event loop has a thread of its own. Ctrl-C then reaches only the caller, who is waiting for an image. Inside
+the loop it would break off the task that happens to run, and the others would wait for that one for ever.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
+from typing import Any
+
+import plotly.graph_objects as go
+from kaleido import Kaleido
+
+Render = Callable[[go.Figure, Mapping[str, Any]], bytes]  # takes a figure and Kaleido's options, and returns an image
+
+
+@contextmanager
+def open_browser(path: str) -> Iterator[Render]:
+    """Start the browser at this path, and yield the function that draws a figure in it.
+
+    Raises:
+        BrowserFailedError: if the browser does not start.
+    """
+    logging.getLogger("choreographer").setLevel(logging.CRITICAL)  # it logs the browser's normal exit as an error
+    opened: Future[tuple[Kaleido, asyncio.AbstractEventLoop]] = Future()
+    ended: Future[None] = Future()
+
+    def render(figure: go.Figure, options: Mapping[str, Any]) -> bytes:
+        browser, loop = opened.result()
+        image: bytes = asyncio.run_coroutine_threadsafe(browser.calc_fig(figure, dict(options)), loop).result()
+        return image
+
+    with ThreadPoolExecutor(1) as thread:
+        try:
+            thread.submit(asyncio.run, _keep_open(path, opened, ended))
+            opened.result()
+            yield render
+        finally:
+            ended.set_result(None)
+
+
+async def _keep_open(path: str, opened: Future[tuple[Kaleido, asyncio.AbstractEventLoop]], ended: Future[None]) -> None:
+    """Give `opened` the browser or the error of its start, and close the browser once `ended` is done."""
+    try:
+        browser = Kaleido(path=path, mathjax=False)  # otherwise Kaleido would download MathJax
+        try:
+            await browser.open()
+            opened.set_result((browser, asyncio.get_running_loop()))
+            await asyncio.wrap_future(ended)
+        finally:
+            await browser.close()  # unlike the end of an `async with`, this does not wait for the figure under way
+    except Exception as error:
+        if not opened.done():
+            opened.set_exception(error)
