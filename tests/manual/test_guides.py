@@ -84,6 +84,20 @@ def test_own_algorithm_runs_from_its_own_folder(tmp_path, line):
 
 
 @pytest.mark.slow
+def test_own_algorithm_ties_with_the_built_in_one_if_it_skips_autograd_and_else_has_a_caveat(tmp_path):
+    write_study(ALGORITHMS, tmp_path)
+    (line,) = shown(f"{ALGORITHMS}#Skip autograd")
+    words = arguments(line.replace(",direct", ",direct,my_local_sgd"), tmp_path)
+    outcome = command(*words, *QUICK, runs_dir=tmp_path / "runs")
+    assert outcome.returncode == 0, outcome.stderr
+    summaries = [json.loads(path.read_text()) for path in sorted(tmp_path.glob("runs/sweeps/*/*/summary.json"))]
+    assert [summary["run/skips_autograd"] for summary in summaries] == [True, True, False]
+    assert summaries[1]["train/loss"] == pytest.approx(summaries[0]["train/loss"], rel=1e-6)  # float32
+    assert re.search(r"(local_sgd and direct|direct and local_sgd) tie as the fastest", outcome.stdout)
+    assert "autograd: in the row of my_local_sgd, each step pays for autograd" in outcome.stdout
+
+
+@pytest.mark.slow
 def test_own_outer_algorithm_over_fsdp_is_diloco(tmp_path):
     assert 0 < write_study(COMPOSING, tmp_path)["my_study/my_diloco.py"] <= 32
     line, _ = (line for line in shown(COMPOSING) if "my_study" in line)

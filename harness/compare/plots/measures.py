@@ -51,8 +51,8 @@ class Measure:
 
 
 def measure_speedup(lines: Sequence[Line]) -> Measure | None:
-    """Return the speedup to the target or, without a baseline, the time to it. The latter needs a target."""
-    if any(line.common_speedups or "time_to_target" in line.speedups for line in lines):
+    """Return the speedup or, if no cell has one to compare, the time to the target. The latter needs a target."""
+    if _has_speedups(lines):
         axis = Axis(f"speedup{_mark_simulated(lines)}", log=True, suffix="x")
         read = partial(_read_speedup, name="time_to_target")
         meaning = captions.SPEEDUP.format(goal=_name_goal(lines))
@@ -84,9 +84,9 @@ def measure_throughput(lines: Sequence[Line]) -> Measure | None:
 
 
 def measure_efficiency(lines: Sequence[Line]) -> Measure | None:
-    """Return the statistical efficiency or, without a baseline, the epochs to the target."""
+    """Return the statistical efficiency or, if no cell has a speedup to compare, the epochs to the target."""
     read = partial(_read_speedup, name="statistical_efficiency")
-    if any(map(read, lines)):
+    if _has_speedups(lines) and any(map(read, lines)):
         axis = Axis("statistical efficiency", limits=(0, None))
         meaning = captions.EFFICIENCY.format(goal=_name_goal(lines))
         return Measure("Statistical efficiency", axis, read, baseline=1.0, meaning=meaning)
@@ -155,6 +155,18 @@ def measure_staleness(lines: Sequence[Line]) -> Measure | None:
         return None
     meaning = "Staleness is the number of updates between reading the weights and applying their gradient."
     return Measure("Staleness", Axis("mean staleness (updates)", limits=(0, None)), read, meaning=meaning)
+
+
+def _has_speedups(lines: Sequence[Line]) -> bool:
+    """Return whether some cells are best compared by their speedups.
+
+    If they have reached a target that their baseline has missed, their times say more. A speedup at the baseline's best
+    value is then taken early in their curves, and differs widely between seeds.
+    """
+    if any("time_to_target" in line.speedups for line in lines):
+        return True
+    has_times = any(line.key == TARGET and line.reach.reached for line in lines)
+    return not has_times and any(line.common_speedups for line in lines)
 
 
 def _name_goal(lines: Sequence[Line]) -> str:

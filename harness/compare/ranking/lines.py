@@ -10,7 +10,7 @@ from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.quantities import QUANTITIES, quantity, shares, value
 from harness.compare.grouping.statistics import Interval, Reach, widen_interval
 from harness.compare.reading.run import Run
-from harness.target import ROUGH, has_ended_too_soon, is_rough
+from harness.target import LOSS, ROUGH, has_ended_too_soon, is_rough
 from harness.terminal.caveats import Caveat, list_caveats
 
 TARGET = "target/time_s"
@@ -127,6 +127,14 @@ class Line:
             if run.target.metric in run.summary:
                 losses.append(run.summary[run.target.metric])
         if not losses:
+            return None
+        return fmean(losses)
+
+    @property
+    def final_loss(self) -> float | None:
+        """The mean final training loss in a table without a target; None in other tables, or if a run has none."""
+        losses = self.cell.values(LOSS)
+        if self.key != EPOCH or len(losses) < len(self.cell.runs):
             return None
         return fmean(losses)
 

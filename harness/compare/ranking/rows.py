@@ -17,6 +17,7 @@ from harness.compare.grouping.cells import Cell, cells
 from harness.compare.grouping.design import Design
 from harness.compare.grouping.quantities import period, step_samples, value
 from harness.compare.grouping.twins import Twins, twins
+from harness.compare.ranking.autograd import add_caveat_on_autograd
 from harness.compare.ranking.baselines import Baseline, shared
 from harness.compare.ranking.coverage import Nearest, nearest
 from harness.compare.ranking.errors import SPEEDUP_NAMES, Error, causes, error, errors, predicted, undisturbed
@@ -199,6 +200,7 @@ def _rank_problem(problem: str, key: str, runs: Sequence[Run]) -> Table:
     unit = ""
     if key in (TARGET, EPOCH):
         runs, baselines = shared(runs)
+        runs = add_caveat_on_autograd(runs)
     elif key in (STEP, SCRIPT_STEP):
         unit = _choose_unit_of_work(runs)
     return Table(problem, key, _make_rows(runs, key, unit), baselines=baselines, unit=unit)

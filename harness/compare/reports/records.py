@@ -21,7 +21,7 @@ Each twin has these keys, after `real_` or `simulated_`, and for each `--metric`
     hardware, rank, runs, runs_reached, runs_lost, runs_disturbed
     caveat_kinds, caveats (the kinds and the sentences of `run/caveats`, separated by "; ")
     time_s, missed_for_s, time_per_epoch_s, samples_per_s, tokens_per_s, batches_per_s, *_share, bytes, memory
-    time_to_target_speedup, throughput_speedup, statistical_efficiency
+    time_to_target_speedup, throughput_speedup, statistical_efficiency, final_loss (if there is no target)
     common_value, time_to_common_value_speedup, statistical_efficiency_at_common_value (if the target gives no speedup)
     baseline, baseline_settings_tried, baseline_is_tuned
     undecided (a run stopped too early; for the leader too), deciding_command, deciding_settings
@@ -265,6 +265,8 @@ def _list_results(line: Line) -> Iterator[tuple[str, Any]]:
         yield "bytes_to_target", sent_bytes
     if line.missed_s is not None:
         yield "missed_for_s", line.missed_s
+    if line.final_loss is not None:
+        yield "final_loss", line.final_loss
     for name, speedup in line.speedups.items():
         key = name if name == "statistical_efficiency" else f"{name}_speedup"
         yield from _flatten_interval(key, speedup)

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from harness.compare.grouping.quantities import SENT, average_bytes_to_target, measure_spread
 from harness.compare.grouping.statistics import Interval
-from harness.compare.ranking.lines import COMMON, RANKED_BY, SPEEDUPS, Line
+from harness.compare.ranking.lines import COMMON, EPOCH, RANKED_BY, SPEEDUPS, Line
 from harness.compare.ranking.rows import Table
 from harness.compare.reading.labels import format_value, list_common_settings
 from harness.compare.reports.footnotes import describe_baseline, list_row_notes, list_table_notes
@@ -21,6 +21,7 @@ from harness.compare.text.sentences import join_words
 from harness.compare.text.table import title
 from harness.compare.verdict.contests import KINDS, Contest, hold_contests
 from harness.compare.verdict.judge import TIED, UNDECIDED, WON
+from harness.target import LOSS
 from harness.terminal.numbers import BYTE_UNITS, TIME_UNITS, format_estimate, format_quantity, written
 
 ABOUT = "≈"
@@ -164,9 +165,16 @@ def _list_entries(table: Table, line: Line) -> dict[str, Entry]:
     entries["sent"] = Entry()
     if sent_bytes:
         entries["sent"] = Entry(format_quantity(sent_bytes, BYTE_UNITS), "", _count_seeds(line, SENT))
-    for key in table.metrics:
+    for key in _list_metrics(table):
         entries[key] = _format_metric(line, key)
     return entries
+
+
+def _list_metrics(table: Table) -> list[str]:
+    """Return the metrics whose final values a sheet has. Without a target, the training loss is one of them."""
+    if table.key == EPOCH and LOSS not in table.metrics:
+        return [LOSS, *table.metrics]
+    return list(table.metrics)
 
 
 def _count_seeds(line: Line, *keys: str) -> int:
@@ -266,7 +274,7 @@ def _explain_numbers(table: Table, kind: str, headers: Sequence[str]) -> list[st
         sentences.append("The speedup is the throughput speedup times the statistical efficiency.")
     if "sent" in headers:
         sentences.append("Sent is the arithmetic mean of the bytes that all workers sent until the target.")
-    metrics = [key for key in table.metrics if key in headers]
+    metrics = [key for key in _list_metrics(table) if key in headers]
     if metrics:
         deviation = " ± standard deviation" if any(len(line.cell.runs) > 1 for line in lines) else ""
         sentences.append(f"For {join_words(metrics)}, the table has the arithmetic mean{deviation} of the final value.")

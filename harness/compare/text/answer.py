@@ -10,6 +10,7 @@ from harness.compare.reading.run import REPETITION
 from harness.compare.reading.versions import CHANGED_FILES, PROBLEM_DATA
 from harness.compare.text.caveats import caveats
 from harness.compare.text.conclusion import conclude, conclude_clock, conclude_family, join_sentences
+from harness.compare.text.final_loss import describe_lowest_loss
 from harness.compare.text.limits import describe_limits
 from harness.compare.text.optimum import find_main_sweep
 from harness.compare.text.partners import described, name_algorithm, name_hardware
@@ -25,6 +26,7 @@ from harness.compare.text.sentences import (
     name_marks,
 )
 from harness.compare.text.simulator import judge_simulator, list_true_twins
+from harness.compare.text.standings import describe_stopped_baseline
 from harness.compare.verdict.contests import KINDS, hold_main_contest, list_map_contests
 from harness.compare.verdict.decisions import Winner, find_faster_baseline, winner
 from harness.compare.verdict.duels import has_baseline_stopped, judge_speedup
@@ -61,6 +63,9 @@ def summarize(table: Table) -> Iterator[tuple[str, str]]:
     else:
         for kind in KINDS:
             yield from _name_fastest(table, kind)
+            lowest_loss = describe_lowest_loss(table, kind)
+            if lowest_loss:
+                yield f"{kind} loss", lowest_loss
         if list_true_twins(table):
             yield "simulator", judge_simulator(table)
     across_tables = conclude_family(table)
@@ -207,7 +212,7 @@ def _describe_open_races(races: Sequence[Undecided]) -> str:
 def _describe_speedup(line: Line) -> str:
     speedup = line.speedups.get("time_to_target")
     if line.key == TARGET and has_baseline_stopped(line):
-        return "undecided against its baseline, which stopped earlier"
+        return f"undecided against its baseline, which {describe_stopped_baseline(line)}"
     if not speedup:
         return ""
     phrase = f"{describe_ratio(speedup)} as fast as its baseline"

@@ -18,6 +18,7 @@ from harness.compare.ranking.unnamed import find_unnamed_settings
 from harness.compare.reading.labels import drop_settings, drop_unit, find_shared_settings, format_value
 from harness.compare.reading.options import name_option, spell_label
 from harness.compare.reading.settings import ClassName
+from harness.compare.text.final_loss import format_final_loss
 from harness.compare.text.grids import lay_out_grid
 from harness.compare.text.partners import name_hardware
 from harness.compare.verdict.contests import KINDS, hold_contests, list_map_contests, list_races
@@ -28,6 +29,7 @@ from harness.terminal.summary import written
 
 HEADERS = {"compute": "comp\n%", "comm": "comm\n%", "idle": "idle\n%", "data": "data\n%", "other": "other\n%"}
 LOSS = "loss at\nthe end"  # the header of the column for runs that missed their target
+FINAL_LOSS = "final\nloss"  # the same in a table without a target, which keeps it on any terminal
 BATCH = "global\nbatch"
 PRODUCT = "speedup =\nthroughput x stat."
 REMARKS = "  "
@@ -177,6 +179,7 @@ def _format_line(
         "95%\ninterval": _format_interval(line.time, unit),
         REMARKS: _format_remarks(line, is_undecided),
         metric_header: _format_number(line.missed_loss),
+        FINAL_LOSS: format_final_loss(line),
         "error": _format_error_or_mark(row, line),
         ANOTHER.replace(" ", "\n"): _format_difference(row, line),
         "sim.\nrank": simulated_rank,

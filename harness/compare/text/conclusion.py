@@ -6,6 +6,7 @@
 | otherwise, a swept number | `optimum.py` |
 | neither | `standings.py` |
 
+Without a target, these sentences are about throughput, and one more names the lowest loss (`final_loss.py`).
 With both clocks, these sentences are about the real runs, and the last line says whether the simulator agrees.
 """
 
@@ -14,6 +15,7 @@ from collections.abc import Sequence
 from harness.compare.ranking.lines import EPOCH, STEP, TARGET
 from harness.compare.ranking.rows import Table
 from harness.compare.text.crossings import compare_methods, compare_with_baseline, describe_condition
+from harness.compare.text.final_loss import describe_lowest_loss
 from harness.compare.text.optimum import describe_optimum, describe_result, find_main_sweep
 from harness.compare.text.sentences import SEQUENTIAL, doubt_predictions
 from harness.compare.text.simulator import describe_order, describe_typical_error, list_true_twins
@@ -53,7 +55,7 @@ def conclude_clock(table: Table, kind: str, most: int = SENTENCES) -> list[str]:
     contests = list_reported_contests(table, kind) if table.key in (TARGET, EPOCH, STEP) else []
     if not any(contest.leader for contest in contests):
         return []
-    proviso = _describe_proviso(table, contests)
+    proviso = list(filter(None, [describe_lowest_loss(table, kind)])) + _describe_proviso(table, contests)
     room = most - len(proviso)
     sweep = find_main_sweep(table, kind)
     sentences = []

@@ -2,11 +2,15 @@
 
 from collections.abc import Iterator, Sequence
 
+from harness.compare.ranking.baselines import TUNED
+from harness.compare.ranking.lines import Line
 from harness.compare.ranking.rows import Table
 from harness.compare.text.sentences import deciding_sentence, describe_wait
 from harness.compare.verdict.contests import KINDS, Contest, list_races, list_reported_contests
+from harness.compare.verdict.duels import judge_stopped_baseline
 from harness.compare.verdict.more_seeds import count_needed_seeds, plan_more_seeds
 from harness.environment.sizes import MOST_SEEDS
+from harness.records.trend import Trend
 
 COMMANDS = 3  # the most commands for longer runs per clock; the notes below the tables list the others
 
@@ -19,7 +23,7 @@ def list_deciding_steps(ranked: Sequence[Table]) -> Iterator[str]:
             yield from map(deciding_sentence, list_races(table, kind)[:COMMANDS])
             # If another key decides, no run has held the target.
             contests += [contest for contest in list_reported_contests(table, kind) if contest.key == table.key]
-    yield from filter(None, [_ask_for_longer_baseline(contests), _ask_for_seeds(contests)])
+    yield from filter(None, [_ask_for_better_baseline(contests), _ask_for_seeds(contests)])
 
 
 def _ask_for_seeds(contests: Sequence[Contest]) -> str:
@@ -41,9 +45,24 @@ def _ask_for_seeds(contests: Sequence[Contest]) -> str:
     return f"{sentence}: {command}" if command else sentence
 
 
-def _ask_for_longer_baseline(contests: Sequence[Contest]) -> str:
+def _ask_for_better_baseline(contests: Sequence[Contest]) -> str:
     for contest in contests:
         if any(duel.rival is None and duel.verdict is None for duel in contest.result.duels):
-            fix = "repeat the runs with a larger budget, such as budget.epochs=null budget.until_target=true"
-            return f"the baseline stopped before the leader reached the target, so it has not lost: {fix}"
+            return _advise_on_baseline(contest.finishers[0])
     return ""
+
+
+def _advise_on_baseline(leader: Line) -> str:
+    """Return why the baseline of a leader has no time to the target, and what would give it one."""
+    trend = judge_stopped_baseline(leader)
+    if trend == Trend.PROMISING:
+        fix = "repeat the runs with a larger budget, such as budget.epochs=null budget.until_target=true"
+        return f"the baseline stopped before the leader reached the target, so it has not lost: {fix}"
+    target = leader.cell.first_run.target
+    fix = "repeat the runs with baseline=tuned, for a better learning rate"
+    if any(leader.cell.values(TUNED)):
+        fix = "choose an easier target with twinclock compare --target"
+    if trend == Trend.SLOW:
+        slow = f"the baseline's {target.metric} fell too slowly to say when it meets the target"
+        return f"{slow}: {fix}, or raise the budget"
+    return f"the baseline's {target.metric} did not improve steadily in the second half of its run: {fix}"

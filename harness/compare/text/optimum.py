@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from harness.compare.grouping.quantities import quantity, value
-from harness.compare.ranking.lines import STEP, TARGET, Line
+from harness.compare.ranking.lines import EPOCH, STEP, TARGET, Line
 from harness.compare.ranking.rows import Table
 from harness.compare.ranking.sweeps import Sweep, find_sweeps
 from harness.compare.text.sentences import (
@@ -17,7 +17,7 @@ from harness.compare.text.sentences import (
     join_clauses,
     name_marks,
 )
-from harness.compare.text.standings import describe_beaten, describe_failures
+from harness.compare.text.standings import describe_beaten, describe_failures, describe_stopped_baseline
 from harness.compare.verdict.contests import Contest, list_races
 from harness.compare.verdict.duels import THROUGHPUT, has_baseline_stopped, judge_speedup
 from harness.compare.verdict.judge import LOST, TIED
@@ -47,7 +47,9 @@ def describe_optimum(table: Table, contest: Contest, sweep: Sweep) -> list[str]:
     if tied and len(tied) == num_rivals:
         optimum = f"{_list_cells(contest.finishers, sweep)} tie, and the best has {result}"
     else:
-        verb = "leads" if undecided or contest.races else "does best"
+        verb = "is fastest" if contest.key == EPOCH else "does best"  # a short epoch may teach the model little
+        if undecided or contest.races:
+            verb = "leads"
         optimum = f"{sweep.find_series(best).subject} {verb}{_describe_place(best, sweep)}, with {result}"
         clauses = []
         if tied:
@@ -57,7 +59,9 @@ def describe_optimum(table: Table, contest: Contest, sweep: Sweep) -> list[str]:
         if clauses:
             optimum += f", but {', and '.join(clauses)}"
     name = partial(_list_cells, sweep=sweep)
-    lead = _describe_lead(contest) or describe_beaten(contest, name, "the best")
+    lead = _describe_lead(contest) or describe_beaten(
+        contest, name, "the fastest" if contest.key == EPOCH else "the best"
+    )
     baseline = _describe_baseline(table, best, contest.key)
     failures = join_clauses(describe_failures(contest, name))
     if contest.races:  # that matters most, since the leader may still lose
@@ -69,7 +73,7 @@ def _describe_baseline(table: Table, best: Line, key: str) -> str:
     """Return how the best cell stands against sequential training; "" if it wins, or has no baseline."""
     rival = SEQUENTIAL if key == TARGET else f"{SEQUENTIAL} in throughput"
     if key == TARGET and has_baseline_stopped(best):
-        return f"{SEQUENTIAL.capitalize()} stopped too early to be ranked"
+        return f"{SEQUENTIAL.capitalize()} {describe_stopped_baseline(best)}, so it is not ranked"
     verdict = judge_speedup(best, key)
     if verdict is None or verdict.wins:
         return ""

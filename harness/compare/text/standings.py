@@ -7,18 +7,20 @@ from itertools import pairwise
 from harness.compare.ranking.lines import TARGET, Line
 from harness.compare.text.sentences import ONE_WORKER, describe_ratios, join_clauses, join_words, name_marks
 from harness.compare.verdict.contests import Contest
-from harness.compare.verdict.duels import has_baseline_stopped, judge_lines, judge_speedup
+from harness.compare.verdict.duels import has_baseline_stopped, judge_lines, judge_speedup, judge_stopped_baseline
 from harness.compare.verdict.judge import LOST, TIED, UNDECIDED, WON
+from harness.records.trend import Trend
 from harness.terminal.caveats import SPEEDUP, TIME
 
 LONGEST_LIST = 80  # a list of names with more characters is cut short
+_ENDS = {Trend.PROMISING: "stopped too early", Trend.SLOW: "learned too slowly", Trend.STALLED: "stalled"}
 
 Name = Callable[[Sequence[Line]], str]  # returns the words for some cells
 
 
 def describe_standings(contest: Contest) -> list[str]:
     """Return up to three sentences on a contest that has a leader."""
-    name = partial(_name_cells, contest)
+    name = partial(name_cells, contest)
     front = [contest.finishers[0], *contest.tied]
     if len(contest.lines) == 1:
         return list(filter(None, [_describe_speedups(contest, front, name)]))
@@ -48,6 +50,11 @@ def describe_failures(contest: Contest, name: Name) -> list[str]:
             failure = "stopped too early to be ranked" if id(line) in stopped else _name_failure(line)
             lines_by_failure.setdefault(failure, []).append(line)
     return [f"{name(lines)} {failure}" for failure, lines in lines_by_failure.items()]
+
+
+def describe_stopped_baseline(line: Line) -> str:
+    """Return why the baseline of a cell ended without the target, as a predicate such as "stalled"."""
+    return _ENDS[judge_stopped_baseline(line)]
 
 
 def _name_failure(line: Line) -> str:
@@ -80,7 +87,7 @@ def _describe_front(contest: Contest, front: Sequence[Line], name: Name) -> str:
 def _describe_speedups(contest: Contest, front: Sequence[Line], name: Name, pronoun: str = "") -> str:
     """Return how the fastest cells compare with one worker; "" if they have no baseline."""
     if contest.key == TARGET and has_baseline_stopped(front[0]):
-        return f"{name(front[:1])} is undecided against {ONE_WORKER}, which stopped too early"
+        return f"{name(front[:1])} is undecided against {ONE_WORKER}, which {describe_stopped_baseline(front[0])}"
     verdicts = [(line, judge_speedup(line, contest.key)) for line in front]
     clauses = []
     for outcome in (WON, TIED, UNDECIDED, LOST):
@@ -107,7 +114,7 @@ def _qualify(lines: Sequence[Line], number: str) -> str:
     return f" ({', '.join(marks)})" if marks else ""
 
 
-def _name_cells(contest: Contest, lines: Sequence[Line]) -> str:
+def name_cells(contest: Contest, lines: Sequence[Line]) -> str:
     """Return the methods of some cells, with their conditions if the contest has several."""
     design = contest.design
     varied = []

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from functools import partial
+from statistics import median_low
 
 from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.quantities import by_seed, value
@@ -12,7 +13,9 @@ from harness.compare.ranking.references import ID
 from harness.compare.reading.run import Run
 from harness.compare.verdict.judge import LOST, UNDECIDED, Times, Verdict, judge
 from harness.compare.verdict.undecided import has_stopped_before
+from harness.errors import UserError
 from harness.records.noise import Noise
+from harness.records.trend import Trend, judge_trend
 from harness.target import is_rough
 
 THROUGHPUT = "perf/samples_per_s"
@@ -75,10 +78,26 @@ def has_baseline_stopped(line: Line) -> bool:
 
     A baseline that was only meant to give a throughput does not compete.
     """
+    return bool(_list_stopped_baselines(line))
+
+
+def judge_stopped_baseline(line: Line) -> Trend:
+    """Return what more epochs promise a cell's baseline that has stopped, by the median of its seeds."""
+    trends = []
+    for baseline in _list_stopped_baselines(line):
+        try:
+            trends.append(judge_trend(baseline.evaluations, baseline.target))
+        except UserError:  # a baseline whose folder is gone has no curve
+            trends.append(Trend.PROMISING)
+    return median_low(trends or [Trend.PROMISING])
+
+
+def _list_stopped_baselines(line: Line) -> list[Run]:
+    baselines = []
     for run in line.cell.runs if _has_sequential_baseline(line) else ():
         if run.baseline and LIMIT not in run.summary and has_stopped_before(run.baseline, run.summary[TARGET]):
-            return True
-    return False
+            baselines.append(run.baseline)
+    return baselines
 
 
 def collect_times(line: Line, key: str) -> Times:

@@ -11,11 +11,13 @@ from typing import NamedTuple
 from harness.compare.grouping.statistics import Interval
 from harness.compare.ranking.lines import Line
 from harness.compare.verdict.contests import Contest
-from harness.compare.verdict.duels import collect_times, judge_lines
+from harness.compare.verdict.duels import collect_times, judge_lines, judge_stopped_baseline
 from harness.compare.verdict.judge import LOST, WON, combine_outcomes
 from harness.compare.verdict.undecided import undecided
+from harness.records.trend import Trend
 
 STOPPED = "stopped"  # the outcome if a run stopped too early to have lost
+STALLED = "stalled"  # the same if that run is the baseline, and its curve does not lead to the target
 
 
 class Meeting(NamedTuple):
@@ -87,7 +89,8 @@ def meet_baseline(contest: Contest) -> Meeting:
         return Meeting(contest, STOPPED if result.has_stopped_rival else result.outcome, lead)
     for duel in result.duels:
         if duel.rival is None and duel.verdict is None:
-            return Meeting(contest, STOPPED)
+            is_promising = judge_stopped_baseline(contest.finishers[0]) == Trend.PROMISING
+            return Meeting(contest, STOPPED if is_promising else STALLED)
         if duel.rival is None and duel.verdict:
             return Meeting(contest, duel.verdict.reverse().outcome, duel.verdict.lead)
     return Meeting(contest, "")

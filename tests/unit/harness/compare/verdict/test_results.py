@@ -104,6 +104,34 @@ def test_a_baseline_that_missed_the_target_has_lost_only_if_it_had_as_much_time(
     assert ("the baseline stopped before the leader" in repr(comparison)) == (outcome == "undecided")
 
 
+@pytest.mark.parametrize("workers", [(2,), (2, 4)])
+@pytest.mark.parametrize("names", ["a", "ab"])
+def test_a_stalled_baseline_needs_tuning_and_leaves_times_to_draw(tmp_path, names, workers):
+    study = Study(tmp_path)
+    rows = curve(2, epoch_s=0.01, rows=20)
+    for number, row in enumerate(rows[1:]):
+        row["train/loss"] = 0.8 + 0.05 * (number % 3)
+    study.baselines[0] = write_baseline(tmp_path, "sgd", rows)
+    for count in workers:
+        for number, name in enumerate(names, start=1):
+            study.add(name, number / count, workers=count)
+    assert "stalled" in study.conclude()
+    text = repr(study.compare())
+    assert "did not improve steadily in the second half of its run: repeat the runs with baseline=tuned" in text
+    assert "too early" not in text and "larger budget" not in text
+    figures = study.compare().figures
+    assert figures["speedup_over_workers"].layout.title.text.startswith("Time to target")
+    assert figures["statistical_efficiency_over_workers"].layout.title.text.startswith("Epochs to the target")
+
+
+def test_a_baseline_that_falls_too_slowly_is_not_only_told_to_train_longer(tmp_path):
+    study = Study(tmp_path)
+    study.baselines[0] = write_baseline(tmp_path, "sgd", curve(1000, epoch_s=0.01))
+    study.add("a", 1.0)
+    assert study.conclude().endswith("which learned too slowly.")
+    assert "too slowly to say when it meets the target: repeat the runs with baseline=tuned" in repr(study.compare())
+
+
 def test_the_baseline_wins_a_condition_under_which_only_it_holds_the_target(tmp_path):
     study = Study(tmp_path)
     for name, epoch_s in (("a", 0.3), ("b", 0.6)):
