@@ -113,3 +113,10 @@ def test_advice_names_no_setting_that_the_run_has():
     assert "algorithm.learning_rate=" in advise(list_accuracies(0.1, 0.7, 0.1, 0.1), until_target=True)
     assert "baseline=tuned" in advise_on_baseline(rising, run.settings.target)
     assert "baseline=tuned" not in advise_on_baseline(rising, run.settings.target, is_tuned=True)
+
+
+def test_a_stalled_baseline_is_not_told_to_train_longer():
+    losses = [0.69, 0.74, 0.72, 0.71, 0.76, 0.69, 0.76, 0.71, 0.65, 0.73, 0.76]
+    rows = [{"progress/epoch": epoch, "train/loss": loss} for epoch, loss in enumerate(losses)]
+    advice = advise_on_baseline(rows, 0.45)
+    assert "has stalled" in advice and "baseline=tuned" in advice and "budget" not in advice
