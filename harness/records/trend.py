@@ -20,7 +20,7 @@ HUGE = 99.0  # a cap on log(epochs), far beyond any budget
 
 
 class Trend(IntEnum):
-    """What more epochs promise, from the most to the least."""
+    """A trend says how likely more epochs are to reach the target. The members go from likely to unlikely."""
 
     PROMISING = 0  # the curve leads to the target, or is too short to judge
     SLOW = 1  # the loss falls steadily, but too slowly to say when it meets the target

@@ -46,12 +46,25 @@ async def _keep_open(path: str, opened: Future[tuple[Kaleido, asyncio.AbstractEv
     """Give `opened` the browser or the error of its start, and close the browser once `ended` is done."""
     try:
         browser = Kaleido(path=path, mathjax=False)  # otherwise Kaleido would download MathJax
+        opening = asyncio.create_task(browser.open())
+        ending = asyncio.wrap_future(ended)
         try:
-            await browser.open()
-            opened.set_result((browser, asyncio.get_running_loop()))
-            await asyncio.wrap_future(ended)
+            await asyncio.wait([opening, ending], return_when=asyncio.FIRST_COMPLETED)
+            if opening.done():
+                opening.result()
+                opened.set_result((browser, asyncio.get_running_loop()))
+                await ending
         finally:
+            await _abandon_start(browser, opening)
             await browser.close()  # unlike the end of an `async with`, this does not wait for the figure under way
     except Exception as error:
         if not opened.done():
             opened.set_exception(error)
+
+
+async def _abandon_start(browser: Kaleido, opening: asyncio.Task[None]) -> None:
+    """Cancel a start that is under way, but only once the browser has a process that `close` can end."""
+    while not (opening.done() or hasattr(browser, "subprocess")):
+        await asyncio.sleep(0.01)
+    opening.cancel()
+    await asyncio.gather(opening, return_exceptions=True)
