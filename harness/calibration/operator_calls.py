@@ -102,10 +102,14 @@ class Repeating(Algorithm):
                 worker.measure(f"{case} on {worker.rank}", mean_s)
 
 
-def seconds(passes: Sequence[Pass]) -> dict[str, float]:
-    """Return the mean seconds of each call, on the slower of two workers that compute at the same time."""
-    found = twins.measured(twins.real(2), Repeating(1.0, 1), twins.small_network(0, 1))
-    workers = [{case: found[f"{case} on {rank}_mean"] for calls in passes for case in calls} for rank in range(2)]
+def seconds(passes: Sequence[Pass], num_workers: int = 2) -> dict[str, float]:
+    """Return the mean seconds of each call, on the slowest of some workers that compute at the same time.
+
+    Each worker needs a core of its own. Two workers on one core would double all times.
+    """
+    metrics = twins.measured(twins.real(num_workers), Repeating(1.0, 1), twins.small_network(0, 1))
+    cases = [case for calls in passes for case in calls]
+    workers = [{case: metrics[f"{case} on {rank}_mean"] for case in cases} for rank in range(num_workers)]
     return max(workers, key=lambda times: sum(times.values()))
 
 

@@ -148,7 +148,8 @@ class Rounds:
     def _round(self, between: Callable[[], None]) -> dict[str, float]:
         chosen = self._chosen
         is_whole = not (self._is_quick and self.times)
-        times = self._measured("operators", _operator_times) if parts.STEPS in chosen and is_whole else {}
+        time_operators = partial(_operator_times, min(2, self._cores))
+        times = self._measured("operators", time_operators) if parts.STEPS in chosen and is_whole else {}
         between()
         exchanging = {(transport, crew) for transport, crews in self._crews.items() for crew in crews}
         stepping = {(self._transport, 2)} if chosen & {*steps.PHASES} else set()
@@ -185,9 +186,9 @@ def _kernels(cpu: int) -> list[Constant]:
     return _kernel_passes(cpu)()
 
 
-def _operator_times() -> dict[str, float]:
+def _operator_times(num_workers: int) -> dict[str, float]:
     start_fork_server([__name__])  # otherwise every worker of every round would import the measurements
-    return operator_calls.seconds(_passes())
+    return operator_calls.seconds(_passes(), num_workers)
 
 
 def _operator_costs(rounds: Sequence[Seconds], compute: Roofline) -> Iterator[Constant]:
