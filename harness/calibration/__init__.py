@@ -7,6 +7,7 @@ step_timer.py      the algorithms that time a run's own step (harness/runner/twi
 step_slices.py     lets several such steps take turns on real cores
 step_probe.py      the probe of torch's speed, which the loops time between their blocks
 everything.py      measures all parts in about three minutes, or some of them in half a minute
+cluster.py         calibrates a cluster: link.py measures between two hosts, and cluster_files.py writes the hardware
 rounds.py          one round of all measurements that are repeated, and the order of the fits
 deadlines.py       gives each measurement a deadline, in the process of measuring_process.py
 memory.py          caches, sockets and locks, on two cores at a time, with the compiled loops of probes.py

@@ -80,12 +80,17 @@ class Calibration:
         return found
 
 
-def calibrate(progress: Progress, show: Callable[[Constant], None] = lambda constant: None) -> list[Constant]:
+def calibrate(
+    progress: Progress,
+    show: Callable[[Constant], None] = lambda constant: None,
+    chosen: Set[str] = frozenset(parts.ALL),
+) -> list[Constant]:
     """Measure everything, and write it to the file that `hardware=sim_here` reads.
 
     Args:
         progress: shows the progress.
         show: a callback that gets each constant.
+        chosen: the parts to measure.
 
     Raises:
         UserError: if that file cannot be written or this system cannot be measured, before anything is measured.
@@ -99,7 +104,7 @@ def calibrate(progress: Progress, show: Callable[[Constant], None] = lambda cons
         progress.phase("calibrating this machine", 100, of="%", rate="") as update,
     ):
         update(0)
-        calibration = Calibration(deadlines)
+        calibration = Calibration(deadlines, chosen)
         rounds = calibration.rounds
         while not rounds.is_over and (len(rounds.times) < LEAST_ROUNDS or time.monotonic() < begin_s + MEASURING_S):
             update(min(99, int(100 * (time.monotonic() - begin_s) / (MEASURING_S + FITTING_S))))

@@ -64,6 +64,8 @@ UNITS = {  # the comment for each constant that `hardware=sim_here` needs
     "host_bytes_per_s": "bytes/s of all cores together",
     "latency_s": "s from worker to worker",
     "bandwidth_bytes_per_s": "bytes/s of a worker, in each direction",
+    "inside_latency_s": "s between two workers of one host",
+    "inside_bandwidth_bytes_per_s": "bytes/s between two workers of one host",
     "call_s": "s in which a rank's core begins a collective, a send or a receive",
     "skew": "fraction of its compute time for which a rank waits at the next collective, as cores differ in speed",
     "after_computing_s": "extra s of a collective or send/recv on a rank that has computed since its last one",
@@ -122,7 +124,7 @@ def write(folder: Path, name: str, machine: str, found: Sequence[Constant]) -> l
         "attention_efficiency: 1.0  # assumed: as matmuls",
     ]
     groups = {"memory": memory, "compute": core}
-    return [_put(folder / "hardware" / group / f"{name}.yaml", lines) for group, lines in groups.items()]
+    return [write_lines(folder / "hardware" / group / f"{name}.yaml", lines) for group, lines in groups.items()]
 
 
 def write_all(path: Path, machine: str, found: Sequence[Constant], more: Sequence[str] = ()) -> None:
@@ -135,16 +137,25 @@ def write_all(path: Path, machine: str, found: Sequence[Constant], more: Sequenc
     Raises:
         UserError: if the file cannot be written; an existing file is then unchanged.
     """
+    lines = [f"# Everything that decides how long a run takes on {machine}", *_indent_lines(_nest_lines(found))]
+    partial = write_lines(path.with_suffix(".partial"), [*lines, *more], VARIABLE)
+    partial.replace(path)
+
+
+def format_group(group: str, constants: Sequence[Constant]) -> list[str]:
+    """Return the indented YAML of those constants that belong to a group, such as "network"."""
+    return [f"  {line}" for line in _indent_lines(_nest_lines(constants)[group])]
+
+
+def _nest_lines(constants: Sequence[Constant]) -> dict[str, Any]:
     groups: dict[str, Any] = {}
-    for constant in found:
+    for constant in constants:
         *parents, key = full_name(constant.name).split(".")
         node = groups
         for parent in parents:
             node = node.setdefault(parent, {})
         node[key] = _line(constant, _find_unit(full_name(constant.name)), key)
-    lines = [f"# Everything that decides how long a run takes on {machine}", *_indent_lines(groups)]
-    partial = _put(path.with_suffix(".partial"), [*lines, *more], VARIABLE)
-    partial.replace(path)
+    return groups
 
 
 def _indent_lines(node: Mapping[str, Any]) -> Iterator[str]:
@@ -218,7 +229,7 @@ def check_folder(folder: Path, field: str = "--output") -> None:
     Raises:
         UserError: if the folder is not writable. The message names the option and the folder.
     """
-    _put(folder / ".probe", [], field).unlink()
+    write_lines(folder / ".probe", [], field).unlink()
 
 
 def check_stored_path(path: Path) -> None:
@@ -254,7 +265,8 @@ def _text(value: float | bool) -> str:
     return str(value) if isinstance(value, int) else f"{value:.3e}"
 
 
-def _put(path: Path, lines: Sequence[str], field: str = "--output") -> Path:
+def write_lines(path: Path, lines: Sequence[str], field: str = "--output") -> Path:
+    """Write a file, and return its path. An error names the option `field`."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text("\n".join(lines) + "\n")

@@ -40,7 +40,7 @@ def cases(
     Args:
         stepping: the loop that runs between exchanges; None for the steps of a small model.
     """
-    stepping = stepping or _small_steps()
+    stepping = stepping or make_small_steps()
     found = step_cases(num_workers, stepping) if "swap" in kinds else {}
     for kind in kinds:
         for size_bytes, num_steps in _variants(kind, num_workers):
@@ -53,10 +53,11 @@ def cases(
 
 def step_cases(num_workers: int, stepping: loops.Loop | None = None) -> dict[str, loops.Loop]:
     """Return the benchmark loops that only take steps, without communication."""
-    return {f"steps among {num_workers}, {number}": stepping or _small_steps() for number in range(3)}
+    return {f"steps among {num_workers}, {number}": stepping or make_small_steps() for number in range(3)}
 
 
-def _small_steps() -> loops.Loop:
+def make_small_steps() -> loops.Loop:
+    """Return the loop that takes the steps of a small model."""
     return partial(step_kinds.loop, step_kinds.whole, twins.small_network(1, steps.UNITS))
 
 
@@ -82,18 +83,26 @@ def fitted(
         def simulated(costs: Mapping[str, float]) -> Seconds:
             machines = {crew: replace(_twin(crew, {**known, **costs}, transport), cores=cores) for crew in crews}
             found = (
-                loops.seconds(twin, cases(crew, kinds, _batches), loops.STATELESS) for crew, twin in machines.items()
+                loops.seconds(twin, cases(crew, kinds, draw_batches), loops.STATELESS)
+                for crew, twin in machines.items()
             )
             return {case: seconds for each in found for case, seconds in each.items()}
 
         return loops.fitted(rounds, simulated, guess, most=dict.fromkeys(SHARES, 1.0), passes=passes)
 
     common = fit(COMMON, GUESS | _own("all_reduce"), {}, loops.PASSES)
-    for each in common.described():
-        if each.name != STEP:
-            yield replace(each, name=BANDWIDTH, value=_rate(each.value)) if each.name == BYTE else each
+    yield from describe_costs(common)
     for kind in OTHERS:
         yield from fit([kind], _own(kind), common.constants, passes=1).described()
+
+
+def describe_costs(fit: Fit) -> Iterator[Constant]:
+    """Yield the constants of a fit as hardware has them, without those that only the fit uses."""
+    for constant in fit.described():
+        if constant.name == BYTE:
+            yield replace(constant, name=BANDWIDTH, value=_rate(constant.value))
+        elif constant.name != STEP:
+            yield constant
 
 
 def _own(kind: str) -> dict[str, float]:
@@ -104,10 +113,14 @@ def _own(kind: str) -> dict[str, float]:
 
 
 def _twin(num_workers: int, costs: Mapping[str, float], transport: Transport) -> Simulated:
-    """Return a simulated machine that charges a real step's time per batch, so that a fit need not compute steps."""
+    return apply_costs(twins.simulated(num_workers, twins.FREE, transport), costs)
+
+
+def apply_costs(machine: Simulated, costs: Mapping[str, float]) -> Simulated:
+    """Return a machine with a fit's costs. It charges a step's time per batch, so that a fit need not compute steps."""
     own = dict(costs)
     own |= {BANDWIDTH: _rate(own.pop(BYTE)), "seconds_per_sample": own.pop(STEP) / loops.BATCH}
-    return twins.changed(twins.simulated(num_workers, twins.FREE, transport), own)
+    return twins.changed(machine, own)
 
 
 def _rate(byte_s: float) -> float:
@@ -115,6 +128,6 @@ def _rate(byte_s: float) -> float:
     return 1 / max(byte_s, NOTHING * GUESS[BYTE])
 
 
-def _batches(bench: loops.Bench) -> loops.Turn:
+def draw_batches(bench: loops.Bench) -> loops.Turn:
     """Prepare a loop that only draws batches. It reads the clock, which charges each batch's simulated time."""
     return partial(bench.take, lambda batch: bench.worker.clock.now())

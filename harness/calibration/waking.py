@@ -1,6 +1,5 @@
 """Measures how long workers take to start, to warm up, to leave a barrier, and to answer in the background."""
 
-import os
 import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -18,7 +17,7 @@ from hardware.real.transport.choice import Transport
 from harness.calibration import loops, step_kinds, steps, twins
 from harness.calibration.constant import Constant
 from harness.core.worker import Worker
-from harness.environment.system import is_linux
+from harness.environment.system import leave_real_time_policy
 from harness.problems.base import Problem
 
 MEETINGS = 50
@@ -53,9 +52,7 @@ class Answers(Algorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        # Under `chrt` a computing worker would never give up its core.
-        if is_linux() and os.sched_getscheduler(0) in (os.SCHED_FIFO, os.SCHED_RR):
-            os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
+        leave_real_time_policy()  # otherwise a computing worker would never give up its core
         number = torch.zeros(1)
         answered = threading.Event()
         compute = partial(step_kinds.whole(worker, problem), torch.arange(loops.BATCH))

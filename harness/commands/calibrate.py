@@ -1,4 +1,4 @@
-"""twinclock calibrate: measure this machine, for the simulator."""
+"""twinclock calibrate: measure this machine or a cluster, for the simulator."""
 
 import argparse
 import datetime
@@ -10,28 +10,35 @@ from functools import partial
 from pathlib import Path
 
 from harness.calibration.constant import Constant, warning
+from harness.commands.calibrate_cluster import run_cluster_calibration
 from harness.environment.devices import hide_devices
 from harness.errors import TwinclockError, require
 from harness.records import stored_calibration
 from harness.terminal.commands import typed
 
 DESCRIPTION = """\
-Measure this machine, so that the simulator can predict it.
+Measure this machine or a cluster, so that the simulator can predict it.
 
 everything  all that decides the time of a run, in about three minutes: caches, locks, native kernels, torch's
             operators, and gloo's messages between workers. hardware=sim_here uses it; without this
             command it measures only what a run needs, in fewer rounds.
 memory      only caches, sockets, locks and native kernels, in some seconds, as device files in a folder.
+cluster     the link between two hosts and the computing of one, in about four minutes, as hardware files in a folder.
+            Start it with `srun -N 2 -n 2`, or with torchrun on two hosts. It covers CPUs over gloo. For GPUs over
+            NCCL, run nccl-tests and set measured.collectives (docs/guides/clusters.md).
 
 Measure while the machine does nothing else. If you may use it, `chrt -f 50` before the command keeps other programs off
-the cores."""
+the cores. It has no effect on `cluster`."""
 
 
 def main(arguments: Sequence[str]) -> int:
     """Run the command and return the exit status."""
     known = _parser().parse_args(arguments)
+    folder = known.output or Path("calibrated")
     try:
-        return _memory(known.output or Path("calibrated"), known.name) if known.what == "memory" else _all(known.output)
+        if known.what == "cluster":
+            return run_cluster_calibration(folder, known.name or "cluster")
+        return _memory(folder, known.name or "this_machine") if known.what == "memory" else _all(known.output)
     except KeyboardInterrupt:
         print("interrupted: nothing was written", file=sys.stderr)
         return 130
@@ -99,10 +106,10 @@ def _parser() -> argparse.ArgumentParser:
         typed("calibrate"), description=DESCRIPTION, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add = parser.add_argument
-    add("what", nargs="?", choices=["everything", "memory"], default="everything", help="what to measure")
-    where = "the file to write (default: one in your cache); for memory, a folder for --config-dir"
+    add("what", nargs="?", choices=["everything", "memory", "cluster"], default="everything", help="what to measure")
+    where = "the file to write (default: one in your cache); for memory and cluster, a folder for --config-dir"
     add("--output", type=Path, help=where)
-    add("--name", default="this_machine", help="for memory, the name of the device files (default: %(default)s)")
+    add("--name", help="the name of the files (default: this_machine for memory, and cluster for cluster)")
     return parser
 
 

@@ -16,7 +16,10 @@ COMMANDS = {  # each command's module and description, by the command's name
     "compare": ("harness.commands.compare", "compare runs: which is faster, and why, and was the simulator right"),
     "tune": ("harness.commands.tune", "tune algorithms and their baseline: which is fastest, on how many workers"),
     "plan": ("harness.commands.plan", "find the fastest layout in which a model fits on a cluster of GPUs"),
-    "calibrate": ("harness.commands.calibrate", "measure this machine, so that the simulator can predict it"),
+    "calibrate": (
+        "harness.commands.calibrate",
+        "measure this machine or a cluster, so that the simulator can predict it",
+    ),
     "fidelity": (
         "harness.commands.fidelity",
         "measure the simulator's error on this machine; hardware=gpus checks its GPUs",

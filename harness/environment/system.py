@@ -105,3 +105,9 @@ def read_sysctl(name: str) -> str:
         return subprocess.run(["sysctl", "-n", name], capture_output=True, text=True, check=True).stdout.strip()
     except (OSError, subprocess.CalledProcessError):
         return ""
+
+
+def leave_real_time_policy() -> None:
+    """Give this thread the usual scheduling policy, if it was started under `chrt`."""
+    if is_linux() and os.sched_getscheduler(0) in (os.SCHED_FIFO, os.SCHED_RR):
+        os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))

@@ -321,4 +321,5 @@ RESULT = ("trial", "samples", "validation_loss")  # the keys in search/results t
 def _twin(summary: dict[str, Any]) -> str:
     """Return the command that simulates a real run, after the settings that the simulator lacks."""
     ignored = f"without {summary['run/twin_ignores']}: " if "run/twin_ignores" in summary else ""
-    return ignored + summary.get("run/twin_command", "")
+    parts = [summary.get("run/twin_advice"), ignored + summary.get("run/twin_command", "")]
+    return ": ".join(filter(None, parts))

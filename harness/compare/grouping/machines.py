@@ -59,7 +59,7 @@ def name_true_twin(real: Run) -> str:
     if real.machine == "netns4":
         return "the true twin is hardware=sim_netns4, which is calibrated on this one"
     if real.machine == "torchrun":
-        return "the true twin needs a calibration of these hosts: hardware/compute=here"
+        return "the true twin is hardware=sim_here for one host; for several, run `twinclock calibrate cluster`"
     return "the true twin is hardware=sim_here, which is calibrated on this one"
 
 

@@ -1,5 +1,6 @@
 """Pairs each real cell with the simulated cells that train the same."""
 
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -9,6 +10,7 @@ from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.machines import is_another_machine
 from harness.compare.reading.run import Run
 from harness.compare.reading.settings import extent, goal, list_shared_versions, schedule, settings
+from harness.records.canonical import find_class_name
 
 
 @dataclass(frozen=True)
@@ -34,11 +36,12 @@ class Twins:
 def twins(cells: Sequence[Cell]) -> list[Twins]:
     """Pair real cells with simulated ones; a cell that has no twin stands alone.
 
-    Twins share an identity, the target, the budget with its evaluations, the schedule of checkpoints and faults, and
-    the values of all hardware settings that both have. The twin of `numa2` is `sim_numa2` if there is one, and the
-    twins of `cpu` are `sim_cpu` and `sim_here`. Otherwise a real cell is paired with every simulated machine that has
-    no such namesake, and always with a model of its own machine if its namesake models another one. A simulated cell is
-    paired once: with the most similar real one.
+    Twins share an identity, the target, the budget with its evaluations, the schedule of checkpoints and faults, the
+    number of hosts, and the values of all hardware settings that both have.
+
+    The twin of `numa2` is `sim_numa2` if there is one, and the twins of `cpu` are `sim_cpu` and `sim_here`. Otherwise a
+    real cell is paired with every simulated machine that has no such namesake, and always with a model of its own
+    machine if its namesake models another one. A simulated cell is paired once: with the most similar real one.
     """
     identities = {id(cell): _list_identities(cell) for cell in cells}
     real_cells = [cell for cell in cells if cell.kind == "real"]
@@ -108,7 +111,22 @@ def unlike(real: Cell, simulated: Cell) -> list[tuple[str, Any, Any]]:
             differences.append((name, value, simulated_settings[name]))
     if transport:
         differences += _compare_transports(real.first_run, simulated.first_run)
-    return differences
+    return differences + _compare_hosts(real.first_run, simulated.first_run)
+
+
+def _compare_hosts(real: Run, simulated: Run) -> list[tuple[str, Any, Any]]:
+    """Return the difference if the workers of a model of CPUs are on another number of hosts than the real ones."""
+    hardware = simulated.config.get("hardware", {})
+    per_host = hardware.get("network", {}).get("devices_per_host")
+    if hardware.get("memory"):
+        modelled = 1
+    elif per_host and find_class_name(hardware.get("protocol", {})) == "Gloo":
+        modelled = math.ceil(simulated.num_workers / per_host)
+    else:
+        return []
+    # Servers come after the workers. Network namespaces of one machine differ only in their addresses.
+    used = len(set(real.manifest.get("facts", {}).get("addresses", ())[: real.num_workers])) or 1
+    return [] if used == modelled else [("the number of hosts", used, modelled)]
 
 
 def _compare_transports(real: Run, simulated: Run) -> list[tuple[str, Any, Any]]:

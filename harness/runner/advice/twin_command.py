@@ -15,6 +15,7 @@ from hardware.real.linked_hosts import LinkedHosts
 from hardware.real.machine import RealMachine
 from hardware.real.torchrun import Torchrun
 from hardware.real.world.world import find_world
+from harness.calibration.cluster_files import list_clusters
 from harness.records.accuracy import TWIN
 from harness.records.metrics import Summary
 from harness.runner.advice.remedies import EARLIER_RUN
@@ -28,13 +29,34 @@ from harness.terminal.commands import typed
 # The twin repeats all overrides of the real run except these.
 LEFT_OUT = re.compile(rf"[+~]*({'|'.join([*EARLIER_RUN, 'hardware', 'tracking[.]id'])})\b")
 UNMODELLED = {"pinning": True, "intra_op_threads": 1, "simd": None}  # the values that the simulator assumes
+FOR_NCCL = "to simulate these GPUs, give the results of nccl-tests to measured.collectives (docs/guides/clusters.md)"
 
 
 def summarize_twin(setup: Setup) -> Summary:
-    """Return `run/twin_command` for a real run on this machine's cores, and which of its settings the twin lacks."""
-    machine = _list_machine_settings(setup.hardware)
-    if not machine:
+    """Return `run/twin_command` for a real run on CPUs, and which of its settings the twin lacks.
+
+    A run on several hosts gets `run/twin_advice` if there is no model of its cluster, or more than one.
+    """
+    hardware = setup.hardware
+    machine = _list_machine_settings(hardware)
+    if machine:
+        return _summarize_command(setup, machine)
+    if not isinstance(hardware, Torchrun) or _is_on_one_host(hardware):
         return {}
+    if hardware.device_per_rank:
+        return {"run/twin_advice": FOR_NCCL}
+    clusters = list_clusters(setup.invocation.config_dirs)
+    if not clusters:
+        return {"run/twin_advice": _advise_on_calibration(setup)}
+    machine = [f"hardware={clusters[0]}", f"hardware.network.devices_per_host={hardware.ranks_on_this_host}"]
+    summary = _summarize_command(setup, machine)
+    if clusters[1:]:
+        summary["run/twin_advice"] = f"if this run was on {clusters[0]}, and not on {' or '.join(clusters[1:])}"
+    return summary
+
+
+def _summarize_command(setup: Setup, machine: list[str]) -> Summary:
+    """Return the twin's command, given its hardware and the overrides that seat its workers."""
     own = [f"hardware.num_workers={setup.num_workers}"]
     if stragglers := setup.hardware.known_settings.stragglers:
         own.append(f"+hardware.stragglers={str(stragglers).replace(' ', '')}")
@@ -45,6 +67,14 @@ def summarize_twin(setup: Setup) -> Summary:
     found: Summary = {"run/twin_command": f"{typed('run')} {shlex.join(arguments)}"}
     lacking = [name for name, usual in UNMODELLED.items() if getattr(setup.hardware, name, usual) != usual]
     return found | ({"run/twin_ignores": ", ".join(f"hardware.{name}" for name in lacking)} if lacking else {})
+
+
+def _advise_on_calibration(setup: Setup) -> str:
+    folders = setup.invocation.config_dirs
+    folder = shlex.quote(shown(Path(folders[0])) if folders else "my_study")
+    command = f"srun -N 2 -n 2 {typed('calibrate')} cluster --name lab --output {folder}"
+    later = "" if folders else ", and then run with --config-dir my_study"
+    return f"needs a model of this cluster, so calibrate it once under srun or torchrun{later}: {command}"
 
 
 def _list_repeated_arguments(setup: Setup) -> list[str]:

@@ -54,3 +54,24 @@ def test_versions_that_differ_are_named_but_builds_are_not(tmp_path):
         (run / "manifest.json").write_text(json.dumps(manifest))
     assert versions(read_runs([tmp_path / "a", tmp_path / "b"])[0]) == ""
     assert versions(read_runs([tmp_path])[0]) == "torch 2.13.0 and 2.14.0"
+
+
+def write_on_hosts(folder, addresses):
+    """Write a real run under torchrun whose ranks have these addresses."""
+    manifest = write_run(folder, workers=len(addresses), hardware="torchrun") / "manifest.json"
+    manifest.write_text(json.dumps(json.loads(manifest.read_text()) | {"facts": {"addresses": addresses}}))
+
+
+def write_cluster_twin(folder, per_host):
+    hardware = {"network": {"devices_per_host": per_host}, "protocol": {"_target_": "some.Gloo"}}
+    write_run(folder, "simulated", workers=4, hardware="lab", config={"hardware": hardware})
+
+
+def test_a_run_on_a_cluster_is_paired_with_the_model_that_has_as_many_hosts(tmp_path):
+    write_on_hosts(tmp_path / "real", ["a", "a", "b", "b"])
+    write_cluster_twin(tmp_path / "four hosts", per_host=1)
+    (sentence,) = sentences(tmp_path)
+    assert "the number of hosts is 2 here and 4 there" in sentence
+    write_cluster_twin(tmp_path / "two hosts", per_host=2)
+    (pair,) = [pair for pair in twins(cells(read_runs([tmp_path])[0])) if pair.real]
+    assert pair.simulated.first_run.config["hardware"]["network"] == {"devices_per_host": 2}

@@ -1,0 +1,85 @@
+"""Writes the hardware files of a calibrated cluster, and finds them again. They refer to no calibration."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import yaml
+
+from harness.calibration import files
+from harness.calibration.constant import Constant
+from harness.errors import UserError, require
+from harness.settings.folders import CONF
+
+NETWORK = "hardware.simulated.network.ethernet.SharedCard"
+
+
+def check_name(folder: Path, name: str) -> None:
+    """Refuse a name or a folder with which the files could not be written or used, or would replace others."""
+    require(name.isidentifier(), "--name", "must be a name of letters, digits and underscores", name)
+    is_new = not any(path.exists() for path in _list_paths(CONF, name))
+    require(is_new, "--name", "must not be that of built-in hardware", name)
+    for path in _list_paths(folder, name):
+        if path.exists():
+            raise UserError(f"--name {name} would replace {path}: delete that file, or choose another name")
+    files.check_folder(folder)
+
+
+def write_cluster(
+    folder: Path, name: str, origin: str, of_link: Sequence[Constant], of_host: Sequence[Constant]
+) -> list[Path]:
+    """Write the cluster's file and that of its cores, and return their paths.
+
+    Args:
+        origin: the processor, the hosts and the date, for a comment.
+    """
+    texts = _format_cluster(name, origin, of_link, of_host), _format_core(origin, of_host)
+    return [files.write_lines(path, lines) for path, lines in zip(_list_paths(folder, name), texts, strict=True)]
+
+
+def list_clusters(folders: Sequence[str]) -> list[str]:
+    """Return the names of the calibrated clusters in the folders of --config-dir, the newest first."""
+    paths = [path for folder in folders for path in Path(folder).glob("hardware/*.yaml") if path.is_file()]
+    names = []
+    for path in sorted(paths, key=lambda path: path.stat().st_mtime, reverse=True):
+        with suppress(OSError, LookupError, TypeError, ValueError, yaml.YAMLError):  # it is another kind of file
+            settings = yaml.safe_load(path.read_text(encoding="utf-8"))
+            if settings["network"]["_target_"] == NETWORK and "sim_ethernet" in settings["defaults"]:
+                names.append(path.stem)
+    return names
+
+
+def _format_cluster(name: str, origin: str, of_link: Sequence[Constant], of_host: Sequence[Constant]) -> list[str]:
+    constants = [Constant(constant.name, constant.value, "measured") for constant in of_link]
+    for constant in of_host:
+        if constant.name.startswith("network."):
+            constants.append(Constant(constant.name.replace(".", ".inside_"), constant.value, "measured"))
+    return [
+        f"# Hosts with {origin}",
+        "defaults:",
+        "  - sim_ethernet",
+        f"  - override compute: {name}",
+        "  - _self_",
+        "num_workers: 2",
+        "network:",
+        f"  _target_: {NETWORK}",
+        "  devices_per_host: 1  # the workers of a host, which share its link",
+        "  tcp_bytes_per_s: null  # the measured bandwidth already includes the costs of TCP",
+        *files.format_group("network", constants),
+        "protocol:",
+        *files.format_group("protocol", constants),
+    ]
+
+
+def _format_core(origin: str, of_host: Sequence[Constant]) -> list[str]:
+    # `host_bytes_per_s` would be shared by the workers of all hosts.
+    of_core = [constant for constant in of_host if constant.name != "host_bytes_per_s"]
+    rate = next(constant.value for constant in of_host if constant.name == "flops_per_s.float32")
+    for dtype in ("float16", "bfloat16"):
+        of_core.append(Constant(f"flops_per_s.{dtype}", rate, "assumed: as float32"))
+    head = [f"# One core of {origin}", "defaults:", "  - shared/roofline@_here_", "  - _self_"]
+    return head + [line.removeprefix("  ") for line in files.format_group("compute", of_core)]
+
+
+def _list_paths(folder: Path, name: str) -> list[Path]:
+    return [folder / "hardware" / f"{name}.yaml", folder / "hardware" / "compute" / f"{name}.yaml"]

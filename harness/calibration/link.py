@@ -1,0 +1,144 @@
+"""Measures the link between two hosts, and fits the constants of gloo over a switch to these times.
+
+Small messages show the latency and what an exchange costs a core. Large ones show the bandwidth. They keep both
+directions busy all the time, so a shaper's burst does not pass for bandwidth. Their size follows the link's speed.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import count, takewhile
+from typing import Any, ClassVar, NamedTuple
+
+import numpy as np
+import torch
+import torch.distributed as dist
+from typing_extensions import override
+
+from algorithms.base import Algorithm, Baseline
+from harness.calibration import exchange_kinds, loops, messages, twins
+from harness.calibration.constant import Constant
+from harness.calibration.exchange_kinds import Exchanges
+from harness.calibration.fit import Seconds
+from harness.calibration.messages import BYTE, STEP
+from harness.core.worker import Worker
+from harness.problems.base import Problem
+
+SMALL_BYTES = 256
+LARGE_SIZES_BYTES = (*(2**power for power in range(12, 25)),)
+LARGE_S = 0.02  # a large message adds at least this time to that of a small one, or else thrice that time
+MEASURING_S = 30.0  # no further round begins after this time
+UNTIMED_TURNS = 3
+TIMED_TURNS = 10
+BESIDE_STEPS = 64  # these steps take about as long as a large message
+UNFITTED = "large all_gather"
+_SIZE = "large_bytes"
+_GUESS = {STEP: 3e-4, "network.latency_s": 5e-5, "protocol.call_s": 2e-5, "protocol.skew": 0.05}
+_GUESS |= {"protocol.after_computing_s": 5e-5, "protocol.core_share": 0.3}
+
+
+class Timings(NamedTuple):
+    """The seconds of each case in each round, and the size of the large messages."""
+
+    rounds: Sequence[Seconds]
+    large_bytes: int
+
+
+@dataclass(frozen=True)
+class LinkLoops(Algorithm):
+    """Times exchanges between two ranks, in rounds."""
+
+    synchronous: ClassVar[bool] = True
+    compared_with: ClassVar[Baseline] = "nothing"
+
+    @override
+    def train(self, worker: Worker, problem: Problem) -> None:
+        bench = loops.Bench(worker, problem)
+        worker.timing.start_clock()
+        large_bytes = _choose_large_size(bench)
+        worker.measure(_SIZE, float(large_bytes))
+        turns = {case: loop(bench) for case, loop in _list_cases(large_bytes, messages.make_small_steps()).items()}
+        end_s = worker.clock.now() + MEASURING_S
+        for number in count():
+            for case, turn in turns.items():
+                worker.measure(f"{case}, round {number}", _time_turn(worker, turn))
+            if _find_largest(worker.clock.now() - end_s) > 0:
+                return
+
+
+def read_timings(metrics: Mapping[str, Any]) -> Timings:
+    """Return the timings in the metrics of an execution of `LinkLoops`."""
+    large_bytes = round(metrics[f"{_SIZE}_mean"])
+    cases = _list_cases(large_bytes, messages.draw_batches)
+    rounds = []
+    for number in takewhile(lambda number: f"{UNFITTED}, round {number}_mean" in metrics, count()):
+        rounds.append({case: metrics[f"{case}, round {number}_mean"] for case in cases})
+    return Timings(rounds, large_bytes)
+
+
+def fit_link(timings: Timings) -> tuple[list[Constant], float]:
+    """Return the constants of the network and the protocol, and their relative error in the case `UNFITTED`."""
+    cases = _list_cases(timings.large_bytes, messages.draw_batches)
+    unfitted = {UNFITTED: cases.pop(UNFITTED)}
+    protocol = twins.option("hardware/protocol/gloo")
+    machine = replace(twins.simulated(2, twins.FREE), protocol=protocol)
+
+    def simulate(chosen: Mapping[str, loops.Loop], costs: Mapping[str, float]) -> Seconds:
+        return loops.seconds(messages.apply_costs(machine, costs), chosen, loops.STATELESS)
+
+    medians_s = {case: float(np.median([times[case] for times in timings.rounds])) for case in timings.rounds[0]}
+    guess = _GUESS | {BYTE: medians_s["large swap"] / timings.large_bytes}
+    most = {"protocol.core_share": 1.0}
+    fit = loops.fitted(timings.rounds, partial(simulate, cases), guess, most, partial(np.median, axis=0), passes=3)
+    error = simulate(unfitted, fit.constants)[UNFITTED] / medians_s[UNFITTED] - 1
+    return list(messages.describe_costs(fit)), error
+
+
+def _list_cases(large_bytes: int, stepping: loops.Loop) -> dict[str, loops.Loop]:
+    cases = messages.step_cases(2, stepping)
+    for name, kind, size_bytes, num_steps in _list_exchanges(large_bytes):
+        cases[name] = partial(exchange_kinds.loop, getattr(Exchanges, kind), size_bytes, num_steps, stepping)
+    return cases
+
+
+def _list_exchanges(large_bytes: int) -> Iterator[tuple[str, str, int, int]]:
+    """Yield the name of each case, its method of `Exchanges`, its size, and its steps between two exchanges."""
+    for kind in ("swap", "ask", "all_reduce"):
+        yield f"small {kind}", kind, SMALL_BYTES, 0
+        yield f"small {kind} after a step", kind, SMALL_BYTES, 1
+    yield "small all_reduce after many steps", "all_reduce", SMALL_BYTES, messages.MANY_STEPS
+    for kind in ("swap", "all_reduce"):
+        yield f"large {kind}", kind, large_bytes, 0
+        yield f"larger {kind}", kind, 2 * large_bytes, 0
+    yield "large swap beside steps", "swap_beside", large_bytes, BESIDE_STEPS
+    yield UNFITTED, "all_gather", 3 * large_bytes, 0
+
+
+def _choose_large_size(bench: loops.Bench) -> int:
+    """Return the least size whose time the bandwidth decides. Both ranks choose the same."""
+
+    def time_swap(size_bytes: int) -> float:
+        return _find_largest(_time_turn(bench.worker, Exchanges(bench, lambda: None, size_bytes).swap))
+
+    small_s = min(time_swap(SMALL_BYTES) for _ in range(3))
+    for size_bytes in LARGE_SIZES_BYTES:
+        if all(time_swap(size_bytes) > small_s + max(LARGE_S, 3 * small_s) for _ in range(2)):
+            return size_bytes
+    return LARGE_SIZES_BYTES[-1]
+
+
+def _time_turn(worker: Worker, turn: loops.Turn) -> float:
+    dist.barrier()
+    for _ in range(UNTIMED_TURNS):
+        turn()
+    begin_s = worker.clock.now()
+    for _ in range(TIMED_TURNS):
+        turn()
+    return (worker.clock.now() - begin_s) / TIMED_TURNS
+
+
+def _find_largest(value: float) -> float:
+    """Return the largest of the ranks' values."""
+    values = torch.tensor([value], dtype=torch.float64)
+    dist.all_reduce(values, dist.ReduceOp.MAX)
+    return float(values)

@@ -1,0 +1,60 @@
+"""Runs `twinclock calibrate cluster` in each rank that a launcher has started, and prints its results on rank 0."""
+
+import os
+import shlex
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from hardware.real.world.world import find_world
+from harness.environment.system import leave_real_time_policy
+from harness.errors import UserError
+from harness.records.accuracy import signed
+from harness.terminal.commands import typed
+
+if TYPE_CHECKING:
+    from harness.calibration.cluster import Cluster
+
+UNSEEN = (
+    "Two hosts cannot show contention in the switches, longer routes between racks, or hosts that differ in speed. "
+    "The model has none of these, so it may be too fast for many hosts."
+)
+
+
+def run_cluster_calibration(folder: Path, name: str) -> int:
+    """Do this rank's part of the calibration, and return the exit status.
+
+    Raises:
+        TwinclockError: on rank 0, if there are not two equal hosts, or if the files cannot be written.
+    """
+    world = find_world(os.environ)
+    if world is None or world.size != 2:
+        if world is not None and world.rank > 0:
+            return 0  # with a failure here, the launcher might end rank 0 before it has said why
+        fix = f"start it with `srun -N 2 -n 2 {typed('calibrate')} cluster`, or with torchrun on two hosts"
+        raise UserError(f"cluster needs 2 ranks, one on each of two hosts, got {world.size if world else 1}: {fix}")
+    leave_real_time_policy()  # hosts often have one core, on which a spinning worker would starve the other
+    from hardware.real.world.leader import dismiss  # noqa: PLC0415 - these import torch, unlike a refusal
+    from harness.calibration.cluster import assist_calibration, calibrate_cluster  # noqa: PLC0415
+    from harness.terminal.console import Terminal  # noqa: PLC0415
+    from harness.terminal.progress import Progress  # noqa: PLC0415
+
+    if world.rank > 0:
+        return assist_calibration(world)
+    status = 1
+    try:
+        _print_results(calibrate_cluster(world, folder, name, Progress(Terminal())), folder, name)
+        status = 0
+    finally:
+        dismiss(world, status)
+    return status
+
+
+def _print_results(cluster: "Cluster", folder: Path, name: str) -> None:
+    bandwidth = cluster.constants["network.bandwidth_bytes_per_s"].value
+    print(f"\nbandwidth   {bandwidth / 1e6:,.2f} MB/s ({8 * bandwidth / 1e6:,.1f} Mb/s) on the wire, in each direction")
+    print(f"latency     {cluster.constants['network.latency_s'].value * 1e6:,.0f} us from host to host")
+    print(f"error       {signed(cluster.error)} in the simulated time of an all-gather, which was not fitted")
+    print(f"\n{UNSEEN}\nIt covers CPUs over gloo. For NCCL, run nccl-tests and set measured.collectives.")
+    print(f"\nwrote {' and '.join(map(str, cluster.paths))}; to use them:")
+    sweep = f"experiment=mnist1d algorithm=all_reduce,local_sgd hardware={name} hardware.num_workers=2,8,32"
+    print(f"  {typed('run')} -m --config-dir {shlex.quote(str(folder))} {sweep}", flush=True)
