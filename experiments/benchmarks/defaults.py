@@ -13,11 +13,11 @@ run names in `twinclock show`. With seed 0, they are:
 
     algorithm   hardware       default   other problem
     hogwild     sim_numa2      0.43      2.09
-    svrg        sim_numa2      0.37      0.61
+    svrg        sim_numa2      0.37      none
     ddp         sim_ethernet   0.28      1.78
-    ddp         sim_wan        < 0.001   0.008
-    pipeline    sim_dgx        0.19      0.85
-    ddp         sim_dgx        6.7       1.5, so runs of logistic regression on GPUs name no other problem
+    ddp         sim_wan        < 0.001   0.008, so runs that are this slow name no other problem
+    pipeline    sim_dgx        0.19      none
+    ddp         sim_dgx        6.7       1.5, so runs on GPUs name no other problem
 
 `scaling` gives the virtual speedups of `all_reduce` on 64 workers for the seeds 101 to 103, and their median. The
 recipe was not chosen with these seeds. docs/reference/measurements.md has the result.
@@ -111,9 +111,10 @@ def measure_first_runs(algorithms: list[str], machines: list[str]) -> dict[str, 
     baseline_times_s: dict[str, float] = {}
     for algorithm, hardware in itertools.product(algorithms, machines):
         typed = [f"algorithm={algorithm}", f"hardware={hardware}"]
-        better, _ = choose_better_problem(set_up_run(*typed))
+        better = choose_better_problem(set_up_run(*typed))
         row = {"default": measure_speedup(typed, baseline_times_s)}
-        row[better] = measure_speedup([*typed, *better.split()], baseline_times_s)
+        if better:
+            row[better[0]] = measure_speedup([*typed, better[0]], baseline_times_s)
         table[" ".join(typed)] = row
         print(*typed, row, file=sys.stderr)
     return table

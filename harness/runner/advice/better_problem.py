@@ -1,4 +1,4 @@
-"""Names a problem on which an algorithm does better than on its default problem, and a run that gains.
+"""Names a problem on which an algorithm was measured to gain, and a run that gains.
 
 The default problems train in seconds, and so their steps are too short for most parallel algorithms to gain.
 `python -m experiments.benchmarks.defaults first_runs` measures each algorithm on both problems.
@@ -10,60 +10,78 @@ from harness.runner.advice.remedies import REPLICAS
 from harness.runner.baselines.setups import FOUND
 from harness.runner.defaults.notes import has_default_problem
 from harness.runner.setup import Setup
-from harness.settings.default_problem import USUAL_PROBLEM
 
 # Each has the settings to type, and the reason.
 MORE_COMPUTE = ("problem=mnist1d", "its steps compute much longer, so communication and overhead weigh less")
 MORE_ROWS = ("problem=word2vec", "its updates compute longer, and seldom write to the same cache lines")
-UNIFORM_FEATURES = (
-    "problem.synthetic_popularity=uniform budget.until_target=true",
-    "with no frequent features, updates seldom write to the same cache lines",
-)
+# These options gain on one of the two problems. The README and docs/reference/measurements.md have their speedups.
+GAINING = ("all_reduce", "ddp", "fsdp", "gossip", "hogwild", "local_sgd", "parameter_server")
 SLOWEST = 0.15  # mnist1d raises a speedup about sixfold, so a run with less of the baseline's throughput still loses
 UNMERGED_SAMPLES = 2**18  # if all workers together take more samples between two merges, the run needs more epochs
 _OF_ONE_PROBLEM = ("target", "algorithm.learning_rate", "replay", "weights", "timed_as")  # these suit no other problem
 
 
-def choose_better_problem(setup: Setup) -> tuple[str, str]:
-    """Return the settings of a problem that suits a run's algorithm, and the reason."""
+def choose_better_problem(setup: Setup) -> tuple[str, str] | None:
+    """Return the settings of a problem on which a run's algorithm was measured to gain, and the reason; else None."""
     algorithm = setup.algorithm
-    if not (algorithm.needs_shared_memory and algorithm.releases_gil(setup.problem)):
-        return MORE_COMPUTE
-    if algorithm.is_sgd:
-        return MORE_ROWS
-    return UNIFORM_FEATURES  # other update rules have native kernels only for linear models
+    if setup.choices["algorithm"] not in GAINING or getattr(algorithm, "locking", "none") != "none":
+        return None
+    return MORE_ROWS if _has_shared_kernel(setup) else MORE_COMPUTE
 
 
-def describe_better_problem(setup: Setup) -> str:
-    """Return the line `better` for a slow run; "" if the user has chosen the problem, or settings that belong to it."""
+def can_replace_problem(setup: Setup) -> bool:
+    """Return whether the user has chosen neither the problem nor settings that belong to it."""
     if not has_default_problem(setup) or setup.settings.baseline not in (*FOUND, "tuned"):
+        return False
+    return not any(override.lstrip("+~").startswith(_OF_ONE_PROBLEM) for override in setup.invocation.overrides)
+
+
+def describe_better_problem(setup: Setup, throughput: float) -> str:
+    """Return the line `better` for a slow run; "" if no problem is known on which such a run gains.
+
+    Args:
+        throughput: the run's throughput over that of its baseline.
+    """
+    better = choose_better_problem(setup)
+    if better is None or not can_replace_problem(setup) or not _can_gain(setup, throughput):
         return ""
-    if any(override.lstrip("+~").startswith(_OF_ONE_PROBLEM) for override in setup.invocation.overrides):
-        return ""
-    if setup.hardware.has_gpus and setup.choices["problem"] == USUAL_PROBLEM:
-        return ""  # on GPUs, mnist1d gains less than logistic regression does
-    settings, reason = choose_better_problem(setup)
+    settings, reason = better
     return f"{settings} suits this algorithm better: {reason}"
 
 
 def suggest_gaining_run(setup: Setup, throughput: float) -> list[str]:
     """Return the overrides for a run that was measured to gain, mostly on another problem; [] if none is near.
 
-    An algorithm that loses on its better problem too gives way to its relative that gains there.
+    An algorithm that gains on no problem gives way to its relative that does, if it has one.
 
     Args:
         throughput: the run's throughput over that of its baseline.
     """
-    if setup.num_workers == 1 or setup.hardware.has_gpus:
+    if not _can_gain(setup, throughput):
         return []
     replicas = _suggest_socket_replicas(setup)
     if replicas:
         return replicas
     better = choose_better_problem(setup)
-    if better == MORE_COMPUTE:
-        relative = ["algorithm=all_reduce"] if setup.algorithm.splits_model else []
-        return [*relative, MORE_COMPUTE[0]] if throughput >= SLOWEST else []
-    return [MORE_ROWS[0]] if better == MORE_ROWS else ["algorithm=hogwild", MORE_ROWS[0]]
+    if better:
+        return [better[0]]
+    if setup.algorithm.splits_model:
+        return ["algorithm=all_reduce", MORE_COMPUTE[0]]
+    if _has_shared_kernel(setup) and not setup.algorithm.is_sgd:
+        return ["algorithm=hogwild", MORE_ROWS[0]]
+    return []
+
+
+def _has_shared_kernel(setup: Setup) -> bool:
+    """Return whether the workers update a shared model in a native kernel."""
+    return setup.algorithm.needs_shared_memory and setup.algorithm.releases_gil(setup.problem)
+
+
+def _can_gain(setup: Setup, throughput: float) -> bool:
+    """Return whether the hardware lets another problem gain. On GPUs, mnist1d gains less than the default problem."""
+    if setup.num_workers == 1 or setup.hardware.has_gpus:
+        return False
+    return _has_shared_kernel(setup) or throughput >= SLOWEST
 
 
 def _suggest_socket_replicas(setup: Setup) -> list[str]:

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from algorithms.parts.federation.clients import WithClients
 from harness.records.metrics import Summary
 from harness.records.noise import SELF_MARGIN, Noise
-from harness.runner.advice.better_problem import describe_better_problem, suggest_gaining_run
+from harness.runner.advice.better_problem import can_replace_problem, describe_better_problem, suggest_gaining_run
 from harness.runner.advice.remedies import REPLICAS, Kind, format_command, merge_overrides, suggest_remedy
 from harness.runner.baselines.references import References
 from harness.runner.setup import Setup
@@ -82,11 +82,12 @@ def explain_slowdown(setup: Setup, summary: Summary, references: References) -> 
     settings = suggest_remedy(first.kind, setup, reached, is_faster_alone, first.cost, summary)
     advice: Summary = {}
     is_crowded = first.kind == "oversubscription" and setup.hardware.num_workers is not None
-    better = "" if first.kind in _ON_ANY_PROBLEM or is_crowded else describe_better_problem(setup)
-    if better:
-        advice["speedup/better_problem"] = better
+    if first.kind not in _ON_ANY_PROBLEM and not is_crowded and can_replace_problem(setup):
+        throughput = summary["perf/samples_per_s"] / (baseline.get("perf/samples_per_s") or inf)
+        better = describe_better_problem(setup, throughput)
+        if better:
+            advice["speedup/better_problem"] = better
         if not _mends_typed_settings(setup, settings):
-            throughput = summary["perf/samples_per_s"] / (baseline.get("perf/samples_per_s") or inf)
             settings = suggest_gaining_run(setup, throughput) or settings
     if "algorithm.sharing=replica_per_worker" in settings:
         sentences.append(f"replicas avoid that, but more than {REPLICAS} of them can blow up")

@@ -62,9 +62,8 @@ def test_the_default_problem_and_all_replaced_defaults_share_one_note():
     ("typed", "better"),
     [
         ("algorithm=hogwild", "problem=word2vec"),
-        ("algorithm=svrg", "problem.synthetic_popularity=uniform"),
-        ("algorithm=pipeline", "problem=mnist1d"),
-        ("algorithm=pipeline problem=digits_mlp", ""),
+        ("algorithm=ddp", "problem=mnist1d"),
+        ("algorithm=ddp problem=digits_mlp", ""),
         ("algorithm=hogwild problem.synthetic_samples=1000", ""),
         ("algorithm=ddp target.loss=0.3", ""),
         ("algorithm=ddp hardware=sim_dgx", ""),
@@ -72,8 +71,23 @@ def test_the_default_problem_and_all_replaced_defaults_share_one_note():
     ],
 )
 def test_a_better_problem_is_named_only_in_place_of_the_default(typed, better):
-    line = describe_better_problem(setup("hardware=sim_numa2", *typed.split()))
+    line = describe_better_problem(setup("hardware=sim_numa2", *typed.split()), throughput=0.3)
     assert line.partition(" ")[0] == better
+
+
+@pytest.mark.parametrize(
+    ("typed", "throughput"),
+    [
+        ("algorithm=svrg", 0.4),
+        ("algorithm=pipeline", 0.3),
+        ("algorithm=federated", 0.3),
+        ("algorithm=hogwild algorithm.locking=global_spin", 0.3),
+        ("algorithm=ddp", 0.001),
+        ("algorithm=parameter_server hardware.num_workers=1", 0.5),
+    ],
+)
+def test_no_problem_is_named_on_which_the_run_would_lose_too(typed, throughput):
+    assert describe_better_problem(setup("hardware=sim_numa2", *typed.split()), throughput) == ""
 
 
 @pytest.mark.parametrize(
@@ -93,6 +107,8 @@ def test_a_better_problem_is_named_only_in_place_of_the_default(typed, better):
         ("algorithm=ddp", 0.3, "problem=mnist1d"),
         ("algorithm=pipeline", 0.3, "algorithm=all_reduce problem=mnist1d"),
         ("algorithm=ddp", 0.001, ""),
+        ("algorithm=federated", 0.3, ""),
+        ("algorithm=hogwild algorithm.locking=global_spin", 0.3, ""),
         ("algorithm=parameter_server hardware.num_workers=1", 0.5, ""),
     ],
 )
