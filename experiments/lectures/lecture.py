@@ -1,10 +1,12 @@
 """The definition of a lecture: the settings of its sweep, its picture, and the sentence about what the runs show."""
 
+import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
+from itertools import chain
 from pathlib import Path
 from statistics import fmean
 from typing import Any
@@ -52,27 +54,43 @@ class Lecture:
         sweep: all other settings; commas separate the values that are compared.
         draw: draws the rows of all runs, if the lecture needs another picture, such as one with a paper's formula.
         lesson: returns a sentence about what the picture shows.
+        parts: settings that belong together, such as data and their target, by the name of a folder. The sweep runs
+            once with each part.
+        on_real_hardware: further settings for the case that the user chooses hardware that is not simulated.
     """
 
     machine: Sequence[str]
     sweep: Sequence[str]
     draw: Callable[[Sequence[Row]], go.Figure] = draw_panels
     lesson: Callable[[Sequence[Row]], str] = conclude_sweep
+    parts: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    on_real_hardware: Sequence[str] = ()
 
     def arguments(self, settings: Sequence[str]) -> list[str]:
         """Return the command line of the sweep, with the user's settings last, since the last value counts."""
         own_machine = any(setting.startswith("hardware=") for setting in settings)
         machine = [each for each in self.machine if each.startswith("hardware.num_workers=") or not own_machine]
+        if any(re.match(r"hardware=(?!sim_)", setting) for setting in settings):
+            machine += self.on_real_hardware
         return [*COMMON, *machine, *self.sweep, *settings]
 
     def run(self, folder: Path, settings: Sequence[str]) -> int:
-        """Run the sweep as `twinclock run -m` does; return the exit status."""
+        """Run the sweep as `twinclock run -m` does, until one of its parts fails; return the exit status."""
+        if not self.parts:
+            return self._run_sweep(folder, settings)
+        for name, part in self.parts.items():
+            status = self._run_sweep(folder / name, [*part, *settings])
+            if status:
+                return status
+        return 0
+
+    def _run_sweep(self, folder: Path, settings: Sequence[str]) -> int:
         command = [sys.executable, str(RUN), "-m", f"hydra.sweep.dir={folder}", *self.arguments(settings)]
         return subprocess.run(command, check=False).returncode
 
     def words(self, rows: Sequence[Row]) -> str:
         """Return what the picture shows, how many runs it lacks, and over which settings it takes means."""
-        own = OverridesParser.create().parse_overrides([*self.machine, *self.sweep])
+        own = OverridesParser.create().parse_overrides([*self.machine, *self.sweep, *chain(*self.parts.values())])
         compared = {"seed", *(each.key_or_group for each in own if each.is_sweep_override())}
         joined = [name for name in rows[0]["varied"] if name not in compared and self.lesson is not conclude_sweep]
         missed = sum(row.get("target/reached") is False for row in rows)

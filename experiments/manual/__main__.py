@@ -1,8 +1,8 @@
 """Run the examples of the manual again: python -m experiments.manual [real] [virtual] [plan] [PAGE ...].
 
-It rewrites their output in the pages, and draws the pictures that are figures of the commands' own reports. A page is
-named like `servers.md`. Kinds alone choose all pages, and pages alone choose all kinds. Real examples need
-idle cores, and calibrate the machine if that has not been done.
+It rewrites their output in the pages, and draws the pictures that are figures of the commands' own reports, or of
+lectures. A page is named like `servers.md`. Kinds alone choose all pages, and pages alone choose all kinds.
+Real examples need idle cores, and calibrate the machine if that has not been done.
 """
 
 import base64
@@ -10,6 +10,7 @@ import gzip
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -78,6 +79,19 @@ def draw_picture(name: str, report: Path) -> go.Figure:
     return figure_of(report, HEADINGS[name])
 
 
+def copy_lecture_picture(folder: Path, pictures: list[Path]) -> None:
+    """Copy the picture of the last lecture in a folder to these files.
+
+    Raises:
+        UserError: if the lecture could not draw an SVG.
+    """
+    drawn = max(folder.rglob("picture.html"), key=lambda path: path.stat().st_mtime).with_suffix(".svg")
+    if not drawn.exists():
+        raise UserError("the lecture wrote no SVG: install the extra `figures`, and Chrome or Chromium")
+    for picture in pictures:
+        shutil.copyfile(drawn, picture)
+
+
 def refresh(page: Path, kinds: list[str]) -> None:
     """Run the examples of these kinds in a new folder, and write their output and pictures."""
     with TemporaryDirectory() as name:
@@ -91,6 +105,8 @@ def refresh(page: Path, kinds: list[str]) -> None:
             before = f"{example.commands}\n```\n```text\n"
             text = page.read_text(encoding="utf-8").replace(before + example.shown, before + excerpt)
             page.write_text(text, encoding="utf-8")
+            if example.is_lecture:
+                copy_lecture_picture(folder, [page.parent / name for name in example.pictures])
             for picture in (page.parent / each for each in example.pictures if Path(each).stem in PICTURES):
                 report = max(folder.rglob("report.html"), key=lambda path: path.stat().st_mtime)
                 save(draw_picture(picture.stem, report), picture)

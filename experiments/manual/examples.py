@@ -28,11 +28,17 @@ class Example(NamedTuple):
     pictures: list[str]
 
     @property
+    def is_lecture(self) -> bool:
+        """Whether the command gives a lecture, which draws a picture of its own."""
+        return self.commands.startswith("twinclock lecture")
+
+    @property
     def kind(self) -> str:
-        """`plan` for the planner, `virtual` if it names simulated hardware and no other, otherwise `real`."""
+        """`plan` for the planner, `virtual` if it uses simulated hardware and no other, otherwise `real`."""
         if self.commands.startswith("twinclock plan"):
             return "plan"
-        return "virtual" if "sim_" in self.commands and not re.search(r"\bhardware=(?!sim_)", self.commands) else "real"
+        is_simulated = "sim_" in self.commands or self.is_lecture  # the manual shows only simulated lectures
+        return "virtual" if is_simulated and not re.search(r"\bhardware=(?!sim_)", self.commands) else "real"
 
     def arguments(self, folder: Path) -> Iterator[list[str]]:
         """Yield the arguments that a shell in this folder would pass to `twinclock`, for each command in turn."""

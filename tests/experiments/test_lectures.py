@@ -9,10 +9,13 @@ from types import SimpleNamespace
 
 import pytest
 from commands import python
+from pages import ROOT
 
+from experiments.lectures import hogwild
 from experiments.lectures.__main__ import NAMES, listed, main, title
 from experiments.lectures.amdahl import LECTURE
 from experiments.lectures.lecture import by, conclude_sweep
+from experiments.manual.examples import examples
 from harness.deprecated import lectures as earlier
 from harness.errors import UserError
 
@@ -23,8 +26,9 @@ def test_every_lecture_is_listed_with_a_sentence():
 
 
 def test_the_page_lists_every_lecture():
-    page = (Path(__file__).parents[2] / "experiments/README.md").read_text()
+    page = (ROOT / "experiments/README.md").read_text()
     assert all(f"| `{name}` | {title(name)} |" in page for name in NAMES)
+    assert f"[{len(NAMES)} lectures" in (ROOT / "README.md").read_text()
 
 
 def test_user_overrides_win_and_may_replace_the_hardware():
@@ -126,6 +130,60 @@ def test_staleness_compares_each_number_of_workers_at_its_best_learning_rate():
     assert "process samples 4 times as fast, and reach the target 2 times as fast" in words
 
 
+def trained(popularity, method, workers, time_s, epochs=1.0):
+    """Return a simulated run of the lecture on Hogwild. The method is a lock or `all_reduce`."""
+    algorithm = {"algorithm": "hogwild", "algorithm.locking": method}
+    if method == "all_reduce":
+        algorithm = {"algorithm": method}
+    run = {"problem.synthetic_popularity": popularity, "run/num_workers": workers, "time/clock": "virtual"}
+    result = {"target/time_s": time_s, "stat/epochs_to_target": epochs} if time_s else {"target/reached": False}
+    return ONE | algorithm | run | result
+
+
+def test_all_methods_are_compared_with_hogwild_on_one_worker_and_the_same_data():
+    rows = [trained("uniform", "all_reduce", 1, 4.0), trained("uniform", "all_reduce", 16, 4.0, epochs=2.0)]
+    rows += [trained("uniform", "global_spin", 1, 16.0), trained("uniform", "global_spin", 16, 32.0)]
+    rows += [trained("uniform", "none", 16, 1.0, epochs=1.25), trained("uniform", "none", 1, 8.0)]
+    rows += [trained("zipf", "none", 1, 2.0), trained("zipf", "none", 16, 4.0), trained("zipf", "all_reduce", 16, None)]
+    words = said("hogwild", *rows)
+    assert "virtual speedups of 16 workers over Hogwild on 1" in words
+    assert "Hogwild has 8x (0.80), Hogwild with one spin lock has 0.25x (1.00), minibatch SGD has 2x (0.50)." in words
+    assert words.endswith("With text-like features, Hogwild has 0.5x (1.00). 1 of 9 runs missed their target.")
+    drawn = {(trace.yaxis, trace.name): list(trace.y) for trace in hogwild.draw(rows).data}
+    assert drawn["y", "Hogwild"] == [1, 8] and drawn["y2", "Hogwild"] == [1, 0.5]
+    assert drawn["y3", "minibatch SGD"] == [1, 0.5] and ("y2", "minibatch SGD") not in drawn
+
+
+def test_real_speedups_of_hogwild_are_labelled_and_rough():
+    words = said("hogwild", *(trained("zipf", "none", workers, 1.0) | {"time/clock": "wall"} for workers in (1, 2)))
+    assert "the real speedups of 2 workers" in words and "only if no run was disturbed" in words
+
+
+def test_hogwild_has_no_speedup_if_one_worker_missed_the_target():
+    words = said("hogwild", trained("zipf", "none", 1, None), trained("zipf", "none", 2, 1.0))
+    assert "missed the target: raise budget.epochs" in words and " has " not in words
+
+
+@pytest.mark.parametrize(
+    ("num_cores", "quota", "workers"),
+    [(1, None, [1]), (14, None, [1, 2, 4, 8]), (64, None, [1, 2, 4, 8, 16, 32, 64]), (64, 2.5, [1, 2]), (4, 0.5, [1])],
+)
+def test_real_workers_have_a_core_each(num_cores, quota, workers, monkeypatch):
+    monkeypatch.setattr(hogwild, "read_topology", lambda: SimpleNamespace(num_places=lambda policy: num_cores))
+    monkeypatch.setattr(hogwild, "cpu_quota", lambda: quota)
+    assert hogwild.list_real_workers() == workers
+
+
+def test_only_real_hardware_changes_the_numbers_of_workers():
+    def count_workers(*typed):
+        settings = dict(setting.split("=", 1) for setting in hogwild.LECTURE.arguments(typed))
+        return [int(count) for count in settings["hardware.num_workers"].split(",")]
+
+    assert count_workers() == count_workers("hardware=sim_epyc") == [1, 2, 4, 8, 16]
+    assert count_workers("hardware=cpu") == hogwild.list_real_workers()
+    assert count_workers("hardware=cpu", "hardware.num_workers=1,32") == [1, 32]
+
+
 def test_gossip_is_compared_on_each_network():
     at = "hardware.network.latency_s"
     pace = {("gossip", 1e-6): 10.0, ("ddp", 1e-6): 20.0, ("gossip", 0.01): 9.0, ("ddp", 0.01): 3.0}
@@ -175,6 +233,10 @@ def lack_browser(figure: object, path: Path) -> None:
     raise UserError("there is no browser")
 
 
+def list_figures(text: str) -> list[float]:
+    return [float(figure) for figure in re.findall(r"\d+(?:\.\d+)?", text)]
+
+
 SHORT = "amdahl hardware.num_workers=1,4 problem.hidden_sizes=[4]"
 
 
@@ -186,6 +248,11 @@ def test_a_lecture_ends_with_its_sentence_and_its_picture(typed, capfd, tmp_path
         monkeypatch.setattr("experiments.lectures.lecture.subprocess", SimpleNamespace(run=run_forked))
         monkeypatch.setattr("experiments.pictures.save", lack_browser)
     assert main(typed.split()) == 0
-    assert re.search(r"\n.+\.\npicture: \S+picture\.html", capfd.readouterr().out)
+    printed = capfd.readouterr().out
+    assert re.search(r"\n.+\.\npicture: \S+picture\.html", printed)
     (page,) = tmp_path.rglob("picture.html")
     assert "Plotly.newPlot" in page.read_text()
+    for example in examples((ROOT / "README.md").read_text()):
+        if example.commands == f"twinclock lecture {typed}":
+            # Another processor rounds otherwise, which may move a crossing by one probe, or 10%.
+            assert list_figures(example.excerpt(printed)) == pytest.approx(list_figures(example.shown), rel=0.1)
