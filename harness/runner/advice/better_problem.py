@@ -24,7 +24,8 @@ _OF_ONE_PROBLEM = ("target", "algorithm.learning_rate", "replay", "weights", "ti
 def choose_better_problem(setup: Setup) -> tuple[str, str] | None:
     """Return the settings of a problem on which a run's algorithm was measured to gain, and the reason; else None."""
     algorithm = setup.algorithm
-    if setup.choices["algorithm"] not in GAINING or getattr(algorithm, "locking", "none") != "none":
+    has_lock = isinstance(algorithm, Hogwild) and algorithm.locking != "none"
+    if has_lock or setup.choices["algorithm"] not in GAINING:
         return None
     return MORE_ROWS if _has_shared_kernel(setup) else MORE_COMPUTE
 
