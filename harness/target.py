@@ -130,7 +130,8 @@ class Target(Component):
         if crossing is None or (crossing.position > 0 and self.has_collapsed(in_order(rows, probes))):
             has_touched = any(self.gap(row) <= 0 for row in curve)
             return goal | {"target/reached": False} | ({"target/lost": True} if has_touched else {})
-        entries = goal | {"target/reached": True} | self._interpolate(curve, crossing, bool(probes))
+        entries: dict[str, Any] = goal | {"target/reached": True}
+        entries |= self._interpolate(curve, crossing, bool(probes))
         clearer = self._find_clearer_level(curve, crossing) if entries.get(NOISE, 0.0) >= NOISY else None
         return entries if clearer is None else entries | {CLEARER: clearer}
 

@@ -51,7 +51,7 @@ def find_class(algorithm: Any) -> type[Algorithm]:
     Raises:
         UserError: if it is no algorithm, or lacks what every algorithm defines.
     """
-    cls = algorithm if isinstance(algorithm, type) else type(algorithm)
+    cls: type[Any] = algorithm if isinstance(algorithm, type) else type(algorithm)
     rule = 'must be a subclass of twinclock.Algorithm or an instance of one; an option is a setting, "algorithm=NAME"'
     require(issubclass(cls, Algorithm), "algorithm=", rule, algorithm)
     lacking = sorted(cls.__abstractmethods__)
