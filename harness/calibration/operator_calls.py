@@ -25,6 +25,7 @@ from harness.problems.base import Problem
 
 DENSE = ((8, 24), (24, 96), (24, 384), (384, 48), (256, 256))  # (samples, features)
 IMAGES = ((4, 4, 6), (24, 12, 6), (16, 12, 16), (8, 48, 16))  # (samples, channels, pixels per side)
+SIGNALS = ((8, 8, 12), (64, 24, 28), (128, 16, 16))  # (samples, channels, positions)
 # (samples, positions, features per head)
 SEQUENCES = ((2, 8, 8), (12, 24, 12), (8, 48, 6), (6, 16, 64), (4, 96, 16), (2, 128, 48))
 SLICES = ((2, 6, 6), (512, 6, 3), (512, 3, 6), (64, 12, 24), (16, 6, 384))  # shapes of non-contiguous tensors
@@ -151,8 +152,19 @@ def _layers() -> Iterator[tuple[nn.Module, torch.Tensor]]:
         first, second = (nn.Conv2d(channels, channels, 3, padding=1) for _ in range(2))
         model = nn.Sequential(first, nn.GroupNorm(4, channels), nn.MaxPool2d(2), second)
         yield model, torch.randn(samples, channels, side, side)
+    for samples, channels, positions in SIGNALS:
+        model = nn.Sequential(nn.Conv1d(channels, channels, 3, padding=1), nn.GroupNorm(4, channels), _Maximum())
+        yield model, torch.randn(samples, channels, positions)
     for samples, positions, features in SEQUENCES:
         yield _Attention(HEADS * features), torch.randn(samples, positions, HEADS * features)
+
+
+class _Maximum(nn.Module):
+    """Global max pooling."""
+
+    def forward(self, inputs: torch.Tensor) -> torch.Tensor:
+        """Map shape (batch, channels, positions) to (batch, channels)."""
+        return inputs.max(dim=-1).values
 
 
 class _Attention(nn.Module):
