@@ -24,8 +24,8 @@ from hardware.real.namespaces import Links, address, connected
 from harness.environment.system import allowed_cpus
 from harness.terminal.commands import SCRIPT
 
-# The steps of each run. A pipeline sends its activations, so its steps take much longer on a slow link.
-STEPS = {"all_reduce": 100, "local_sgd": 160, "gossip": 100, "pipeline": 12, "fsdp": 80}
+# The steps of each run: an epoch of mnist1d, but fewer for a pipeline, whose activations take long on a slow link.
+STEPS = {"all_reduce": 260, "local_sgd": 260, "gossip": 260, "pipeline": 16, "fsdp": 260}
 RUN = ("run", "--config-dir=study", "baseline=none", "tracking=files", "budget.observations=2", "hardware=torchrun")
 REPEATS = 3
 
