@@ -41,7 +41,7 @@ def run_on_hosts(hosts: Sequence[str], folder: Path, *arguments: str) -> None:
         processes.append(subprocess.Popen(command, cwd=folder, env=environment, stdout=sys.stderr))
     statuses = [process.wait() for process in processes]
     if any(statuses):
-        raise subprocess.CalledProcessError(max(statuses), arguments)
+        raise subprocess.CalledProcessError(max(statuses, key=abs), arguments)
 
 
 def read_epoch_s(run: Path) -> float:

@@ -12,6 +12,7 @@ from pathlib import Path
 from harness.calibration.constant import Constant, warning
 from harness.commands.calibrate_cluster import run_cluster_calibration
 from harness.environment.devices import hide_devices
+from harness.environment.ending import leave
 from harness.errors import TwinclockError, require
 from harness.records import stored_calibration
 from harness.terminal.commands import typed
@@ -34,6 +35,13 @@ the cores. It has no effect on `cluster`."""
 def main(arguments: Sequence[str]) -> int:
     """Run the command and return the exit status."""
     known = _parser().parse_args(arguments)
+    status = _calibrate(known)
+    if known.what == "cluster":
+        leave(status)  # a rank has threads that wait for the other rank, and that would abort a normal exit
+    return status
+
+
+def _calibrate(known: argparse.Namespace) -> int:
     folder = known.output or Path("calibrated")
     try:
         if known.what == "cluster":

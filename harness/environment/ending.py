@@ -3,10 +3,13 @@
 import atexit
 import gc
 import io
+import os
+import sys
+import threading
 import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import Any
+from typing import Any, NoReturn
 
 _FILES = {io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom}
 
@@ -14,6 +17,19 @@ _FILES = {io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom}
 def end_quickly() -> None:
     """Skip the destruction of objects at exit. Exit handlers that are registered later still run first."""
     atexit.register(_leave_objects)
+
+
+def leave(status: int, at_once: bool = False) -> NoReturn:
+    """Exit without waiting for threads that are in native code, such as a compiler.
+
+    Args:
+        at_once: also skip the exit handlers of libraries, which may wait for ranks that are gone.
+    """
+    if threading.active_count() == 1 and not at_once:
+        sys.exit(status)
+    sys.stdout.flush()
+    sys.stderr.flush()
+    os._exit(status)
 
 
 def freeze_until_exit() -> None:

@@ -3,12 +3,10 @@
 import os
 import select
 import sys
-import threading
 import traceback
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
-from typing import NoReturn
 
 from hydra._internal.utils import get_args_parser
 from omegaconf import DictConfig
@@ -20,7 +18,7 @@ from harness.commands.run.completion import asks_for_completion, complete
 from harness.commands.run.early_workers import start_workers_early
 from harness.commands.run.help_page import asks_for_help, help_page
 from harness.commands.run.resume import continued
-from harness.environment.ending import end_quickly
+from harness.environment.ending import end_quickly, leave
 from harness.environment.importing import import_without_collecting
 from harness.environment.interrupts import handle_interrupts
 from harness.environment.user_signals import as_sigterm
@@ -196,16 +194,3 @@ def beginning(config: DictConfig | None = None) -> Iterator[None]:
         if not str(interrupt):
             delete_run_folder()
         raise
-
-
-def leave(status: int, at_once: bool = False) -> NoReturn:
-    """Exit without waiting for threads that are in native code, such as a compiler.
-
-    Args:
-        at_once: also skip the exit handlers of libraries, which may wait for ranks that are gone.
-    """
-    if threading.active_count() == 1 and not at_once:
-        sys.exit(status)
-    sys.stdout.flush()
-    sys.stderr.flush()
-    os._exit(status)
