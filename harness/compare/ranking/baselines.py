@@ -41,7 +41,7 @@ from harness.records.canonical import find_class_name
 from harness.records.metrics import COMMON_KEYS, INTERVAL_KEYS, RANGE_KEYS, TIMING_KEYS
 from harness.records.speedup import Speedup
 from harness.records.time_scale import BEST_FACTOR, OWN_ID
-from harness.target import BLEW_UP, is_rough
+from harness.target import BLEW_UP, Target, is_rough
 from harness.terminal.caveats import MACHINES, SPEED_CHANGE
 from harness.terminal.doubts import CHEAPER_STEP, has_cheaper_step
 from harness.terminal.speedup import AGE
@@ -346,7 +346,8 @@ def _measure_gap(cell: Cell, time_s: float) -> float:
     with suppress(UserError):  # a baseline whose folder is gone has no curve
         smallest_gaps = []
         for run in _take_longest(cell.runs):
-            gaps = [run.target.gap(row) for row in run.evaluations if row["time/run_s"] <= time_s]
+            target = Target(0.0) if run.target.level is None else run.target  # without a target, the lowest loss counts
+            gaps = [target.gap(row) for row in run.evaluations if row["time/run_s"] <= time_s]
             smallest_gaps.append(min(gaps, default=math.inf))
         return fmean(smallest_gaps)
     return math.inf

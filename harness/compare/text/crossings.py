@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from harness.compare.grouping.design import Design, order_value
+from harness.compare.ranking.lines import EPOCH
 from harness.compare.reading.settings import COLUMNS
 from harness.compare.text.sentences import ONE_WORKER, describe_ratios, join_clauses, join_words
 from harness.compare.verdict.contests import Contest
@@ -58,6 +59,8 @@ def _describe_meetings(first: str, second: str, meetings: Sequence[Meeting], con
         leads = [meeting.lead for meeting in alike if meeting.lead]
         if outcome in _OPEN:
             claim = _OPEN[outcome] if clauses else _OPEN_AT_FIRST[outcome].format(f"{first} and {second}")
+        elif len(leads) < len(alike) and contests[0].key == EPOCH:  # the loser may be as fast, but has blown up
+            claim = f"{winner} ranks higher" if clauses else f"{winner} ranks above {loser}"
         elif len(leads) < len(alike):  # the loser has missed the target somewhere
             claim = f"{winner} is faster" if clauses else f"{winner} is faster than {loser}"
         else:

@@ -45,3 +45,12 @@ def test_the_conclusion_says_if_the_lowest_loss_is_not_clearly_lower(tmp_path, n
         add_without_target(study, "a", 1.0, (2.5, 10)[seed], seed=seed)
         add_without_target(study, "b", 0.5, needs[seed], seed=seed)
     assert study.conclude().endswith(ending)
+
+
+def test_the_setting_that_has_learned_most_in_equal_time_is_the_baseline(tmp_path):
+    study = Study(tmp_path)
+    add_without_target(study, "ddp", 0.9, 30, typed={"learning_rate": 0.001}, workers=1)
+    add_without_target(study, "ddp", 1.0, 2.5, typed={"learning_rate": 0.1}, workers=1)
+    add_without_target(study, "ddp", 1.0, 2.5, typed={"learning_rate": 0.1}, workers=2)
+    (baseline,) = set(study.compare().to_dataframe()["simulated_baseline"].dropna())
+    assert "learning_rate=0.1" in baseline
