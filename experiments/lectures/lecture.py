@@ -79,6 +79,9 @@ class Lecture:
         if not self.parts:
             return self._run_sweep(folder, settings)
         for name, part in self.parts.items():
+            print(
+                f"\n{name}: this sweep's speedups have a baseline of its own, unlike those of the picture", flush=True
+            )
             status = self._run_sweep(folder / name, [*part, *settings])
             if status:
                 return status
