@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 import yaml
@@ -31,17 +32,17 @@ def write_cluster(
     """Write the cluster's file and that of its cores, and return their paths.
 
     Args:
-        origin: the processor, the hosts and the date, for a comment.
+        origin: the processor, the hosts, the date and the error, for a comment.
     """
     texts = _format_cluster(name, origin, of_link, of_host), _format_core(origin, of_host)
     return [files.write_lines(path, lines) for path, lines in zip(_list_paths(folder, name), texts, strict=True)]
 
 
 def list_clusters(folders: Sequence[str]) -> list[str]:
-    """Return the names of the calibrated clusters in the folders of --config-dir, the newest first."""
+    """Return the names of the calibrated clusters in the folders of --config-dir, in alphabetical order."""
     paths = [path for folder in folders for path in Path(folder).glob("hardware/*.yaml") if path.is_file()]
     names = []
-    for path in sorted(paths, key=lambda path: path.stat().st_mtime, reverse=True):
+    for path in sorted(paths, key=lambda path: path.stem):
         with suppress(OSError, LookupError, TypeError, ValueError, yaml.YAMLError):  # it is another kind of file
             settings = yaml.safe_load(path.read_text(encoding="utf-8"))
             if settings["network"]["_target_"] == NETWORK and "sim_ethernet" in settings["defaults"]:
@@ -50,7 +51,7 @@ def list_clusters(folders: Sequence[str]) -> list[str]:
 
 
 def _format_cluster(name: str, origin: str, of_link: Sequence[Constant], of_host: Sequence[Constant]) -> list[str]:
-    constants = [Constant(constant.name, constant.value, "measured") for constant in of_link]
+    constants = [replace(constant, how="measured", misfit=None) for constant in of_link]
     for constant in of_host:
         if constant.name.startswith("network."):
             constants.append(Constant(constant.name.replace(".", ".inside_"), constant.value, "measured"))

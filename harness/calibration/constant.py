@@ -45,8 +45,7 @@ def warning(found: Sequence[Constant]) -> str:
     if not reasons:
         return ""
     return (
-        f"warning: {'; '.join(reasons)}: this machine is too busy to trust them; measure again when nothing else "
-        "runs, or with chrt -f 50 before the command"
+        f"warning: {'; '.join(reasons)}: this machine is too busy to trust them; measure again when nothing else runs"
     )
 
 

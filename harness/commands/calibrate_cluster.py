@@ -14,6 +14,8 @@ from harness.terminal.commands import typed
 if TYPE_CHECKING:
     from harness.calibration.cluster import Cluster
 
+UNSTEADY = 0.1  # the rounds on an idle link agree on its bandwidth within this fraction
+FAR_OFF = 0.4  # on an idle link, the simulator's all-gather is up to a third too fast
 UNSEEN = (
     "Two hosts cannot show contention in the switches, longer routes between racks, or hosts that differ in speed. "
     "The model has none of these, so it may be too fast for many hosts."
@@ -50,10 +52,13 @@ def run_cluster_calibration(folder: Path, name: str) -> int:
 
 
 def _print_results(cluster: "Cluster", folder: Path, name: str) -> None:
-    bandwidth = cluster.constants["network.bandwidth_bytes_per_s"].value
+    fitted = cluster.constants["network.bandwidth_bytes_per_s"]
+    bandwidth = fitted.value
     print(f"\nbandwidth   {bandwidth / 1e6:,.2f} MB/s ({8 * bandwidth / 1e6:,.1f} Mb/s) on the wire, in each direction")
     print(f"latency     {cluster.constants['network.latency_s'].value * 1e6:,.0f} us from host to host")
     print(f"error       {signed(cluster.error)} in the simulated time of an all-gather, which was not fitted")
+    if (fitted.spread or 0.0) > UNSTEADY or abs(cluster.error) > FAR_OFF:
+        print("warning     these values are unreliable: delete the files, and measure again on idle hosts and links")
     print(f"\n{UNSEEN}\nIt covers CPUs over gloo. For NCCL, run nccl-tests and set measured.collectives.")
     print(f"\nwrote {' and '.join(map(str, cluster.paths))}; to use them:")
     sweep = f"experiment=mnist1d algorithm=all_reduce,local_sgd hardware={name} hardware.num_workers=2,8,32"

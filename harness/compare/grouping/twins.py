@@ -1,6 +1,6 @@
 """Pairs each real cell with the simulated cells that train the same."""
 
-import math
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -115,18 +115,20 @@ def unlike(real: Cell, simulated: Cell) -> list[tuple[str, Any, Any]]:
 
 
 def _compare_hosts(real: Run, simulated: Run) -> list[tuple[str, Any, Any]]:
-    """Return the difference if the workers of a model of CPUs are on another number of hosts than the real ones."""
+    """Return the difference if a model of CPUs spreads its workers and servers over hosts otherwise than a real run."""
+    # Network namespaces of one machine differ only in their addresses. A run on one host may have recorded none.
+    addresses = real.manifest.get("facts", {}).get("addresses") or [""] * real.num_workers
     hardware = simulated.config.get("hardware", {})
     per_host = hardware.get("network", {}).get("devices_per_host")
     if hardware.get("memory"):
-        modelled = 1
-    elif per_host and find_class_name(hardware.get("protocol", {})) == "Gloo":
-        modelled = math.ceil(simulated.num_workers / per_host)
-    else:
+        per_host = len(addresses)
+    elif not per_host or find_class_name(hardware.get("protocol", {})) != "Gloo":
         return []
-    # Servers come after the workers. Network namespaces of one machine differ only in their addresses.
-    used = len(set(real.manifest.get("facts", {}).get("addresses", ())[: real.num_workers])) or 1
-    return [] if used == modelled else [("the number of hosts", used, modelled)]
+    used = sorted(Counter(addresses).values())
+    modelled = sorted(Counter(rank // per_host for rank in range(len(addresses))).values())
+    if len(used) != len(modelled):
+        return [("the number of hosts", len(used), len(modelled))]
+    return [] if used == modelled else [("the number of ranks on each host", used, modelled)]
 
 
 def _compare_transports(real: Run, simulated: Run) -> list[tuple[str, Any, Any]]:

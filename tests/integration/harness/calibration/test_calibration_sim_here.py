@@ -49,7 +49,7 @@ def uncalibrated(tmp_path, monkeypatch):
             return found
 
     monkeypatch.setenv(stored_calibration.VARIABLE, str(file))
-    monkeypatch.setattr(everything, "Calibration", lambda deadlines: Calibration())
+    monkeypatch.setattr(everything, "Calibration", lambda deadlines, chosen: Calibration())
     monkeypatch.setattr(everything, "MEASURING_S", 0.0)
     return file, measured
 

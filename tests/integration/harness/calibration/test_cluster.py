@@ -1,7 +1,6 @@
 """`twinclock calibrate cluster` finds a link's constants, and writes hardware files that need no calibration."""
 
 import json
-import os
 import re
 from dataclasses import replace
 from pathlib import Path
@@ -17,6 +16,7 @@ from experiments.benchmarks.cluster_twin import run_on_hosts
 from hardware.real.namespaces import Links, connected
 from harness.calibration import cluster, cluster_files, files, link, loops, messages, rounds, twins
 from harness.calibration.constant import Constant
+from harness.commands.calibrate_cluster import _print_results
 from harness.errors import UserError
 from harness.runner.advice.twin_command import summarize_twin
 from harness.runner.build import build_setup
@@ -109,6 +109,15 @@ def test_operators_are_timed_on_no_more_workers_than_there_are_cores(monkeypatch
     assert workers == [1]
 
 
+@pytest.mark.parametrize(("spread", "error", "warns"), [(0.01, -0.25, False), (0.3, -0.25, True), (0.01, -0.75, True)])
+def test_an_unsteady_or_badly_fitted_link_gets_a_warning(capsys, spread, error, warns):
+    constants = {key: Constant(key, value, "known", spread) for key, value in LINK.items()}
+    _print_results(cluster.Cluster(constants, error, []), Path("study"), "lab")
+    printed = capsys.readouterr().out
+    assert "(20.0 Mb/s)" in printed and "80 us" in printed
+    assert ("unreliable" in printed) == warns
+
+
 def describe_twin(monkeypatch, *arguments: str) -> str:
     """Return the line `twin` of a run on two hosts with two ranks each."""
     for name, value in (by_hand(4, 1) | {"LOCAL_WORLD_SIZE": "2"}).items():
@@ -123,10 +132,10 @@ def test_a_run_on_two_hosts_gets_the_command_that_calibrates_them(monkeypatch):
 
 
 def test_a_run_on_calibrated_hosts_gets_the_command_of_its_twin(monkeypatch, tmp_path):
-    os.utime(write_lab(tmp_path, "older")[0], (1, 1))
+    write_lab(tmp_path, "what_if")
     write_lab(tmp_path)
     line = describe_twin(monkeypatch, "--config-dir", str(tmp_path))
-    assert line.startswith("if this run was on lab, and not on older: ")
+    assert line.startswith("if this run was on lab, and not on what_if: ")
     assert line.endswith("hardware=lab hardware.num_workers=4 hardware.network.devices_per_host=2")
 
 

@@ -73,5 +73,6 @@ def test_a_run_on_a_cluster_is_paired_with_the_model_that_has_as_many_hosts(tmp_
     (sentence,) = sentences(tmp_path)
     assert "the number of hosts is 2 here and 4 there" in sentence
     write_cluster_twin(tmp_path / "two hosts", per_host=2)
+    write_cluster_twin(tmp_path / "three ranks and one", per_host=3)
     (pair,) = [pair for pair in twins(cells(read_runs([tmp_path])[0])) if pair.real]
     assert pair.simulated.first_run.config["hardware"]["network"] == {"devices_per_host": 2}
