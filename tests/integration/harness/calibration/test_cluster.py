@@ -148,5 +148,5 @@ def test_two_namespaces_are_calibrated_and_paired_with_their_twin(tmp_path, capf
     assert re.search(r"bandwidth .* Mb/s.*\nlatency .* us.*\nerror .*%", capfd.readouterr().err)
     (real,) = tmp_path.glob("runs/*/*/summary.json")
     twin = json.loads(real.read_text())["run/twin_command"].split()
-    assert command(*twin[twin.index("--config-dir=study") :], cwd=tmp_path).returncode == 0
+    assert command(*twin[twin.index("--config-dir") :], cwd=tmp_path).returncode == 0
     assert "simulated against real" in module("harness.commands.compare", "runs", cwd=tmp_path).stdout
