@@ -78,8 +78,9 @@ def test_an_epoch_takes_as_long_as_the_page_on_two_clocks_calculates(tmp_path):
 
 
 @pytest.mark.slow(except_for=["clusters"], all_cases=True)
-@pytest.mark.parametrize("name", sorted(path.stem for path in ROOT.glob("docs/guides/*.md")))
+@pytest.mark.parametrize("name", sorted({path.stem for path in ROOT.glob("docs/guides/*.md")} - {"slurm"}))
 def test_the_first_command_of_a_guide_prints_what_the_guide_shows(name, tmp_path):
+    """The guide on Slurm shows no output, and its first command needs a cluster."""
     guide = page(f"docs/guides/{name}.md")
     example = examples(guide)[0]
     assert guide.partition("```sh\n")[2].startswith(example.commands)
