@@ -61,9 +61,7 @@ def test_named_files_exist(page):
 
 
 def test_the_path_of_a_gradient_names_functions_of_its_files():
-    steps = re.findall(
-        r"^\| \w+ \| `(\S+\.py)` \| `(\w+)` \|", (ROOT / "docs/concepts/architecture.md").read_text(), re.M
-    )
+    steps = re.findall(r"^\| \w+ \| `(\S+\.py)` \| `(\w+)` \|", (ROOT / "CONTRIBUTING.md").read_text(), re.M)
     assert len(steps) > 20
     for file, function in steps:
         assert f"def {function}(" in (ROOT / file).read_text(), (file, function)
