@@ -2,6 +2,10 @@
 
 CUDA reads the visible devices once in a process, so a dataset cannot see a GPU that is hidden from the model. Users
 whose code needs one set TWINCLOCK_KEEP_GPUS=1.
+
+The GPUs stay visible with `hardware.values_on=cuda`, and to a script that calls `twinclock.run`. If a command also has
+runs on `hardware=gpus`, they stay visible to a tuning, and to the jobs of a sweep that run on real CPUs, on `sim_here`
+or through a launcher of Hydra.
 """
 
 import os

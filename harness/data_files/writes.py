@@ -4,6 +4,9 @@ A file is unfinished if an error passes through the `with` block that writes it,
 open. A killed process can report nothing. So while it loads its data, it keeps a list of the files that it is writing,
 which the next command finds. A file counts as unfinished only until it changes, and is never touched here.
 
+Files that are appended to or written by native code are not seen. Neither is a kill on another host, or after the data
+were loaded.
+
 The audit hook of `reads` calls this module; hence the global state.
 """
 

@@ -7,6 +7,8 @@ time, as NTP does (Mills, RFC 5905, section 8, with two time stamps instead of f
 
 The quickest of several answers counts. Between the two comparisons, clocks are assumed to drift apart evenly.
 In a long run a rank also asks when it thins a log (`timing/thinning.py`): all ranks must keep the same windows.
+
+The split between idle time and communication is as uncertain as the offset.
 """
 
 import threading

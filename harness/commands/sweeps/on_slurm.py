@@ -4,6 +4,9 @@
     the runs          an array for those with ranks, and one for those of a single task
     the baselines     one job for each. It follows its runs if it needs their lengths
 
+A baseline trains whole unless its model is large, and its job also times the algorithms on one worker. An extension of
+the sweep keeps the recorded time, unless other programs have disturbed the baseline.
+
 No job needs this process. Ctrl-C cancels them, while SIGTERM and a hang-up only end the wait.
 """
 

@@ -2,6 +2,13 @@
 
 Equal samples in two shares prove nothing, since a dataset may hold a sample twice. But such copies also meet within one
 share, whereas shares that overlap have equal samples only in common with each other.
+
+An overlap goes unnoticed if it is below 5%, if the stream augments its samples at random, or if many samples are equal
+anyway. It may also be missed in a run of a few steps, or of millions of samples per worker. Copies of an undivided
+stream that loaders read are compared only in their first 32 samples.
+
+An endless stream that deals its files to other workers in each of its rounds may be mistaken for an overlap. Only the
+first epoch is compared, so `problem.epoch_samples` should be the length of a round.
 """
 
 from collections import defaultdict

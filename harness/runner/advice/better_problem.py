@@ -88,7 +88,7 @@ def _can_gain(setup: Setup, throughput: float) -> bool:
 def _suggest_socket_replicas(setup: Setup) -> list[str]:
     """Return the overrides for a replica on each of two sockets, if the run is Hogwild with its defaults; else [].
 
-    Three or four replicas blow up. docs/guides/numa.md has the speedups for 2 to 128 workers.
+    Three or four replicas blow up. docs/guides/hogwild.md has the speedups for 2 to 128 workers.
     """
     algorithm = setup.algorithm
     changes = ("algorithm.", "algorithm/", "data")
