@@ -2,7 +2,8 @@
 
 Each rank makes a loss of its own, which only its training advances, and checkpoints save it as they save the parts of
 an algorithm (`part_states.py`). Dry runs and evaluations use another one, and put its state back after each call. State
-in global variables and closures is not seen.
+in global variables and closures is not seen. Evaluations still advance a Python generator, and an array of over 1 MiB,
+that a loss keeps. A loss that fails or is not finite in eval mode is evaluated in train mode.
 """
 
 import inspect

@@ -3,6 +3,9 @@
 Reading the graph's few scalar nodes takes microseconds and runs no operator, so every step can afford it. A reduction
 without a weight is right if it is a mean over all samples, or if it does not depend on the samples. The dry runs have
 tested those that they have seen. Any other one is judged by its place in the graph, which can prove no error.
+
+The check cannot see into compiled code or an `autograd.Function`. It also misses a term whose size or divisor is a
+multiple of the part's samples, and so any masked mean in a micro-batch of one sample.
 """
 
 import math
