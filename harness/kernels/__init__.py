@@ -8,7 +8,7 @@ access.py   how workers update a shared model: lock-free, atomically, or under l
 numbers.py  how a coordinate is read and added to: floats, rounded numbers, replicas of the hottest coordinates
 merge.py    the merge of a replica into a common model
 native.py   instructions that numba lacks
-cache.py    the folder of compiled kernels; cache_files.py checks its files
+cache.py    the folder of compiled kernels; cache_files.py checks its files, and cache_names.py names them
 """
 
 import os
@@ -20,6 +20,7 @@ import numba
 
 from harness.kernels.cache import cache_folder
 from harness.kernels.cache_files import check_cache_files
+from harness.kernels.cache_names import name_folders_by_content
 
 
 def _version() -> str:
@@ -50,3 +51,4 @@ def _enable_compiling() -> None:
 _enable_compiling()
 numba.config.CACHE_DIR = str(cache_folder() / _version())
 check_cache_files()
+name_folders_by_content()

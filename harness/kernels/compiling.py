@@ -1,9 +1,9 @@
-"""Prints a line when numba begins to compile native kernels, which takes seconds."""
+"""Prints a line when numba begins to compile native kernels. Those of a simulated Hogwild run take longest."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-SENTENCE = "compiling native kernels: some seconds, once for each new one"
+SENTENCE = "compiling native kernels: this can take a minute, and later runs reuse them"
 
 
 @contextmanager
