@@ -15,7 +15,7 @@ INSTALL_uv := $(PIP) install --quiet -c constraints.txt uv && .venv/bin/uv pip i
 INSTALL = $(INSTALL_$(INSTALLER)) --quiet -c constraints.txt
 PACKAGING := pyproject.toml setup.py twinclock.py hydra_plugins/twinclock_sweeper.py
 
-.PHONY: run test test-ci test-slow test-all check docs
+.PHONY: run test test-ci test-slow test-all check lint types docs
 
 run: .venv/run
 	.venv/bin/python run.py $(ARGS)
@@ -40,9 +40,13 @@ test-all: .venv/ci .venv/all-kernels
 	$(PYTEST) -n 3 -m '' -o faulthandler_timeout=3600 $(ARGS_TEST)
 	.ci/torch $(OTHER_TORCH)
 
-check: .venv/dev
+check: lint types
+
+lint: .venv/lint
 	.venv/bin/ruff check .
 	.venv/bin/ruff format --check .
+
+types: .venv/dev
 	.venv/bin/mypy
 
 # The manual as a site, build/site/index.html. A broken link or anchor fails, and so does a page that docs/index.md lacks.
@@ -75,6 +79,10 @@ ADD_PIP = .venv/bin/python -I -m ensurepip --default-pip > /dev/null 2>&1 || $(P
 .venv/torch-%/installed: .venv/bin/python
 	.venv/bin/python -m venv --clear --without-pip $(@D)
 	$(PIP) --python $(@D)/bin/python install --quiet --no-compile 'torch===$*'
+	touch $@
+
+.venv/lint: .venv/bin/python constraints.txt
+	$(INSTALL) ruff
 	touch $@
 
 .venv/run: .venv/torch $(PACKAGING)

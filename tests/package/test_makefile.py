@@ -80,3 +80,12 @@ def test_a_python_with_neither_ensurepip_nor_pip_is_told_what_to_install(make, t
     done = make("MISSING_MODULES=ensurepip pip")
     assert done.returncode != 0 and "PYTHON=python3" in done.stderr and "python3-venv" in done.stderr
     assert not (tmp_path / ".venv").exists()
+
+
+def test_a_lint_error_ends_ci_before_any_other_step(tmp_path):
+    shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
+    (tmp_path / "Makefile").write_text("lint:\n\ttouch linted; false\n.DEFAULT:\n\ttouch went_on\n")
+    done = subprocess.run(["bash", tmp_path / ".ci/run"], capture_output=True, check=False)
+    assert done.returncode != 0
+    assert (tmp_path / "linted").exists()
+    assert not (tmp_path / "went_on").exists()
