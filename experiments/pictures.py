@@ -49,7 +49,7 @@ def publish(figure: go.Figure, title: str, words: str, path: Path) -> list[Path]
         path: the path of the files, without a suffix.
     """
     written, height = path.with_suffix(".html"), f"height: {figure.layout.height:.0f}px"
-    body = [f"<p>{escape(words)}</p>", f'<div id="figure0" style="{height}"></div>']
+    body = [f'<p style="white-space: pre-line">{escape(words)}</p>', f'<div id="figure0" style="{height}"></div>']
     written.write_text(page(title, body, [figure.to_json()]), encoding="utf-8")
     try:
         save(figure, path.with_suffix(".svg"))

@@ -94,7 +94,7 @@ def _critical(fit: CriticalBatch | None) -> str:
     if not _is_known(fit):
         return f"These runs do not bound the critical batch size: add seeds, or widen {SIZE}."
     return (
-        f"The critical batch size is {fit.batch:.0f} (95% interval: {fit.low:.0f} to {fit.high:.0f}). "
+        f"The critical batch size is {fit.batch:.0f} (95% interval: {fit.low:.0f} to {fit.high:.0f}).\n"
         f"It needs {fit.steps(fit.batch):.0f} steps, and by the fit no batch needs fewer than {fit.least_steps:.0f}."
     )
 

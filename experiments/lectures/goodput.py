@@ -61,7 +61,7 @@ def lesson(rows: Sequence[Row]) -> str:
         return f"{words}."
     young_s = math.sqrt(2 * costs[0] * costs[2])
     exact = exact_goodput(young_s, *costs)
-    return f"{words}. Young's optimum is {young_s:.3g} {unit}, where the exact goodput is {exact:.0%}."
+    return f"{words}.\nYoung's optimum is {young_s:.3g} {unit}, where the exact goodput is {exact:.0%}."
 
 
 LECTURE = Lecture(

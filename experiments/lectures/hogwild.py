@@ -147,7 +147,7 @@ def lesson(rows: Sequence[Row]) -> str:
         sentences.append(f"With {data}, {', '.join(results) or missed}.")
     if not clock(rows):
         sentences.append("These runs are short, so trust only large differences, and only if no run was disturbed.")
-    return " ".join(sentences)
+    return "\n".join(sentences)
 
 
 def list_real_workers() -> list[int]:

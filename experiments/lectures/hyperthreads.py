@@ -43,7 +43,7 @@ def lesson(rows: Sequence[Row]) -> str:
             sentences.append(
                 f"With {model}, workers on {fast} are {each[fast] / each[slow]:.2g} times as fast as on {slow}."
             )
-    return " ".join(sentences) or "Compare both placements of workers: hardware.pin_policy=fill,siblings."
+    return "\n".join(sentences) or "Compare both placements of workers: hardware.pin_policy=fill,siblings."
 
 
 LECTURE = Lecture(

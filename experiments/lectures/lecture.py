@@ -97,7 +97,7 @@ class Lecture:
         compared = {"seed", *(each.key_or_group for each in own if each.is_sweep_override())}
         joined = [name for name in rows[0]["varied"] if name not in compared and self.lesson is not conclude_sweep]
         missed = sum(row.get("target/reached") is False for row in rows)
-        return " ".join(
+        return "\n".join(
             [
                 self.lesson(rows),
                 *([f"{missed} of {len(rows)} runs missed their target."] if missed else []),

@@ -79,9 +79,9 @@ def lesson(rows: Sequence[Row]) -> str:
     few, many = min(found), max(found)
     fresh, stale = found[few], found[many]
     return (
-        f"A gradient is {stale.staleness:.0f} updates old with {many} workers, and {fresh.staleness:.0f} with {few}. "
+        f"A gradient is {stale.staleness:.0f} updates old with {many} workers, and {fresh.staleness:.0f} with {few}.\n"
         f"The best learning rate is {stale.rate:g} against {fresh.rate:g}, and the target takes {stale.epochs:.2g} "
-        f"epochs against {fresh.epochs:.2g}. So {many} workers process samples "
+        f"epochs against {fresh.epochs:.2g}.\nSo {many} workers process samples "
         f"{stale.samples_per_s / fresh.samples_per_s:.2g} times as fast, and reach the target "
         f"{fresh.time_s / stale.time_s:.2g} times as fast."
     )

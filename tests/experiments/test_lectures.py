@@ -148,7 +148,7 @@ def test_all_methods_are_compared_with_hogwild_on_one_worker_and_the_same_data()
     words = said("hogwild", *rows)
     assert "virtual speedups of 16 workers over Hogwild on 1" in words
     assert "Hogwild has 8x (0.80), Hogwild with one spin lock has 0.25x (1.00), minibatch SGD has 2x (0.50)." in words
-    assert words.endswith("With text-like features, Hogwild has 0.5x (1.00). 1 of 9 runs missed their target.")
+    assert words.endswith("With text-like features, Hogwild has 0.5x (1.00).\n1 of 9 runs missed their target.")
     drawn = {(trace.yaxis, trace.name): list(trace.y) for trace in hogwild.draw(rows).data}
     assert drawn["y", "Hogwild"] == [1, 8] and drawn["y2", "Hogwild"] == [1, 0.5]
     assert drawn["y3", "minibatch SGD"] == [1, 0.5] and ("y2", "minibatch SGD") not in drawn

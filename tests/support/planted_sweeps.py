@@ -40,7 +40,8 @@ class Study:
     def conclude(self):
         (answers,) = self.compare().answers.values()
         assert answers[0][0] == "conclusion"
-        assert answers[0][1].count(". ") <= 4
+        assert len(answers[0][1].splitlines()) <= 5
+        assert ". " not in answers[0][1]  # each sentence has its own line
         return answers[0][1]
 
     def list_limits(self):

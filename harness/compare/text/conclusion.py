@@ -7,7 +7,7 @@
 | neither | `standings.py` |
 
 Without a target, these sentences are about throughput, and one more names the lowest loss (`final_loss.py`).
-With both clocks, these sentences are about the real runs, and the last line says whether the simulator agrees.
+With both clocks, these sentences are about the real runs, and the last ones say whether the simulator agrees.
 """
 
 from collections.abc import Sequence
@@ -29,7 +29,7 @@ RIVALS = 3  # the most sentences that compare two methods
 
 
 def conclude(table: Table) -> str:
-    """Return the conclusion, with a line for each clock; "" if the first clock has no contest to tell of."""
+    """Return the conclusion, with a line for each sentence; "" if the first clock has no contest to tell of."""
     first, *others = [kind for kind in KINDS if table.on(kind)]
     sentences = conclude_clock(table, first, OF_FIRST_CLOCK if others else SENTENCES)
     if not sentences or not others:
@@ -77,12 +77,12 @@ def conclude_clock(table: Table, kind: str, most: int = SENTENCES) -> list[str]:
 
 
 def join_sentences(sentences: Sequence[str]) -> str:
-    """Return sentences with their capitals and full stops. The name of an algorithm keeps its small letter."""
+    """Return a line for each sentence, with its capital and full stop. An algorithm's name keeps its small letter."""
     written = []
     for sentence in sentences:
         initial = sentence[0].upper() if sentence.startswith(("the ", "one ", "a run ")) else sentence[0]
         written.append(f"{initial}{sentence[1:]}.")
-    return " ".join(written)
+    return "\n".join(written)
 
 
 def _describe_proviso(table: Table, contests: Sequence[Contest]) -> list[str]:

@@ -330,8 +330,8 @@ def _report_sections(report: ShownReport) -> list[ws.Section]:
 
 
 def _escape(text: str) -> str:
-    """Return text that Markdown shows as it is."""
-    return re.sub(r"([\\`*_~$<\[\]])", r"\\\1", text)
+    """Return text that Markdown shows as it is. It keeps a line break only after two spaces."""
+    return re.sub(r"([\\`*_~$<\[\]])", r"\\\1", text).replace("\n", "  \n")
 
 
 def _section(name: str, panels: list[Any], is_open: bool, columns: int = 2) -> ws.Section:

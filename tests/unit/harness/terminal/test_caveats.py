@@ -84,4 +84,4 @@ def test_a_miscounted_run_of_an_earlier_release_wins_nothing_and_is_no_baseline(
     assert comparison.to_dataframe()["algorithm"].tolist() == ["ddp", "mine"]
     assert comparison.winners["won_by"].tolist() == ["ddp"]
     assert "times are wrong" in comparison.to_latex() and r"\textbf{mine}" not in comparison.to_latex()
-    assert study.conclude().endswith("ddp is the fastest. It is 2.00x as fast as one worker. mine had no valid time.")
+    assert study.conclude().endswith("ddp is the fastest.\nIt is 2.00x as fast as one worker.\nmine had no valid time.")

@@ -110,7 +110,7 @@ def test_the_conclusion_the_figures_and_the_table_of_the_report_follow_the_curve
     logged = read_offline(tmp_path, run_set["filters"]["filters"][-1]["value"][0])
     sections = sections[[section["name"] for section in sections].index("Curves") + 1 :]
     (conclusion,), first, (of_table,) = (each["panels"] for each in sections[:3])
-    assert next(iter(headlines(table)))[1] in conclusion["config"]["value"].replace("\\", "")
+    assert next(iter(headlines(table)))[1].replace("\n", "  \n") in conclusion["config"]["value"].replace("\\", "")
     panels = [panel for each in sections for panel in each["panels"]]
     keys = [key for panel in panels for key in panel["config"].get("mediaKeys", ())]
     figures = [figure for _, figure in drawn(table)]

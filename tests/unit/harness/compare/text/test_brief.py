@@ -44,7 +44,7 @@ def test_the_methods_are_compared_also_where_one_worker_beats_them_all(tmp_path)
         study.add("ddp", epoch_s, bandwidth=bandwidth)
         study.add("local", 2.0, bandwidth=bandwidth)
     assert study.conclude() == (
-        "On sim_numa2, local is 2.00x to 6.00x as fast as ddp under both conditions. "
+        "On sim_numa2, local is 2.00x to 6.00x as fast as ddp under both conditions.\n"
         "One worker is 2.00x as fast as the best method under both conditions."
     )
 
@@ -70,7 +70,7 @@ def test_one_worker_has_not_beaten_a_setting_that_stopped_too_early(tmp_path):
     study = Study(tmp_path)
     study.add("local", 2.0, typed={"period": 1})
     study.add("local", 0.1, needs=40, typed={"period": 4})
-    assert study.conclude().endswith("too early to be ranked. The best setting loses to sequential training.")
+    assert study.conclude().endswith("too early to be ranked.\nThe best setting loses to sequential training.")
 
 
 def test_a_rival_is_not_named_under_a_condition_that_it_lacks(tmp_path):

@@ -37,14 +37,14 @@ def test_the_first_panels_are_over_the_swept_number(study):
 def test_the_conclusion_names_the_optimum_and_what_limits_each_side(study):
     add_periods(study, luck=(0.99, 1.0, 1 / 0.99))
     assert study.conclude() == (
-        "On sim_numa2, local does best at period=8, with a speedup of 4.00x (95% interval 3.90x to 4.10x). "
+        "On sim_numa2, local does best at period=8, with a speedup of 4.00x (95% interval 3.90x to 4.10x).\n"
         "period=64 and period=1 take 3.00x to 4.00x as long as the best."
     )
     assert study.list_limits() == [
         "At period=1, local spends 75% of its workers' time communicating.",
         "At period=64, local needs 3.00x as many samples as at period=8.",
     ]
-    assert f"conclusion: {study.conclude()}" in repr(study.compare())
+    assert "conclusion: " + study.conclude().replace("\n", "\n            ") in repr(study.compare())
 
 
 def test_a_lead_that_the_interval_does_not_support_is_not_claimed(study):
@@ -63,14 +63,14 @@ def test_single_runs_that_are_close_count_as_equal_and_an_optimum_at_the_end_say
 def test_a_sweep_that_never_pays_says_so(study):
     for workers in (2, 4):
         study.add("ddp", workers, workers=workers)
-    assert re.search("ddp does best at 2 workers.* No setting beats sequential training.$", study.conclude())
+    assert re.search("ddp does best at 2 workers.*\n.*\nNo setting beats sequential training.$", study.conclude())
 
 
 def test_an_algorithm_without_the_setting_is_a_rival_and_a_level_line(study):
     study.add("ddp", 0.5)
     for period, epoch_s in ((1, 1.0), (4, 0.4), (16, 0.25)):
         study.add("local", epoch_s, typed={"period": period})
-    assert re.search("local does best at period=16.* That is 2.00x as fast as ddp.$", study.conclude())
+    assert re.search("local does best at period=16.*\nThat is 2.00x as fast as ddp.$", study.conclude())
     assert study.draw_first()[1]["ddp"] == {1: 2, 16: 2}
 
 

@@ -85,9 +85,13 @@ def test_the_first_lines_name_the_fastest_runs_and_ranks_ascend(tmp_path):
         write_timed(tmp_path, "real", name, real_s)
         write_timed(tmp_path, "simulated", name, simulated_s)
     text = printed(tmp_path)
-    _, conclusion, check, real, simulated, verdict, *_ = text.strip().splitlines()
-    assert conclusion == "conclusion: On numa2, a is the fastest. b and c take 2.0x to 3.0x as long as a."
-    assert check.strip() == "The simulator misses that b beats c. The simulated times are off by 20% in the median."
+    _, *conclusion, real, simulated, verdict = text.strip().splitlines()[:8]
+    assert conclusion == [
+        "conclusion: On numa2, a is the fastest.",
+        "            b and c take 2.0x to 3.0x as long as a.",
+        "            The simulator misses that b beats c.",
+        "            The simulated times are off by 20% in the median.",
+    ]
     assert real.startswith("fastest real: a on numa2 with 2 workers, in 1 s: 2.0x as fast as b")
     assert "1.4x as fast as c" in simulated
     assert "median error of 20%, -50% at worst" in verdict and verdict.endswith("picks the real winner")

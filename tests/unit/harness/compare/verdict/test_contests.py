@@ -33,8 +33,8 @@ def comparison(grid):
 def test_the_conclusion_names_each_winner_and_where_it_wins(grid):
     assert grid.conclude() == (
         "On sim_numa2, ddp is 1.50x as fast as gossip at bandwidth=1 MB/s, "
-        "gossip is 2.00x as fast at bandwidth=10 GB/s, and they tie at bandwidth=100 MB/s. "
-        "The best method is 2.00x to 13.3x as fast as one worker under all 6 conditions. "
+        "gossip is 2.00x as fast at bandwidth=10 GB/s, and they tie at bandwidth=100 MB/s.\n"
+        "The best method is 2.00x to 13.3x as fast as one worker under all 6 conditions.\n"
         "The fastest run is gossip at 4 workers, bandwidth=10 GB/s, with a speedup of 13.3x (one run)."
     )
 

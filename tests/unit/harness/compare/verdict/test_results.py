@@ -35,7 +35,7 @@ def test_the_conclusion_and_the_map_name_no_winner_that_is_slower_than_one_worke
     (answers,) = grid.answers.values()
     assert answers[0][1] == (
         "On sim_numa2, ddp is 1.67x to 4.3x as fast as gossip at 2 workers, at 4 workers and at 32 workers, "
-        "they tie at 8 workers, and their order is undecided at 16 workers. "
+        "they tie at 8 workers, and their order is undecided at 16 workers.\n"
         "One worker is 3.00x as fast as the best method at 2 workers, the best method is 1.25x to 2.6x as fast "
         "from 4 workers to 16 workers, and their order is undecided at 32 workers."
     )
