@@ -73,11 +73,12 @@ def test_the_older_name_of_a_preset_has_its_values():
     assert older.target.loss == 0.2
 
 
-@pytest.mark.slow(except_for=["--config-dir my_study algorithm=my_local_sgd problem=digits_mlp hardware=cpu"])
+@pytest.mark.slow(except_for=["--config-dir my_study algorithm=my_local_sgd experiment=mnist1d hardware=cpu"])
 @pytest.mark.parametrize("line", [line for line in shown(ALGORITHMS) if "my_local_sgd" in line])
 def test_own_algorithm_runs_from_its_own_folder(tmp_path, line):
     assert 0 < write_study(ALGORITHMS, tmp_path)["my_study/my_local_sgd.py"] <= 32
-    little = ["budget.observations=4", "budget.epochs=0.2", "tracking=files"]
+    little = ["problem.samples=1000", "problem.minibatch_size=8", "problem.layers=1", "budget.epochs=0.3"]
+    little += ["budget.observations=4", "tracking=files"]
     outcome = command(*arguments(line, tmp_path), *little, runs_dir=tmp_path / "runs")
     assert outcome.returncode == 0, outcome.stderr
     assert "my_local_sgd" in outcome.stdout and "speedup" in outcome.stdout
@@ -193,9 +194,7 @@ def test_own_metrics_are_recorded(tmp_path):
     (block,) = re.findall(r"```python\n(.*?)```", page(f"{ALGORITHMS}#Measure a quantity"), re.S)
     measure = textwrap.indent(block, " " * 12)
     file = tmp_path / "my_study/my_local_sgd.py"
-    file.write_text(
-        file.read_text().replace("            gradient.zero_()\n", f"{measure}            gradient.zero_()\n")
-    )
+    file.write_text(file.read_text().replace(".backward()\n", f".backward()\n{measure}"))
     (line,) = shown(f"{PROBLEMS}#A problem as a class")
     own = [*arguments(line, tmp_path), "algorithm=my_local_sgd"]
     outcome = command(*own, *QUICK, "budget.epochs=0.2", runs_dir=tmp_path / "runs")

@@ -104,7 +104,8 @@ class SimulatedPlace(MemoryPlace):
         """Wait for the probe, unless that might change the time to the target.
 
         If every exchange needs all ranks, it waits for the slowest one anyway. Otherwise the worker waits only for a
-        probe that may confirm a crossing, whose time is known by then.
+        probe that may confirm a crossing, whose time is known by then. A very short run can therefore take further
+        steps. If later probes miss the target again, that wait may have delayed the workers that were ahead.
         """
         machine = self._machine
         machine.probe_wait.count_arrival(step)

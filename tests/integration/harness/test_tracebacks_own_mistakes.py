@@ -16,8 +16,8 @@ IN_ALGORITHMS = {  # what is written instead of what, and what is printed; {} st
     "no colon": ("start=1):", "start=1)\n", ["expected ':' (my_local_sgd.py, line {})"]),
     "no decorator": ("@dataclass(frozen=True)\n", "", ["my_local_sgd.yaml sets period", "@dataclass(frozen=True)"]),
     "no field": ("    period: int\n", "", ["my_local_sgd.yaml sets period", "`period: float`"]),
-    "no attribute": ("synchronous: ", "synchronised: ", ["algorithm._target_=my_local_sgd.LocalSGD lacks synchronous"]),
-    "no answer": ("dist.all_reduce(weights)", "dist.recv(weights)", ["deadlock", "my_local_sgd.py:{}"]),
+    "no attribute": ("synchronous =", "synchronised =", ["algorithm._target_=my_local_sgd.LocalSGD lacks synchronous"]),
+    "no answer": ("dist.all_reduce(", "dist.recv(", ["deadlock", "my_local_sgd.py:{}"]),
 }
 IN_PROBLEMS = {
     "no method": ("def num_samples", "def samples", ["problem._target_=my_wine.Wine lacks num_samples"]),
@@ -29,7 +29,7 @@ IN_PROBLEMS = {
     ),
 }
 IN_RESULTS = {  # what only a warning tells
-    "nothing sent": ("dist.all_reduce(weights)", "pass", "the workers exchanged nothing"),
+    "nothing sent": ("dist.all_reduce(weights.div_(worker.num_workers))", "pass", "the workers exchanged nothing"),
     "updates counted": ("samples=len(batch)", "samples=1", "samples, so that times are wrong"),
 }
 

@@ -48,6 +48,6 @@ def test_a_figure_of_ones_own_is_drawn(monkeypatch):
 @pytest.mark.slow
 @pytest.mark.parametrize("line", SWEEP)
 def test_the_sweep_of_the_comparison_guide_runs(tmp_path, line):
-    small = ["problem.hidden_sizes=[4]", "budget.epochs=0.5", "budget.observations=2", "tracking=files"]
+    small = ["problem.samples=1000", "budget.epochs=0.5", "budget.observations=2", "tracking=files"]
     outcome = command(*shlex.split(line), *small, "baseline=none", runs_dir=tmp_path)
-    assert outcome.returncode == 0 and len([*tmp_path.rglob("summary.json")]) == 12, outcome.stderr
+    assert outcome.returncode == 0 and len([*tmp_path.rglob("summary.json")]) == 16, outcome.stderr
