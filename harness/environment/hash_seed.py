@@ -1,7 +1,7 @@
 """Gives all processes of a command one hash seed, so that `list(set(names))` has the same order in each.
 
 Python chooses the seed before it runs any code. So a command without PYTHONHASHSEED sets it, and starts Python again in
-the same process, before the slow imports. It does not do so under a debugger or a profiler, or inside another program.
+the same process, before the slow imports. It does not do so under a debugger or cProfile, or inside another program.
 `harness/problems/sample_sketch.py` then notices if the data differ. This module imports nothing heavy.
 """
 

@@ -7,6 +7,7 @@ import signal
 
 from hardware.real.workers.fork_server import FOLDER_VARIABLE, SAFE_VARIABLE
 from harness.environment.ending import end_quickly
+from harness.environment.importing import import_without_collecting
 from harness.environment.system import is_linux
 
 signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches every process of the terminal; the parent handles it
@@ -14,8 +15,10 @@ signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})  # the parent has bl
 for number in (signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2):
     signal.signal(number, signal.SIG_IGN)  # Slurm signals all processes; workers would die with the fork server
 
-if is_linux():
-    from hardware.real.workers.worker_process import import_optimizers  # slow, so after the signals
+if is_linux():  # the imports are slow, so they come after the signals
+    import_without_collecting("hardware.real.workers.worker_process")
+    import_without_collecting("torch._dynamo")  # an optimizer imports it
+    from hardware.real.workers.worker_process import import_optimizers
 
     import_optimizers()  # import once here, for all workers
 del os.environ[SAFE_VARIABLE]  # programs that workers start find modules as usual

@@ -1,7 +1,8 @@
-"""Lets the workers that will time a twin's step import torch while the main process does. It imports nothing heavy.
+"""Lets the fork server of a run's workers import torch while the main process does. It imports nothing heavy.
 
-The run has not been built yet, so its settings only suggest whether it will time a step. After a wrong guess, the
-workers' server starts when it is needed, or ends unused with the command.
+Most real runs have worker processes, and so has a twin that times a real step. The run has not been built yet, so its
+settings only suggest whether it needs them. After a wrong guess, the server starts when it is needed, or ends unused
+with the command.
 """
 
 from collections.abc import Iterator
@@ -9,33 +10,52 @@ from contextlib import contextmanager
 
 from omegaconf import DictConfig, OmegaConf
 
-from harness.environment.limits import count_usable_cores
+from harness.environment.limits import allow_files_for, count_usable_cores
 from harness.records import stored_calibration
 from harness.settings.invocation import Invocation
 
-TIMER = "harness.calibration.step_slices"  # the module of the algorithm that the workers run
+TIMER = "harness.calibration.step_slices"  # the module of the algorithm that a twin's workers run
+FORKING_HARDWARE = ("RealMachine", "Gpus", "LinkedHosts")
+PROBLEMS_WITH_KERNELS = ("LeastSquares", "LinearSVM", "LogisticRegression", "MatrixCompletion", "Word2Vec")
 
 
 @contextmanager
 def start_workers_early(config: DictConfig) -> Iterator[None]:
-    """Start the server of a twin's workers beside the imports in the block, and wait for it afterwards.
+    """Start the server of a run's workers beside the imports in the block, and wait for it afterwards.
 
-    Without that wait, its imports would disturb the calibration. A sweep starts the same server by itself.
+    Without that wait, its imports would disturb a calibration, or the search for idle cores. The jobs of a sweep share
+    one server, and do not start it here.
     """
-    is_new_run = Invocation.current().has_own_directory
-    if not (is_new_run and count_usable_cores() > 1 and may_time_step(config)):
+    may_start = not Invocation.current().is_job and count_usable_cores() > 1
+    modules = list_worker_modules(config) if may_start else []
+    if not modules:
         yield
         return
-    from harness.commands.job_server import start_job_server, wait_for_job_server  # noqa: PLC0415 - few runs need it
+    from harness.commands.job_server import start_job_server, wait_for_job_server  # noqa: PLC0415 - slow for --help
 
-    problem_class = str(_read_settings(config, "problem").get("_target_"))
-    start_job_server([TIMER, problem_class.rpartition(".")[0]])
+    num_workers = _read_settings(config, "hardware").get("num_workers")
+    allow_files_for(num_workers if isinstance(num_workers, int) else count_usable_cores())  # workers inherit the limit
+    start_job_server(modules)
     yield
     wait_for_job_server()
 
 
+def list_worker_modules(config: DictConfig) -> list[str]:
+    """Return the modules that a run's worker processes will import; none if it seems to need no such processes."""
+    algorithm_module, _ = _split_target(config, "algorithm")
+    problem_module, problem_class = _split_target(config, "problem")
+    _, hardware_class = _split_target(config, "hardware")
+    if _read_settings(config, "algorithm").get("batch_size") == 1 and problem_class in PROBLEMS_WITH_KERNELS:
+        return []  # native kernels run in threads
+    if hardware_class in FORKING_HARDWARE:
+        return [algorithm_module, problem_module]
+    if Invocation.current().has_own_directory and may_time_step(config):  # a resumed twin has timed its step
+        return [TIMER, problem_module]
+    return []
+
+
 def may_time_step(config: DictConfig) -> bool:
-    """Return whether the settings are those of a twin that times its step in worker processes."""
+    """Return whether the settings are those of a twin that times its step on real workers."""
     compute = _read_settings(config, "hardware").get("compute")
     if stored_calibration.is_named() or stored_calibration.REFERENCE not in str(compute):
         return False
@@ -44,8 +64,13 @@ def may_time_step(config: DictConfig) -> bool:
     has_other_times = (
         settings.get("replay") or settings.get("timed_as") or measured.get("step_s") or measured.get("run")
     )
-    may_be_native = _read_settings(config, "algorithm").get("batch_size") == 1  # native kernels run in threads
-    return not (has_other_times or may_be_native or _read_settings(config, "problem").get("fake"))
+    return not (has_other_times or _read_settings(config, "problem").get("fake"))
+
+
+def _split_target(config: DictConfig, group: str) -> tuple[str, str]:
+    """Return the module and the name of the class that a group of settings names."""
+    module, _, name = str(_read_settings(config, group).get("_target_")).rpartition(".")
+    return module, name
 
 
 def _read_settings(config: DictConfig, group: str = "") -> dict:

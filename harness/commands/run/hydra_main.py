@@ -184,7 +184,7 @@ def beginning(config: DictConfig | None = None) -> Iterator[None]:
     """Import the runner, and delete the run's folder if Ctrl-C comes before the run in the block has begun.
 
     Args:
-        config: the run's settings, if they are known. A twin's workers then do their imports at the same time.
+        config: the run's settings, if they are known. The server of its workers then imports at the same time.
     """
     try:
         with nullcontext() if config is None else start_workers_early(config):

@@ -1,14 +1,20 @@
-"""The server of a twin's workers starts before the main process imports torch, and only for such a twin."""
+"""The server of a run's workers starts before the main process imports torch, and only if they are processes."""
 
+import re
+import resource
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from hydra.utils import get_class
 
 from harness.commands import job_server
 from harness.commands.run import early_workers
-from harness.commands.run.early_workers import TIMER, may_time_step, start_workers_early
+from harness.commands.run.early_workers import PROBLEMS_WITH_KERNELS, TIMER, may_time_step, start_workers_early
+from harness.problems.base import Problem
 from harness.records import stored_calibration
 from harness.settings.composing import composed
+from harness.settings.folders import CONF
 from harness.settings.invocation import Invocation
 
 TWIN = ["hardware=sim_here", "problem=digits_mlp", "algorithm=all_reduce"]
@@ -20,7 +26,7 @@ def events(monkeypatch):
     calls = []
     monkeypatch.delenv(stored_calibration.VARIABLE)
     monkeypatch.setattr(early_workers, "count_usable_cores", lambda: 2)
-    monkeypatch.setattr(Invocation, "current", lambda: SimpleNamespace(has_own_directory=True))
+    monkeypatch.setattr(Invocation, "current", lambda: SimpleNamespace(has_own_directory=True, is_job=False))
     monkeypatch.setattr(job_server, "start_job_server", calls.append)
     monkeypatch.setattr(job_server, "wait_for_job_server", lambda: calls.append("wait"))
     return calls
@@ -44,12 +50,43 @@ def test_an_interrupt_does_not_wait_for_the_server(twin, events):
 
 
 @pytest.mark.parametrize(
-    "other", ["hardware=cpu", "hardware=sim_cpu", "algorithm=hogwild", "problem=resnet50", "measured.step_s=1"]
+    ("hardware", "algorithm"), [("cpu", "all_reduce"), ("numa2", "hogwild"), ("gpus", "ddp"), ("netns4", "gossip")]
 )
-def test_runs_that_time_no_step_in_processes_start_no_server(other, monkeypatch):
-    config = composed([*TWIN, other])
-    monkeypatch.delenv(stored_calibration.VARIABLE)
-    assert not may_time_step(config)
+def test_the_server_of_a_real_run_imports_its_algorithm_and_problem_meanwhile(hardware, algorithm, events):
+    with start_workers_early(composed([f"hardware={hardware}", f"algorithm={algorithm}", "problem=mnist1d"])):
+        events.append("import")
+    assert events == [[f"algorithms.{algorithm}", "harness.problems.built_in.mnist1d"], "import", "wait"]
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        "hardware=sim_cpu",
+        "hardware=torchrun",
+        "algorithm=hogwild problem=svm",
+        "algorithm=hogwild problem=word2vec hardware=cpu",
+        "problem=resnet50",
+        "measured.step_s=1",
+    ],
+)
+def test_runs_without_worker_processes_start_no_server(other, request):
+    config = composed([*TWIN, *other.split()])
+    events = request.getfixturevalue("events")
+    with start_workers_early(config):
+        assert events == []
+
+
+def test_the_problems_that_are_listed_with_kernels_are_those_that_have_one():
+    targets = re.findall(r"^_target_: (\S+)", "".join(map(Path.read_text, CONF.glob("problem/*.yaml"))), re.M)
+    with_kernel = {problem.__name__ for problem in map(get_class, targets) if problem.kernel is not Problem.kernel}
+    assert with_kernel == set(PROBLEMS_WITH_KERNELS)
+
+
+def test_the_server_inherits_a_limit_on_open_files_that_fits_its_workers(events, monkeypatch):
+    monkeypatch.setattr(resource, "getrlimit", lambda kind: (256, 4096))
+    monkeypatch.setattr(resource, "setrlimit", lambda kind, limits: events.append(limits[0]))
+    with start_workers_early(composed([*TWIN, "hardware=cpu", "hardware.num_workers=128"])):
+        assert events[0] > 1024
 
 
 def test_a_twin_with_a_named_calibration_starts_no_server(twin, tmp_path):
