@@ -7,7 +7,7 @@
 standard deviation of the logarithm of the throughput speedup. Only the first command of each trains the baseline.
 
 `families` runs the README's sweep with one seed, and gives the median error of its twins' speedups.
-Calibrate the machine first, or its time includes that. Its figures are in docs/reference/measurements.md.
+Calibrate the machine first, or its time includes that.
 """
 
 import argparse

@@ -8,7 +8,7 @@ batch. The first command orders its measured layouts as `twinclock plan` orders 
 The second runs the planner's search, and looks its first choice up in the sweep, where it may have crashed or be
 missing. Both print one JSON line. The aim is a loss of at most 0.1 in each sweep.
 
-The figures in docs/reference/measurements.md are of nanotron's sweeps in The Ultra-Scale Playbook. They are no
+The figures below are of nanotron's sweeps in The Ultra-Scale Playbook. They are no
 independent test, since the planner's rules for ties and for measured rates were chosen with them in view. From 128 GPUs
 on, the best pipeline was slower than the best other layout in five of six sweeps, so nanotron's pipelines come last
 among ties.

@@ -20,7 +20,7 @@ run names in `twinclock show`. With seed 0, they are:
     ddp         sim_dgx        6.7       1.5, so runs on GPUs name no other problem
 
 `scaling` gives the virtual speedups of `all_reduce` on 64 workers for the seeds 101 to 103, and their median. The
-recipe was not chosen with these seeds. docs/reference/measurements.md has the result.
+recipe was not chosen with these seeds.
 """
 
 import itertools

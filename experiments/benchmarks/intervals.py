@@ -10,7 +10,7 @@ problem, the result has:
     won, contradicted               of the pairs of single runs with equal seeds: the fraction that has a winner, and
                                     the fraction whose winner is the slower one in the mean of all seeds
 
-Any other argument with `=` is a setting for all runs. The figures are in docs/reference/measurements.md.
+Any other argument with `=` is a setting for all runs.
 """
 
 import json

@@ -1,7 +1,7 @@
 """Measures the host's time for a simulated worker's step, on 8 to 1,024 workers, beside a bare loop and Apple's pfl.
 
     pip install pfl
-    python -m experiments.benchmarks.many_workers [steps | start] [--repeats 5] [--picture docs/pictures/host_time.svg]
+    python -m experiments.benchmarks.many_workers [steps | start] [--repeats 5] [--picture host_time.svg]
 
     steps   the processor time of one batch of one worker, over that of a bare loop without `torch.optim`, which runs
             before and after each case. It includes messages and the server, but neither the start nor evaluations.

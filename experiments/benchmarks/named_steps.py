@@ -10,7 +10,7 @@ The source decides the preset. Where a row says nothing, we assume its framework
 2^22 tokens, and LoRA of rank 16 on all linear layers. Automodel states no activation checkpointing: its runs have it if
 they do not fit without. Its rows with DeepEP that state no expert parallelism have it over all GPUs, as in its scripts.
 
-The errors in docs/reference/measurements.md are of 24 among about 50 such rows, mostly those that are quick to predict.
+The errors that runs print are of 24 among about 50 such rows, mostly those that are quick to predict.
 They come from NVIDIA-NeMo/Automodel, yanring/Megatron-MoE-ModelZoo, NVIDIA/NeMo and pytorch/torchtitan. We assume that
 NeMo's flop/s count half of causal attention. torchtitan's H100s of 500 W get their own memory, and 0.87 of the usual
 rate of matmuls, from one measured operator.

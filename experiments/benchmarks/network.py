@@ -14,7 +14,7 @@ to 2x off:
 
     twinclock run -m algorithm=primitives 'algorithm.sizes_bytes=[65536,1048576]'
 
-The second is that of docs/reference/measurements.md. With the following algorithm on a Xeon (2.0 GHz), its epochs are
+The second times training. With the following algorithm on a Xeon (2.0 GHz), its epochs are
 off by -12 to -7%, but by -40% where the cores are the limit:
 
     twinclock run -m algorithm=streaming_diloco algorithm.period=8 'problem.hidden_sizes=[4096]'

@@ -32,7 +32,7 @@ A table has one run a row, and these tab-separated columns. Their defaults are i
     sweep                        a name for the rows with one model, cluster and global batch
     settings                     more settings of `twinclock run` for this row
 
-The errors in docs/reference/measurements.md come from these tables. No constant comes from them. But the attention
+The predictions were compared with the following tables. No constant comes from them. But the attention
 kernels and fusion of MPT and of the eager Llamas, and nanotron's copies, were chosen after their first errors were
 known.
 
@@ -43,7 +43,7 @@ known.
     nanotron, H100            The Ultra-Scale Playbook; 47 of 875: --within 0.12 algorithm.all_reduce_gradients=false
     Megatron-LM, B200         MooreThreads/SimuMax at 4dcaae5, docs/b200; 24 rows, with flops_per_s.bfloat16=1.13e15
 
-The first five make up the 97 dense steps. The worst have small matmuls, or many data parallel ranks. nanotron's other
+Among the first five, the worst predictions have small matmuls, or many data parallel ranks. nanotron's other
 rows are mostly far slower than the best of their sweep, which nothing here predicts.
 
 The errors that runs print come from subsets that are predicted as a user would type them:

@@ -11,7 +11,7 @@ with momentum. Their runs are simulated, with five seeds that the tuning has not
     own_batch       the same, if the recipe's run keeps the model's own batch, which makes an untuned global batch
     reached         for each other algorithm and number of workers, how many seeds reach the target with the defaults
 
-The figures are in docs/reference/measurements.md.
+`reached` is no independent test, since the safety margins of those algorithms' rates were chosen on these models.
 """
 
 import json

@@ -13,8 +13,7 @@ Prints one JSON line for each part, all of them by default. What is compared tak
     sockets    simulated machines of two and four sockets, 1 to 64 workers: speedup by sharing; simulated updates/s
 
 On an EPYC (2.45 GHz), two replicas with the default `merge_every` reach the target 1.4 to 2.3x as fast as one worker
-(`twinclock run baseline=fresh algorithm.sharing=replica_per_worker`). docs/reference/measurements.md has the result of
-`whole_run`.
+(`twinclock run baseline=fresh algorithm.sharing=replica_per_worker`).
 
 The simulator also predicts the additions that Hogwild loses. On a Xeon (2.0 GHz), it predicts 0.16% where 0.09 to 0.43%
 are counted, and up to 4x too many on tiny models (`python -m experiments.lost_updates`, with `hardware=cpu` and then

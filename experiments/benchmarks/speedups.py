@@ -10,8 +10,7 @@ package. gensim draws windows and negatives on the clock, where our problem has 
 virtual speedups of `all_reduce` on `mnist1d` over the workers of `sim_ethernet`.
 
 On a Xeon (2.0 GHz), `hogwild`, `all_reduce` and `gossip` reach the target of `fashion_mnist` 1.5 to 2.2x as fast, with
-1.8x the throughput (`seeds=1`). Our epoch of word2vec is 2.7x as fast as gensim's. The other figures are in
-docs/reference/measurements.md.
+1.8x the throughput (`seeds=1`). Our epoch of word2vec is 2.7x as fast as gensim's.
 """
 
 import json
