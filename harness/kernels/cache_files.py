@@ -1,20 +1,15 @@
 """Makes numba compile a function again if its file in the cache is damaged, or was compiled with other switches.
 
 Numba itself fails in every run after a damage, and keeps the slow code of one run with NUMBA_BOUNDSCHECK=1 for good.
-It also misses an edit of a kernel that a user or a test defines, since that is compiled into a loop of Twinclock's.
 """
 
-import sys
-from functools import cache
-from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-from numba.core import caching, config, types
+from numba.core import caching, config
 
 from harness.environment.patching import patch
 from harness.environment.seals import is_intact, seal_file
-from twinclock_imports.users_modules import is_ours
 
 # These settings of numba change the machine code. Its own key already has the processor and its features.
 SWITCHES = (
@@ -36,11 +31,11 @@ class CheckedCacheFile(caching.IndexDataCacheFile):
 
     def load(self, key: Any) -> Any:
         """Return the machine code for a key and the present switches; None if there is none."""
-        return super().load(_complete_key(key))
+        return super().load((key, _read_switches()))
 
     def save(self, key: Any, data: Any) -> None:
         """Store machine code under its key and the switches with which it was compiled."""
-        super().save(_complete_key(key), data)
+        super().save((key, _read_switches()), data)
 
     def _load_index(self) -> dict:
         try:
@@ -54,30 +49,6 @@ class CheckedCacheFile(caching.IndexDataCacheFile):
     def _save_data(self, name: str, data: Any) -> None:
         super()._save_data(name, data)
         seal_file(Path(self._data_path(name)))
-
-
-def _complete_key(key: Any) -> tuple:
-    """Add the switches to numba's key, and a hash of each user's file that defines the class of an argument.
-
-    Such a key becomes text. With the class in it, no process that lacks the user's module could read the index.
-    """
-    signature = key[0]
-    hashes = []
-    for argument in getattr(signature, "args", signature):
-        if not isinstance(argument, types.BaseNamedTuple):
-            continue
-        module = argument.instance_class.__module__
-        file = Path(getattr(sys.modules.get(module), "__file__", None) or "")
-        if file.is_file() and not is_ours(module):
-            hashes.append((module, _hash_file(file)))
-    if hashes:
-        return repr(key), _read_switches(), *hashes
-    return key, _read_switches()
-
-
-@cache  # a process keeps the code that it has imported, also if the file is edited meanwhile
-def _hash_file(file: Path) -> str:
-    return sha256(file.read_bytes()).hexdigest()
 
 
 def _read_switches() -> str:

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-SENTENCE = "compiling native kernels: this can take a minute, and later runs reuse them"
+SENTENCE = "compiling native kernels: this can take a minute, and later runs reuse the built-in ones"
 
 
 @contextmanager
