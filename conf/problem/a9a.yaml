@@ -9,7 +9,7 @@ learning_rate: 0.25  # learning rate of per-sample SGD
 minibatch_size: 128  # samples per worker and step, for algorithms that take batches
 minibatch_learning_rate: 7.0  # learning rate for batches of minibatch_size
 target_loss: 0.33  # train/loss; about 85 % of the test set are then right, after 0.5 epochs of per-sample SGD
-recipe:  # gives every algorithm its defaults, and the baseline its settings (docs/guides/problems.md)
+recipe:  # gives the algorithms that take batches their defaults (docs/guides/problems.md)
   _target_: harness.problems.recipe.Recipe
   optimizer: sgd  # an option of algorithm/optimizer
   learning_rate: ${..minibatch_learning_rate}  # its best rate for batches of minibatch_size

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 
 from omegaconf import DictConfig, OmegaConf
 
+from hardware.real.workers.fork_server import restart_if_environment_changes
 from harness.environment.limits import allow_files_for, count_usable_cores
 from harness.records import stored_calibration
 from harness.settings.invocation import Invocation
@@ -38,6 +39,7 @@ def start_workers_early(config: DictConfig) -> Iterator[None]:
     start_job_server(modules)
     yield
     wait_for_job_server()
+    restart_if_environment_changes()
 
 
 def list_worker_modules(config: DictConfig) -> list[str]:

@@ -20,7 +20,7 @@ from harness.commands.run.help_page import asks_for_help, help_page
 from harness.commands.run.resume import continued
 from harness.environment.ending import end_quickly, leave
 from harness.environment.importing import import_without_collecting
-from harness.environment.interrupts import handle_interrupts
+from harness.environment.interrupts import handle_interrupts, remember_interrupts
 from harness.environment.user_signals import as_sigterm
 from harness.errors import REMEDIES, UserError, unwritable
 from harness.runner.resume.unused_folder import delete_run_folder
@@ -187,7 +187,7 @@ def beginning(config: DictConfig | None = None) -> Iterator[None]:
         config: the run's settings, if they are known. The server of its workers then imports at the same time.
     """
     try:
-        with nullcontext() if config is None else start_workers_early(config):
+        with nullcontext() if config is None else start_workers_early(config), remember_interrupts():
             import_without_collecting("harness.commands.run.start")
         yield
     except KeyboardInterrupt as interrupt:

@@ -17,6 +17,7 @@ from worlds import clean_environment, free_port
 
 from algorithms.ddp import DDP
 from hardware.real.workers.fork_server import _ensure_running, _preloaded
+from harness.environment.limits import count_usable_cores
 
 LISTED = """
 import json, os
@@ -101,3 +102,42 @@ def test_ctrl_c_is_blocked_only_while_the_fork_server_starts(monkeypatch):
     monkeypatch.setattr(forkserver, "ensure_running", lambda: at_start.append(is_blocked()))
     _ensure_running()
     assert at_start == [True] and not is_blocked()
+
+
+SETS_VARIABLE = """
+import os
+from pathlib import Path
+
+import psutil
+import sklearn
+import torch._dynamo
+from algorithms.all_reduce import AllReduce
+
+os.environ.update({variables})
+if not Path("early").exists():
+    Path("early").write_text(" ".join(str(child.pid) for child in psutil.Process().children()))
+
+
+class Mine(AllReduce):
+    def train(self, worker, problem):
+        is_early = str(os.getppid()) in Path("early").read_text().split()
+        Path("seen").write_text(f"disabled={{torch._dynamo.config.disable}} early={{is_early}}")
+        super().train(worker, problem)
+"""
+
+
+@pytest.mark.slow(all_cases=True)
+@pytest.mark.linux("a fork server that imports torch")
+@pytest.mark.skipif(count_usable_cores() < 2, reason="needs 2 cores")
+@pytest.mark.parametrize(
+    ("variables", "seen"),
+    [({}, "disabled=False early=True"), ({"TORCH_COMPILE_DISABLE": "1"}, "disabled=True early=False")],
+)
+def test_the_early_server_is_replaced_only_if_a_users_module_sets_a_variable(variables, seen, tmp_path):
+    (tmp_path / "mine.py").write_text(SETS_VARIABLE.format(variables=variables))
+    settings = "algorithm=all_reduce algorithm._target_=mine.Mine algorithm/optimizer=adamw problem=digits_mlp"
+    little = "hardware=cpu hardware.num_workers=1 budget.steps=2 baseline=none"
+    command = [sys.executable, ROOT / "run.py", "--config-dir", ".", *settings.split(), *little.split()]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+    assert done.returncode == 0, done.stderr
+    assert (tmp_path / "seen").read_text() == seen

@@ -2,6 +2,8 @@
 
 import re
 import resource
+import signal
+from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -9,8 +11,9 @@ import pytest
 from hydra.utils import get_class
 
 from harness.commands import job_server
-from harness.commands.run import early_workers
+from harness.commands.run import early_workers, hydra_main
 from harness.commands.run.early_workers import PROBLEMS_WITH_KERNELS, TIMER, may_time_step, start_workers_early
+from harness.environment.interrupts import interrupt
 from harness.problems.base import Problem
 from harness.records import stored_calibration
 from harness.settings.composing import composed
@@ -29,6 +32,7 @@ def events(monkeypatch):
     monkeypatch.setattr(Invocation, "current", lambda: SimpleNamespace(has_own_directory=True, is_job=False))
     monkeypatch.setattr(job_server, "start_job_server", calls.append)
     monkeypatch.setattr(job_server, "wait_for_job_server", lambda: calls.append("wait"))
+    monkeypatch.setattr(early_workers, "restart_if_environment_changes", lambda: None)
     return calls
 
 
@@ -92,3 +96,15 @@ def test_the_server_inherits_a_limit_on_open_files_that_fits_its_workers(events,
 def test_a_twin_with_a_named_calibration_starts_no_server(twin, tmp_path):
     with stored_calibration.at(tmp_path / "named.yaml"):
         assert not may_time_step(twin)
+
+
+def test_an_interrupt_that_an_import_swallows_still_ends_the_run(twin, events, monkeypatch):
+    def swallow_interrupt(module):
+        with suppress(KeyboardInterrupt):
+            interrupt(signal.SIGINT, None)
+
+    monkeypatch.setattr(hydra_main, "import_without_collecting", swallow_interrupt)
+    monkeypatch.setattr(hydra_main, "delete_run_folder", lambda: events.append("delete"))
+    with pytest.raises(KeyboardInterrupt), hydra_main.beginning(twin):
+        events.append("run")
+    assert events[1:] == ["delete"]
