@@ -147,4 +147,5 @@ def test_a_full_calibration_measures_every_constant_and_sim_here_uses_it(where, 
     hardware = setup(*HERE).hardware
     assert hardware.workers_offered == setup("hardware=cpu", *HERE[1:]).hardware.workers_offered
     assert hardware.compute.nonzero_s > 0 and hardware.meeting_s > 0
-    assert set(files.UNITS) <= {line.split(":")[0].strip() for line in file.read_text().splitlines()}
+    written = {line.split(":")[0].strip() for line in file.read_text().splitlines()}
+    assert set(files.UNITS) - written == {"inside_latency_s", "inside_bandwidth_bytes_per_s"}  # only clusters have them
