@@ -19,6 +19,7 @@ from multiprocessing import forkserver, resource_tracker, spawn, util
 from types import ModuleType
 from typing import Any
 
+from hardware.real.workers.early_server import take_early_server
 from harness.environment.hash_seed import get_seed_environment
 from harness.environment.system import is_linux
 from harness.errors import UserError, WorkerFailed
@@ -38,16 +39,6 @@ LIBRARIES = (
     "hydra",
     "omegaconf",
 )  # these libraries do not initialize CUDA
-# Twinclock, torch, scikit-learn and W&B set these variables in any run. The server's imports do not depend on them.
-_ROUTINE_PREFIXES = (
-    "TWINCLOCK_",
-    "CUDA_VISIBLE_DEVICES",
-    INDUCTOR_VARIABLE,
-    "KMP_DUPLICATE_LIB_OK",
-    "KMP_INIT_AT_FORK",
-    "WANDB_",
-)
-_early_variables: list[dict[str, str]] = []  # those of a server that has started early, until its first use
 
 
 def start_fork_server(modules: Sequence[str]) -> Any:
@@ -67,8 +58,7 @@ def start_fork_server(modules: Sequence[str]) -> Any:
     spawn.get_preparation_data("fork server")  # raises if this is a worker that is still importing the main script
     if multiprocessing.get_start_method() not in multiprocessing.get_all_start_methods():
         multiprocessing.set_start_method("spawn", force=True)  # a worker would inherit joblib's "loky", and lacks it
-    if _early_variables and _early_variables.pop() != _read_variables():
-        _stop_fork_server()
+    take_early_server()
     context = multiprocessing.get_context("forkserver")
     preloaded = _preloaded(modules) if is_linux() else []
     context.set_forkserver_preload(
@@ -93,26 +83,6 @@ def start_fork_server(modules: Sequence[str]) -> Any:
             folder = tempfile.gettempdir()
             raise UserError(f"TMPDIR={folder} is too long for the path of a socket: set a shorter one") from None
     return context
-
-
-def restart_if_environment_changes() -> None:
-    """Let the next `start_fork_server` replace the running server if environment variables have changed by then.
-
-    A server that has started before the user's modules were imported needs this. They may set a variable that torch
-    reads only when it is imported, such as TORCH_COMPILE_DISABLE.
-    """
-    _early_variables[:] = [_read_variables()]
-
-
-def _read_variables() -> dict[str, str]:
-    return {name: value for name, value in os.environ.items() if not name.startswith(_ROUTINE_PREFIXES)}
-
-
-def _stop_fork_server() -> None:
-    server: Any = forkserver._forkserver  # `multiprocessing` has no public way to stop it
-    if server._forkserver_pid is not None:
-        os.kill(server._forkserver_pid, signal.SIGKILL)  # at a normal exit, it would remove the next server's folder
-        server._stop()
 
 
 def _ensure_running() -> None:

@@ -104,8 +104,8 @@ def test_ctrl_c_is_blocked_only_while_the_fork_server_starts(monkeypatch):
     assert at_start == [True] and not is_blocked()
 
 
-SETS_VARIABLE = """
-import os
+NOTES_ITS_SERVER = """
+import multiprocessing, os, time
 from pathlib import Path
 
 import psutil
@@ -113,9 +113,9 @@ import sklearn
 import torch._dynamo
 from algorithms.all_reduce import AllReduce
 
-os.environ.update({variables})
 if not Path("early").exists():
     Path("early").write_text(" ".join(str(child.pid) for child in psutil.Process().children()))
+    {statement}
 
 
 class Mine(AllReduce):
@@ -130,11 +130,19 @@ class Mine(AllReduce):
 @pytest.mark.linux("a fork server that imports torch")
 @pytest.mark.skipif(count_usable_cores() < 2, reason="needs 2 cores")
 @pytest.mark.parametrize(
-    ("variables", "seen"),
-    [({}, "disabled=False early=True"), ({"TORCH_COMPILE_DISABLE": "1"}, "disabled=True early=False")],
+    ("statement", "seen"),
+    [
+        ("multiprocessing.set_start_method('spawn')", "disabled=False early=True"),
+        ("os.environ['TORCH_COMPILE_DISABLE'] = '1'", "disabled=True early=False"),
+        (
+            "with multiprocessing.get_context('forkserver').Pool(1) as pool: pool.map_async(time.sleep, [999]).wait(1)",
+            "disabled=False early=False",
+        ),
+    ],
+    ids=["start_method", "variable", "pool"],
 )
-def test_the_early_server_is_replaced_only_if_a_users_module_sets_a_variable(variables, seen, tmp_path):
-    (tmp_path / "mine.py").write_text(SETS_VARIABLE.format(variables=variables))
+def test_the_early_server_is_replaced_only_if_a_users_module_needs_another(statement, seen, tmp_path):
+    (tmp_path / "mine.py").write_text(NOTES_ITS_SERVER.format(statement=statement))
     settings = "algorithm=all_reduce algorithm._target_=mine.Mine algorithm/optimizer=adamw problem=digits_mlp"
     little = "hardware=cpu hardware.num_workers=1 budget.steps=2 baseline=none"
     command = [sys.executable, ROOT / "run.py", "--config-dir", ".", *settings.split(), *little.split()]
