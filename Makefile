@@ -32,11 +32,11 @@ test: .venv/run
 test-ci: .venv/ci .venv/all-kernels
 	$(PYTEST) -n 3 $(addprefix --ignore=,$(QUICK)) $(ARGS_TEST)
 
-test-slow: .venv/ci .venv/all-kernels
+test-slow: .venv/ci .venv/docs .venv/all-kernels
 	$(PYTEST) -n 3 -m 'slow and not (gpu or numa or netns)' --first-cases $(ARGS_TEST)
 	.ci/torch $(OTHER_TORCH)
 
-test-all: .venv/ci .venv/all-kernels
+test-all: .venv/ci .venv/docs .venv/all-kernels
 	$(PYTEST) -n 3 -m '' -o faulthandler_timeout=3600 $(ARGS_TEST)
 	.ci/torch $(OTHER_TORCH)
 
