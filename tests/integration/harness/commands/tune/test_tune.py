@@ -19,6 +19,7 @@ from experiments.manual.__main__ import figure_of
 from harness.commands.tune.arguments import parsed
 from harness.commands.tune.cases import baselines_of, rows_of
 from harness.errors import UserError
+from harness.records.index import RunIndex
 
 TUNE = "harness.commands.tune"
 EASY = (
@@ -163,8 +164,10 @@ def test_a_run_tunes_its_baseline_once(tmp_path):
         )
         for seed in (0, 1)
     ]
-    assert ["tuning the baseline first" in each.stdout for each in runs] == [True, False], runs
-    assert all(", tuned)" in run.stdout for run in runs)
+    assert all(", tuned)" in run.stdout for run in runs), runs
+    # Each tuning lists its result in the index a second time. A quick tuning prints no progress that could show it.
+    ids = [entry.id for entry in RunIndex(tmp_path / "runs").entries()]
+    assert len(ids) - len(set(ids)) == 1
 
 
 @pytest.mark.slow
