@@ -20,7 +20,7 @@ learning_rate: 0.1  # learning rate of per-sample SGD; the fastest to the target
 minibatch_size: 8192  # pairs per worker and step, for algorithms that take batches
 minibatch_learning_rate: 500.0  # learning rate for batches of minibatch_size
 target_loss: 1.6  # train/loss; about 0.65 epochs of sequential SGD on the generated sentences
-recipe:  # gives every algorithm its defaults, and the baseline its settings (docs/guides/problems.md)
+recipe:  # gives the algorithms that take batches their defaults (docs/guides/problems.md)
   _target_: harness.problems.recipe.Recipe
   optimizer: sgd  # an option of algorithm/optimizer
   learning_rate: ${..minibatch_learning_rate}  # its best rate for batches of minibatch_size
