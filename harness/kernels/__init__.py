@@ -13,28 +13,12 @@ cache.py    the folder of compiled kernels; cache_files.py checks its files, and
 
 import os
 import sys
-from hashlib import sha256
-from pathlib import Path
 
 import numba
 
 from harness.kernels.cache import cache_folder
 from harness.kernels.cache_files import check_cache_files
-from harness.kernels.cache_names import name_folders_by_content
-
-
-def _version() -> str:
-    """Return a hash of the files here, and of the simulator's files that are compiled with them.
-
-    Numba's own cache looks only at the file of a cached function, not at the functions that it calls.
-    """
-    here = Path(__file__).parent
-    simulated = here.parents[1] / "hardware" / "simulated"
-    memory = simulated / "shared_memory"
-    network = simulated / "network"
-    models = [memory / "cache_lines.py", memory / "core_cache.py", *memory.glob("memory_*.py")]
-    files = sorted([*here.glob("*.py"), *models, network / "arrays.py"])
-    return sha256(b"".join(file.read_bytes() for file in files)).hexdigest()[:16]
+from harness.kernels.cache_names import KERNELS_HASH, name_folders_by_content
 
 
 def _enable_compiling() -> None:
@@ -49,6 +33,6 @@ def _enable_compiling() -> None:
 
 
 _enable_compiling()
-numba.config.CACHE_DIR = str(cache_folder() / _version())
+numba.config.CACHE_DIR = str(cache_folder() / KERNELS_HASH)
 check_cache_files()
 name_folders_by_content()

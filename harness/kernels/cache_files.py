@@ -10,6 +10,7 @@ from numba.core import caching, config
 
 from harness.environment.patching import patch
 from harness.environment.seals import is_intact, seal_file
+from harness.kernels.cache_names import KERNELS_HASH, hash_kernels
 
 # These settings of numba change the machine code. Its own key already has the processor and its features.
 SWITCHES = (
@@ -34,8 +35,12 @@ class CheckedCacheFile(caching.IndexDataCacheFile):
         return super().load((key, _read_switches()))
 
     def save(self, key: Any, data: Any) -> None:
-        """Store machine code under its key and the switches with which it was compiled."""
-        super().save((key, _read_switches()), data)
+        """Store machine code under its key and the switches with which it was compiled.
+
+        Nothing is stored if a kernel was edited after the folder was named, since the code may contain that edit.
+        """
+        if hash_kernels() == KERNELS_HASH:
+            super().save((key, _read_switches()), data)
 
     def _load_index(self) -> dict:
         try:

@@ -1,4 +1,4 @@
-"""Lets all copies of Twinclock with one NUMBA_CACHE_DIR use the same compiled code, if their sources are equal.
+"""Names the folders of compiled code by its sources, so that equal copies of Twinclock can share a NUMBA_CACHE_DIR.
 
 Numba names the folder of a function's machine code after the absolute path of its source, so each new clone would
 compile everything again.
@@ -14,6 +14,23 @@ from harness.environment.patching import patch
 
 _ROOT = Path(__file__).parents[2]
 _name_by_path = UserProvidedCacheLocator.get_suitable_cache_subpath
+
+
+def hash_kernels() -> str:
+    """Return a hash of the files here, and of the simulator's files that are compiled with them.
+
+    Numba's own cache looks only at the file of a cached function, not at the functions that it calls.
+    """
+    here = Path(__file__).parent
+    simulated = here.parents[1] / "hardware" / "simulated"
+    memory = simulated / "shared_memory"
+    network = simulated / "network"
+    models = [memory / "cache_lines.py", memory / "core_cache.py", *memory.glob("memory_*.py")]
+    files = sorted([*here.glob("*.py"), *models, network / "arrays.py"])
+    return sha256(b"".join(file.read_bytes() for file in files)).hexdigest()[:16]
+
+
+KERNELS_HASH = hash_kernels()  # names the folder of all that this process compiles
 
 
 @cache
