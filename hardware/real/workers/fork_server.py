@@ -58,9 +58,9 @@ def start_fork_server(modules: Sequence[str]) -> Any:
     spawn.get_preparation_data("fork server")  # raises if this is a worker that is still importing the main script
     if multiprocessing.get_start_method() not in multiprocessing.get_all_start_methods():
         multiprocessing.set_start_method("spawn", force=True)  # a worker would inherit joblib's "loky", and lacks it
-    take_early_server()
-    context = multiprocessing.get_context("forkserver")
     preloaded = _preloaded(modules) if is_linux() else []
+    take_early_server(preloaded)
+    context = multiprocessing.get_context("forkserver")
     context.set_forkserver_preload(
         ["twinclock_imports.own_process", "hardware.real.workers.fork_server_preload", *preloaded]
     )

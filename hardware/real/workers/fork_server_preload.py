@@ -4,7 +4,9 @@ import atexit
 import os
 import shutil
 import signal
+from functools import partial
 
+from hardware.real.workers.early_server import import_late_modules
 from hardware.real.workers.fork_server import FOLDER_VARIABLE, SAFE_VARIABLE
 from harness.environment.ending import end_quickly
 from harness.environment.importing import import_without_collecting
@@ -23,6 +25,7 @@ if is_linux():  # the imports are slow, so they come after the signals
     import_optimizers()  # import once here, for all workers
 del os.environ[SAFE_VARIABLE]  # programs that workers start find modules as usual
 end_quickly()
+os.register_at_fork(before=partial(import_late_modules, os.environ[FOLDER_VARIABLE]))
 
 # Workers end by os._exit, which skips this handler. The server runs the handler once its parent and all workers have
 # ended.

@@ -149,3 +149,30 @@ def test_the_early_server_is_replaced_only_if_a_users_module_needs_another(state
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
     assert done.returncode == 0, done.stderr
     assert (tmp_path / "seen").read_text() == seen
+
+
+NOTES_ITS_LIBRARY = """
+import sys
+
+is_inherited = "sklearn.datasets" in sys.modules
+
+from algorithms.all_reduce import AllReduce
+from sklearn.datasets import load_wine
+
+
+class Mine(AllReduce):
+    def train(self, worker, problem):
+        print("inherited:", is_inherited, flush=True)
+        super().train(worker, problem)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.linux("a fork server that imports torch")
+def test_workers_share_the_known_libraries_that_a_users_module_imports(tmp_path):
+    (tmp_path / "mine.py").write_text(NOTES_ITS_LIBRARY)
+    settings = "algorithm=all_reduce algorithm._target_=mine.Mine problem=mnist1d problem.samples=1000"
+    little = "hardware=cpu hardware.num_workers=1 budget.steps=2 baseline=none"
+    command = [sys.executable, ROOT / "run.py", "--config-dir", ".", *settings.split(), *little.split()]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+    assert "inherited: True" in done.stdout, done
