@@ -175,7 +175,8 @@ def assert_types_are_known(python, checker, folder):
     files = {"mine.py": USERS_CODE, "mypy.ini": MYPY, "algorithms/__init__.py": "", "algorithms/base.py": ""}
     for name, text in files.items():
         (folder / name).write_text(text)
-    command = [python, "-m", "mypy"] if checker == "mypy" else ["pyright", "--pythonpath", python]
+    mypy = [python, "-m", "mypy", "--cache-dir", os.devnull]  # its other options would invalidate the cache of CI
+    command = mypy if checker == "mypy" else ["pyright", "--pythonpath", python]
     done = subprocess.run([*command, "mine.py"], cwd=folder, capture_output=True, text=True, check=False)
     method, summary, mistake = (line for line in done.stdout.splitlines() if re.search(r"mine\.py:\d", line))
     assert "Worker" in method and "dict[str" in summary and "Algoritm" in mistake
