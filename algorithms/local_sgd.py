@@ -153,7 +153,20 @@ class LocalSGD(OuterAlgorithm):
         unused = {"group_rounds": "algorithm.group_size=1"} if self.group_size == 1 else {}
         period = self.period * (self.group_rounds if self.group_size > 1 else 1)
         notes = self._list_warnings(problem, num_workers, epochs) if num_workers > 1 else []
-        return Preflight(self._describe_mesh(self.num_replicas(num_workers)), notes=notes, unused=unused, period=period)
+        count = self.num_replicas(num_workers)
+        first = self._find_first_average(count)
+        return Preflight(self._describe_mesh(count), notes=notes, unused=unused, period=period, first_average=first)
+
+    def _count_first_rounds(self, num_replicas: int) -> int:
+        """Return the number of rounds until all replicas average, and not only their groups."""
+        return self.group_rounds if 1 < self.group_size < num_replicas else 1
+
+    def _find_first_average(self, num_replicas: int) -> int:
+        """Return the step in which all replicas first average."""
+        if self.all_reduce_epochs:
+            return 1
+        rounds = self._count_first_rounds(num_replicas)
+        return rounds * self.period + self.growth * rounds * (rounds - 1) // 2
 
     def _list_warnings(self, problem: Problem, num_workers: int, epochs: float) -> list[str]:
         """Return warnings about uneven groups, and about a budget that ends before the first average."""
@@ -165,10 +178,10 @@ class LocalSGD(OuterAlgorithm):
             notes.append(f"{size} makes one group of all {members}")
         elif count > 1 and count % self.group_size:
             notes.append(f"{size} does not divide {members}: the last group has {count % self.group_size}")
-        rounds = self.group_rounds if 1 < self.group_size < count else 1
-        first = rounds * self.period + self.growth * rounds * (rounds - 1) // 2
+        rounds = self._count_first_rounds(count)
+        first = self._find_first_average(count)
         steps = self.steps_of_replica(problem, num_workers, epochs)
-        if steps < first and not self.all_reduce_epochs and not problem.is_fake:
+        if steps < first and not problem.is_fake:
             which = f"algorithm.period={self.period}" + (f" and algorithm.group_rounds={rounds}" if rounds > 1 else "")
             late = (
                 f"all workers would average after {first} steps each, and budget.epochs={epochs:g} ends after {steps}"

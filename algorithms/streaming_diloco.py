@@ -124,7 +124,14 @@ class StreamingDiLoCo(OuterAlgorithm):
         axes = [Axis(self.num_replicas(num_workers), alike=True)]
         queues = self.delay >= self.period // count  # overlapping averages need one period to reach a steady state
         startup_steps = 1 + self.period if queues else 1
-        return Preflight(axes, notes=notes, period=self.period, startup_steps=startup_steps, parts={"fragments": count})
+        return Preflight(
+            axes,
+            notes=notes,
+            period=self.period,
+            startup_steps=startup_steps,
+            parts={"fragments": count},
+            first_average=self.period // count,
+        )
 
 
 class _Fragment(Stateful):

@@ -42,7 +42,9 @@ def conclude_sweep(rows: Sequence[Row]) -> str:
 
 
 def _rank_rows(rows: Sequence[Row]) -> Table:
-    return tables(read_runs(row["run/directory"] for row in rows)[0])[0]
+    """Return the table of a lecture's runs. A lecture without a target is about throughput."""
+    runs, _ = read_runs(row["run/directory"] for row in rows)
+    return tables(runs, chooses_targets=False)[0]
 
 
 @dataclass(frozen=True)

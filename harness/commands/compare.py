@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from pathlib import Path
 
+from harness.compare.ranking.lines import EPOCH
 from harness.compare.reading.naming import distinguished
 from harness.compare.reading.roles import change_roles
 from harness.compare.reading.run import Run
@@ -212,7 +213,11 @@ def _assert_within(runs: Sequence[Run], fraction: str, table: str) -> int:
         then = read_records(Path(table))
     except (OSError, ValueError) as error:
         raise UserError(f"--assert-within: {table} cannot be read ({error}): write it with --json") from error
-    return _report(departures(records(runs), then, tolerance), f"{len(then)} rows within {tolerance:.3g}")
+    now = records(runs)
+    by_throughput = {row.get("problem") for row in then if row.get("ranked_by") == EPOCH}
+    if by_throughput:  # earlier releases chose no target, so their times are those of an epoch
+        now += [row for row in records(runs, chooses_targets=False) if row["problem"] in by_throughput]
+    return _report(departures(now, then, tolerance), f"{len(then)} rows within {tolerance:.3g}")
 
 
 def _fraction(text: str) -> float:

@@ -18,6 +18,7 @@ WARNING = "run/warning"  # the text of all warnings, which is all that earlier r
 SPEED_CHANGE = "table/speed_change"  # a comparison gives its runs these three sentences, in memory only
 MACHINES = "table/machines"
 AUTOGRAD = "table/autograd"
+NO_EXCHANGE = "no_exchange"  # the kind of a run that ended before its workers had averaged once
 DISTURBED = 0.1  # a run is disturbed if a worker loses this fraction of its time to other programs
 TIME = "time"
 SPEEDUP = "speedup"
@@ -45,7 +46,7 @@ class Kind(NamedTuple):
 
 WARNING_KINDS = {
     "miscounted": Kind((TIME, SPEEDUP, EFFICIENCY), mark="?", is_invalid=True),
-    "no_exchange": Kind(RESULTS),
+    NO_EXCHANGE: Kind(RESULTS, is_invalid=True),
     "unsteady": Kind(RESULTS),
     "met_at_start": Kind((TIME, SPEEDUP, EFFICIENCY)),
     "samples": Kind(RESULTS),
@@ -180,6 +181,10 @@ def _read_warnings(summary: Mapping[str, Any]) -> list[Caveat]:
     if join_warnings(warnings) == text:
         return warnings
     # These are the words of those releases, which cannot change any more.
-    kind = "miscounted" if "samples, so that times are wrong" in text else "other"
+    kind = "other"
+    if "samples, so that times are wrong" in text:
+        kind = "miscounted"
+    elif "the workers exchanged nothing" in text:
+        kind = NO_EXCHANGE
     sentence, offer, command = text.partition("; for a fair comparison: ")
     return [Caveat(kind, sentence, offer.removeprefix("; ") + command)]

@@ -140,7 +140,7 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
         inner = self.inner.preflight(self, problem, size, epochs)
         rule_notes = [] if self.servers() else check_gathering(self, num_workers // size)
         if self._inherits_preflight():
-            outer = replace(outer, axes=(), period=None)
+            outer = replace(outer, axes=(), period=None, first_average=0)
         across = [replace(axis, name="replica") for axis in outer.axes or [Axis(num_workers // size)]]
         inside = [replace(axis, alike=axis.alike and not self.servers()) for axis in inner.axes]
         return replace(

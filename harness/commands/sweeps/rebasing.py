@@ -31,7 +31,8 @@ def rebase(runs: Sequence[Run], announces: bool = False) -> Iterator[str]:
         announces: whether a line says that summaries were rewritten.
     """
     recorded = {run.directory: run for run in runs}
-    cells = (line.cell for table in tables(runs) for line in table.lines)
+    ranked = tables(runs, chooses_targets=False)  # a target that depends on other jobs stays out of a job's summary
+    cells = (line.cell for table in ranked for line in table.lines)
     joined = []
     for run in runs:
         is_joined = AWAITS_BASELINE not in run.summary and (run.directory / BASELINE_JOB_FILE).exists()

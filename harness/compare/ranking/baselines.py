@@ -38,7 +38,7 @@ from harness.compare.reading.settings import depends_on_length, training
 from harness.compare.reading.versions import number_versions
 from harness.errors import UserError
 from harness.records.canonical import find_class_name
-from harness.records.metrics import COMMON_KEYS, INTERVAL_KEYS, RANGE_KEYS, TIMING_KEYS
+from harness.records.metrics import COMMON_KEYS, INTERVAL_KEYS, RANGE_KEYS, TIMING_KEYS, compare_at_common_value
 from harness.records.speedup import Speedup
 from harness.records.time_scale import BEST_FACTOR, OWN_ID
 from harness.target import BLEW_UP, Target, is_rough
@@ -177,6 +177,8 @@ def against(run: Run, baseline: Run | None) -> Run:
     summary.pop(BEST_FACTOR, None)
     summary.pop(AGE, None)
     speedups = Speedup(run, baseline).summarize()
+    if run.has_chosen_target and "speedup/time_to_target" in speedups:  # the files of such a table have both speedups
+        speedups |= compare_at_common_value(run.evaluations, baseline.evaluations, run.target)
     for key in RANGE_KEYS:
         if key in summary and "speedup/throughput" in summary:
             speedups[key] = summary[key] * (speedups["speedup/throughput"] / summary["speedup/throughput"])

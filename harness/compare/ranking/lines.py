@@ -11,7 +11,7 @@ from harness.compare.grouping.quantities import QUANTITIES, quantity, shares, va
 from harness.compare.grouping.statistics import Interval, Reach, widen_interval
 from harness.compare.reading.run import Run
 from harness.target import LOSS, ROUGH, has_ended_too_soon, is_rough
-from harness.terminal.caveats import Caveat, list_caveats
+from harness.terminal.caveats import NO_EXCHANGE, Caveat, list_caveats
 
 TARGET = "target/time_s"
 EPOCH = "perf/time_per_epoch_s"
@@ -105,6 +105,11 @@ class Line:
         """Whether the time of a run means nothing, so that the cell wins nothing."""
         return any(caveat.traits.is_invalid for caveat in self.caveats)
 
+    @property
+    def has_never_averaged(self) -> bool:
+        """Whether a run is invalid because it ended before its workers had averaged once."""
+        return any(caveat.kind == NO_EXCHANGE for caveat in self.caveats)
+
     def mark(self, number: str) -> str:
         """Return the signs of the caveats that affect a number, such as "speedup"."""
         return "".join(sorted({caveat.traits.mark for caveat in self.caveats if number in caveat.traits.affects}))
@@ -131,10 +136,15 @@ class Line:
         return fmean(losses)
 
     @property
+    def had_no_target(self) -> bool:
+        """Whether the runs have trained without a target, even if their table has chosen one."""
+        return self.key == EPOCH or self.cell.first_run.has_chosen_target
+
+    @property
     def final_loss(self) -> float | None:
-        """The mean final training loss in a table without a target; None in other tables, or if a run has none."""
+        """The mean final training loss of runs without a target; None for other runs, or if one has no loss."""
         losses = self.cell.values(LOSS)
-        if self.key != EPOCH or len(losses) < len(self.cell.runs):
+        if not self.had_no_target or len(losses) < len(self.cell.runs):
             return None
         return fmean(losses)
 
@@ -199,7 +209,11 @@ class Line:
 
         They are geometric means over the runs that have them, and absent if the cell has a speedup to the target.
         """
-        if "time_to_target" in self.speedups or self.cell.has_blown_up:
+        return {} if "time_to_target" in self.speedups else self.average_common_speedups()
+
+    def average_common_speedups(self) -> Mapping[str, Interval]:
+        """Return the same speedups, even if the cell also has one to the target."""
+        if self.cell.has_blown_up:
             return {}
         speedups = _average_speedups(self.cell, COMMON)
         if len(speedups) < len(COMMON):

@@ -19,6 +19,7 @@ from harness.compare.grouping.quantities import period, step_samples, value
 from harness.compare.grouping.twins import Twins, twins
 from harness.compare.ranking.autograd import add_caveat_on_autograd
 from harness.compare.ranking.baselines import Baseline, shared
+from harness.compare.ranking.chosen_target import choose_target
 from harness.compare.ranking.coverage import Nearest, nearest
 from harness.compare.ranking.errors import SPEEDUP_NAMES, Error, causes, error, errors, predicted, undisturbed
 from harness.compare.ranking.lines import EPOCH, RUN, SCRIPT_STEP, STEP, TARGET, Line
@@ -146,6 +147,11 @@ class Table:
         return self.first_run.target
 
     @property
+    def had_no_target(self) -> bool:
+        """Whether the runs have trained without a target, so that their final losses are shown."""
+        return self.rows[0].first_line.had_no_target
+
+    @property
     def period(self) -> str:
         """The unit of work by which throughput is timed: "epoch", or "step" for scripts."""
         return period(self.rows[0].first_cell)
@@ -168,10 +174,13 @@ class Table:
         return sorted((line for line in self.lines if line.cell.kind == kind), key=lambda line: line.rank)
 
 
-def tables(runs: Sequence[Run], metrics: Sequence[str] = ()) -> list[Table]:
+def tables(runs: Sequence[Run], metrics: Sequence[str] = (), *, chooses_targets: bool = True) -> list[Table]:
     """Rank runs in one table per problem. The tables also show `metrics`, which are keys of `summary.json`.
 
     The speedups in a table are recomputed against its `baselines`, whatever the runs' files say.
+
+    Args:
+        chooses_targets: whether a table without a target takes one (`chosen_target.py`), or is ranked by throughput.
     """
     runs_by_table: dict[tuple[str, str], list[Run]] = {}
     for run in runs:
@@ -180,8 +189,9 @@ def tables(runs: Sequence[Run], metrics: Sequence[str] = ()) -> list[Table]:
         runs_by_table.setdefault((problem, key), []).append(with_uncertainty(run))
     ranked = []
     all_rows: list[Row] = []
-    for (problem, key), table_runs in runs_by_table.items():
-        ranked.append(_rank_problem(problem, key, table_runs))
+    for (problem, key), recorded in runs_by_table.items():
+        table_runs = choose_target(recorded) if key == EPOCH and chooses_targets else recorded
+        ranked.append(_rank_problem(problem, _choose_ranked_time(table_runs[0]), table_runs))
         if key:
             all_rows += ranked[-1].rows
     design = Design([line.cell for line in _list_lines(all_rows)])

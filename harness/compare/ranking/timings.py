@@ -39,7 +39,8 @@ def apply_timings(run: Run, recorded: Mapping[str, Run]) -> Run:
     original = recorded.get(own_id(run) or "")
     present = recorded.get(run.summary.get(ID, ""))
     ends_at_target = _TARGET_RATE in run.summary and _TARGET_RATE in (original or run).summary
-    run = run.scale_times(find_median_factor(run.summary), "target/" if ends_at_target else "")
+    is_timed_in_part = ends_at_target and not run.has_chosen_target
+    run = run.scale_times(find_median_factor(run.summary), "target/" if is_timed_in_part else "")
     return run.changed(own_baseline=_time_baseline(original, run), baseline=_time_baseline(present, run))
 
 

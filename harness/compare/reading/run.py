@@ -36,6 +36,7 @@ class Run:
         own_baseline: the baseline that the run had when it ended, once `baselines.shared` has found it.
         time_scale: the timing that counts in a table, divided by the recorded one; see `ranking/timings.py`.
         roles: one of `ROLES` for each setting that varies among the runs that were read together.
+        target_reason: for a run without a target, why its table has put one into `summary`, or why it has not.
     """
 
     directory: Path
@@ -47,6 +48,7 @@ class Run:
     own_baseline: "Run | None" = field(default=None, repr=False, compare=False)
     time_scale: float = field(default=1.0, kw_only=True)
     roles: Mapping[str, str] = field(default_factory=dict, kw_only=True, repr=False)
+    target_reason: str = field(default="", kw_only=True, repr=False)
 
     @cached_property
     def rows(self) -> list[dict[str, Any]]:
@@ -104,6 +106,11 @@ class Run:
     def target(self) -> Target:
         """The target of the summary; its `level` is None if there is none."""
         return Target.of(self.summary)
+
+    @property
+    def has_chosen_target(self) -> bool:
+        """Whether the run had no target, and is measured against the one that its table has chosen."""
+        return bool(self.target_reason) and self.target.level is not None
 
     @property
     def has_lost_target(self) -> bool:

@@ -13,8 +13,8 @@ from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped, with_readable_rows
 from harness.errors import UserError
 from harness.records.judging import AT_TARGET
-from harness.records.metrics import retarget
-from harness.target import Target
+from harness.records.metrics import Summary, retarget
+from harness.target import Target, drop_crossing
 
 Wanted = Target | str | float  # a target, a text such as "eval/accuracy>=0.9", or a value of each run's own metric
 TEST_SUBSET = "target/test_samples_max"  # marks a run whose new target may be measured on a part of the test set
@@ -56,7 +56,7 @@ def retargeted(run: Run, target: Target) -> Run:
     """
     if _identify_target(target) == _identify_target(run.target):
         return with_uncertainty(run)
-    summary = retarget(dict(run.summary), [dict(row) for row in run.evaluations], target)
+    summary = summarize_at(run, target)
     settings = {"metric": target.metric, "value": target.level, "mode": "max" if target.rises else "min"}
     config = run.config
     evaluated_samples = config.get("problem", {}).get("evaluated_samples")
@@ -67,6 +67,21 @@ def retargeted(run: Run, target: Target) -> Run:
         summary={key: value for key, value in summary.items() if key not in AT_TARGET},
         is_retargeted=True,
     )
+
+
+def summarize_at(run: Run, target: Target) -> Summary:
+    """Return a run's summary with its results at another target, and with the speedups that it had.
+
+    Raises:
+        UserError: if the run's history cannot be read.
+    """
+    summary = retarget(dict(run.summary), [dict(row) for row in run.evaluations], target)
+    if run.status == "diverged" and summary.get("target/time_s"):
+        return drop_crossing(summary)
+    if "time/run_s" not in summary:  # a run that was resumed on the other clock has no times
+        summary.pop("target/time_s", None)
+        summary.pop("target/samples_per_s", None)
+    return summary
 
 
 def with_uncertainty(run: Run) -> Run:

@@ -21,8 +21,8 @@ Each twin has these keys, after `real_` or `simulated_`, and for each `--metric`
     hardware, rank, runs, runs_reached, runs_lost, runs_disturbed
     caveat_kinds, caveats (the kinds and the sentences of `run/caveats`, separated by "; ")
     time_s, missed_for_s, time_per_epoch_s, samples_per_s, tokens_per_s, batches_per_s, *_share, bytes, memory
-    time_to_target_speedup, throughput_speedup, statistical_efficiency, final_loss (if there is no target)
-    common_value, time_to_common_value_speedup, statistical_efficiency_at_common_value (if the target gives no speedup)
+    time_to_target_speedup, throughput_speedup, statistical_efficiency, final_loss (if the runs had no target)
+    common_value, time_to_common_value_speedup, statistical_efficiency_at_common_value (if no set target gives one)
     baseline, baseline_settings_tried, baseline_is_tuned
     undecided (a run stopped too early; for the leader too), deciding_command, deciding_settings
     time_uncertainty_frac (the largest of its runs), time_is_rough, speedup_is_rough
@@ -45,7 +45,7 @@ from harness.compare.grouping.quantities import (
     tokens_per_s,
 )
 from harness.compare.grouping.statistics import Interval
-from harness.compare.ranking.lines import TARGET, Line
+from harness.compare.ranking.lines import COMMON_VALUE, TARGET, Line
 from harness.compare.ranking.rows import Row, Table, tables
 from harness.compare.ranking.unnamed import find_unnamed_settings
 from harness.compare.reading.frames import ALWAYS_SHOWN
@@ -59,14 +59,15 @@ from harness.records.canonical import to_json
 Record = dict[str, Any]
 
 
-def records(runs: Sequence[Run], metrics: Sequence[str] = ()) -> list[Record]:
+def records(runs: Sequence[Run], metrics: Sequence[str] = (), *, chooses_targets: bool = True) -> list[Record]:
     """Return one flat record for each row of each table, without values that do not apply.
 
     Args:
         metrics: keys of `summary.json` whose means to add.
+        chooses_targets: whether a table without a target takes one.
     """
     flat = []
-    for table in tables(runs, metrics):
+    for table in tables(runs, metrics, chooses_targets=chooses_targets):
         races: list[Undecided] = []
         for kind in KINDS:
             races += list_races(table, kind)
@@ -270,11 +271,11 @@ def _list_results(line: Line) -> Iterator[tuple[str, Any]]:
     for name, speedup in line.speedups.items():
         key = name if name == "statistical_efficiency" else f"{name}_speedup"
         yield from _flatten_interval(key, speedup)
-    common = line.common_speedups
+    common = line.average_common_speedups() if line.had_no_target else line.common_speedups
     if common:
         yield from _flatten_interval("time_to_common_value_speedup", common["time_to_target"])
         yield from _flatten_interval("statistical_efficiency_at_common_value", common["statistical_efficiency"])
-        yield "common_value", line.common_value
+        yield "common_value", fmean(line.cell.values(COMMON_VALUE))
     for name, share in line.shares.items():
         yield f"{name}_share", share
     for name, key in (("time_per_epoch", "time_per_epoch_s"), ("bytes", "bytes"), ("memory", "memory")):

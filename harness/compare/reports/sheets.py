@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from harness.compare.grouping.quantities import SENT, average_bytes_to_target, measure_spread
 from harness.compare.grouping.statistics import Interval
-from harness.compare.ranking.lines import COMMON, EPOCH, RANKED_BY, SPEEDUPS, Line
+from harness.compare.ranking.lines import COMMON, RANKED_BY, SPEEDUPS, Line
 from harness.compare.ranking.rows import Table
 from harness.compare.reading.labels import format_value, list_common_settings
 from harness.compare.reports.footnotes import describe_baseline, list_row_notes, list_table_notes
@@ -172,7 +172,7 @@ def _list_entries(table: Table, line: Line) -> dict[str, Entry]:
 
 def _list_metrics(table: Table) -> list[str]:
     """Return the metrics whose final values a sheet has. Without a target, the training loss is one of them."""
-    if table.key == EPOCH and LOSS not in table.metrics:
+    if table.had_no_target and LOSS not in table.metrics:
         return [LOSS, *table.metrics]
     return list(table.metrics)
 

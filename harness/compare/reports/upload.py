@@ -13,6 +13,7 @@ from harness.compare.reading.run import Run
 from harness.compare.reports.frames import list_ranked_runs, list_rows
 from harness.compare.reports.records import Record, records
 from harness.compare.text.answer import headlines
+from harness.compare.text.table import title
 from harness.records.tracking import WandB
 from harness.records.tracking.wandb_comparison import ComparisonRun
 from harness.records.tracking.wandb_content import shorten_name
@@ -69,7 +70,10 @@ def describe_comparison(runs: Sequence[Run]) -> tuple[ComparisonRun, list[Part]]
         sweeps = [sweep for sweep in find_sweeps(table) if len(sweep.values) > 1]
         swept = [sweep.setting for sweep in sweeps]
         logarithmic = [sweep.setting for sweep in sweeps if _is_logarithmic(sweep)]
-        parts.append(Part(table.problem, list(headlines(table)), list(drawn_by_key), swept, logarithmic))
+        sentences = list(headlines(table))
+        if table.first_run.target_reason:  # W&B does not show the table's title
+            sentences.insert(1, ("ranked by", title(table)))
+        parts.append(Part(table.problem, sentences, list(drawn_by_key), swept, logarithmic))
     rows = records(runs)
     groups = {run.manifest.get("group") for run in runs}
     comparison = ComparisonRun(

@@ -10,7 +10,6 @@ from harness.compare.reading.run import REPETITION
 from harness.compare.reading.versions import CHANGED_FILES, PROBLEM_DATA
 from harness.compare.text.caveats import caveats
 from harness.compare.text.conclusion import conclude, conclude_clock, conclude_family, join_sentences
-from harness.compare.text.final_loss import describe_lowest_loss
 from harness.compare.text.limits import describe_limits
 from harness.compare.text.optimum import find_main_sweep
 from harness.compare.text.partners import described, name_algorithm, name_hardware
@@ -63,9 +62,6 @@ def summarize(table: Table) -> Iterator[tuple[str, str]]:
     else:
         for kind in KINDS:
             yield from _name_fastest(table, kind)
-            lowest_loss = describe_lowest_loss(table, kind)
-            if lowest_loss:
-                yield f"{kind} loss", lowest_loss
         if list_true_twins(table):
             yield "simulator", judge_simulator(table)
     across_tables = conclude_family(table)
@@ -179,10 +175,12 @@ def _describe_missed_target(table: Table, lines: Sequence[Line]) -> str:
 
 def _describe_lead(table: Table, kind: str) -> str:
     """Return the lead of a clock's fastest row over the next, or why it has none; "" if it is the only row."""
+    contest = hold_main_contest(table, kind)
+    if contest and contest.unlike_rivals:
+        return "other methods learn differently, so it is no winner"
     won = winner(table, kind)
     if won:
         return lead_phrase(won)
-    contest = hold_main_contest(table, kind)
     if contest and len(contest.lines) > 1:
         if any(line.is_invalid for line in contest.lines):
             return "no other row has a valid time with all its runs"
@@ -238,8 +236,10 @@ def _describe_baseline(table: Table, baseline: Baseline) -> str:
     if table.key == TARGET:
         if line.time:
             sentence += f", in {describe_time(line)}"
-        else:
+        elif cell.first_run.config:
             sentence += ", which missed the target"
+        else:
+            sentence += ", whose folder is gone"
         if line.reached:
             sentence += f" ({line.reached})"
         if line.lost:

@@ -18,7 +18,6 @@ from harness.compare.ranking.unnamed import find_unnamed_settings
 from harness.compare.reading.labels import drop_settings, drop_unit, find_shared_settings, format_value
 from harness.compare.reading.options import name_option, spell_label
 from harness.compare.reading.settings import ClassName
-from harness.compare.text.final_loss import format_final_loss
 from harness.compare.text.grids import lay_out_grid
 from harness.compare.text.partners import name_hardware
 from harness.compare.verdict.contests import KINDS, hold_contests, list_map_contests, list_races
@@ -29,7 +28,8 @@ from harness.terminal.summary import written
 
 HEADERS = {"compute": "comp\n%", "comm": "comm\n%", "idle": "idle\n%", "data": "data\n%", "other": "other\n%"}
 LOSS = "loss at\nthe end"  # the header of the column for runs that missed their target
-FINAL_LOSS = "final\nloss"  # the same in a table without a target, which keeps it on any terminal
+FINAL_LOSS = "final\nloss"  # the same for runs without a target, whose table keeps it on any terminal
+EPOCH_TIME = "time per\nepoch"  # only a table that has chosen its target has this second time
 BATCH = "global\nbatch"
 PRODUCT = "speedup =\nthroughput x stat."
 REMARKS = "  "
@@ -178,8 +178,9 @@ def _format_line(
         " ": clock_unit if time else "",
         "95%\ninterval": _format_interval(line.time, unit),
         REMARKS: _format_remarks(line, is_undecided),
-        metric_header: _format_number(line.missed_loss),
-        FINAL_LOSS: format_final_loss(line),
+        metric_header: _format_number(line.missed_loss) if line.final_loss is None else "",
+        FINAL_LOSS: "" if line.final_loss is None else f"{line.final_loss:.4g}",
+        EPOCH_TIME: _format_epoch_time(line, unit),
         "error": _format_error_or_mark(row, line),
         ANOTHER.replace(" ", "\n"): _format_difference(row, line),
         "sim.\nrank": simulated_rank,
@@ -230,6 +231,11 @@ def _format_time(line: Line, unit: str) -> str:
     return ""  # a run that passed the target and fell back has no time, and its length is no bound
 
 
+def _format_epoch_time(line: Line, unit: str) -> str:
+    time = line.quantity("time_per_epoch") if line.cell.first_run.has_chosen_target else None
+    return written(time.value / TIME_UNITS[unit]) if time else ""
+
+
 def _mark(text: str, marks: str) -> str:
     """Put marks before a number, in brackets so that they cannot be read as digits."""
     return f"({marks}) {text}" if marks else text
@@ -254,7 +260,7 @@ def _format_remarks(line: Line, is_undecided: bool) -> str:
     elif line.lost:
         remarks.append("not held")
     if line.is_invalid:
-        remarks.append("invalid")
+        remarks.append("never averaged" if line.has_never_averaged else "invalid")
     if is_undecided:
         remarks.append("undecided")
     return ", ".join(remarks)

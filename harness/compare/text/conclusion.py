@@ -6,7 +6,7 @@
 | otherwise, a swept number | `optimum.py` |
 | neither | `standings.py` |
 
-Without a target, these sentences are about throughput, and one more names the lowest loss (`final_loss.py`).
+If a table could not choose a target, these sentences are about throughput, unless its methods learn differently.
 With both clocks, these sentences are about the real runs, and the last ones say whether the simulator agrees.
 """
 
@@ -15,7 +15,6 @@ from collections.abc import Sequence
 from harness.compare.ranking.lines import EPOCH, STEP, TARGET
 from harness.compare.ranking.rows import Table
 from harness.compare.text.crossings import compare_methods, compare_with_baseline, describe_condition
-from harness.compare.text.final_loss import describe_lowest_loss
 from harness.compare.text.optimum import describe_optimum, describe_result, find_main_sweep
 from harness.compare.text.sentences import SEQUENTIAL, doubt_predictions
 from harness.compare.text.simulator import describe_order, describe_typical_error, list_true_twins
@@ -55,7 +54,11 @@ def conclude_clock(table: Table, kind: str, most: int = SENTENCES) -> list[str]:
     contests = list_reported_contests(table, kind) if table.key in (TARGET, EPOCH, STEP) else []
     if not any(contest.leader for contest in contests):
         return []
-    proviso = list(filter(None, [describe_lowest_loss(table, kind)])) + _describe_proviso(table, contests)
+    machines = {line.cell.machine for line in table.on(kind)}
+    opening = f"On {machines.pop()}" if len(machines) == 1 else f"In {kind} runs"
+    if any(contest.unlike_rivals for contest in contests):
+        return [f"{opening}, the methods learn differently, so their throughput names no winner"]
+    proviso = _describe_proviso(table, contests)
     room = most - len(proviso)
     sweep = find_main_sweep(table, kind)
     sentences = []
@@ -69,8 +72,6 @@ def conclude_clock(table: Table, kind: str, most: int = SENTENCES) -> list[str]:
     sentences = list(filter(None, sentences))
     if not sentences:
         return []
-    machines = {line.cell.machine for line in table.on(kind)}
-    opening = f"On {machines.pop()}" if len(machines) == 1 else f"In {kind} runs"
     if contests[0].key in (THROUGHPUT, EPOCH):
         opening += ", in throughput"
     return [f"{opening}, {sentences[0]}", *sentences[1:room], *proviso]

@@ -176,9 +176,14 @@ def deciding_sentence(race: Undecided) -> str:
     command = race.command
     if command and is_python_caller():
         command = f"for {described(race.line.cell)}, {describe_call('run', race.settings)}"
+    run = race.line.cell.first_run
+    level = f" with --target {run.target.level}" if run.has_chosen_target else ""
+    if is_python_caller():
+        level = level.replace("--target ", "target=")
     if command:
-        return f"run this{describe_wait(race.wait_s)}, and compare its folder too: {command}"
-    return f"repeat {described(race.line.cell)} with {' '.join(race.settings)}"
+        return f"run this{describe_wait(race.wait_s)}, and compare its folder too{level}: {command}"
+    repetition = f"repeat {described(race.line.cell)} with {' '.join(race.settings)}"
+    return f"{repetition}, and compare{level}" if level else repetition
 
 
 def rough_sentence(table: Table) -> str:

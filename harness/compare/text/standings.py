@@ -58,6 +58,8 @@ def describe_stopped_baseline(line: Line) -> str:
 
 
 def _name_failure(line: Line) -> str:
+    if line.has_never_averaged:
+        return "ended before the first average"
     if line.is_invalid:
         return "had no valid time"
     if line.cell.has_blown_up:

@@ -22,7 +22,7 @@ from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped
 from harness.compare.text.answer import headlines
 from harness.compare.text.caveats import caveats
-from harness.compare.text.columns import HEADERS, LOSS, SPEEDUP_ERRORS, lay_out_ranking
+from harness.compare.text.columns import EPOCH_TIME, HEADERS, LOSS, SPEEDUP_ERRORS, lay_out_ranking
 from harness.compare.text.deciding import COMMANDS
 from harness.compare.text.error_tables import KEYS, LINE_LABEL, lay_out_causes, lay_out_errors
 from harness.compare.text.partners import alone, versions
@@ -39,6 +39,7 @@ SPARE = {  # columns to leave out on a narrow terminal, before names are wrapped
     "shares of time": tuple(HEADERS.values()),
     "intervals": ("95%\ninterval",),
     "losses": (LOSS,),
+    "times per epoch": (EPOCH_TIME,),
     "errors of speedups": tuple(SPEEDUP_ERRORS.values()),
 }
 WINNERS = "the winner under each condition, and its lead over the next"
@@ -76,15 +77,20 @@ def show_omissions(runs: Sequence[Run], skipped: Sequence[Skipped], console: Con
 
 
 def title(table: Table) -> str:
-    """Return a table's title: its problem, and the quantity by which it is ranked."""
-    problem = format_label(table.problem)
+    """Return a table's title: its problem, the quantity by which it is ranked, and why if its runs had no target."""
+    text = f"{format_label(table.problem)}: {_name_ranked_quantity(table)}"
+    reason = table.first_run.target_reason
+    return f"{text} ({reason})" if reason else text
+
+
+def _name_ranked_quantity(table: Table) -> str:
     if table.key == TARGET:
-        return f"{problem}: time until {table.target}"
+        return f"time until {table.target}"
     if not table.unit:
-        return f"{problem}: {RANKED_BY[table.key]}"
+        return RANKED_BY[table.key]
     if all(quantity(line.cell, tokens_per_s) for line in table.lines):
-        return f"{problem}: tokens a second"
-    return f"{problem}: {table.unit} a second"
+        return "tokens a second"
+    return f"{table.unit} a second"
 
 
 def parts(table: Table, joins_twins: bool = False) -> Iterator[tuple[str, Grid]]:
@@ -215,7 +221,7 @@ def _measure_width(grid: Grid) -> int:
 
 def print_heading(console: Console, text: str) -> None:
     """Print a bold line after an empty one."""
-    console.print(Text(f"\n{text}", style="bold"))
+    console.print(Text(f"\n{text}", style="bold"), soft_wrap=True)
 
 
 def _print_sentence(console: Console, sentence: str) -> None:

@@ -5,13 +5,14 @@ sequential baseline competes too. It is no cell, so it counts only in a contest'
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property, lru_cache
 from typing import Any
 
 from harness.compare.grouping.design import Design
 from harness.compare.grouping.statistics import geometric_mean
-from harness.compare.ranking.lines import TARGET, Line
+from harness.compare.ranking.chosen_target import learn_differently
+from harness.compare.ranking.lines import EPOCH, TARGET, Line
 from harness.compare.ranking.rows import Table
 from harness.compare.verdict.duels import (
     THROUGHPUT,
@@ -21,7 +22,7 @@ from harness.compare.verdict.duels import (
     judge_lines,
     judge_speedup,
 )
-from harness.compare.verdict.judge import Verdict
+from harness.compare.verdict.judge import UNDECIDED, Verdict
 from harness.compare.verdict.results import Duel, Result
 from harness.compare.verdict.undecided import Undecided, undecided
 
@@ -80,6 +81,16 @@ class Contest:
         return [line for line in self.finishers[1:] if not self.judge_against(line).wins]
 
     @cached_property
+    def unlike_rivals(self) -> list[Line]:
+        """In a table that could not choose a target, the other methods that do not learn as the leader does."""
+        if self.key != EPOCH or self.leader is None or not self.leader.cell.first_run.target_reason:
+            return []
+        leader = self.leader.cell
+        method = self.design.identify_method(leader)
+        rivals = [line for line in self.finishers if self.design.identify_method(line.cell) != method]
+        return [line for line in rivals if learn_differently(leader, line.cell)]
+
+    @cached_property
     def races(self) -> list[Undecided]:
         """The cells that stopped too early to have lost."""
         return undecided(self.lines)
@@ -131,7 +142,10 @@ class Contest:
 
     def judge_against(self, line: Line) -> Verdict:
         """Decide whether the leader beats one of the `finishers`."""
-        return judge_lines(self.finishers[0], line, self.key)
+        verdict = judge_lines(self.finishers[0], line, self.key)
+        if any(line is rival for rival in self.unlike_rivals):
+            return replace(verdict, outcome=UNDECIDED, seeds_needed=0)
+        return verdict
 
     def has_stopped(self, line: Line) -> bool:
         """Return whether a cell stopped too early to have lost."""

@@ -55,9 +55,9 @@ class Undecided:
         else:
             budget = {"epochs": _round_up(self.budget_s / min(cell.values(EPOCH)))}
         settings = []
-        if cell.first_run.is_retargeted:
-            for name in ("metric", "value", "mode"):
-                settings.append(f"target.{name}={config['target'][name]}")
+        if cell.first_run.is_retargeted or cell.first_run.has_chosen_target:
+            target = cell.first_run.target
+            settings += [f"target.metric={target.metric}", f"target.value={target.level}", f"target.mode={target.mode}"]
         for name in LIMITS:
             if name not in budget and config.get("budget", {}).get(name) is not None:
                 settings.append(f"budget.{name}=null")

@@ -84,6 +84,7 @@ class Preflight:
         parts: the number of model fragments that are sent separately, keyed by the setting that chooses it.
         float8: the float8 recipe of the model's linear layers; None if no layer uses float8.
         eager_parts: the parts of a step that a real run leaves eager; None if it compiles nothing.
+        first_average: the step in which the replicas first average. A run that ends earlier cannot win a comparison.
     """
 
     axes: Sequence[Axis] = ()
@@ -98,6 +99,7 @@ class Preflight:
     parts: Mapping[str, int] = field(default_factory=dict)
     float8: str | None = None
     eager_parts: Sequence[str] | None = None
+    first_average: int = 0
 
     def __post_init__(self) -> None:
         require(self.period is None or self.period >= 1, "Preflight.period", "must be >= 1 or None", self.period)

@@ -21,7 +21,7 @@ from harness.runner.program.stream_division import divide_stream, get_stream, is
 from harness.runner.setup import Setup
 from harness.runner.shard_sizes import blame_unequal_shards
 from harness.target import BLEW_UP, Target
-from harness.terminal.caveats import Caveat
+from harness.terminal.caveats import NO_EXCHANGE, Caveat
 
 _EVEN = 0.02  # shares count as equal if they differ from an equal part of an epoch by at most this fraction
 
@@ -48,8 +48,10 @@ def find_warnings(
         _warn_about_met_target(setup.settings.target, summary, rows),
         unsteady,
     ]
+    if budget_samples is not None:
+        warnings.append(_warn_about_no_exchange(setup, summary) or _warn_about_early_end(setup, summary))
     if budget_samples is not None and not unsteady:
-        warnings += [_warn_about_no_exchange(setup, summary), _warn_about_miscount(setup, summary, budget_samples)]
+        warnings.append(_warn_about_miscount(setup, summary, budget_samples))
     warnings.append(Caveat("samples", warn_about_repeats(setup, summary)))
     return [warning for warning in warnings if warning and warning.sentence]
 
@@ -132,9 +134,19 @@ def _warn_about_no_exchange(setup: Setup, summary: Summary) -> Caveat | None:
     if algorithm.known_settings.evaluate == "outer":
         fix = "lower algorithm.period, or raise the budget"
         return Caveat(
-            "no_exchange", "the workers exchanged nothing, so the outer weights are those of the initial model", fix
+            NO_EXCHANGE, "the workers exchanged nothing, so the outer weights are those of the initial model", fix
         )
-    return Caveat("no_exchange", f"the workers exchanged nothing: each trained alone, and the result is {whose}")
+    return Caveat(NO_EXCHANGE, f"the workers exchanged nothing: each trained alone, and the result is {whose}")
+
+
+def _warn_about_early_end(setup: Setup, summary: Summary) -> Caveat | None:
+    """Return a warning if workers have communicated, but only within their replicas or groups."""
+    steps = summary["progress/update"]
+    first = setup.preflight.first_average
+    if steps >= first or setup.num_workers == setup.preflight.replica_size:
+        return None
+    sentence = f"the run ended after {steps} steps, and all its workers would first average after {first}"
+    return Caveat(NO_EXCHANGE, sentence, "lower algorithm.period, or raise the budget")
 
 
 def _warn_about_miscount(setup: Setup, summary: Summary, budget_samples: int) -> Caveat | None:

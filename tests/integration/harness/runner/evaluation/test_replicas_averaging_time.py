@@ -12,6 +12,7 @@ from harness.runner.baselines.setups import keep_one_worker, make_baseline
 from harness.runner.execute import execute_setup
 from harness.runner.identity import describe_run
 from harness.runner.program.making import make_program
+from harness.terminal.caveats import has_invalid_time
 from harness.terminal.progress import Progress
 
 SMALL = ["problem=digits_mlp", "problem.hidden_sizes=[16]", "budget.steps=8", "budget.observations=1"]
@@ -67,6 +68,23 @@ def test_real_workers_measure_the_exchange_and_do_not_count_its_bytes(inner):
     simulated = train(*LOCAL, *CLUSTER, "hardware.num_workers=2", *inner)
     assert 0 < real["target/exchange_s"] < real["target/time_s"]
     assert real.get("comm/bytes_total") == simulated.get("comm/bytes_total")
+
+
+@pytest.mark.slow(except_for=["alone", "replicas"])
+@pytest.mark.parametrize(
+    ("overrides", "last_period"),
+    [
+        (["algorithm=local_sgd"], 8),
+        (["algorithm=local_sgd", "algorithm/inner=all_reduce", "algorithm.inner.num_workers=2"], 8),
+        (["algorithm=local_sgd", "algorithm.group_size=2", "algorithm.group_rounds=2"], 4),
+        (["algorithm=streaming_diloco", "algorithm/inner=all_reduce", "algorithm.inner.num_workers=2"], 8),
+    ],
+    ids=["alone", "replicas", "groups", "fragments"],
+)
+def test_a_run_that_ends_before_all_workers_have_averaged_is_invalid(overrides, last_period):
+    assert not has_invalid_time(train(*CLUSTER, *overrides, f"algorithm.period={last_period}"))
+    too_long = 64 if "algorithm=streaming_diloco" in overrides else last_period + 1
+    assert has_invalid_time(train(*CLUSTER, *overrides, f"algorithm.period={too_long}"))
 
 
 @torch.no_grad()

@@ -68,7 +68,8 @@ def test_a_run_keeps_its_speedup_and_has_its_own_time_or_the_median_of_its_repet
         shutil.rmtree(baseline)
     table = read_table(tmp_path)
     assert list_speedups(table) == pytest.approx([0.95, 0.90])
-    assert [line.time.value for line in table.lines] == pytest.approx([0.15, 0.162])
+    quantity = "time_per_epoch" if target.level is None else "time_to_target"
+    assert [line.quantity(quantity).value for line in table.lines] == pytest.approx([0.15, 0.162])
     assert "repeated timings" in dict(answer(table))["timed again"]
 
 

@@ -1,0 +1,126 @@
+"""Chooses a target for a table whose runs have none, so that they are ranked by what they learn in a given time.
+
+The target is the worst final loss in the better half of the rows, which are at least two. So one poor row cannot make
+it trivial, and the winner has a rival that reaches it too. A row counts with its worst seed. Rows that differ only in
+their hardware count once, so that a second network or a twin does not move the target.
+
+A row has no say if its loss has hardly fallen, if it has too few evaluations, or if it cannot win. If no row is left,
+the table is ranked by throughput.
+"""
+
+import math
+from collections.abc import Sequence
+from decimal import ROUND_CEILING, Context
+
+from harness.compare.grouping.cells import Cell, cells
+from harness.compare.reading.run import Run
+from harness.compare.reading.runs import with_readable_rows
+from harness.compare.reading.targets import summarize_at
+from harness.errors import UserError
+from harness.target import LOSS, Target
+from harness.terminal.caveats import has_invalid_time
+
+LEAST_FALL = 0.01  # a loss has hardly fallen if it has lost no more than this fraction of its initial value
+FEWEST_EVALUATIONS = 4  # a curve needs so many evaluations after that of the initial model
+DIGITS = 4  # the target is rounded up to the digits that are printed, so that `--target` can repeat it
+ALIKE = 0.01  # runs learn alike if their final losses differ by at most this fraction of their change
+ROUNDING = 1e-6  # or by at most this fraction of themselves, which the rounding of float32 explains
+
+
+def choose_target(runs: Sequence[Run]) -> list[Run]:
+    """Return a table's runs with their results at the target that it takes, if any, and with the reason."""
+    if not any(LOSS in run.summary for run in runs):  # fake tensors have no loss
+        return list(runs)
+    rows = cells(runs)
+    obstacle = _find_obstacle(runs, rows)
+    if obstacle:
+        return [run.changed(target_reason=f"no target was set, and {obstacle}") for run in runs]
+    counted = [row for row in rows if _can_win(row) and _has_curves(row) and _has_learned(row)]
+    target = Target(_choose_level(counted))
+    reason = f"no target was set, so this is {_describe_level(target, counted, len(rows))}"
+    return [run.changed(summary=summarize_at(run, target), target_reason=reason) for run in runs]
+
+
+def learn_differently(first: Cell, second: Cell) -> bool:
+    """Return whether two cells end with different losses, with a seed that both have if there is one."""
+    pairs = [(run, other) for run in first.runs for other in second.runs if run.repetition == other.repetition]
+    return not all(_end_alike(run, other) for run, other in pairs or [(first.first_run, second.first_run)])
+
+
+def _end_alike(run: Run, other: Run) -> bool:
+    if LOSS not in run.summary or LOSS not in other.summary:
+        return False
+    loss = run.summary[LOSS]
+    initial = (_list_losses(run) or [loss])[0]
+    return math.isclose(loss, other.summary[LOSS], rel_tol=ROUNDING, abs_tol=ALIKE * abs(initial - loss))
+
+
+def _find_obstacle(runs: Sequence[Run], rows: Sequence[Cell]) -> str:
+    """Return why a table cannot take a target; "" if it can."""
+    if not all(map(_has_history, runs)):
+        return f"a run has no curve of {LOSS}"
+    valid = [row for row in rows if _can_win(row)]
+    if not valid:
+        return "no row has a valid result"
+    learners = [row for row in valid if _has_learned(row)]
+    if not learners:
+        return "the loss has hardly fallen"
+    if not any(map(_has_curves, learners)):
+        return "there are too few evaluations to choose one"
+    return ""
+
+
+def _choose_level(rows: Sequence[Cell]) -> float:
+    """Return the worst final loss in the better half of some rows, rounded up."""
+    loss_by_training: dict[frozenset[str], float] = {}
+    for row in rows:
+        training = frozenset(run.settings_id for run in row.runs)
+        loss = _find_final_loss(row)
+        loss_by_training[training] = max(loss, loss_by_training.get(training, loss))
+    losses = sorted(loss_by_training.values())
+    better_half = losses[: max(2, math.ceil(len(losses) / 2))]
+    return float(Context(prec=DIGITS, rounding=ROUND_CEILING).create_decimal(repr(better_half[-1])))
+
+
+def _describe_level(target: Target, counted: Sequence[Cell], num_rows: int) -> str:
+    """Return whose final loss a target is."""
+    num_better = sum(target.gap({LOSS: _find_final_loss(row)}) <= 0 for row in counted)
+    if num_rows == 1:
+        return "the row's final loss"
+    if num_better == 1:
+        return "the final loss of the only row that counts"
+    if num_better == num_rows:
+        return f"the worst final loss of the {num_rows} rows"
+    return f"the worst final loss of the {num_better} best rows"
+
+
+def _has_history(run: Run) -> bool:
+    """Return whether a run can be measured against a target. One that diverged at once needs no loss for that."""
+    _, damaged = with_readable_rows([run])
+    return not damaged and (run.has_blown_up or bool(_list_losses(run)))
+
+
+def _can_win(row: Cell) -> bool:
+    return not row.has_blown_up and not any(has_invalid_time(run.summary) for run in row.runs)
+
+
+def _has_curves(row: Cell) -> bool:
+    return all(len(_list_losses(run)) > FEWEST_EVALUATIONS for run in row.runs)
+
+
+def _has_learned(row: Cell) -> bool:
+    curves = map(_list_losses, row.runs)
+    return all(losses[0] - losses[-1] > LEAST_FALL * abs(losses[0]) for losses in curves)
+
+
+def _find_final_loss(row: Cell) -> float:
+    """Return the final loss of a row's worst seed."""
+    return max(_list_losses(run)[-1] for run in row.runs)
+
+
+def _list_losses(run: Run) -> list[float]:
+    """Return the losses of a run's evaluations; none if its history is damaged, since a table can do without it."""
+    try:
+        return [row[LOSS] for row in run.evaluations if LOSS in row]
+    except UserError:
+        return []
