@@ -10,7 +10,6 @@ import signal
 import sys
 import threading
 import time
-from multiprocessing import forkserver
 from pathlib import Path
 
 import caches
@@ -22,6 +21,7 @@ from leftovers import SHARED, children, command_of, links, listening_at, shared_
 from machines import build_machine  # noqa: F401 - a fixture of every test
 from merged_groups import merge_groups_once
 
+from hardware.real.workers.fork_server import SERVER
 from harness.environment.system import allowed_cpus, is_linux
 
 settings.register_profile("repeatable", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -41,9 +41,9 @@ caches.cache_yaml()
 caches.compile_once()
 merge_groups_once()
 # One fork server starts the real workers of all tests, and it would import only what the first of them needs.
-_preload = forkserver.set_forkserver_preload
+_preload = SERVER.set_forkserver_preload
 if sys.platform == "linux":  # macOS cannot fork torch safely
-    forkserver.set_forkserver_preload = lambda names: _preload(["warm_imports", "pytest", *names])
+    SERVER.set_forkserver_preload = lambda names: _preload(["warm_imports", "pytest", *names])
 gc.set_threshold(20_000)  # at 700, searching the objects of torch and pytest takes much of the time
 HELPERS = (
     "multiprocessing.forkserver",

@@ -6,7 +6,7 @@ messages.py        what the two sides send over their pipe
 rank_place.py      the `Place` of any rank that is a process; process_place.py completes it for this machine
 crew.py            describes the workers of a run
 fork_server.py     forks workers from a process that has imported what fork_server_preload.py lists
-early_server.py    keeps a fork server that has started early apart from the user's code
+early_server.py    brings a fork server that has started early up to date
 parcel.py          sends the program to all workers at once
 rendezvous.py      the file through which the workers find each other
 loaders.py         the processes that read a worker's batches ahead

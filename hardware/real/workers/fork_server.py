@@ -1,8 +1,8 @@
 """Starts worker processes from a server that has imported torch and forks them.
 
-`multiprocessing` keeps the server for as long as this process lives. Two things are left to this module: the server
-must find the same modules as this process, and the folder of the server's socket must be removed even if this process
-is killed.
+The server lives as long as this process. It must find the same modules as this process, and the folder of its socket
+must be removed even if this process is killed. It is not the default server of `multiprocessing`, since its children
+ignore SIGTERM at first, and a dataset's own `Pool` would wait for them forever.
 
 The server runs no module of a user and no unknown library: after a call such as `torch.cuda.is_available()` there, no
 worker could use CUDA. Off Linux it does not import torch either, since macOS's own libraries do not survive a fork.
@@ -15,7 +15,7 @@ import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from multiprocessing import forkserver, resource_tracker, spawn, util
+from multiprocessing import context, forkserver, resource_tracker, spawn, util
 from types import ModuleType
 from typing import Any
 
@@ -39,6 +39,19 @@ LIBRARIES = (
     "hydra",
     "omegaconf",
 )  # these libraries do not initialize CUDA
+SERVER: Any = forkserver.ForkServer()
+
+
+class _Process(context.ForkServerProcess):
+    """A process that `SERVER` forks."""
+
+    def start(self) -> None:
+        with _use_our_server():
+            super().start()
+
+
+class _Context(context.ForkServerContext):
+    Process = _Process  # type: ignore[assignment]
 
 
 def start_fork_server(modules: Sequence[str]) -> Any:
@@ -55,13 +68,11 @@ def start_fork_server(modules: Sequence[str]) -> Any:
         UserError: if the path of its socket would be too long for the system.
         RuntimeError: in a worker, if the main script starts a run whenever it is imported.
     """
-    spawn.get_preparation_data("fork server")  # raises if this is a worker that is still importing the main script
-    if multiprocessing.get_start_method() not in multiprocessing.get_all_start_methods():
-        multiprocessing.set_start_method("spawn", force=True)  # a worker would inherit joblib's "loky", and lacks it
+    with _use_our_server():
+        spawn.get_preparation_data("fork server")  # raises if this is a worker that is still importing the main script
     preloaded = _preloaded(modules) if is_linux() else []
-    take_early_server(preloaded)
-    context = multiprocessing.get_context("forkserver")
-    context.set_forkserver_preload(
+    take_early_server(SERVER, preloaded)
+    SERVER.set_forkserver_preload(
         ["twinclock_imports.own_process", "hardware.real.workers.fork_server_preload", *preloaded]
     )
     folder = util.get_temp_dir()
@@ -82,7 +93,22 @@ def start_fork_server(modules: Sequence[str]) -> Any:
                 raise
             folder = tempfile.gettempdir()
             raise UserError(f"TMPDIR={folder} is too long for the path of a socket: set a shorter one") from None
-    return context
+    return _Context()
+
+
+@contextmanager
+def _use_our_server() -> Iterator[None]:
+    """Run a block whose processes `SERVER` forks. Afterwards the user's code can still choose a start method."""
+    start_method = multiprocessing.get_start_method(allow_none=True)
+    if start_method not in (None, *multiprocessing.get_all_start_methods()):
+        multiprocessing.set_start_method("spawn", force=True)  # a worker would inherit joblib's "loky", and lacks it
+    connect = forkserver.connect_to_new_process
+    forkserver.connect_to_new_process = SERVER.connect_to_new_process  # there is no public way to name a server
+    try:
+        yield
+    finally:
+        forkserver.connect_to_new_process = connect
+        multiprocessing.set_start_method(start_method, force=True)
 
 
 def _ensure_running() -> None:
@@ -90,7 +116,8 @@ def _ensure_running() -> None:
     resource_tracker.ensure_running()  # its start unblocks the signal
     blocked = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     try:
-        forkserver.ensure_running()
+        with _use_our_server():
+            SERVER.ensure_running()
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
 

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 from omegaconf import DictConfig, OmegaConf
 
-from hardware.real.workers.early_server import set_server_aside
+from hardware.real.workers.early_server import note_early_server
 from harness.environment.limits import allow_files_for, count_usable_cores
 from harness.records import stored_calibration
 from harness.settings.invocation import Invocation
@@ -36,10 +36,10 @@ def start_workers_early(config: DictConfig) -> Iterator[None]:
 
     num_workers = _read_settings(config, "hardware").get("num_workers")
     allow_files_for(num_workers if isinstance(num_workers, int) else count_usable_cores())  # workers inherit the limit
-    with set_server_aside():
-        start_job_server(modules)
-        yield
-        wait_for_job_server()
+    start_job_server(modules)
+    yield
+    wait_for_job_server()
+    note_early_server()
 
 
 def list_worker_modules(config: DictConfig) -> list[str]:

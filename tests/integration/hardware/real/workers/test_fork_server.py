@@ -5,7 +5,6 @@ import os
 import signal
 import subprocess
 import sys
-from multiprocessing import forkserver
 from types import ModuleType
 
 import pytest
@@ -13,10 +12,11 @@ import sklearn.metrics
 import torch
 from commands import ROOT
 from patience import PATIENCE_S
+from small_study import CHOICES, write_study
 from worlds import clean_environment, free_port
 
 from algorithms.ddp import DDP
-from hardware.real.workers.fork_server import _ensure_running, _preloaded
+from hardware.real.workers.fork_server import SERVER, _ensure_running, _preloaded
 from harness.environment.limits import count_usable_cores
 
 LISTED = """
@@ -99,7 +99,7 @@ def test_ctrl_c_is_blocked_only_while_the_fork_server_starts(monkeypatch):
         return signal.SIGINT in signal.pthread_sigmask(signal.SIG_BLOCK, ())
 
     at_start = []
-    monkeypatch.setattr(forkserver, "ensure_running", lambda: at_start.append(is_blocked()))
+    monkeypatch.setattr(SERVER, "ensure_running", lambda: at_start.append(is_blocked()))
     _ensure_running()
     assert at_start == [True] and not is_blocked()
 
@@ -136,7 +136,7 @@ class Mine(AllReduce):
         ("os.environ['TORCH_COMPILE_DISABLE'] = '1'", "disabled=True early=False"),
         (
             "with multiprocessing.get_context('forkserver').Pool(1) as pool: pool.map_async(time.sleep, [999]).wait(1)",
-            "disabled=False early=False",
+            "disabled=False early=True",
         ),
     ],
     ids=["start_method", "variable", "pool"],
@@ -176,3 +176,33 @@ def test_workers_share_the_known_libraries_that_a_users_module_imports(tmp_path)
     command = [sys.executable, ROOT / "run.py", "--config-dir", ".", *settings.split(), *little.split()]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
     assert "inherited: True" in done.stdout, done
+
+
+HAS_A_POOL = """
+import multiprocessing, signal
+import torch
+
+def Net():
+    return torch.nn.Linear(1, 2)
+
+def dataset():
+    with multiprocessing.get_context("forkserver").Pool(1) as pool:
+        if pool.apply(signal.getsignal, [signal.SIGTERM]) != signal.SIG_DFL:
+            pool.close()  # otherwise the pool's end would hang
+            pool.join()
+            raise RuntimeError("the pool's processes ignore SIGTERM")
+    return torch.utils.data.TensorDataset(torch.arange(64.0)[:, None] / 64, torch.arange(64) // 32)
+
+criterion = torch.nn.CrossEntropyLoss
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.linux("a fork server that imports torch")
+@pytest.mark.parametrize("hardware", ["sim_ethernet", "cpu"])
+def test_a_datasets_pool_does_not_get_the_server_of_a_sweep(tmp_path, hardware):
+    write_study(tmp_path, HAS_A_POOL)
+    settings = f"-m seed=0,1 algorithm=ddp hardware={hardware} budget.epochs=1 baseline=none"
+    command = [sys.executable, ROOT / "run.py", *CHOICES[:2], *settings.split(), *CHOICES[2:]]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+    assert done.returncode == 0, done.stderr
