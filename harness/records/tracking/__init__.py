@@ -96,6 +96,7 @@ class WandB(Tracking):
         directory: W&B's own files go to `<directory>/wandb`, the same for all runs.
         name, notes, group, id: the fields of the same names on W&B; None for the defaults.
         tags: further tags, as a list or separated by commas.
+        is_project_typed: whether the user has named the default project, so that nothing replaces it. A run sets this.
     """
 
     project: str
@@ -107,12 +108,13 @@ class WandB(Tracking):
     tags: list[str] | str = optional([])
     group: str | None = optional(None)
     id: str | None = optional(None)
+    is_project_typed: bool = optional(False)
 
     def __post_init__(self) -> None:
         # A stored configuration has the values as they were typed, so 2026 is a number there.
         for setting in fields(WandB):
             given = getattr(self, setting.name)
-            if isinstance(given, int | float):
+            if isinstance(given, int | float) and setting.type is not bool:
                 object.__setattr__(self, setting.name, str(given))
         rule = f"must be one of {', '.join(MODES)}"
         require(self.mode in MODES, "tracking.mode (WANDB_MODE)", rule, self.mode)
@@ -145,7 +147,7 @@ class WandB(Tracking):
         return self._replace_defaults(entity, project)
 
     def _replace_defaults(self, entity: str | None, project: str | None) -> "WandB":
-        if not project or self.project != DEFAULT_PROJECT:
+        if not project or self.is_project_typed or self.project != DEFAULT_PROJECT:
             project = self.project
         return replace(self, entity=self.entity or entity or None, project=project)
 
@@ -160,6 +162,7 @@ class WandB(Tracking):
         The current WANDB_MODE and WANDB_DIR apply, whatever mode and directory the run had.
         """
         usual = {"project": DEFAULT_PROJECT, "entity": None, "id": None, "directory": config.get("runs_dir", "runs")}
+        usual["is_project_typed"] = False
         found = usual | {key: value for key, value in config.get("tracking", {}).items() if key in usual}
         found["directory"] = os.environ.get("WANDB_DIR") or found["directory"]
         return cls(**found, mode=os.environ.get("WANDB_MODE", "offline"))

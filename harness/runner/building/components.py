@@ -20,7 +20,7 @@ from harness.core.checkpoints.faults import Faults
 from harness.core.contract.loading import Loader
 from harness.errors import UserError
 from harness.problems.base import Problem
-from harness.records.tracking import Tracking
+from harness.records.tracking import DEFAULT_PROJECT, Tracking, WandB
 from harness.records.tracking.users_tracker import as_tracking
 from harness.runner.defaults import apply_rules_
 from harness.runner.defaults.batch import find_num_workers
@@ -47,6 +47,7 @@ SECTIONS |= {"loader": Loader, "measured": Measurements}
 def build_unscaled_setup(config: DictConfig, kept: Collection[str] = ()) -> Setup:
     """Return the setup of a configuration without the effect of `measured.*`; see `build_setup`."""
     defaults = Defaults(config, Invocation.current(), kept)
+    _mark_typed_project_(defaults)
     setup = build_components(config)
     setup = apply_rules_(defaults, setup, choose_kind(setup.problem, setup.timed_as).rules)
     check_job_folder(setup.invocation, defaults.notes)
@@ -67,6 +68,14 @@ def rebuild_components(config: DictConfig, earlier: Setup, problem: Problem | No
         baseline_settings=earlier.baseline_settings,
         budget_recipe=earlier.budget_recipe,
     )
+
+
+def _mark_typed_project_(defaults: Defaults) -> None:
+    """Record that the user has named W&B's default project, which `wandb init` would otherwise replace."""
+    is_wandb = written(defaults.config, "tracking._target_") == f"{WandB.__module__}.{WandB.__name__}"
+    is_default = written(defaults.config, "tracking.project") == DEFAULT_PROJECT
+    if is_wandb and is_default and defaults.is_chosen("tracking.project"):
+        OmegaConf.update(defaults.config, "tracking.is_project_typed", True, force_add=True)
 
 
 def _name_workers_(config: DictConfig, setup: Setup) -> bool:

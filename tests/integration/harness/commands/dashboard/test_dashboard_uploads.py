@@ -169,6 +169,16 @@ def test_an_online_sweep_goes_once_to_the_project_of_wandb_init(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("mode", ["online", "offline"])
+def test_a_typed_default_project_wins_over_that_of_wandb_init(tmp_path, mode):
+    with serving() as server:
+        run_module(server, tmp_path, "wandb init -e lab -p thesis")
+        run_module(server, tmp_path, f"{ONLINE_SWEEP} tracking.project=twinclock tracking.mode={mode}")
+        run_module(server, tmp_path, DASHBOARD)
+    assert {asked["project"] for name, asked in server.calls if name == "UpsertBucket"} == {"twinclock"}
+
+
+@pytest.mark.slow
 def test_an_online_run_whose_rows_are_refused_is_kept_offline(tmp_path):
     with serving() as server:
         server.refused = {"/file_stream": 403}
