@@ -69,6 +69,16 @@ class Places:
         """Return where an absolute path is now. It stays as it is unless the record has moved."""
         return self.found(recorded) if self._has_moved else Path(recorded)
 
+    def follow_links_(self, folder: Path) -> None:
+        """Point the links in a folder at the places where their targets are now. A further move keeps them intact."""
+        for link in filter(Path.is_symlink, [*folder.iterdir(), *folder.glob("algorithm/*")]):
+            recorded = link.readlink()
+            target = self.follow(str(recorded)) if recorded.is_absolute() else recorded
+            if target != recorded:
+                aside = link.with_name(f".{os.getpid()}")
+                aside.symlink_to(os.path.relpath(target.parent.resolve() / target.name, link.parent.resolve()))
+                aside.replace(link)
+
     @cached_property
     def _has_moved(self) -> bool:
         return os.path.realpath(self.folder) != os.path.realpath(self.now)

@@ -10,6 +10,7 @@ import re
 import shlex
 import sys
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import pairwise
@@ -28,6 +29,7 @@ CONFIG_NAME = ("--config-name", "-cn")
 HARMLESS = ("-m", "--multirun", *CONFIG_NAME, "--tune", "--seeds", "--jobs", "--json", "--html", "--recipe")
 _ABSOLUTE = re.compile(r"""(?:(?<=file://)|(?<=[=:,\['"])|(?<=[:,] ))/(?!/)[^'",\]}]*""")
 _TARGET = re.compile(r"""_target_['"]?\s*[=:]\s*['"]?([\w.]+)""")
+_OF_ALGORITHM_OBJECT = re.compile(r"/objects/\w+-[0-9a-f]{16}$")  # see harness/api/algorithm_option.py
 _KNOWN = ("algorithms.", "harness.", "hardware.", "torch.nn.", "torch.optim.")
 
 
@@ -74,6 +76,10 @@ class SavedCommand:
         working = self.places.found(self.places.working)
         working = working if working.is_dir() else Path.cwd()
         self.refuse_enclosed_code(saved, given, working)
+        for folder in _code_folders(saved, working):
+            if _OF_ALGORITHM_OBJECT.search(str(folder)):
+                with suppress(OSError):  # the error about a missing option follows
+                    self.places.follow_links_(folder)
         for note in _notes(saved, given, working) if says else ():
             print(f"note: {field} {note}", flush=True)
         if working != Path.cwd():

@@ -164,3 +164,24 @@ for cell in nbclient.execute(new_notebook(cells=[*map(new_code_cell, {CELLS!r})]
     for output in outputs:
         assert "twinclock.tune with the same arguments, but without budget.epochs" in output
         assert not re.search("twinclock (run|tune|show)|harness.api|runs/objects", output)
+
+
+@pytest.mark.slow
+def test_a_run_resumes_after_its_project_has_moved_twice(tmp_path, monkeypatch):
+    project = tmp_path / "first"
+    (project / "study/problem").mkdir(parents=True)
+    (project / "study/problem/mine.yaml").write_text("defaults: [digits_mlp, _self_]\nminibatch_size: 256\n")
+    monkeypatch.chdir(project)
+    settings = (
+        *SIMULATED[1:],
+        "problem=mine",
+        "checkpoint.every_epochs=1",
+        "checkpoint.keep=1",
+        "hydra.run.dir=runs/one",
+    )
+    twinclock.run(*settings, algorithm=LocalSGD, config_dir="study", quiet=True)
+    for epochs, name in [(2, "second"), (3, "third")]:
+        project = project.rename(tmp_path / name)
+        monkeypatch.chdir(project)
+        result = twinclock.run("resume=runs/one", f"budget.epochs={epochs}", quiet=True)
+        assert result.summary["progress/epoch"] == pytest.approx(epochs, abs=0.5)  # the last batch ends a little later
