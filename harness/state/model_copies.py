@@ -96,10 +96,13 @@ class ModelCopies:
         if not shared:
             return second, ()
         before = _describe_model(second)
+        of_second = {_identify(part): part for _, part in _list_members(second)}  # the values keep the ids unique
         generators.restore()
         third = self._make_again(make, name)
+        reused = tuple(f"{path}." for path, part in _list_members(third) if _identify(part) in of_second)
         for path, _ in sorted(_describe_model(third).items() ^ before.items()):
-            self._refuse_edit(name, f"changes model.{path} again")
+            if f"{path}.".startswith(reused):  # a new part may differ, since it may have a generator of its own
+                self._refuse_edit(name, f"changes {path} again")
         return third, shared
 
     def _make_again(self, make: Callable[[], nn.Module], name: str) -> nn.Module:
@@ -168,12 +171,17 @@ def _list_parts(model: nn.Module) -> Iterator[tuple[str, Any]]:
             yield name, module
 
 
+def _list_members(model: nn.Module) -> list[tuple[str, Any]]:
+    """Return all modules, parameters and buffers, with names that begin with "model"."""
+    return [*model.named_modules(prefix="model"), *model.named_parameters("model"), *model.named_buffers("model")]
+
+
 def _describe_model(model: nn.Module) -> dict[str, str]:
     """Return the class of each module and a checksum of each tensor that has values, by name."""
-    description = {path: type(module).__name__ for path, module in model.named_modules()}
+    description = {}
     with _disable_current_modes():
-        for path, tensor in (*model.named_parameters(), *model.named_buffers()):
-            description[path] = str(checksum(tensor.contiguous())) if is_ordinary(tensor) else ""
+        for path, part in _list_members(model):
+            description[path] = str(checksum(part.contiguous())) if is_ordinary(part) else type(part).__name__
     return description
 
 

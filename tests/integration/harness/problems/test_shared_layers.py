@@ -127,6 +127,7 @@ def test_a_loss_may_ask_the_original_for_its_device() -> None:
 EDITS = {
     "changes model.1.0": lambda model: model.add_module("1", nn.Sequential(model[1])),
     "changes model.1.weight_mask": lambda model: prune.l1_unstructured(model[1], "weight", 0.3),
+    "changes model.1.bias": lambda model: setattr(model[1], "bias", nn.Parameter(model[1].bias / 2)),
     "fails.*in_features": lambda model: model.add_module("1", nn.Sequential(nn.Linear(model[1].in_features, 6))),
 }
 
@@ -141,6 +142,19 @@ def test_a_function_that_edits_the_same_model_again_is_refused(effect: str) -> N
 
     with pytest.raises(UserError, match=f"a further call {effect}.*deepcopy"):
         checked(problem_with(edit_model), "algorithm=all_reduce")
+
+
+def test_a_constant_buffer_beside_weights_from_an_own_generator_is_no_edit() -> None:
+    constant = torch.zeros(4, dtype=torch.float64)
+    generator = torch.Generator().manual_seed(0)
+
+    def make_model() -> nn.Module:
+        model = tagger()
+        model[1].register_buffer("mean", constant)
+        nn.init.normal_(model[1].weight, generator=generator)
+        return model
+
+    assert "1.mean" in by_twinclock(problem_with(make_model), "algorithm=all_reduce")
 
 
 PENALIZED = """
