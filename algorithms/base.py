@@ -27,7 +27,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, Literal
 
 from harness.core.declarations.preflight import Axis, Preflight
-from harness.errors import UserError
 from harness.problems.hints import Suggestion
 from harness.rules import Component, Count, Positive, shared_settings
 from twinclock_imports.users_modules import is_ours
@@ -194,16 +193,9 @@ class Algorithm(Component, ABC):
         self, problem: Problem, num_workers: int, epochs: float, buffers: Sequence[str], counters: Counters
     ) -> None:
         """Repeat the checks of `preflight` on a split model as it is after the run; see `after_run.py`."""
-        from algorithms.parts.split_models.after_run import as_after_run  # noqa: PLC0415 - few runs need it
+        from algorithms.parts.split_models.after_run import check_after_run  # noqa: PLC0415 - few runs need it
 
-        try:
-            later = as_after_run(problem, buffers, counters)
-            if later is not None:
-                self.preflight(later, num_workers, epochs)
-        except UserError as error:
-            raise UserError(f"the model has changed since its dry run, and now {error}") from error
-        except (TypeError, AttributeError, RuntimeError, IndexError):
-            return  # the model's counter marks a cache as filled, and the newly built model lacks that cache
+        check_after_run(lambda later: self.preflight(later, num_workers, epochs), problem, buffers, counters)
 
     @abstractmethod
     def train(self, worker: Worker, problem: Problem) -> None:

@@ -17,6 +17,7 @@ The command line prints the message, after the traceback that `WorkerFailed` err
 
 import errno
 import re
+from contextlib import suppress
 
 from harness.hidden_devices import explain_hidden_devices
 from harness.tracebacks import own_place, shortened
@@ -186,3 +187,11 @@ def unwritable(path: object, error: OSError) -> str:
     """Return the message for a file or folder of a run that cannot be written."""
     where = f", {NOT_A_BUCKET}" if error.errno in (errno.ENOTSUP, errno.ENOSYS) else ""
     return f"{path} cannot be written ({error.strerror}): {find_remedy(error)}choose another runs_dir{where}"
+
+
+def guard_optional_check() -> suppress:
+    """Return the context for a check that gives at most a note or a caveat. If the check fails, the run goes on.
+
+    Such a check runs the user's code, which may raise anything. Training reports the errors that matter.
+    """
+    return suppress(Exception, SystemExit)

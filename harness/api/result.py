@@ -62,7 +62,7 @@ class Result:
         """The trained model, on the CPU and in eval mode. Building it runs the code that the run's settings name.
 
         A run that has not finished gives the model of its last finite checkpoint. A warning says if the training
-        set differs in this process, for which it is made once more. Missing data are no error.
+        set differs in this process. It is loaded for that only if it is an object, or took the run under two seconds.
 
         Raises:
             UserError: if the run has left no weights, or its problem cannot be built here.

@@ -279,6 +279,11 @@ class Problem(Component, ABC):
         """Whether the user has written the code of the model or the data, rather than a library."""
         return self.runs_user_code
 
+    @property
+    def _loads_quickly(self) -> bool:
+        """Whether the training set is known to load so quickly that `result.model` may load it for a check."""
+        return False
+
     @cached_property
     def traits(self) -> Traits:
         """The model's properties that one dry run reveals, such as unused parameters; defaults for fake tensors.
@@ -288,7 +293,7 @@ class Problem(Component, ABC):
         """
         if self.is_fake:
             return Traits()
-        samples = torch.arange(DRY_RUN_SAMPLES, dtype=torch.int32) % self.num_samples
+        samples = self._pick_first(DRY_RUN_SAMPLES)
         with dry_run_model(self) as model:
             found = find_traits(model, lambda: self.loss(model, on_dry_run_device(samples)))
             may_fail = self.runs_user_code and found.batch_norm is None and not self.is_large
@@ -326,10 +331,18 @@ class Problem(Component, ABC):
 
     def samples_to_inspect(self) -> torch.Tensor:
         """Return the samples whose labels are inspected before a run, in order. Dry runs take the first four."""
-        at_hand = self.num_samples if self.training_stream is None else len(self.training_stream)
-        count = min(at_hand, INSPECTED_SAMPLES)
+        count = min(self._num_at_hand, INSPECTED_SAMPLES)
         order = torch.randperm(count, generator=torch.Generator().manual_seed(0))
-        return order * at_hand // count
+        return order * self._num_at_hand // count
+
+    @property
+    def _num_at_hand(self) -> int:
+        """The number of samples that a check may read. Of a stream, these are only the first."""
+        return self.num_samples if self.training_stream is None else len(self.training_stream)
+
+    def _pick_first(self, count: int) -> torch.Tensor:
+        """Return the indices of a batch for a check. As in a DataLoader's, none repeats if there are enough samples."""
+        return torch.arange(count, dtype=torch.int32) % self._num_at_hand
 
     @abstractmethod
     def loss(self, model: nn.Module, samples: Samples) -> torch.Tensor:

@@ -1,30 +1,31 @@
-"""Finds the attributes that training changes, and that evaluation depends on but lacks.
+"""Finds the attributes that training changes, and that evaluation or a checkpoint lacks.
 
 An evaluated model has the trained parameters and buffers. Its other attributes are the initial ones, as is all state of
 the loss. So a dry run takes two training passes, restores the changed attributes one by one, and watches whether the
 loss in eval mode moves. A cache, or a value that each pass overwrites, does not move it. A change may begin after a
-warm-up, so the dry run is repeated after the run, with the numbers and small tensors that rank 0 has ended with.
+warm-up, so the numbers that rank 0's model has ended with are tried after the run, only in eval mode.
 """
 
 import math
 import warnings
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
 import torch
 from torch import nn
 
+from harness.environment.torch_private import tree_leaves
+from harness.errors import guard_optional_check
 from harness.problems.base import Problem
 from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
+from harness.state.attributes import Counters, has_extra_state, set_counters_
 from harness.state.buffers import checksum, kept_buffers
 from harness.state.fingerprints import take_fingerprint
 from harness.state.kept_attributes import KeptAttributes, list_owners, locate_attributes
 from harness.state.lazy_copies import is_ordinary
 from harness.state.loss_state import LOSS_PATH, use_rank_loss
 from harness.state.random_streams import forked_generators
-from harness.state.small_attributes import MODEL_PATH, assign_values_
 
 _PASSES = 2
 _TRIED = 12  # this many attributes are restored one by one, and the others at once
@@ -40,39 +41,53 @@ class ChangedAttributes(NamedTuple):
         changed: all that training changes, except the model's parameters and buffers.
         missed: some of these on which the evaluated loss depends.
         is_loss_shared: whether all uses get one object as their loss, such as one that was made at import.
+        unsaved: the changed attributes of the model that a checkpoint lacks.
     """
 
     changed: tuple[str, ...] = ()
     missed: tuple[str, ...] = ()
     is_loss_shared: bool = False
+    unsaved: tuple[str, ...] = ()
 
 
 @cached_on_problem
 def find_changed_attributes(problem: Problem) -> ChangedAttributes:
     """Return the attributes that a dry run changes; none if it cannot be done."""
-    return try_attributes(problem, {})
-
-
-def try_attributes(problem: Problem, trained: Mapping[str, Any]) -> ChangedAttributes:
-    """Return the attributes that a dry run changes, if it then gets these results of `SmallAttributes.list_changed`."""
     if problem.is_fake or not problem._has_users_script:
         return ChangedAttributes()
     _ = problem.loss_terms  # its dry runs must not run inside this one
-    # The user's code may raise anything, and training reports the errors that matter.
-    with suppress(Exception), dry_run_model(problem, needs_values=True) as model:
+    with guard_optional_check(), dry_run_model(problem, needs_values=True) as model:
         device = next(model.parameters()).device
         loss = problem._build_rank_loss(device)
         shared = problem._find_shared_loss(device)
         with use_rank_loss(loss), warnings.catch_warnings(action="ignore"):
-            attributes = _train_and_restore(problem, model, shared if loss is None else loss.function, trained)
+            attributes = _train_and_restore(problem, model, shared if loss is None else loss.function)
         return attributes._replace(is_loss_shared=shared is not None)
     return ChangedAttributes()
 
 
-def _train_and_restore(
-    problem: Problem, model: nn.Module, loss: Callable | None, trained: Mapping[str, Any]
-) -> ChangedAttributes:
-    of_model = _Attributes(list_owners(model, MODEL_PATH), tensors_too=False)
+def find_missed_counters(problem: Problem, trained: Counters) -> tuple[str, ...]:
+    """Return the names of those numbers that a run has changed in a model, and on which evaluation depends."""
+    if problem.is_fake or not problem._has_users_script:
+        return ()
+    with guard_optional_check(), dry_run_model(problem, needs_values=True) as model, problem._use_eval_mode():
+        model.eval()
+        with torch.no_grad(), warnings.catch_warnings(action="ignore"):
+            problem.loss(model, first_samples(problem))  # a number may say that a cache is filled
+        attributes = _Attributes(list_owners(model, "model"), tensors_too=False)
+        evaluate = partial(_evaluate, problem, model, attributes, _Attributes({}, tensors_too=True))
+        with attributes.keep() as initial:
+            attributes.take_reading()
+            set_counters_(model, trained)
+            attributes.take_reading()
+            if not math.isnan(evaluate()):  # the numbers may fit only tensors that training has made
+                return tuple(map(".".join, _find_missed(attributes, initial, evaluate)))
+    return ()
+
+
+def _train_and_restore(problem: Problem, model: nn.Module, loss: Callable | None) -> ChangedAttributes:
+    modules = list_owners(model, "model")
+    of_model = _Attributes(modules, tensors_too=False)
     of_loss = _Attributes(list_owners(loss, LOSS_PATH), tensors_too=True)
     with of_model.keep() as initial_model, of_loss.keep() as initial_loss:
         for number in range(_PASSES + 1):
@@ -80,18 +95,23 @@ def _train_and_restore(
                 problem.loss(model, first_samples(problem))
             of_model.take_reading()
             of_loss.take_reading()
+        unsaved = [".".join(changed) for changed in of_model.list_changed() if _is_lost_on_resume(modules, *changed)]
         model.eval()
         if isinstance(loss, nn.Module):
             loss.eval()
         evaluate = partial(_evaluate, problem, model, of_model, of_loss)
-        if trained:
-            of_model.assign_(trained)
-            of_loss.assign_(trained)
-            if math.isnan(evaluate()):  # the values fit only the run's batches, as a recurrent state does
-                return ChangedAttributes()
         missed = _find_missed(of_model, initial_model, evaluate) + _find_missed(of_loss, initial_loss, evaluate)
     changed = of_model.list_changed() + of_loss.list_changed()
-    return ChangedAttributes(tuple(map(".".join, changed)), tuple(map(".".join, missed)))
+    return ChangedAttributes(tuple(map(".".join, changed)), tuple(map(".".join, missed)), unsaved=tuple(unsaved))
+
+
+def _is_lost_on_resume(modules: Mapping[str, nn.Module], path: str, name: str) -> bool:
+    """Return whether `ModuleAttributes` leaves out an attribute that is no activation and no one's extra state."""
+    value = vars(modules[path])[name]
+    is_activation = any(torch.is_tensor(leaf) and leaf.requires_grad for leaf in tree_leaves(value))
+    if is_activation or type(value) in (bool, int, float, torch.Tensor, torch.Generator):
+        return False
+    return not any(has_extra_state(module) for outer, module in modules.items() if f"{path}.".startswith(f"{outer}."))
 
 
 class _Attributes:
@@ -130,11 +150,6 @@ class _Attributes:
                 changed.append(attribute)
         # Numbers come first, since tensors are mostly stored activations.
         return sorted(changed, key=lambda attribute: isinstance(self._readings[-1][attribute], str))
-
-    def assign_(self, values: Mapping[str, Any]) -> None:
-        """Give the attributes the values that a run has ended with, and note them."""
-        assign_values_(self._owners, self._tensors_too, values)
-        self.take_reading()
 
 
 def _hash_items(container: list | dict | set) -> int:

@@ -111,9 +111,9 @@ def throw_away_model(problem: "Problem", device: torch.device, seed: int) -> nn.
 
 def first_samples(problem: "Problem", count: int = 2) -> torch.Tensor:
     """Return the indices of a dry run's samples, which have labels. BatchNorm needs at least two samples."""
-    if labelled := problem.loss_terms.labelled:
-        return on_dry_run_device(torch.tensor((labelled * count)[:count], dtype=torch.int32))
-    return on_dry_run_device(torch.arange(count, dtype=torch.int32) % problem.num_samples)
+    labelled = problem.loss_terms.labelled
+    others = [index % problem.num_samples for index in range(count + len(labelled)) if index not in labelled]
+    return on_dry_run_device(torch.tensor([*labelled, *others][:count], dtype=torch.int32))
 
 
 def on_dry_run_device(tensor: torch.Tensor) -> torch.Tensor:
@@ -167,7 +167,7 @@ def _model(problem: "Problem", way: DryRunMode, seed: int) -> Iterator[nn.Module
 def _passes(problem: "Problem", way: DryRunMode) -> bool:
     try:
         with _model(problem, way, 0) as model, warnings.catch_warnings(action="ignore"):
-            samples = on_dry_run_device(torch.zeros(DRY_RUN_SAMPLES, dtype=torch.int32))
+            samples = on_dry_run_device(problem._pick_first(DRY_RUN_SAMPLES))
             backward_without_memory(model, [problem.loss(model, samples)])
             return not any(isinstance(each, FakeTensor) for each in model.buffers())
     except Exception:  # the user's code may raise anything

@@ -12,11 +12,13 @@ import torch
 from harness.environment.hash_seed import VARIABLE, get_seed_environment
 from harness.environment.torch_private import tree_leaves
 from harness.environment.wandb_calls.routing import EARLY, send_calls_to
+from harness.errors import guard_optional_check
 from harness.problems.base import Problem
 from harness.problems.dry_runs import cached_on_problem, get_dry_run_results
+from harness.problems.evaluation.classes import subset
 from harness.state.random_streams import forked_generators
 
-MANIFEST_KEY = "sample_sketch"
+MANIFEST_KEY = "quick_sample_sketch"  # release 0.14 wrote "sample_sketch", for other samples and for slow datasets too
 SKETCHED_SAMPLES = 16
 SKETCHED_VALUES = 2**16  # about this many values of a larger tensor count
 FLOAT_TOLERANCE = 1e-2  # as a fraction of the tensor's norm; it allows for the rounding of bfloat16
@@ -46,9 +48,9 @@ def warn_about_other_samples(problem: Problem) -> str:
 
 
 def describe_samples(problem: Problem) -> dict[str, Any]:
-    """Return the entry of a run's manifest with which a later process compares its data; none without a sketch."""
+    """Return the entry of a run's manifest with which a later process compares its data, if they load quickly."""
     sketch = get_dry_run_results(problem).get((keep_sketch.__name__,))
-    if not (sketch and problem._has_users_script):
+    if not (sketch and problem._loads_quickly):
         return {}
     hash_seed = get_seed_environment()[VARIABLE]
     return {MANIFEST_KEY: {"sums": sketch, "num_samples": problem.num_samples, "hash_seed": hash_seed}}
@@ -86,11 +88,8 @@ def do_sketches_differ(expected: Sketch, actual: Sketch) -> bool:
 
 
 def _sketch_samples(problem: Problem, num_samples: int) -> Sketch:
-    samples = torch.randint(num_samples, (SKETCHED_SAMPLES,), generator=torch.Generator().manual_seed(0)).int()
-    try:
-        with forked_generators(0), send_calls_to(EARLY):
-            if problem.has_rows:
-                return sketch_tensors(problem.gather(samples))
-            return sketch_tensors(tree_leaves([getattr(problem, name) for name in problem.loss_reads]))
-    except (Exception, SystemExit):  # training reports a bad sample itself, and a caller may have no data
-        return []
+    with guard_optional_check(), forked_generators(0), send_calls_to(EARLY):  # a caller may even have no data
+        if problem.has_rows:
+            return sketch_tensors(problem.gather(subset(num_samples, SKETCHED_SAMPLES, seed=0).int()))
+        return sketch_tensors(tree_leaves([getattr(problem, name) for name in problem.loss_reads]))
+    return []

@@ -51,7 +51,7 @@ def _compute_gradients(problem: "Problem") -> Gradients:
         with isolate_dry_run(problem, CPU, seed=0), warnings.catch_warnings(action="ignore"):
             model = problem.build_model(CPU, 0)
             with eager():
-                loss = problem.loss(model, torch.zeros(DRY_RUN_SAMPLES, dtype=torch.int32))
+                loss = problem.loss(model, problem._pick_first(DRY_RUN_SAMPLES))
                 return backward_without_memory(model, [loss], COMPARED)
     except Exception:  # the user's code may raise anything, which a later dry run reports
         return {}
@@ -68,7 +68,7 @@ def _uses_original(problem: "Problem") -> bool:
         model = problem.build_model(CPU, 0)
         watcher.addresses = {_locate(parameter) for parameter in originals if parameter.requires_grad} - {0}
         with eager(), warnings.catch_warnings(action="ignore"), watcher:
-            problem.loss(model, torch.zeros(DRY_RUN_SAMPLES, dtype=torch.int32))
+            problem.loss(model, problem._pick_first(DRY_RUN_SAMPLES))
     return watcher.has_seen_use
 
 

@@ -82,7 +82,7 @@ def _class_without_values(kind: Any) -> Any:
         @cached_property
         def _real_row(self) -> tuple[torch.Tensor, ...]:
             with _disable_current_modes():
-                return super().gather(torch.zeros(2, dtype=torch.int32))
+                return super().gather(self._pick_first(2))
 
     WithoutValues.__module__ = kind.__module__
     WithoutValues.__name__ = kind.__name__

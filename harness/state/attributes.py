@@ -27,7 +27,7 @@ class ModuleAttributes:
         for path, module in self._modules.items():
             names = [name for name, version in _versions(module).items() if version != self._initial[path].get(name)]
             changed[path] = {name: state_of(getattr(module, name)) for name in names}
-            if type(module).get_extra_state is not nn.Module.get_extra_state:
+            if has_extra_state(module):
                 extra[path] = module.get_extra_state()
         return {"changed": {path: each for path, each in changed.items() if each}, "extra": extra}
 
@@ -42,6 +42,11 @@ class ModuleAttributes:
                     vars(module)[name] = value
             if path in state["extra"]:
                 module.set_extra_state(state["extra"][path])
+
+
+def has_extra_state(module: nn.Module) -> bool:
+    """Return whether a module's class defines `get_extra_state`."""
+    return type(module).get_extra_state is not nn.Module.get_extra_state
 
 
 def counters(modules: Iterable[tuple[str, nn.Module]]) -> Counters:

@@ -21,9 +21,7 @@ from torch import nn
 from harness.state.attributes import ModuleAttributes
 from harness.state.buffers import Buffers, ChangedBuffers
 from harness.state.contents import ModelContents
-from harness.state.kept_attributes import list_owners
 from harness.state.random_streams import GENERATORS_LOCK, forked_generators
-from harness.state.small_attributes import MODEL_PATH, SmallAttributes
 from harness.state.watched_parameters import watched_parameters
 from harness.state.weights import load_weights_
 from twinclock_imports.users_modules import is_ours
@@ -36,17 +34,11 @@ class BuiltModels:
         off_the_clock: returns a context that takes no run time.
         frozen_too: whether to watch frozen parameters; see `ChangedBuffers`.
         attributes_too: whether to watch the modules' other attributes, for checkpoints.
-        small_attributes: gets the modules of the first model.
     """
 
     def __init__(
-        self,
-        off_the_clock: Callable[[], AbstractContextManager[Any]],
-        frozen_too: bool,
-        attributes_too: bool = False,
-        small_attributes: SmallAttributes | None = None,
+        self, off_the_clock: Callable[[], AbstractContextManager[Any]], frozen_too: bool, attributes_too: bool = False
     ) -> None:
-        self._small_attributes = small_attributes
         self._attributes: list[ModuleAttributes] | None = [] if attributes_too else None
         self._device = torch.device("cpu")
         self._off_the_clock = off_the_clock
@@ -62,9 +54,6 @@ class BuiltModels:
     def add(self, model: nn.Module, seed: int, device: torch.device | None = None) -> None:
         """Watch the buffers of a new model. Pass `device` if the parameters are not on their device yet."""
         watched = self._by_seed.setdefault(seed, [])
-        if self._small_attributes is not None and len(self._by_seed) == 1:
-            with self._off_the_clock():
-                self._small_attributes.add(list_owners(model, MODEL_PATH))
         if self._attributes is not None:
             self._attributes.append(ModuleAttributes(model))
             self._device = device or next(model.parameters()).device

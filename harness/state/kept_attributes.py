@@ -27,6 +27,7 @@ from harness.state.lazy_copies import copy_lazily
 
 _OF_EVERY_MODULE = frozenset(vars(nn.Module())) - {"training"}
 _SEARCHED_ITEMS = 1000  # the items of a longer container are taken for constants
+_SEARCHED_OBJECTS = 20_000  # so is anything beyond this many objects in one attribute
 _COPIED_BYTES = 2**20  # larger arrays, nested tensors, and parameters that cannot be copied lazily are not restored
 
 
@@ -91,13 +92,15 @@ class KeptAttributes:
         self._tensors_too = tensors_too
         self._kept: dict[tuple[str, str], _Kept] = {}
         self._lent = {id(owner): owner for owner in owners.values()}  # what the block gets, by the original's id
+        self._unsearched: deque[Any] = deque()
 
     def __enter__(self) -> Self:
         with _disable_current_modes():
             for path, owner in self._owners.items():
                 for name, table in locate_attributes(owner, self._tensors_too).items():
                     kept = self._kept[path, name] = _Kept(table, table[name], ExitStack())
-                    table[name] = self._lend(kept.value, kept.undo)
+                    table[name] = self._lend(kept.value)
+                    self._search_breadth_first(kept.undo)
         return self
 
     def __exit__(self, *error: object) -> None:
@@ -116,13 +119,20 @@ class KeptAttributes:
             kept.table[name] = kept.value
             kept.undo.close()
 
-    def _lend(self, value: Any, undo: ExitStack) -> Any:
-        """Return the object that the block gets in place of a value, and note how its changes are undone."""
+    def _search_breadth_first(self, undo: ExitStack) -> None:
+        """Note how changes inside the lent values are undone. Recursion would fail on a long chain of objects."""
+        limit = len(self._lent) + _SEARCHED_OBJECTS
+        while self._unsearched and len(self._lent) < limit:
+            self._keep_contents(self._unsearched.popleft(), undo)
+        self._unsearched.clear()
+
+    def _lend(self, value: Any) -> Any:
+        """Return the object that the block gets in place of a value."""
         if isinstance(value, str | int | float | None):
             return value
         if id(value) not in self._lent:
             self._lent[id(value)] = self._copy(value)
-            self._keep_contents(value, undo)
+            self._unsearched.append(value)
         return self._lent[id(value)]
 
     def _copy(self, value: Any) -> Any:
@@ -148,16 +158,16 @@ class KeptAttributes:
         elif type(value) is tuple:
             for item in value[:_SEARCHED_ITEMS]:
                 if not torch.is_tensor(item):
-                    self._lend(item, undo)
+                    self._lend(item)
         elif isinstance(value, list | deque | dict | set) and type(value).__module__ in ("builtins", "collections"):
             if self._tensors_too or len(value) <= _SEARCHED_ITEMS:
                 undo.callback(refill_, value, copy.copy(value))
             if len(value) <= _SEARCHED_ITEMS and not isinstance(value, set):
                 for key in list(value) if isinstance(value, dict) else range(len(value)):
                     if not (torch.is_tensor(value[key]) and _is_large(value[key])):
-                        value[key] = self._lend(value[key], undo)
+                        value[key] = self._lend(value[key])
         elif _is_helper(value):
-            self._lend(vars(value), undo)
+            self._keep_contents(vars(value), undo)
 
 
 def _is_large(tensor: torch.Tensor) -> bool:

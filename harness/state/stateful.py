@@ -9,6 +9,7 @@ import torch
 from harness.errors import UserError
 
 _PLAIN = (type(None), bool, int, float, complex, str, bytes, torch.dtype, torch.device, torch.Size)
+_DEEPEST = 50  # containers that are nested more deeply probably form a cycle
 
 
 class Stateful:
@@ -53,12 +54,12 @@ def can_overwrite(present: object, saved: object) -> bool:
     return (present.shape, present.dtype) == (saved.shape, saved.dtype) and present.is_contiguous()
 
 
-def is_plain(state: Any) -> bool:
+def is_plain(state: Any, depth: int = 0) -> bool:
     """Return whether `plain` keeps a state as it is. It would turn a `defaultdict` into a dict, or refuse an array."""
     if type(state) in (dict, OrderedDict):
-        return is_plain([*state.items()])
+        return is_plain([*state, *state.values()], depth)
     if type(state) in (list, tuple, set):
-        return all(map(is_plain, state))
+        return depth < _DEEPEST and all(is_plain(item, depth + 1) for item in state)
     return type(state) in (*_PLAIN, torch.Tensor) or isinstance(state, float)
 
 

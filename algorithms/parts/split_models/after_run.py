@@ -1,19 +1,39 @@
 """Repeats the dry runs after a run, for a model that has counted its passes or changed further buffers.
 
-A counter is a number that a module keeps in an attribute or a buffer. One case is not found: code that stops fitting a
-`tensor_plan` only for some inputs or weights, or only in a phase that is over at the end.
+A counter is a number that a module keeps in an attribute or a buffer. The model and the loss are in eval mode, since in
+train mode they may overwrite the user's logs. So one case is not found: code that stops fitting a `tensor_plan` only in
+train mode, only for some inputs or weights, or only in a phase that is over at the end.
 """
 
 import copy
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from torch import nn
 
 from algorithms.parts.split_models.trace import trace_of
+from harness.errors import UserError, guard_optional_check
 from harness.problems.base import Problem
 from harness.problems.outline import shapes_of
 from harness.state.attributes import Counters, set_counters_
+
+
+def check_after_run(
+    preflight: Callable[[Problem], object], problem: Problem, buffers: Sequence[str], counters: Counters
+) -> None:
+    """Refuse a model that passes `preflight` in its initial state, but not in the final state of the run."""
+    refusal = None
+    # A counter may mark a cache as filled, and the new model then fails for lack of that cache.
+    with guard_optional_check(), problem._use_eval_mode():
+        try:
+            later = as_after_run(problem, buffers, counters)
+            if later is not None:
+                preflight(later)
+        except UserError as error:
+            preflight(_copy_in_eval_mode(problem, {}))  # if this fails too, the cause is the mode
+            refusal = error
+    if refusal is not None:
+        raise UserError(f"the model has changed since its dry run, and now {refusal}") from refusal
 
 
 def as_after_run(problem: Problem, buffers: Sequence[str], counters: Counters) -> Problem | None:
@@ -25,15 +45,20 @@ def as_after_run(problem: Problem, buffers: Sequence[str], counters: Counters) -
     """
     if not counters and set(buffers) <= set(trace_of(problem).changed_buffers):
         return None
-
-    def build_model(*arguments: Any) -> nn.Module:
-        model = problem.build_model(*arguments)
-        set_counters_(model, counters)
-        return model
-
-    later = copy.copy(problem)
-    vars(later).update(_dry_runs={}, build_model=build_model, model_facts=problem.model_facts._replace(key=""))
+    later = _copy_in_eval_mode(problem, counters)
     known = dict(shapes_of(problem).named_buffers(remove_duplicate=False))
     changed = trace_of(later).changed_buffers
     changed += [name for name in buffers if name in known and name not in changed]
     return later
+
+
+def _copy_in_eval_mode(problem: Problem, counters: Counters) -> Problem:
+    def build_model(*arguments: Any) -> nn.Module:
+        model = problem.build_model(*arguments)
+        set_counters_(model, counters)
+        model.eval()
+        return model
+
+    copied = copy.copy(problem)
+    vars(copied).update(_dry_runs={}, build_model=build_model, model_facts=problem.model_facts._replace(key=""))
+    return copied

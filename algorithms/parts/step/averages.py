@@ -123,6 +123,6 @@ def passes_through(
         return marked
 
     if worker.state.is_resumed:  # DDP rebuilds its buckets after its first step, which changes the order of sums
-        average(torch.arange(algorithm.batch_size, dtype=torch.int32, device=worker.device) % problem.num_samples)
+        average(problem._pick_first(algorithm.batch_size).to(worker.device))
         gradient.zero_()
     return average

@@ -242,7 +242,7 @@ class Program:
         self.algorithm.releases_gil(self.problem)  # this call builds the kernel
         problem = self.problem
         is_split = self.algorithm.splits_model
-        batch = torch.zeros(max(samples, problem.traits.min_batch_size), dtype=torch.int32, device=device)
+        batch = problem._pick_first(max(samples, problem.traits.min_batch_size)).to(device)
         with forked_generators(), send_calls_to(EARLY), ignore_users_errors(problem):
             if is_split and problem.is_large:
                 load_data(problem, batch)

@@ -32,7 +32,7 @@ class _Seen(DispatchMode):
 
 @contextmanager
 def ignore_users_errors(problem: Problem) -> Iterator[None]:
-    """End a warm-up at an error of the user's code. Its batch repeats one sample, which training may never do."""
+    """End a warm-up at an error of the user's code. Training reports the errors that matter."""
     try:
         yield
     except Exception as error:

@@ -301,11 +301,7 @@ class Worker:
         algorithm = program.algorithm
         self.state._start.begin_setup()
         saves = program.attempt.folder is not None
-        is_whole = not algorithm.splits_model
-        attributes = self.watch.attributes
-        if attributes is not None and self._loss is not None:
-            attributes.add(list_owners(self._loss.function, LOSS_PATH), tensors_too=True)
-        models = BuiltModels(self.clock.paused, is_whole, saves, attributes if is_whole else None)
+        models = BuiltModels(self.clock.paused, not algorithm.splits_model, saves)
         self.state._runtime[MODELS] = models
         with (
             models.watching(),

@@ -207,7 +207,7 @@ class _DryRun:
         passes = [*seen]
         for _ in range(_ROUNDS):
             if sample is not None:
-                batch = self._passes.batch([sample, self._samples[1]])
+                batch = self._passes.batch([sample, self._samples[2 if sample == self._samples[1] else 1]])
                 passes.append(self._passes.forward(batch, seen[0].watcher.in_model))
                 self._passes.gradient(passes[-1].loss)  # the backward pass frees the activations
             known = [(each.rows or (), each.found[site].count if site in each.found else 0.0) for each in passes]

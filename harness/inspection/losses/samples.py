@@ -58,17 +58,15 @@ class InspectedSamples:
             lacking = self._summed(_lacks)
             worst = int(lacking.argmax())
             ranked = lacking.argsort(stable=True).tolist()
-            good = [each for each in ranked if lacking[each] < lacking[worst]] or [
-                each for each in ranked if each != worst
-            ]
-            largest = int(
-                self._summed(lambda targets: targets.double().nan_to_num()).argmax()
-            )  # the largest label may be `ignore_index`
-            others = [*self._of_other_tasks(good[:1]), *([largest] if largest in good else []), *good[1:3]]
-            chosen = [*dict.fromkeys([*good[:1], *others])] or [worst]
-            yield [self.indices[each] for each in (worst, *(chosen * 3)[:3])]
+            ranked.remove(worst)
+            good = [position for position in ranked if lacking[position] < lacking[worst]] or ranked
+            # The largest label may be `ignore_index`.
+            largest = int(self._summed(lambda targets: targets.double().nan_to_num()).argmax())
+            others = [*self._of_other_tasks(good[:1]), *([largest] if largest in good else []), *ranked]
+            chosen = [*dict.fromkeys(self.indices[position] for position in (worst, *good[:1], *others))]
+            yield (chosen * 4)[:4]
         for first in range(0, len(self.indices), 4):
-            yield (self.indices[first : first + 4] * 4)[:4]
+            yield (self.indices[first : first + 4] + self.indices[:4] * 4)[:4]
 
     def _of_other_tasks(self, chosen: list[int]) -> Iterator[int]:
         """Yield samples that have labels for tasks (target columns) that the chosen samples lack."""

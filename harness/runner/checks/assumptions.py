@@ -7,11 +7,10 @@
 | the test set is the same each time it is read | `users/custom/random_test_set.py` |
 | the loss can take the outputs of eval mode | `users/custom/eval_mode.py` |
 | all processes have the same data (`harness/state/seeded_imports.py`) | `sample_sketch.py` |
-| the caller of `result.model` has them too | `sample_sketch.py` |
+| the caller of `result.model` has them too, if they load quickly | `sample_sketch.py` |
 
-The tests miss a container or a large tensor that changes only later in the training. If a loss begins to penalize a
-global model only later, the run fails at its end, and any other late use of that model is missed. For `result.model`,
-streams are not compared, nor are runs before release 0.14.
+The tests miss an attribute that changes only later in the training, unless it is a number in the model. If a loss
+begins to penalize a global model only later, the run fails at its end, and any other late use of that model is missed.
 """
 
 from harness.errors import UserError

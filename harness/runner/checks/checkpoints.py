@@ -1,6 +1,8 @@
 """Refuses checkpoints and injected faults in runs that cannot have them."""
 
 from harness.errors import UserError
+from harness.problems.changed_attributes import find_changed_attributes
+from harness.runner.evaluation.code_caveats import join_names
 from harness.runner.setup import Setup
 
 
@@ -29,7 +31,11 @@ def check_checkpoint_settings(setup: Setup) -> list[str]:
         return [f"{asked[0]} without checkpoint.every_s or checkpoint.every_epochs: each fault restarts the whole run"]
     if reason := _why_no_checkpoints(setup):
         raise UserError(f"{asked[0]} cannot be set, since {reason}")
-    return []
+    unsaved = join_names(find_changed_attributes(setup.problem).unsaved)
+    if not unsaved:
+        return []
+    fix = "if later steps depend on that, give the module the methods get_extra_state and set_extra_state"
+    return [f"training changes {unsaved}, which checkpoints do not save, so a resume starts it anew: {fix}"]
 
 
 def refuse_checkpoints(setup: Setup, reason: str) -> None:

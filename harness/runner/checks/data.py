@@ -65,7 +65,7 @@ def load_data(setup: Setup) -> Findings:
 
 def sketch_samples(setup: Setup) -> list[str]:
     """Sketch some samples, with which real workers and `result.model` compare the data of their own processes."""
-    if setup.hardware.kind == "real" or setup.problem._has_users_script:
+    if setup.hardware.kind == "real" or setup.problem._loads_quickly:
         keep_sketch(setup.problem)
     return []
 

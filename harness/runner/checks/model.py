@@ -9,7 +9,7 @@ from algorithms.parts.optimizers.built_in import Optimizer, stand_ins
 from algorithms.parts.optimizers.parameter_groups import OWN_KEYS, selects
 from algorithms.parts.sparse.optimizer import is_sparse_adam, make_dense_adam
 from algorithms.parts.step.gradient import GradientAlgorithm, notes_of_passes
-from harness.errors import UserError, require
+from harness.errors import UserError, guard_optional_check, require
 from harness.inspection.own_generators import generators_in_use
 from harness.inspection.traits import Traits
 from harness.problems.base import Problem
@@ -88,7 +88,11 @@ def _warn_about_generators(problem: Problem) -> list[str]:
         with dry_run_model(problem) as model:
             problem.loss(model, first_samples(problem))
 
-    if is_ours(type(problem).__module__) or not generators_in_use((problem,), forward):
+    generators = []
+    if not is_ours(type(problem).__module__):
+        with guard_optional_check():
+            generators = generators_in_use((problem,), forward)
+    if not generators:
         return []
     effect = "so real workers all draw the same numbers, and simulated workers draw different ones"
     return [f"{type(problem).__name__} draws from a generator of its own, {effect}: use torch's or numpy's global one"]

@@ -1,21 +1,21 @@
 """Lists the caveats about a user's code that breaks an assumption (harness/runner/checks/assumptions.py)."""
 
-from collections.abc import Iterator, Mapping
-from typing import Any
+from collections.abc import Iterator, Sequence
 
 from harness.problems.base import Problem
-from harness.problems.changed_attributes import ChangedAttributes, find_changed_attributes, try_attributes
+from harness.problems.changed_attributes import ChangedAttributes, find_changed_attributes, find_missed_counters
 from harness.problems.users.custom.supervised import Supervised
+from harness.state.attributes import Counters
 from harness.state.loss_state import LOSS_PATH
 from harness.state.model_copies import NEW_MODEL
 from harness.terminal.caveats import Caveat
 
 
-def list_code_caveats(problem: Problem, trained: Mapping[str, Any] | None = None) -> list[Caveat]:
+def list_code_caveats(problem: Problem, trained: Counters | None = None) -> list[Caveat]:
     """Return the reasons why the run's metrics may differ from those of the user's own training loop.
 
     Args:
-        trained: after a run, the attributes that it has changed, with their values.
+        trained: after a run, the numbers that it has changed in the model.
     """
     caveats = []
     sharing = describe_sharing(problem)
@@ -23,8 +23,7 @@ def list_code_caveats(problem: Problem, trained: Mapping[str, Any] | None = None
         caveats.append(Caveat("evaluation", f"{sharing}, so the initial loss may be wrong", NEW_MODEL))
     attributes = find_changed_attributes(problem)
     if trained and not attributes.missed:
-        at_end = try_attributes(problem, trained)
-        attributes = at_end if at_end.missed else attributes
+        attributes = attributes._replace(missed=find_missed_counters(problem, trained))
     caveats += _describe_attributes(attributes)
     setting = problem.find_random_test_setting() if isinstance(problem, Supervised) else ""
     if setting:
@@ -37,12 +36,12 @@ def list_code_caveats(problem: Problem, trained: Mapping[str, Any] | None = None
 
 
 def _describe_attributes(attributes: ChangedAttributes) -> Iterator[Caveat]:
-    of_model = _join_names([name for name in attributes.missed if not name.startswith(LOSS_PATH)])
+    of_model = join_names([name for name in attributes.missed if not name.startswith(LOSS_PATH)])
     if of_model:
         sentence = f"training changes {of_model}, but the evaluated and the saved model lack that change"
         yield Caveat("evaluation", sentence, "keep such state in a tensor, with register_buffer")
     changed = [name for name in attributes.changed if name.startswith(LOSS_PATH)]
-    of_loss = _join_names([name for name in changed if name in attributes.missed])
+    of_loss = join_names([name for name in changed if name in attributes.missed])
     if changed and attributes.is_loss_shared:
         sentence = f"training changes {changed[0]}, and the baselines and all ranks in one process share that loss"
         yield Caveat("state", f"{sentence}, so the result may be wrong", "let problem.loss name its class")
@@ -51,7 +50,8 @@ def _describe_attributes(attributes: ChangedAttributes) -> Iterator[Caveat]:
         yield Caveat("evaluation", sentence, "move that state into a buffer of the model, or ignore it in eval mode")
 
 
-def _join_names(names: list[str]) -> str:
+def join_names(names: Sequence[str]) -> str:
+    """Return the first two names, and the number of further ones, for a message."""
     return " and ".join(names) if len(names) < 3 else f"{names[0]}, {names[1]} and {len(names) - 2} more"
 
 

@@ -13,8 +13,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict, replace
 from itertools import count
 
-import torch
-
 from algorithms.parts.optimizers.built_in import PlainSGD
 from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.sgd import SGD
@@ -138,7 +136,7 @@ def _can_share_workers(timer: Setup) -> bool:
         return False
     if not problem.runs_user_code:
         return True
-    batch = torch.zeros(max(2, problem.traits.min_batch_size), dtype=torch.int32)
+    batch = problem._pick_first(2)
     with dry_run_model(problem, needs_values=True) as model:
         return not communicates(lambda: problem.loss(model, batch))
 

@@ -7,14 +7,13 @@ from zlib import crc32
 from torch import nn
 
 from harness.core.contract.place import Place
-from harness.core.measuring.measures import CHECKSUMS, TRAINED_ATTRIBUTES, Conclusion
+from harness.core.measuring.measures import CHECKSUMS, TRAINED_COUNTERS, Conclusion
 from harness.core.program.program import Program
-from harness.errors import UserError
+from harness.errors import UserError, guard_optional_check
 from harness.state.attributes import Counters, counters
 from harness.state.buffers import checksum
 from harness.state.building import changed_buffers
 from harness.state.parameters import trainable
-from harness.state.small_attributes import MODEL_PATH, SmallAttributes
 from harness.state.watched_parameters import WatchedParameters
 
 Batch = TypeVar("Batch")
@@ -34,11 +33,11 @@ class ModelWatch:
         problem = program.problem
         is_users = self._has_users_model()
         self._is_users_model = is_users
+        self._is_split = len(algorithm.loses_writes_to) > 1
         self.is_on = is_users and algorithm.uses_standard_step
         rewritten = (lambda: problem.traits.rewritten) if is_users else tuple
         self.parameters = WatchedParameters(algorithm.loses_writes_to, rewritten)
-        self.attributes = SmallAttributes() if is_users and place.rank == 0 and problem._has_users_script else None
-        self._modules: dict[str, nn.Module] = {}  # this rank's modules of a split model
+        self._modules: dict[str, nn.Module] = {}  # this rank's modules, while it trains
         self._counters: Counters = {}
         self._replica: dict[str, nn.Parameter] = {}  # the parameters that all workers should have equal
         self._path = 0
@@ -79,15 +78,14 @@ class ModelWatch:
         if self._has_finished:
             return
         self._has_finished = True
-        if self.is_on and self._program.algorithm.loses_writes_to:
+        if self.is_on:
             with self._place.clock.paused():
-                self.parameters.check_values()
+                if self._program.algorithm.loses_writes_to:
+                    self.parameters.check_values()
                 if self._modules:
-                    self._try_again()
+                    self._check_counters()
         if self._replica:
             self._record_checksums()
-        if self.attributes is not None:
-            self._record_attributes(self.attributes)
         self._compare_paths()
 
     def _has_users_model(self) -> bool:
@@ -97,18 +95,10 @@ class ModelWatch:
 
     def _record_checksums(self) -> None:
         self._place.settle_model()  # the last step must not end inside the pause
-        with self._place.clock.paused():
-            checksums = {name: checksum(each) for name, each in self._replica.items()}
-        self._place.measures[f"{CHECKSUMS}{self._place.rank}"] = Conclusion(checksums)
+        with self._place.clock.paused(), guard_optional_check():
+            checksums = {name: checksum(parameter) for name, parameter in self._replica.items()}
+            self._place.measures[f"{CHECKSUMS}{self._place.rank}"] = Conclusion(checksums)
         self._replica = {}
-
-    def _record_attributes(self, attributes: SmallAttributes) -> None:
-        self._place.settle_model()
-        with self._place.clock.paused():
-            changed = attributes.list_changed()
-        if changed:
-            self._place.measures[TRAINED_ATTRIBUTES] = Conclusion(changed)
-        self.attributes = None  # it keeps the model in memory
 
     def _compare_paths(self) -> None:
         """Compare the workers' paths without messages: the last to end checks that the weighted hashes sum to 0."""
@@ -138,16 +128,22 @@ class ModelWatch:
         if num_models > 1 and not self._program.algorithm.uses_standard_step:  # it may update a teacher by itself
             return self.switch_off()
         self.parameters.begin()
-        if len(self._program.algorithm.loses_writes_to) > 1 and not self._modules:  # the model is split
-            self._modules = dict(self.parameters.modules())
-            self._counters = counters(self._modules.items())
-            if self.attributes is not None:  # not earlier, since splitting changes sizes and frees modules
-                self.attributes.add({f"{MODEL_PATH}.{path}".rstrip("."): part for path, part in self._modules.items()})
+        if not self._modules and (self._is_split or self._place.rank == 0):
+            with guard_optional_check():
+                self._counters = counters(self.parameters.modules())
+                self._modules = dict(self.parameters.modules())
 
-    def _try_again(self) -> None:
+    def _check_counters(self) -> None:
+        """Report the numbers that training has changed in the model, and check a split model with them."""
         program = self._program
-        buffers = [name for each in changed_buffers().values() for name in each]
-        counted = dict(counters(self._modules.items()).items() - self._counters.items())
-        workers = program.workers(self._place.num_workers)
-        epochs = program.budget_samples / program.problem.num_samples
-        program.algorithm.check_again(program.problem, workers, epochs, buffers, counted)
+        counted: Counters = {}
+        with guard_optional_check():
+            counted = dict(counters(self._modules.items()).items() - self._counters.items())
+        self._modules = {}
+        if counted and self._place.rank == 0:
+            self._place.measures[TRAINED_COUNTERS] = Conclusion([*counted.items()])
+        if self._is_split:
+            buffers = [name for copies in changed_buffers().values() for name in copies]
+            workers = program.workers(self._place.num_workers)
+            epochs = program.budget_samples / program.problem.num_samples
+            program.algorithm.check_again(program.problem, workers, epochs, buffers, counted)

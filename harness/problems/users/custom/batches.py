@@ -10,7 +10,7 @@ The parts may be tensors, NumPy arrays, numbers or lists of numbers. A `collate_
 tensors (harness/state/batch_objects.py). Floating-point data get `problem.dtype`, and integers of 16 or 32 bits
 become int64, except inside of objects.
 
-Code that looks at one sample reads a batch that has it twice, since a `collate_fn` may need pairs, as MixUp does.
+Checks read two different samples, since a `collate_fn` may need pairs, and h5py refuses a repeated index.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -99,12 +99,14 @@ class Batches:
 
     @cached_property
     def _generators(self) -> list[Any]:
+        size = len(self.dataset)
         if isinstance(self.dataset, Stream):  # a stream's generators decide its order, which is the same on all ranks
             owners = [self.collate_fn]
-            probed = [[0, 0]] * _PROBED
+            probed = [[0, 1 % size]] * _PROBED
         else:
             owners = [self.dataset, self.collate_fn]
-            probed = [2 * [number * len(self.dataset) // _PROBED] for number in range(_PROBED)]
+            starts = [number * (size - 1) // _PROBED for number in range(_PROBED)]
+            probed = [[start, (start + 1) % size] for start in starts]
         with forked_generators(0):
             return generators_in_use(owners, lambda: [*map(self._read, probed)])
 

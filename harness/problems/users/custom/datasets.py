@@ -4,6 +4,7 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from itertools import islice
 from typing import Any
 
 import torch
@@ -72,15 +73,19 @@ def samples_with(tokens: float, batches: Batches, has_one_shape: Callable[[], bo
     Returns:
         None if samples have no tokens, or if their number depends on the order of a map-style dataset.
     """
-    if not (of_first := tokens_in(batches.read([0, 0])) // 2):
+    of_pair = tokens_in(batches.read([0, 1 % len(batches.dataset)]))
+    if not of_pair:
         return None
     if has_one_shape():
-        return math.ceil(tokens / of_first)
+        return math.ceil(tokens / (of_pair // 2))
     if not isinstance(batches.dataset, Stream):
         return None
+    size = 2
+    with suppress(UserError):  # a collate_fn may need pairs, whose padding then counts
+        size = 1 if tokens_in(batches.read([0])) else 2
     samples = (sample for part in batches.dataset.batches(_AT_ONCE) for sample in part)
     position = 0
     while tokens > 0:
-        tokens -= tokens_in(batches.collate(2 * [next(samples)], 2 * [position])) // 2
-        position += 1
+        tokens -= tokens_in(batches.collate([*islice(samples, size)], [*range(position, position + size)]))
+        position += size
     return position

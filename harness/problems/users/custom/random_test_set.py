@@ -18,7 +18,7 @@ _TRIES = 16  # an augmentation may apply only to some batches
 
 def find_random_setting(batches: Batches) -> str:
     """Return "collate_fn" or "test_dataset" if that setting makes the batches of the test set random; else ""."""
-    indices = [number * (len(batches.dataset) - 1) // (_SAMPLES - 1) for number in range(_SAMPLES)]
+    indices = sorted({number * (len(batches.dataset) - 1) // (_SAMPLES - 1) for number in range(_SAMPLES)})
     if not _is_random(lambda: batches.read(indices)):
         return ""
     with forked_generators(0):
@@ -41,4 +41,5 @@ def _fingerprint_rows(tensor: torch.Tensor) -> int:
     """Return a fingerprint that does not depend on the order of the samples, which a `collate_fn` may shuffle."""
     if not is_ordinary(tensor):
         return 0
-    return sum(map(take_fingerprint, tensor)) if tensor.shape[:1] == (_SAMPLES,) else take_fingerprint(tensor)
+    has_rows = tensor.dim() > 0 and len(tensor) <= _SAMPLES
+    return sum(map(take_fingerprint, tensor)) if has_rows else take_fingerprint(tensor)

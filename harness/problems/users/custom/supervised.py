@@ -1,6 +1,7 @@
 """A problem that needs no subclass: a YAML file names a model, a dataset and a loss."""
 
 import copy
+import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, replace
@@ -19,7 +20,7 @@ from harness.environment.torch_private import (
     tree_structure,
     tree_unflatten,
 )
-from harness.errors import Unfit, UserError, require
+from harness.errors import Unfit, UserError, guard_optional_check, require
 from harness.inspection.losses.reductions import outside_of_loss
 from harness.problems.batch import Layout, Samples
 from harness.problems.differentiating import keep_needed_autograd
@@ -47,6 +48,7 @@ from harness.state.loss_state import RankLoss
 from harness.state.random_streams import forked_generators
 
 _PROBED = 64  # the number of samples whose shapes are compared
+_QUICK_LOAD_S = 2.0
 
 
 class _PerProcess(dict):
@@ -118,10 +120,16 @@ class Supervised(Layered):
     def runs_user_code(self) -> bool:
         return True
 
+    @property
+    @override
+    def _loads_quickly(self) -> bool:
+        is_object = isinstance(self.dataset, dict) and self.dataset.get("_target_") == "harness.api.objects.loaded"
+        return is_object or get_dry_run_results(self)["load_s", "dataset"] < _QUICK_LOAD_S
+
     @override
     def build_model(self, device: torch.device, seed: int) -> nn.Module:
         def loss(model: nn.Module) -> torch.Tensor:
-            return self.loss(model, on_dry_run_device(torch.zeros(2, dtype=torch.int32)))
+            return self.loss(model, on_dry_run_device(self._pick_first(2)))
 
         with suppress(UserError, SystemExit):  # imports keep their order, but `result.model` must work without data
             imported(self.dataset, "problem.dataset")
@@ -185,7 +193,10 @@ class Supervised(Layered):
     @cached_on_problem
     def find_random_test_setting(self) -> str:
         """Return the setting that makes the test set random; "" if there is none, or if the user has chosen that."""
-        setting = find_random_setting(self._batches("test_dataset")) if self.test_dataset and not self.is_fake else ""
+        setting = ""
+        if self.test_dataset and not self.is_fake:
+            with guard_optional_check():
+                setting = find_random_setting(self._batches("test_dataset"))
         return "" if setting == "collate_fn" and self.test_collate_fn else setting
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
@@ -214,7 +225,14 @@ class Supervised(Layered):
         user = self._batches().user
         is_user_last = user is not None and user.key == (user.num_parts or 0) - 1
         unusual = extreme_targets(self._batches().dataset, -2 if is_user_last else -1)
-        return usual if len(usual) == self.num_samples else torch.cat([usual[:4], unusual, usual[4:]])
+        if len(usual) == self.num_samples:
+            return usual
+        return torch.tensor([*dict.fromkeys(torch.cat([usual[:4], unusual, usual[4:]]).tolist())])
+
+    @property
+    @override
+    def _num_at_hand(self) -> int:
+        return len(self._batches().dataset)  # `num_samples` builds a model, which may ask for this
 
     @override
     def notices(self) -> list[str]:
@@ -249,8 +267,9 @@ class Supervised(Layered):
         if len(listed) == self.num_samples and not isinstance(listed[0], str):
             return torch.as_tensor(listed)
         in_pairs = torch.arange(self.num_samples + self.num_samples % 2) % self.num_samples
+        batch_size = min(_PROBED, max(2, self.num_samples // 2 * 2))
         with forked_generators(self.seed):
-            return torch.cat([self.gather(part)[-1] for part in in_pairs.split(_PROBED)])[: self.num_samples]
+            return torch.cat([self.gather(part)[-1] for part in in_pairs.split(batch_size)])[: self.num_samples]
 
     @cached_property
     @override
@@ -293,7 +312,7 @@ class Supervised(Layered):
 
     def _shape_lazy_layers_(self, model: nn.Module) -> None:
         with forked_generators(self.seed), _disable_current_modes():
-            rows = self.gather(torch.zeros(2, dtype=torch.int32))  # `.squeeze()` would drop a batch of one
+            rows = self.gather(self._pick_first(2))  # `.squeeze()` would drop a batch of one
         args, kwargs, _ = self._nest_rows([row.clone() for row in rows])
         own_loss(model, args, kwargs) if self.loss_ == OWN else model(*args, **kwargs)
 
@@ -327,7 +346,9 @@ class Supervised(Layered):
                 dataset = vars(self).get("training_stream") if name == "dataset" else None
                 if dataset is None:  # otherwise reuse the parent process's stream, which knows the first samples
                     epoch = self.epoch_samples if name == "dataset" else None
+                    began_s = time.perf_counter()
                     dataset = open_dataset(node, field, self.seed, self.evaluated_samples, epoch)
+                    get_dry_run_results(self).setdefault(("load_s", name), time.perf_counter() - began_s)
                 batches = Batches(dataset, field, collate_fn, self.inputs, self.target, dtype, self.loss_ == OWN)
                 if self._has_user:
                     batches = replace(batches, user=self._find_user_part(name, dataset))
@@ -358,19 +379,23 @@ class Supervised(Layered):
         """The nesting of a batch's tensors."""
         if "structure" not in self._made:
             with forked_generators(self.seed), _disable_current_modes() if self.is_fake else nullcontext():
-                self._made["structure"] = tree_structure(self._batches().read([0, 0]))
+                self._made["structure"] = tree_structure(self._batches().read([0, 1 % self._num_at_hand]))
         return self._made["structure"]
 
     @cached_property
     def _first_row(self) -> tuple[torch.Tensor, ...]:
         with forked_generators(self.seed):  # augmentation must not draw from a rank's random stream here
-            return self.gather(torch.zeros(2, dtype=torch.int32))
+            return self.gather(self._pick_first(2))
 
     @cached_property
     def _has_one_shape(self) -> bool:
-        probed = [sample.repeat(2) for sample in subset(len(self._batches().dataset), _PROBED, self.seed)]
+        probed = subset(self._num_at_hand, _PROBED, self.seed)
         with forked_generators(self.seed):
-            for samples in (probed[0].repeat(2), *probed):  # a second size tells the batch dimension from others
+            batches = [self._pick_first(4)]  # a second size tells the batch dimension from others
+            with suppress(UserError):  # a collate_fn may need pairs, but in a pair its padding hides a short sample
+                if [row.dim() for row in self.gather(probed[:1])] == [row.dim() for row in self._first_row]:
+                    batches += probed.split(1)
+            for samples in (*batches, *torch.stack([probed, probed.roll(1)], 1)):
                 shapes = [(len(samples), *row.shape[1:]) for row in self._first_row]
                 if [row.shape for row in self.gather(samples)] != shapes:
                     return False

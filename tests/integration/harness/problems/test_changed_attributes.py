@@ -2,13 +2,14 @@
 
 from types import SimpleNamespace
 
+import numpy as np
 import pytest
 import torch
 from own_losses import padded, problem_of, tagger, tokens
-from own_models import executed
+from own_models import checked, executed
 from torch import nn
 
-from harness.core.measuring.measures import TRAINED_ATTRIBUTES
+from harness.core.measuring.measures import TRAINED_COUNTERS
 from harness.problems.base import Problem
 from harness.problems.changed_attributes import find_changed_attributes
 from harness.runner.evaluation.code_caveats import list_code_caveats
@@ -64,7 +65,7 @@ def test_an_attribute_that_evaluation_lacks_is_named(used: str) -> None:
 
 def list_caveats_after_run(problem: Problem, *overrides: str) -> list[str]:
     execution, _ = executed(problem, *overrides)
-    return [caveat.sentence for caveat in list_code_caveats(problem, execution.metrics.get(TRAINED_ATTRIBUTES))]
+    return [caveat.sentence for caveat in list_code_caveats(problem, dict(execution.metrics.get(TRAINED_COUNTERS, ())))]
 
 
 @pytest.mark.parametrize("algorithm", ["all_reduce", pytest.param("fsdp", marks=pytest.mark.slow)])
@@ -76,13 +77,6 @@ def test_a_change_after_a_warm_up_is_named_after_the_run(used: str, algorithm: s
     assert sentence.startswith(f"training changes model.4.{used},")
 
 
-def test_so_is_that_of_a_loss() -> None:
-    (sentence,) = list_caveats_after_run(
-        problem_of(tagger(), padded(), StatefulLoss("stepped")), "algorithm=all_reduce"
-    )
-    assert sentence.startswith("training changes problem.loss.stepped,")
-
-
 def test_a_change_that_the_run_does_not_reach_gives_no_caveat() -> None:
     problem = problem_of(tagger(Stateful("stepped")), padded(), tokens)
     assert list_caveats_after_run(problem, "algorithm=all_reduce", "budget.steps=2") == []
@@ -92,6 +86,38 @@ def test_a_change_that_the_run_does_not_reach_gives_no_caveat() -> None:
 def test_caches_overwritten_values_and_buffers_give_no_caveat(used: str) -> None:
     problem = problem_of(tagger(Stateful(used), nn.Dropout()), padded(), tokens)
     assert list_caveats_after_run(problem, "algorithm=all_reduce") == []
+
+
+class Noisy(nn.Module):
+    def __init__(self) -> None:
+        super().__init__()
+        self.generator = np.random.default_rng(0)
+        self.steps = 0
+
+    def forward(self, hidden: torch.Tensor) -> torch.Tensor:
+        self.steps += 1
+        self.activations = [hidden]
+        return hidden + self.training * self.generator.normal()
+
+
+class SavesItsNoise(Noisy):
+    def get_extra_state(self) -> dict:
+        return self.generator.bit_generator.state
+
+    def set_extra_state(self, state: dict) -> None:
+        self.generator.bit_generator.state = state
+
+
+def test_only_a_run_with_checkpoints_names_the_state_that_they_lack() -> None:
+    def list_notes(layer: nn.Module, *settings: str) -> list[str]:
+        _, notes = checked(problem_of(tagger(layer), padded(), tokens), "algorithm=all_reduce", *settings)
+        return [note for note in notes if "get_extra_state" in note]
+
+    saving = "checkpoint.every_epochs=1", "tracking=files"
+    (note,) = list_notes(Noisy(), *saving)
+    assert note.startswith("training changes model.4.generator, which checkpoints do not save")
+    assert not list_notes(Noisy())
+    assert not list_notes(SavesItsNoise(), *saving)
 
 
 class Weighted(nn.Module):

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 import torch
+from commands import python
 from small_study import run_study, write_study
 
 from harness.problems.named.targets import imported
@@ -81,3 +82,14 @@ def test_a_caller_is_warned_only_if_it_has_other_data(tmp_path: Path) -> None:
     assert "Warning" not in load_model(7)
     (tmp_path / "names.txt").unlink()
     assert "Warning" not in load_model(1)
+
+
+@pytest.mark.slow
+def test_a_caller_does_not_load_a_slow_dataset(tmp_path: Path) -> None:
+    write_study(
+        tmp_path, NAMES.replace("    names =", "    time.sleep(2); print('loading')\n    names =") + "import time"
+    )
+    (tmp_path / "names.txt").write_text("ash beech birch cedar elm fir hazel larch maple oak pine yew")
+    run_study(tmp_path, "baseline=none algorithm.batch_size=2")
+    done = python("-c", "import twinclock; print(twinclock.load('runs/run', 'study').model)", cwd=tmp_path)
+    assert done.stdout.startswith("Linear("), done
