@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from harness.errors import require
 from harness.records.noise import Noise, estimate_curve_margin, estimate_margin
-from harness.records.time_scale import RECORD_AGE, get_factor, scale_times
+from harness.records.time_scale import RECORD_AGE, find_median_factor, get_factor, scale_times
 from harness.records.time_scale import TIMING_FACTOR as TIMING_FACTOR
 from harness.target import BASELINE_CLEARER, BASELINE_NOISE, CLEARER, KEYS, NOISE, NOISY, Target
 
@@ -177,12 +177,13 @@ def retarget(summary: Summary, rows: Sequence[Row], target_loss: Target | float 
 
 
 def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None = None) -> Summary:
-    """Return `compare_at_target` of two recorded summaries, at the baseline's speed that the run has measured.
+    """Return `compare_at_target` of two recorded summaries, at the speeds that the run has measured for both.
 
     Args:
         self_baseline: summary of the same algorithm on one worker, or None.
     """
-    entries = compare_at_target(summary, scale_times(baseline, get_factor(summary, baseline["run/id"]) or 1.0))
+    timed = scale_times(summary, find_median_factor(summary))
+    entries = compare_at_target(timed, scale_times(baseline, get_factor(summary, baseline["run/id"]) or 1.0))
     if self_baseline is not None:
         over, ratio = _throughput(summary, self_baseline)
         if ratio is not None:

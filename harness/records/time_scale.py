@@ -1,7 +1,7 @@
 """Gives a recorded run the times of another timing of the same training.
 
-A run's files keep its first timing, and so do those of its baseline. A real run's summary has the factors that lead
-from these to the timings that count.
+A run's files keep its first timing, and so do those of its baseline. Each of them counts with the median of its own
+timings. A real run's summary has the run's timings, and the factor that leads to the baseline's median.
 """
 
 from collections.abc import Iterable, Mapping
@@ -13,20 +13,38 @@ OWN_ID = "speedup/own_baseline_id"  # the key of a run's original baseline, if a
 TIMING_FACTOR = "speedup/timing_factor"  # the factor of the run's original baseline
 BEST_FACTOR = "speedup/best_timing_factor"  # the factor of the baseline that has replaced it
 TIMINGS = "time/timings_s"  # the timings of a short run, beginning with the one that its files have
+MEDIAN = "time/median_timing_s"
 COMMAND_ID = "run/command_id"
 AWAITS_BASELINE = "speedup/awaits_baseline"
 RECORD_AGE = "time/age_s"  # only in memory: the age of a baseline that counts with its recorded time
 
-_TIMES: tuple[str, ...] = ("time/run_s", "time/exchange_s", "target/time_s", "target/exchange_s")
-_TIMES += ("perf/time_per_epoch_s", "speedup/baseline_s")
+_TIMES = ("time/run_s", "time/exchange_s", "target/time_s", "target/exchange_s", "perf/time_per_epoch_s")
 _RATES = ("target/samples_per_s", "perf/samples_per_s", "perf/updates_per_s")
 
 
 def get_factor(summary: Mapping[str, Any], baseline_id: str | None) -> float | None:
     """Return the factor that a run has for a baseline's recorded times; None if it knows no other speed of it."""
+    summary = restore_baseline_times(summary)
     if baseline_id == summary.get(OWN_ID, summary.get(ID)):
         return summary.get(TIMING_FACTOR)
     return summary.get(BEST_FACTOR) if baseline_id == summary.get(ID) else None
+
+
+def restore_baseline_times(summary: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a stored summary with the times that were measured for its baseline.
+
+    Release 0.14 divided them by the run's `find_median_factor`. Only its repeated runs lack the key `MEDIAN`.
+
+    >>> restore_baseline_times({TIMINGS: [4.0, 1.0, 1.0], "speedup/baseline_s": 8.0})["speedup/baseline_s"]
+    2.0
+    """
+    if TIMINGS not in summary or MEDIAN in summary:
+        return summary
+    restored = {**summary, MEDIAN: median(summary[TIMINGS])}
+    for key in (TIMING_FACTOR, BEST_FACTOR, "speedup/baseline_s"):
+        if key in restored:
+            restored[key] *= find_median_factor(summary)
+    return restored
 
 
 def find_median_factor(summary: Mapping[str, Any]) -> float:

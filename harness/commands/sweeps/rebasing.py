@@ -18,7 +18,7 @@ from harness.compare.reading.run import Run
 from harness.compare.text.sentences import counted
 from harness.errors import UserError
 from harness.records.record import BASELINE_JOB_FILE, Record
-from harness.records.time_scale import AWAITS_BASELINE, BEST_FACTOR, scale_times
+from harness.records.time_scale import AWAITS_BASELINE, BEST_FACTOR
 from harness.runner.resume.lock import has_live_holder
 
 
@@ -69,7 +69,6 @@ def _rewrite_summary(run: Run, recorded: Run) -> None:
     """Replace the speedups in a job's summary, and note the change in the job's log."""
     kept = {key: value for key, value in recorded.summary.items() if key in run.summary}
     new = {key: value for key, value in run.summary.items() if is_speedup(key)}
-    new = scale_times(new, 1 / run.time_scale)  # the file has the job's first timing
     Record(run.directory).finish(kept | new, "finished")
     with suppress(OSError), (run.directory / LOG).open("a", encoding="utf-8") as log:
         log.write(f"note: summary.json now has the speedups against the sweep's best baseline, {new[ID]}\n")

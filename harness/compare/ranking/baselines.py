@@ -182,8 +182,8 @@ def against(run: Run, baseline: Run | None) -> Run:
     for key in RANGE_KEYS:
         if key in summary and "speedup/throughput" in summary:
             speedups[key] = summary[key] * (speedups["speedup/throughput"] / summary["speedup/throughput"])
-    if baseline.id != own_id(run) and (baseline.time_scale, run.time_scale) != (1, 1):
-        speedups[BEST_FACTOR] = baseline.time_scale / run.time_scale
+    if baseline.id != own_id(run) and baseline.time_scale != 1:
+        speedups[BEST_FACTOR] = baseline.time_scale
     if summary.get(ID, baseline.id) != baseline.id:
         summary[OWN_ID] = own_id(run)
         # The same baseline on another network changes no number, so the summary's remarks on it still hold.

@@ -14,7 +14,7 @@ from harness.records.index import RunIndex
 from harness.records.metrics import compare_at_target
 from harness.records.time_scale import ID as ID
 from harness.records.time_scale import OWN_ID as OWN_ID
-from harness.records.time_scale import get_factor
+from harness.records.time_scale import find_median_factor, get_factor
 from harness.target import NOISE
 
 
@@ -71,7 +71,7 @@ def _find_folders(baseline_id: str, run: Run, indexes: dict[Path, dict[str, str]
 def _reconstruct_baseline(run: Run) -> Run | None:
     """Reconstruct a run's baseline from the run's speedups; None if the run has no baseline."""
     try:
-        summary = _reconstruct_summary(run)
+        summary = _reconstruct_summary(run.scale_times(find_median_factor(run.summary)))
     except (KeyError, ZeroDivisionError):
         return None
     name = summary["run/name"]
@@ -85,7 +85,7 @@ def _reconstruct_baseline(run: Run) -> Run | None:
         "tags": [option, run.machine, run.problem_option],
         "config": {},
     }
-    time_scale = run.time_scale * (get_factor(run.summary, summary["run/id"]) or 1.0)
+    time_scale = get_factor(run.summary, summary["run/id"]) or 1.0
     return Run(run.directory / "baseline", manifest, summary, time_scale=time_scale)
 
 

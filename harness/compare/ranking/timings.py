@@ -49,7 +49,7 @@ def _time_baseline(baseline: Run | None, run: Run) -> Run | None:
         return baseline
     factor = get_factor(run.summary, baseline.id)
     if factor:
-        baseline = baseline.scale_times(factor * run.time_scale)
+        baseline = baseline.scale_times(factor)
     summary = {**baseline.summary, COMMAND_ID: get_command(run)}
     for key, runs_key in ((RECORD_AGE, AGE), ("perf/disturbed_frac", "speedup/baseline_disturbed_frac")):
         if baseline.id == run.summary[ID] and runs_key in run.summary:

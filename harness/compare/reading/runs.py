@@ -20,6 +20,7 @@ from harness.records.canonical import find_versions, normalize_manifest
 from harness.records.class_defaults import complete_settings
 from harness.records.judging import judge_crossing
 from harness.records.record import Record
+from harness.records.time_scale import restore_baseline_times
 from harness.terminal.commands import typed
 
 SEARCHED_IF_NAMED = ("baselines", "wandb")
@@ -74,7 +75,7 @@ def read_run(directory: Path) -> Run | Skipped:
     if reason:
         return Skipped(directory, reason)
     manifest = normalize_manifest(run.manifest) | {"versions": find_versions(run.manifest)}
-    return replace(run, manifest=manifest, summary=judge_crossing(record, run.summary))
+    return replace(run, manifest=manifest, summary=judge_crossing(record, restore_baseline_times(run.summary)))
 
 
 def complete_runs(runs: Sequence[Run]) -> list[Run]:

@@ -26,7 +26,7 @@ from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary
 from harness.records.record import Record
 from harness.records.speedup import Speedup
-from harness.records.time_scale import ID, get_factor, scale_rows, scale_times
+from harness.records.time_scale import ID, find_median_factor, get_factor, scale_rows, scale_times
 from harness.records.tracker import Tracker
 from harness.records.tracking.wandb_content import BASELINE_JOB, COMPARED_UP_TO, POSITION, running_summary
 from harness.records.tracking.wandb_offline import (
@@ -102,7 +102,8 @@ def scale_baseline(evaluations: Sequence[Row], summary: Summary) -> list[Row]:
 
 def add_points(rows: Sequence[Row], probes: Sequence[Row], summary: Summary, baseline: Sequence[Row]) -> list[Row]:
     """Return the rows of a run with their points of the two curves against a baseline with these evaluations."""
-    points = Speedup(History(summary, in_order(rows, probes)), History({}, baseline)).list_points()
+    evaluations = scale_rows(in_order(rows, probes), find_median_factor(summary))
+    points = Speedup(History(summary, evaluations), History({}, baseline)).list_points()
     extended = []
     for row in rows:
         epoch = row.get("progress/epoch", 0)

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from algorithms.parts.federation.clients import WithClients
 from harness.records.metrics import Summary
 from harness.records.noise import SELF_MARGIN, Noise
+from harness.records.time_scale import find_median_factor, scale_times
 from harness.runner.advice.better_problem import can_replace_problem, describe_better_problem, suggest_gaining_run
 from harness.runner.advice.remedies import REPLICAS, Kind, format_command, merge_overrides, suggest_remedy
 from harness.runner.baselines.references import References
@@ -63,12 +64,13 @@ def explain_slowdown(setup: Setup, summary: Summary, references: References) -> 
     if is_sequential or not references.baseline or not references.are_whole:
         return {}
     target = setup.settings.target
-    baseline = references.baseline.scale_to(summary).retarget(target).summary
+    summary = scale_times(summary, find_median_factor(summary))
+    baseline = references.baseline.scale_to_median().retarget(target).summary
     alone = summary  # a run with one worker and its servers has no other run to compare with
     if setup.num_workers > 1:
         if not references.alone or not references.alone.rows:
             return {}
-        alone = references.alone.scale_to(summary).retarget(target).summary
+        alone = references.alone.scale_to_median().retarget(target).summary
     has_lost = is_slower(summary, baseline)
     if not (has_lost and summary.get("perf/samples_per_s") and alone.get("perf/samples_per_s")):
         return {}

@@ -71,10 +71,9 @@ class Reference:
         """The median of the command's timings, divided by the recorded time."""
         return median(self.factors or [1.0])
 
-    def scale_to(self, summary: Summary) -> "Reference":
-        """Return this run with times whose ratio to those in a run's summary is the ratio of their median timings."""
-        factor = self.factor / find_median_factor(summary)
-        return replace(self, rows=scale_rows(self.rows, factor), summary=scale_times(self.summary, factor))
+    def scale_to_median(self) -> "Reference":
+        """Return this run with the times of the median of the command's timings."""
+        return replace(self, rows=scale_rows(self.rows, self.factor), summary=scale_times(self.summary, self.factor))
 
     def retarget(self, target: Target | float | None) -> "Reference":
         """Return the run with its results at another target."""
@@ -117,8 +116,8 @@ class References:
 
     def compare(self, outcome: Outcome, target_loss: Target | float | None) -> Summary:
         """Return the known speedups and statistical efficiency against both baselines, at the run's target."""
-        run = Reference.of(outcome)
-        baseline = self.baseline.scale_to(run.summary) if self.baseline else run
+        run = replace(Reference.of(outcome), factors=[find_median_factor(outcome.summary)]).scale_to_median()
+        baseline = self.baseline.scale_to_median() if self.baseline else run
         if baseline.extent == "full":
             baseline = baseline.retarget(target_loss)
             entries = Speedup(run, baseline).summarize()
@@ -129,7 +128,7 @@ class References:
                 entries["speedup/advice"] = advise_on_baseline(baseline.rows, target, self.is_tuned)
         else:
             entries = _compare_throughput(run, baseline)
-        alone = self.alone.scale_to(run.summary) if self.alone else run
+        alone = self.alone.scale_to_median() if self.alone else run
         if alone.extent == "full" and "target/value" in alone.summary:
             itself = compare_at_target(run.summary, alone.retarget(target_loss).summary)
         else:

@@ -21,7 +21,7 @@ from harness.records.index import RunIndex
 from harness.records.manifest import new_run_id
 from harness.records.metrics import Summary
 from harness.records.noise import SELF_MARGIN, TIMING_MARGIN, estimate_timing_margin
-from harness.records.time_scale import RECORD_AGE, TIMING_FACTOR, TIMINGS, find_median_factor
+from harness.records.time_scale import MEDIAN, RECORD_AGE, TIMING_FACTOR, TIMINGS
 from harness.runner.baselines.references import ROLES, Reference, References
 from harness.runner.baselines.repetition import SHORT_S, Span, Timing
 from harness.runner.setup import Setup
@@ -107,12 +107,13 @@ class CommandTimings:
 
 
 def time_short_run(setup: Setup, summary: Summary, progress: Progress) -> Summary:
-    """Repeat a run that has its first speedup, and return the summary entry of its timings; {} unless it is short."""
+    """Repeat a run that has its first speedup, and return the summary entries of its timings; {} unless it is short."""
     span = Span.of(setup, summary, summary["speedup/throughput_over"])
     if not span.is_short or setup.hardware.joins_world:  # the ranks of a launcher run only one program
         return {}
     timings = _repeat_span(span, [Timing(1.0, 0.0)], "the run", ENOUGH_S, progress)
-    return {TIMINGS: [timing.factor * span.seconds for timing in timings]} if len(timings) > 1 else {}
+    timings_s = [timing.factor * span.seconds for timing in timings]
+    return {TIMINGS: timings_s, MEDIAN: statistics.median(timings_s)} if len(timings) > 1 else {}
 
 
 def _repeat_span(
@@ -135,7 +136,7 @@ def _repeat_span(
 
 def summarize_timings(summary: Summary, baseline: Reference) -> Summary:
     """Return the summary entries that say on which timings a run's speedup rests."""
-    entries: Summary = {TIMING_FACTOR: baseline.factor / find_median_factor(summary)}
+    entries: Summary = {TIMING_FACTOR: baseline.factor}
     if baseline.factors:
         recorded_s = baseline.summary.get("target/time_s") or baseline.summary["time/run_s"]
         entries["time/baseline_timings_s"] = [factor * recorded_s for factor in baseline.factors]

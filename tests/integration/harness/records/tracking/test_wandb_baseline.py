@@ -131,6 +131,15 @@ def test_a_revision_has_the_curves_against_the_baseline_of_its_summary(tmp_path,
     assert read_offline(tmp_path, get_id(best)).rows[-1]["time/run_s"] == pytest.approx(10)
 
 
+def test_a_repeated_run_counts_with_its_median_and_leaves_the_baselines_time_alone(tmp_path, settings):
+    run, baseline = write_real_pair(tmp_path)
+    timings = {"time/timings_s": [1.0, 0.5, 0.5], "time/median_timing_s": 0.5, "speedup/timing_factor": 0.1}
+    run.finish(run.summary() | timings, "finished")
+    track(settings, run, baseline)
+    check_curves(read_offline(tmp_path, get_id(run)).rows)
+    assert read_offline(tmp_path, get_id(baseline)).rows[-1]["time/run_s"] == pytest.approx(5)
+
+
 def write_real_pair(folder):
     """Write a run whose baseline was recorded when the machine was five times as slow."""
     baseline = Record(write_baseline(folder, "sgd", curve(2, epoch_s=5, rows=20), kind="real"))

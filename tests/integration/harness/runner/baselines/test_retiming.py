@@ -2,6 +2,7 @@
 
 import io
 import shutil
+from statistics import median
 from types import SimpleNamespace
 
 import pytest
@@ -135,11 +136,14 @@ def test_the_speedup_divides_the_median_times_also_in_a_comparison(tmp_path, mon
     monkeypatch.setattr(repetition.Span, "repeat", lambda *_: repetition.Timing(next(factors), 0.0))
     summary = train(tmp_path, *SIMULATED, "algorithm=all_reduce").summary
     baseline = Record(tmp_path / "baselines" / summary["speedup/baseline_id"]).summary()
-    assert summary["speedup/baseline_s"] == pytest.approx(2 * baseline["target/time_s"])
-    assert summary["speedup/time_to_target"] == pytest.approx(summary["speedup/baseline_s"] / summary["target/time_s"])
+    baseline_s = summary["speedup/baseline_s"]
+    assert baseline_s == pytest.approx(4 * baseline["target/time_s"]) == median(summary["time/baseline_timings_s"])
+    assert summary["time/median_timing_s"] == pytest.approx(2 * summary["target/time_s"])
+    assert summary["speedup/time_to_target"] == pytest.approx(baseline_s / summary["time/median_timing_s"])
     assert summary["speedup/throughput_max"] / summary["speedup/throughput_min"] == pytest.approx(9)
     (compared,), _ = shared(read_runs([tmp_path])[0])
     assert compared.summary["speedup/time_to_target"] == pytest.approx(summary["speedup/time_to_target"])
+    assert compared.summary["speedup/baseline_s"] == pytest.approx(baseline_s)
     assert compared.summary["target/time_s"] == pytest.approx(2 * summary["target/time_s"])
     shutil.rmtree(tmp_path / "baselines")
     (compared,), _ = shared(read_runs([tmp_path])[0])

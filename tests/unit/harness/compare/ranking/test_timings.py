@@ -153,6 +153,27 @@ def test_a_sweep_has_the_same_table_after_its_jobs_got_the_best_baseline(tmp_pat
     assert list_speedups(read_table(tmp_path / "two")) == pytest.approx([summary["speedup/time_to_target"]])
 
 
+@pytest.mark.parametrize("is_of_release_0_14", [False, True])
+def test_a_repeated_job_gets_the_measured_time_of_the_best_baseline(tmp_path, monkeypatch, is_of_release_0_14):
+    monkeypatch.setattr(rebasing, "update_runs", lambda folders: [])
+    slow = write_sequential(tmp_path, 1.0, "sgd(optimizer=adam)")
+    common = {"kind": "real", "run__command_id": "sweep", "time__timings_s": [0.4, 0.1, 0.1]}
+    repeated = write_trained(tmp_path / "two", "ddp", curve(1, 0.4), slow, **common)
+    record = Record(repeated)
+    stored = {"speedup/timing_factor": 0.5, "speedup/baseline_s": 0.5, "time/median_timing_s": 0.1}
+    if is_of_release_0_14:
+        stored = {"speedup/timing_factor": 2.0, "speedup/baseline_s": 2.0}
+    record.finish(record.summary() | stored, "finished")
+    assert read_runs([repeated])[0][0].summary["speedup/baseline_s"] == pytest.approx(0.5)
+    assert list_speedups(read_table(repeated)) == pytest.approx([5])
+
+    write_timed(tmp_path / "four", 0.2, write_sequential(tmp_path, 0.2), 1.5, workers=4, run__command_id="sweep")
+    assert [*rebasing.rebase(read_runs([tmp_path])[0])] == []
+    keys = ("baseline_s", "timing_factor", "best_timing_factor", "time_to_target")
+    assert [record.summary()[f"speedup/{key}"] for key in keys] == pytest.approx([0.3, 0.5, 1.5, 3])
+    assert list_speedups(read_table(repeated)) == pytest.approx([3])
+
+
 def test_a_better_baseline_has_the_timing_of_the_jobs_own_command(tmp_path, monkeypatch):
     monkeypatch.setattr(rebasing, "update_runs", lambda folders: [])
     for rate, needs, recorded_s in ((0.1, 2, 0.1), (0.2, 1, 9.0)):
