@@ -31,6 +31,7 @@ Row = dict[str, Any]
 Summary = dict[str, Any]
 
 TARGET_KEYS = KEYS
+GLOBAL_BATCH = "run/global_batch"
 SENT_BYTES = "progress/sent_bytes"
 RANGE_KEYS = ("speedup/throughput_min", "speedup/throughput_max")
 TIMING_KEYS: tuple[str, ...] = ("speedup/timings", "speedup/timed_once", *RANGE_KEYS)

@@ -6,6 +6,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from algorithms.parts.federation.clients import WithClients
 from hardware.base import Execution
 from hardware.real.control.signals import deferred
 from harness.core.evaluation.final_weights import write_models
@@ -14,9 +15,10 @@ from harness.core.program.program import Program
 from harness.environment.whole_files import add_files
 from harness.errors import Diverged, TwinclockError, Unexpected
 from harness.records.manifest import RunInfo
-from harness.records.metrics import Row, Summary, rates, retarget, summarise
+from harness.records.metrics import GLOBAL_BATCH, Row, Summary, rates, retarget, summarise
 from harness.records.outcome import Outcome
 from harness.runner.checks.streams import suggest_stream_length
+from harness.runner.defaults.batch import count_global_batch
 from harness.runner.evaluation.code_caveats import list_code_caveats
 from harness.runner.evaluation.failures import (
     find_diverged_search,
@@ -124,6 +126,8 @@ def _summarize_execution(
         summary = _summarize_attempts(summary, attempts, num_samples)
     if unevaluated and not summary.get("target/reached"):
         summary = retarget(summary, live.rows, None)  # the last losses are missing, so the target may have been reached
+    if "search/trials" not in summary:  # each trial of a search may have another batch
+        summary[GLOBAL_BATCH] = _count_step_samples(setup)
     if setup.num_servers:
         summary["run/num_servers"] = setup.num_servers
     summary |= {**setup.preflight.metrics, **setup.scaling.summarize()}
@@ -142,6 +146,11 @@ def _summarize_execution(
     warnings = find_warnings(setup, summary, live.rows, due_samples if is_whole else None, stall)
     store_caveats_(summary, [*of_code, *warnings])
     return choose_kind(setup.problem, setup.timed_as).complete_summary(setup, execution, summary)
+
+
+def _count_step_samples(setup: Setup) -> int:
+    """Return the samples of one optimizer step, which a federated run counts over all clients of an update."""
+    return count_global_batch(setup) if isinstance(setup.algorithm, WithClients) else setup.update_samples
 
 
 def _find_failure(

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from harness.compare.grouping.cells import Cell
 from harness.compare.grouping.statistics import Interval, geometric_mean
 from harness.compare.reading.run import Run
+from harness.records.metrics import GLOBAL_BATCH
 
 Summary = Mapping[str, Any]
 Measure = Callable[[Summary], float | None]
@@ -68,15 +69,21 @@ def average_bytes_to_target(cell: Cell) -> float | None:
 
 
 def global_batch(run: Run) -> int | None:
-    """Return the number of samples per model update, over all workers; None if the run does not count samples."""
+    """Return the number of samples of an optimizer step, over all workers; None if the run does not count samples."""
+    return run.summary.get(GLOBAL_BATCH) or _infer_global_batch(run)
+
+
+def _infer_global_batch(run: Run) -> int | None:
+    """Return the global batch from a run's counters. Searches record none, and nor did release 0.14 or earlier."""
     samples = run.summary.get("progress/sample")
     updates = run.summary.get("progress/update")
     if not samples or not updates:
         return None
     batch_size = run.config.get("algorithm", {}).get("batch_size") or 1
-    full_batch = batch_size * math.ceil(samples / updates / batch_size)
-    if (updates - 1) * full_batch < samples:  # the last batch may be smaller
-        return full_batch
+    for batches in (run.num_workers, math.ceil(samples / updates / batch_size)):
+        full_batch = batches * batch_size
+        if (updates - 1) * full_batch < samples <= updates * full_batch:  # the last batch may be smaller
+            return full_batch
     return round(samples / updates)
 
 

@@ -5,7 +5,7 @@ speedups of one seed, of the interval from its noise. A row has:
 
     problem, algorithm, num_workers, target   which row it is
     option.algorithm, .hardware, .problem     their names without settings, as on W&B; of twins, those of the real one
-    global_batch                              the samples of one update
+    global_batch                              the samples of one optimizer step
     algorithm.*, hardware.*, data, ...        the settings that were varied, and the defaults that differ between rows
     ranked_by                                 a key of `summary.json`, `samples_per_s` or `batches_per_s`
     simulated_algorithm                       the simulated twin's name, if it has the same settings under another

@@ -184,6 +184,14 @@ def test_a_script_that_adds_a_batch_with_each_rank_is_ranked_by_batches(tmp_path
     assert fastest in printed(tmp_path)
 
 
+@pytest.mark.parametrize(("recorded", "shown"), [(None, 256), (512, 512)])
+def test_the_global_batch_is_the_recorded_one_or_fits_the_workers_of_an_old_run(tmp_path, recorded, shown):
+    counters = {"progress__sample": 1438, "progress__update": 6, "run__global_batch": recorded}
+    write_run(tmp_path / "run", workers=16, config={"algorithm": {"batch_size": 16}}, **counters)
+    (row,) = records(read_runs([tmp_path])[0])
+    assert row["global_batch"] == shown
+
+
 def test_the_global_batch_is_shown_where_it_differs(tmp_path):
     found = {"config": {"algorithm": {"batch_size": 16}}, "progress__sample": 1000}  # the last batch is smaller
     for name in ("a", "b"):
