@@ -99,10 +99,11 @@ def _name_baseline(cell: Cell) -> str:
 
 
 def _describe_result(line: Line) -> str:
-    """Return a clause with a baseline's time, which begins with a comma; "" if it has none and no target either."""
+    """Return a clause with a baseline's time, which begins with a comma; "" if it has none, and missed no target."""
     if line.time is None:
         failure = "did not hold" if line.lost else "missed"
-        return f", which {failure} the target" if line.key == TARGET else ""
+        has_folder = bool(line.cell.first_run.config)
+        return f", which {failure} the target" if line.key == TARGET and has_folder else ""
     seeds = {run.repetition for run in line.cell.runs if line.key in run.summary}
     basis = line.reached or counted(len(seeds), "seed")
     work = "an epoch" if line.key == EPOCH else "to the target"

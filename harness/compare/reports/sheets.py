@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from harness.compare.grouping.quantities import SENT, average_bytes_to_target, measure_spread
 from harness.compare.grouping.statistics import Interval
-from harness.compare.ranking.lines import COMMON, RANKED_BY, SPEEDUPS, Line
+from harness.compare.ranking.lines import COMMON, EPOCH, RANKED_BY, SPEEDUPS, Line
 from harness.compare.ranking.rows import Table
 from harness.compare.reading.labels import format_value, list_common_settings
 from harness.compare.reports.footnotes import describe_baseline, list_row_notes, list_table_notes
@@ -156,6 +156,8 @@ def _list_entries(table: Table, line: Line) -> dict[str, Entry]:
     clock_unit = f"virtual {unit}" if line.cell.clock == "virtual" else unit
     time = _format_time(line, TIME_UNITS[unit])
     entries = {f"{RANKED_BY[table.key]} ({clock_unit})": time}
+    if table.first_run.has_chosen_target:
+        entries[f"{RANKED_BY[EPOCH]} ({clock_unit})"] = _format_time(Line(line.cell, EPOCH), TIME_UNITS[unit])
     if table.unit:
         entries[f"{table.unit}/s"] = Entry(written(line.rate), "", time.num_seeds) if line.rate else Entry()
     speedups = _format_speedups(line)

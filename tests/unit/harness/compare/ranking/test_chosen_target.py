@@ -50,7 +50,8 @@ def test_a_faster_epoch_that_learns_less_does_not_win_in_any_output(tmp_path, ca
     assert table["simulated_common_value"].tolist() == pytest.approx([0.2, 0.5])
 
     assert read_table(tmp_path, target=0.5)[2]["simulated_time_s"].tolist() == table["simulated_time_s"].tolist()
-    assert "the worst final loss of the 2 rows" in twinclock.compare(tmp_path).to_markdown()
+    paper = twinclock.compare(tmp_path).to_markdown()
+    assert "the worst final loss of the 2 rows" in paper and "| time per epoch" in paper
     (part,) = describe_comparison(read_runs([tmp_path])[0])[1]
     assert ("ranked by", title) in part.headlines
 
@@ -163,7 +164,7 @@ def test_a_baseline_whose_folder_is_gone_still_gives_the_throughput(tmp_path):
     shutil.rmtree(baseline)
     comparison = twinclock.compare(tmp_path)
     assert comparison.to_dataframe()["simulated_throughput_speedup"].tolist() == pytest.approx([4])
-    assert "missed" not in str(comparison.answers)
+    assert "missed" not in str(comparison.answers) + comparison.to_markdown()
 
 
 def test_a_stored_table_that_was_ranked_by_throughput_is_still_asserted_that_way(tmp_path):
