@@ -9,7 +9,7 @@ defaults:
   - _self_
 
 _target_: algorithms.local_sgd.LocalSGD
-learning_rate: 4.0e-3  # learning rate of the inner optimizer; the paper's 4e-4 (section 3) is for transformers
+learning_rate: 4.0e-3  # learning rate of the inner optimizer on the built-in problems; others give their own
 batch_size: ${problem.minibatch_size}  # samples per worker and step
 period: 16  # local steps between two synchronizations; 500 in the paper
 growth: 0  # steps by which each period is longer than the one before

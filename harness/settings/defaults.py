@@ -19,7 +19,8 @@ SWEEP_FILE = "sweep.json"  # the file with the arguments that started a sweep
 # A sweep that began before some rules for defaults existed lacks their key in that file, and goes on without them.
 SWEEP_MARK = "defaults_give_way"
 USERS_MARK = "traces_name_users"
-SWEEP_MARKS = (SWEEP_MARK, USERS_MARK)
+OWN_DATA_MARK = "defaults_follow_own_data"
+SWEEP_MARKS = (SWEEP_MARK, USERS_MARK, OWN_DATA_MARK)
 REPLACES = " replaces the default, since "  # stands between the setting and the reason in a note
 RESUMING = "resuming from "  # begins the note of a run that goes on
 
@@ -53,8 +54,12 @@ class Defaults:
 
     def is_unwritten(self, key: str) -> bool:
         """Return whether a setting is as one of our files has it, though it may refer to one that the user has set."""
+        return self.may_change and key not in self._chosen and self.has_our_value(key)
+
+    def has_our_value(self, key: str) -> bool:
+        """Return whether a setting is as one of our files has it, even if the user has chosen that value."""
         value = written(self.config, key)
-        return self.may_change and value is not ABSENT and key not in self._chosen and value == self._in_our_file(key)
+        return value is not ABSENT and value == self._in_our_file(key)
 
     def is_chosen(self, key: str) -> bool:
         """Return whether the command line or a user's file names a setting, or one that the setting refers to."""

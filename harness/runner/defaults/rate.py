@@ -6,8 +6,11 @@
     4. Workers that each update one model with stale gradients share the rate.
 
 An optimizer for which the problem has no recipe gets the rate of `training_hints.learning_rates`, or else one that is
-usual for it. A number in the algorithm's file is meant for that algorithm, and gives way only to such a hint. A hint
-that the user has written goes before the recipe and the problem's rates. Our own hints give way to a user's rate.
+usual for it. A hint that the user has written goes before the recipe and the problem's rates. Our own hints give way to
+a user's rate.
+
+A number in an algorithm's file, such as DiLoCo's, was measured on the built-in problems. There it gives way only to a
+hint. With a user's model, data or rates, the algorithm starts from the problem's rate as all others do.
 """
 
 import inspect
@@ -30,7 +33,7 @@ from harness.runner.defaults.keys import BATCH_RATE, RATE, SAMPLE_RATE, SGD_RATE
 from harness.runner.defaults.recipe import build_recipe_optimizer, find_any_recipe, find_batch_recipe, is_same_kind
 from harness.runner.defaults.stable_rate import find_stable_rate, is_unmeasured
 from harness.runner.setup import Setup
-from harness.settings.defaults import Defaults, written
+from harness.settings.defaults import OWN_DATA_MARK, Defaults, written
 
 # The highest default rates of optimizers that normalise their steps. A class of torch.optim has its own default.
 USUAL_RATES = {"Adam": 4e-3, "Muon": 1e-2, "SignSGD": 1e-3}
@@ -46,12 +49,13 @@ def choose_rate_(defaults: Defaults, setup: Setup, doubts_rate: Doubt = is_unmea
     if hinted and _gives_way_to_hint(defaults):
         return replace_setting_(defaults, setup, RATE, hinted, "problem.training_hints gives it for the optimizer")
     recipe = find_batch_recipe(defaults, setup)
-    if recipe and _needs_batch_rate(defaults, setup, recipe):
+    optimizer = setup.algorithm.known_settings.optimizer or PlainSGD(0.0)
+    has_recipes_optimizer = recipe is not None and is_same_kind(optimizer, build_recipe_optimizer(setup))
+    needs_batch_rate = recipe is not None and _needs_batch_rate(defaults, setup, recipe)
+    if needs_batch_rate or _has_unsuited_number(defaults, setup, has_recipes_optimizer):
         setup = replace_setting_(defaults, setup, RATE, BATCH_RATE, "that is the problem's rate for minibatches")
 
-    optimizer = setup.algorithm.known_settings.optimizer or PlainSGD(0.0)
     is_problems_rate = written(defaults.config, RATE) == BATCH_RATE
-    has_recipes_optimizer = recipe is not None and is_same_kind(optimizer, build_recipe_optimizer(setup))
     if is_problems_rate and (has_recipes_optimizer or type(optimizer) is PlainSGD):
         return _scale_rate_(defaults, setup, recipe, has_recipes_optimizer, doubts_rate)
     if (is_problems_rate or defaults.has(RATE)) and not defaults.is_chosen(SGD_RATE):
@@ -107,6 +111,25 @@ def _needs_batch_rate(defaults: Defaults, setup: Setup, recipe: Recipe) -> bool:
     """Return whether the algorithm's file asks for the rate of per-sample SGD, and the run takes other steps."""
     is_per_sample_sgd = setup.algorithm.batch_size == 1 and recipe.optimizer == "sgd"
     return setup.algorithm.takes == "rows" and not is_per_sample_sgd and written(defaults.config, RATE) == SAMPLE_RATE
+
+
+def _has_unsuited_number(defaults: Defaults, setup: Setup, has_recipes_optimizer: bool) -> bool:
+    """Return whether the optimizer's rate is a number of the algorithm's file, which was measured on other problems."""
+    optimizer = setup.algorithm.known_settings.optimizer
+    if optimizer is None or not defaults.has(RATE) or written(defaults.config, RATE) in (BATCH_RATE, SAMPLE_RATE):
+        return False
+    if _is_built_in(defaults, setup) or defaults.sweep_predates(OWN_DATA_MARK):
+        return False
+    if has_recipes_optimizer or defaults.has(SGD_RATE) or not normalises_steps(optimizer):
+        return True
+    # The user's rate names no optimizer. A high one is probably meant for SGD, and would wreck a model under Adam.
+    return setup.problem.minibatch_learning_rate < setup.algorithm.learning_rate
+
+
+def _is_built_in(defaults: Defaults, setup: Setup) -> bool:
+    """Return whether a problem has our model, our data and our rates."""
+    settings = ("problem.path", SGD_RATE, "problem.recipe.learning_rate")
+    return not setup.problem.runs_user_code and not any(map(defaults.is_chosen, settings))
 
 
 def _scale_rate_(

@@ -1,0 +1,81 @@
+"""A problem's rate for an optimizer holds for every algorithm with that optimizer."""
+
+import json
+
+import pytest
+import torch
+from commands import command
+from composed import CONF, unchecked
+
+from harness.commands.sweeps.resume import begin
+from harness.records.record import Record
+from harness.settings.defaults import OWN_DATA_MARK, SWEEP_FILE
+from harness.settings.options import plain
+
+SIMULATED = ["hardware=sim_ethernet", "hardware.num_workers=4"]
+USERS = ["problem=custom", "problem.model={_target_:torch.nn.Linear,in_features:4,out_features:3}"]
+USERS += [f"problem.dataset={{_target_:{__name__}.load_rows}}", "problem.loss={_target_:torch.nn.CrossEntropyLoss}"]
+FINE_TUNING = ["problem=huggingface", "problem.path=a.txt"]
+RECIPE = "+problem.recipe={_target_:harness.problems.recipe.Recipe,optimizer:adamw,learning_rate:0.02,exponent:0.5,"
+RECIPE += "critical_batch:64,epochs:1}"
+
+
+def load_rows():
+    return torch.utils.data.TensorDataset(torch.eye(4).repeat(50, 1), torch.arange(200) % 4 % 3)
+
+
+def list_numbers():
+    """Return the rate of each algorithm whose file has a number for it. Coordinate descent has no optimizer."""
+    numbers = {}
+    for file in sorted((CONF / "algorithm").glob("*.yaml")):
+        settings = plain(file)
+        if "coordinate_descent" not in file.stem and isinstance(settings.get("learning_rate"), float):
+            numbers[file.stem] = settings["learning_rate"]
+    return numbers
+
+
+def find_rate(*overrides):
+    return unchecked(*SIMULATED, *overrides).algorithm.learning_rate
+
+
+@pytest.mark.parametrize(("algorithm", "number"), list_numbers().items())
+def test_an_algorithms_number_holds_only_on_the_built_in_problems(algorithm, number):
+    assert find_rate(f"algorithm={algorithm}", "problem=digits_mlp") == number
+    assert find_rate(f"algorithm={algorithm}", *FINE_TUNING) == 1e-4
+    assert find_rate(f"algorithm={algorithm}", *USERS, "problem.minibatch_learning_rate=3e-4") == 3e-4
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "optimizer", "settings"),
+    [("sparseloco", "adamw", []), ("demo", "sign", []), ("diloco", "sgd", []), ("diloco", "adamw", [RECIPE])],
+    ids=["usual", "usual-for-sign", "sgd", "recipe"],
+)
+def test_on_a_users_problem_the_rate_is_that_of_local_sgd_with_the_same_optimizer(algorithm, optimizer, settings):
+    chosen = [*USERS, f"algorithm/optimizer={optimizer}", *settings]
+    rate = find_rate(f"algorithm={algorithm}", *chosen)
+    assert rate == find_rate("algorithm=local_sgd", *chosen) != list_numbers()[algorithm]
+
+
+def test_a_users_rate_for_sgd_does_not_reach_the_adam_of_diloco():
+    assert find_rate("algorithm=diloco", *USERS, "problem.minibatch_learning_rate=0.5") == 4e-3
+
+
+def test_a_typed_rate_stays():
+    assert find_rate("algorithm=diloco", *FINE_TUNING, "algorithm.learning_rate=4e-3") == 4e-3
+
+
+@pytest.mark.slow(all_cases=True)
+@pytest.mark.parametrize(("is_earlier", "rate"), [(True, 4e-3), (False, 1e-4)])
+def test_the_remaining_jobs_of_an_earlier_sweep_keep_the_algorithms_number(is_earlier, rate, tmp_path):
+    chosen = ["algorithm=diloco", "problem=digits_mlp", "problem.minibatch_learning_rate=1e-4", *SIMULATED]
+    chosen += ["budget.steps=1", "budget.observations=1", "baseline=none", "tracking=files", f"runs_dir={tmp_path}"]
+    sweep = tmp_path / "sweep"
+    begin(sweep, ["-m", *chosen], continues=False)
+    if is_earlier:
+        saved = json.loads((sweep / SWEEP_FILE).read_text())
+        del saved[OWN_DATA_MARK]
+        (sweep / SWEEP_FILE).write_text(json.dumps(saved))
+    done = command("-m", f"resume={sweep}")
+    assert done.returncode == 0, done.stderr
+    (job,) = sweep.glob("0-*")
+    assert Record(job).manifest()["config"]["algorithm"]["learning_rate"] == rate
