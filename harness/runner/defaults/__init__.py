@@ -17,6 +17,7 @@ from harness.settings.defaults import Defaults
 Rule = Callable[[Defaults, Setup], Setup]
 
 RULES: tuple[Rule, ...] = (
+    options.drop_foreign_test_file_,
     options.follow_suggestions_,
     options.follow_hints_,
     workers.choose_clients_,

@@ -3,8 +3,21 @@
 from harness.problems.hints import get_hints
 from harness.runner.defaults.keys import replace_setting_
 from harness.runner.setup import Setup
-from harness.settings.defaults import Defaults
+from harness.settings.defaults import OWN_DATA_MARK, Defaults
 from harness.settings.users_files import list_values
+
+PATH = "problem.path"
+TEST_PATH = "problem.test_path"
+
+
+def drop_foreign_test_file_(defaults: Defaults, setup: Setup) -> Setup:
+    """Leave out the test file of one of our presets, if the run does not train on that preset's training file."""
+    if not defaults.has(TEST_PATH) or defaults.has_our_value(PATH) or defaults.sweep_predates(OWN_DATA_MARK):
+        return setup
+    test_path = defaults.config.problem.test_path
+    if test_path is None:
+        return setup
+    return replace_setting_(defaults, setup, TEST_PATH, None, f"{test_path} belongs to another training file")
 
 
 def follow_suggestions_(defaults: Defaults, setup: Setup) -> Setup:
