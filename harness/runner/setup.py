@@ -9,6 +9,8 @@ from typing import Any
 from algorithms.base import Algorithm, Preflight
 from algorithms.parts.federation.availability import Timetable, make_worker_timetable
 from algorithms.parts.optimizers.built_in import PlainSGD
+from algorithms.parts.optimizers.torch_optimizers import TorchOptimizer
+from algorithms.parts.optimizers.torch_schedulers import TorchSchedule
 from algorithms.parts.step.gradient import GradientAlgorithm
 from hardware.base import Hardware
 from harness.budget import MOST_SAMPLES, USUAL_EPOCHS, USUAL_OBSERVATIONS, Budget, drop_tiny_last_step
@@ -24,6 +26,7 @@ from harness.rules import given_settings
 from harness.runner.scaling import Scaling
 from harness.runner.settings import Settings
 from harness.sampling.policies import DataPolicy, Partitioned
+from harness.settings.build import setting_names
 from harness.settings.from_environment import FromEnvironment
 from harness.settings.invocation import Invocation
 from harness.target import Target
@@ -48,6 +51,7 @@ class Setup:
             algorithm's at their defaults.
         budget_recipe: the recipe that has given the run its epochs; None if no recipe has.
         stable_fraction: the fraction of the default learning rate that is stable on the run's data.
+        divided_totals: the totals that `${per_worker:...}` divides among the workers, by the algorithm's setting.
     """
 
     algorithm: Algorithm
@@ -68,6 +72,7 @@ class Setup:
     baseline_settings: Mapping[str, Any] = field(default_factory=dict, compare=False, repr=False, kw_only=True)
     budget_recipe: Recipe | None = field(default=None, compare=False, repr=False, kw_only=True)
     stable_fraction: float = field(default=1.0, compare=False, repr=False, kw_only=True)
+    divided_totals: Mapping[str, int] = field(default_factory=dict, compare=False, repr=False, kw_only=True)
 
     @property
     def num_workers(self) -> int:
@@ -215,8 +220,13 @@ class Setup:
         return find_nearest_step(steps, replace(self.work, cores=self.num_workers)) if steps else None
 
     def with_workers(self, num_workers: int) -> "Setup":
-        """Return the same run with another number of workers."""
-        return replace(self, hardware=replace(self.hardware, num_workers=num_workers), has_default_workers=False)
+        """Return the same run with another number of workers, among which `${per_worker:...}` is divided anew."""
+        algorithm = self.algorithm
+        if num_workers != self.num_workers:
+            for key, total in self.divided_totals.items():
+                algorithm = _replace_setting(algorithm, key, max(1, total // num_workers))
+        hardware = replace(self.hardware, num_workers=num_workers)
+        return replace(self, algorithm=algorithm, hardware=hardware, has_default_workers=False)
 
     def large(self) -> "Setup":
         """Return the setup of the large model's prediction, which gives a run with `timed_as` its times."""
@@ -225,6 +235,17 @@ class Setup:
         choices = self.choices | {"problem": self.choices["timed_as"]}
         parts = self.algorithm, self.hardware.even(), self.timed_as, Partitioned("index"), self.tracking
         return Setup(*parts, settings, choices, self.invocation)
+
+
+def _replace_setting(holder: Any, key: str, value: int) -> Any:
+    """Return a copy of a component or a mapping with another value at a dotted key."""
+    name, _, rest = key.partition(".")
+    if isinstance(holder, Mapping):
+        return {**holder, name: _replace_setting(holder[name], rest, value) if rest else value}
+    if isinstance(holder, TorchOptimizer | TorchSchedule) and not hasattr(holder, name):
+        return _replace_setting(holder, f"options.{key}", value)  # a file may list torch's arguments among its keys
+    name = setting_names(type(holder))[name]
+    return replace(holder, **{name: _replace_setting(getattr(holder, name), rest, value) if rest else value})
 
 
 def describe_component(component: Any) -> list[Any]:

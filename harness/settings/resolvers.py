@@ -1,12 +1,18 @@
 """The custom OmegaConf resolvers that settings can use as `${name:...}`."""
 
+import re
 from typing import Any
 
-from omegaconf import OmegaConf
+from omegaconf import DictConfig, OmegaConf
 
 from harness.errors import require
 from harness.settings.default_problem import problem_for
+from harness.settings.defaults import written
+from harness.settings.users_files import list_values
 from harness.settings.varied import job_folder
+
+PER_WORKER = "${per_worker:"
+_REFERENCE = re.compile(r"\$\{(\w[\w.]*)\}")
 
 
 def per_worker(total: int, *, _root_: Any) -> int:
@@ -19,6 +25,17 @@ def per_worker(total: int, *, _root_: Any) -> int:
     rule = f"must be set and divide {total}, for ${{per_worker:{total}}}"
     require(bool(workers) and total % workers == 0, "hardware.num_workers", rule, workers)
     return total // workers
+
+
+def find_divided_totals(config: DictConfig) -> dict[str, int]:
+    """Return the total of each setting of the algorithm that is `${per_worker:...}`, or refers to such a setting."""
+    totals = {}
+    for name, value in list_values(OmegaConf.to_container(config.algorithm), ""):
+        while reference := _REFERENCE.fullmatch(str(value)):
+            value = written(config, reference[1])
+        if str(value).startswith(PER_WORKER):
+            totals[name] = OmegaConf.select(config.algorithm, name) * config.hardware.num_workers
+    return totals
 
 
 def unless_limited(epochs: float, *, _parent_: Any) -> float | None:

@@ -127,8 +127,8 @@ def keep_one_worker(setup: Setup) -> Setup:
     budget = replace(setup.settings.budget, epochs=setup.epochs, steps=None, tokens=None, rounds=None)
     settings = replace(setup.settings, budget=budget, replay=None, weights=replace(setup.settings.weights, save=False))
     settings = replace(settings, checkpoint=Checkpointing(), faults=Faults(), evaluate_replicas=False)
-    healthy = replace(setup, hardware=setup.hardware.without_stragglers())
-    return replace(healthy.with_workers(1), algorithm=schedule_by_samples(setup), settings=settings)
+    healthy = replace(setup, algorithm=schedule_by_samples(setup), hardware=setup.hardware.without_stragglers())
+    return replace(healthy.with_workers(1), settings=settings)
 
 
 def match_run_length(setup: Setup, outcome: Outcome | None) -> Setup:

@@ -35,6 +35,7 @@ from harness.settings.fake_problem import built_large_problem, built_problem
 from harness.settings.folder_names import check_job_folder
 from harness.settings.from_environment import settings_from_environment, with_types
 from harness.settings.invocation import Invocation
+from harness.settings.resolvers import find_divided_totals
 from harness.target import Target
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
@@ -127,6 +128,7 @@ def build_components(config: DictConfig, problem: Problem | None = None) -> Setu
         components["timed_as"] = built_large_problem(config.timed_as)
     read = with_types(settings_from_environment(config), top | components | {"seed": settings.seed})
     setup = Setup(settings=settings, choices=choices, invocation=invocation, from_environment=read, **components)
+    setup = replace(setup, divided_totals=find_divided_totals(config))
     return _calibrate_hardware(setup, config) if is_calibrated(config.hardware) else setup
 
 

@@ -25,6 +25,7 @@ RULES: tuple[Rule, ...] = (
     workers.choose_workers_,
     workers.check_sampled_clients,
     workers.add_workers_for_clients_,
+    batch.divide_among_used_workers_,
     batch.choose_minibatch_,
     batch.choose_layout_,
     batch.limit_global_batch_,

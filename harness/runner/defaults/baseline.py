@@ -35,7 +35,7 @@ def _choose_settings(defaults: Defaults, setup: Setup) -> dict[str, Any]:
             if defaults.has_usual(name):
                 settings[name] = None
 
-    algorithm = setup.algorithm
+    algorithm = setup.with_workers(1).algorithm
     problem = setup.problem
     optimizer = settings.get("optimizer") or algorithm.known_settings.optimizer
     is_sgd = optimizer is None or type(optimizer) is PlainSGD

@@ -14,10 +14,12 @@ from harness.runner.checks import apply_checks
 from harness.runner.checks.hardware import check_devices_exist
 from harness.runner.checks.sizes import check_ranks
 from harness.runner.checks.workers import fit_workers_to_layers
-from harness.runner.defaults.keys import BATCH, PROBLEMS_BATCH, replace_setting_
+from harness.runner.defaults.keys import BATCH, PROBLEMS_BATCH, rebuild_group, replace_setting_
 from harness.runner.defaults.recipe import find_batch_recipe, get_recipe
+from harness.runner.settings import WORKERS
 from harness.runner.setup import Setup
-from harness.settings.defaults import ABSENT, Defaults, written
+from harness.settings.defaults import ABSENT, OWN_DATA_MARK, Defaults, written
+from harness.settings.resolvers import PER_WORKER
 
 MICRO_BATCHES = "algorithm.micro_batches"
 LOCAL_EPOCHS = "algorithm.local_epochs"
@@ -25,6 +27,21 @@ SMALLEST_BLOCK = "algorithm.min_block_parameters"
 _MICRO_BATCHES_PER_WORKER = 2  # smaller micro-batches cost more than their shorter bubble saves
 _SMALLEST_BLOCK = 100_000  # FSDP's hooks take milliseconds for each block, and gathering such a one saves 0.4 MB
 _SETTLING_WORKERS = (check_ranks, check_devices_exist, fit_workers_to_layers)
+
+
+def divide_among_used_workers_(defaults: Defaults, setup: Setup) -> Setup:
+    """Resolve `${per_worker:...}` for the workers that train, which may be fewer than the hardware offers."""
+    config = defaults.config
+    if PER_WORKER not in str(config) or defaults.sweep_predates(OWN_DATA_MARK):
+        return setup
+    used = find_num_workers(setup)
+    if used != config.hardware.num_workers:
+        defaults.replace_(WORKERS, used, "per_worker divides among the workers that train")
+    if WORKERS not in defaults.notes:
+        return setup
+    for group in ("hardware", "problem", "algorithm"):
+        setup = rebuild_group(defaults, setup, group)
+    return setup
 
 
 def choose_minibatch_(defaults: Defaults, setup: Setup) -> Setup:

@@ -23,7 +23,12 @@ def replace_setting_(defaults: Defaults, setup: Setup, key: str, value: Any, rea
     """Replace a setting of the algorithm or the problem in the configuration, and return the setup that has it."""
     if not defaults.replace_(key, value, reason):
         return setup
-    if key.startswith("algorithm."):
-        return replace(setup, algorithm=build(defaults.config.algorithm, "algorithm"))
+    return rebuild_group(defaults, setup, key.partition(".")[0])
+
+
+def rebuild_group(defaults: Defaults, setup: Setup, group: str) -> Setup:
+    """Return the setup with the algorithm, the hardware or the problem that the configuration now describes."""
+    if group != "problem":
+        return replace(setup, **{group: build(defaults.config[group], group)})
     problem = built_problem(defaults.config.problem).starting_from(setup.settings.weights.file)
     return replace(setup, problem=problem.with_findings(setup.problem.findings()))
