@@ -101,6 +101,16 @@ def advisory() -> Any:
     return dataclasses.field(default_factory=lambda: None, kw_only=True, compare=False, metadata=metadata)
 
 
+def reading_option(earlier: Any) -> Any:
+    """Declare a keyword setting of how a problem reads its files. Stored runs and files that lack it get `earlier`.
+
+    Only its effect, which `data_version` must state, is part of a run's identity. So runs on files that it does not
+    affect stay comparable with those of versions without the setting.
+    """
+    metadata = {"default": earlier, "earlier": earlier, "is_advisory": True}
+    return dataclasses.field(default_factory=lambda: earlier, kw_only=True, metadata=metadata)
+
+
 def given_settings(component: Any) -> dict[str, Any]:
     """Return `dataclasses.asdict` of a component, without `advisory` settings and `optional` ones at defaults."""
     settings = dataclasses.asdict(component)

@@ -5,11 +5,12 @@ Means, standard deviations and categories come from the training rows alone.
 Numbers are standardised. They may have one unit, as `71 kg` has, and brackets mean a negative number. A missing one
 becomes the column's mean, with a flag. Text becomes one-hot categories, and a category that no training row has is all
 zeros. Names, ids and dates are left out: columns with more than 1,000 different texts, or with more than both 20 and
-half the rows. So are columns without a name, rows without a label, and training rows without a user.
+half the rows. So are row numbers, columns without a name, rows without a label, and training rows without a user.
 
 The loss of a regression is the mean squared error of standardised labels, while `eval/rmse` has the label's unit.
 """
 
+import re
 from collections.abc import Sequence
 from itertools import chain
 from pathlib import Path
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
 _MOST_CLASSES = 20  # an integer label with more distinct values is a regression target
 _MOST_CATEGORIES = 1000
 _RARE = 0.01  # the fraction of test rows that may have rare classes which the training file lacks
+_ID_NAME = re.compile(r"(^|[\W_])(?i:id)$|[a-z]I[dD]$")  # such as Id, customer_id and PassengerId
 
 
 class Encoded(NamedTuple):
@@ -89,7 +91,9 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
         name: each for name, each in columns.items() if not _is_numeric(each) and name not in reading.categorical
     }
     ids = dict.fromkeys(name for name, values in guessed.items() if _is_id(values[train]))
-    used = [values[rows] for name, values in columns.items() if name not in ids]
+    kept = {name: values for name, values in columns.items() if name not in ids}
+    numbering = [] if problem.keep_row_numbers else _find_row_numbers(kept, first_rows)
+    used = [values[rows] for name, values in kept.items() if name not in numbering]
     if not used:
         raise UserError(f"{files[0]} has no columns to predict {problem.label} from: check problem.ignore and the file")
     features = _features(used, count, problem.dtype)
@@ -101,6 +105,9 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
         notices.append(
             f"columns with too many different texts are left out (problem.categorical keeps them): {listed(ids)}"
         )
+    if numbering:
+        fix = "problem.keep_row_numbers=true keeps them"
+        notices.append(f"columns that number the rows are left out ({fix}): {listed(numbering)}")
     if doubtful := [name for name, values in guessed.items() if name not in ids and has_quantities(values)]:
         reason = "since they also have text, several units or few values"
         notices.append(f"columns with numbers are read as categories, {reason}: {listed(doubtful)}")
@@ -110,9 +117,26 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
         notices.append(f"rows without a label are left out: {(~known).sum():,} of {len(known):,}")
     sets = ((features[part], targets[part]) for part in (slice(count), slice(count, None)))
     mean = float(labels[rows][:count].mean()) if targets.is_floating_point() else 0.0
-    choices = [*reading.choices, *users.choices]
+    choices = [*reading.choices, *users.choices, *(f"without {name}" for name in numbering)]
     all_users = _list_all_users(problem, reading.files[0])
     return Encoded(next(sets), next(sets), num_outputs, scale, notices, choices, mean, users.names, all_users)
+
+
+def _find_row_numbers(columns: dict[str, np.ndarray], first_rows: int) -> list[str]:
+    """Return the columns that number the rows of the training file, unless they are all that a model could learn from.
+
+    Many files are sorted by their label, which the number of a row then gives away.
+    """
+    names = [name for name, values in columns.items() if _numbers_rows(name, values[:first_rows])]
+    return names if len(names) < len(columns) else []
+
+
+def _numbers_rows(name: str, values: np.ndarray) -> bool:
+    """Return whether a column has another whole number in each row, and counts from 0 or 1 or has an id's name."""
+    if not _is_numeric(values) or len(values) <= _MOST_CLASSES or (values % 1).any():
+        return False
+    counts_rows = values.min() in (0, 1) and np.ptp(values) == len(values) - 1
+    return bool(counts_rows or _ID_NAME.search(name)) and len(np.unique(values)) == len(values)
 
 
 def _list_all_users(problem: "Table", table: Columns) -> list[str]:

@@ -20,7 +20,7 @@ from harness.problems.evaluation.classes import AT_ONCE, MeanOutput, MeanProbabi
 from harness.problems.evaluation.tested_samples import count_tested_samples, note_untested_samples
 from harness.problems.named.metrics import Measurement, build_metrics
 from harness.problems.users.table.features import Encoded, encode
-from harness.rules import BelowOne, Count, Natural, optional
+from harness.rules import BelowOne, Count, Natural, optional, reading_option
 
 
 @dataclass(frozen=True)
@@ -44,6 +44,7 @@ class Table(MLP):
     user: str | None = optional(None)
     header: bool | None = optional(None)
     metrics: dict[str, Any] = optional({})
+    keep_row_numbers: bool = reading_option(True)
 
     def __post_init__(self) -> None:
         super().__post_init__()

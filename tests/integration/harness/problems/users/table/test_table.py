@@ -7,6 +7,7 @@ import json
 import pandas as pd
 import pytest
 import torch
+from commands import command
 from composed import node
 from omegaconf import OmegaConf
 
@@ -49,7 +50,7 @@ def text_of(rows, separator=","):
 
 
 def with_column(name, cells):
-    return text_of([[name, "x", "kind"], *([cell, i, i % 2] for i, cell in enumerate(cells))], ";")
+    return text_of([[name, "x", "kind"], *([cell, 2 * i, i % 2] for i, cell in enumerate(cells))], ";")
 
 
 def same_rows(one, other):
@@ -101,7 +102,7 @@ def test_settings_choose_columns_and_random_rows_are_held_out(table):
     text = "id,name,zip,kind\n" + "".join(f"{i},n{i},{i % 3},{i // 50}\n" for i in range(100))
     problem = table(text, ignore=["id"], categorical=["zip"], test_fraction=0.5)
     assert problem.outer_sizes == (3, 2) and problem.num_samples == 50 and problem.notices()[1].endswith(": name")
-    assert table(text, task="regression").outer_sizes == (2, 1)
+    assert table(text, task="regression").outer_sizes == (1, 1)
 
 
 @pytest.mark.parametrize(("other", "decimal", "larger"), [("1", "point", 1), ("1", "comma", 0), ("1,5", "auto", 0)])
@@ -271,3 +272,42 @@ def test_a_year_as_label_names_a_column_and_is_not_taken_for_a_position(table):
     rows = [[1000 + 37 * i, 3000 - 29 * i, 1500 + 31 * i] for i in range(60)]
     expected = table(text_of([["a", "b", "kind"], *rows])).train
     assert all(map(torch.equal, table(text_of([[2010, 2015, 2019], *rows]), label=2019).train, expected))
+
+
+@pytest.mark.parametrize(
+    ("name", "cells", "is_left_out"),
+    [
+        ("Id", range(1, 41), True),
+        ("row", [7 * i % 40 for i in range(40)], True),
+        ("PassengerId", range(892, 1012, 3), True),
+        ("year", range(1980, 2020), False),
+        ("paid", range(892, 1012, 3), False),
+        ("shop_id", [i // 2 for i in range(40)], False),
+    ],
+)
+def test_a_column_that_numbers_the_rows_is_left_out_with_a_note(table, name, cells, is_left_out):
+    text = text_of([[name, "x", "kind"], *([cell, i + 0.5, i // 20] for i, cell in enumerate(cells))])
+    made = table(text)
+    assert made.train[0].shape[1] == (1 if is_left_out else 2)
+    assert any("left out" in note and note.endswith(name) for note in made.notices()) == is_left_out
+    assert table(text, keep_row_numbers=True).train[0].shape[1] == 2
+
+
+def test_row_numbers_stay_if_there_is_no_other_column(table):
+    assert table(text_of([["step", "kind"], *([i, i // 20] for i in range(40))])).train[0].shape[1] == 1
+
+
+@pytest.mark.slow
+def test_a_run_from_before_row_numbers_were_left_out_keeps_its_columns(tmp_path):
+    (tmp_path / "t.csv").write_text(text_of([["Id", "x", "kind"], *([i, i + 0.5, i // 20] for i in range(40))]))
+    folder = tmp_path / "run"
+    chosen = ["problem=table", f"problem.path={tmp_path / 't.csv'}", "problem.label=kind", "algorithm=sgd"]
+    chosen += ["hardware=sim_ethernet", "baseline=none", "tracking=files", "budget.epochs=2", "budget.observations=1"]
+    chosen += ["checkpoint.every_epochs=1", "checkpoint.keep=1", f"runs_dir={tmp_path}", f"hydra.run.dir={folder}"]
+    assert command(*chosen, "~problem.keep_row_numbers").returncode == 0
+    for file in [folder / "manifest.json", *folder.glob(".hydra/*.yaml")]:  # an earlier command had no such override
+        file.write_text(file.read_text().replace("~problem.keep_row_numbers", "seed=0"))
+    done = command(f"resume={folder}", "budget.epochs=3")
+    assert done.returncode == 0, done.stderr
+    assert "from 2 numeric" in done.stdout + done.stderr
+    assert "were changed" not in done.stdout + done.stderr
