@@ -244,6 +244,11 @@ class Problem(Component, ABC):
         """Return the model's size in bytes and the reason for it, if the data determine the size; else None."""
         return None
 
+    @property
+    def knows_epoch(self) -> bool:
+        """Whether `num_samples` counts the problem's data. A prediction reports the time of an epoch only then."""
+        return True
+
     def suggest_defaults(self) -> list[Suggestion]:
         """Return values for the problem's own settings that suit its data better than those in its file."""
         return []

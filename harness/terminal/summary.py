@@ -153,7 +153,7 @@ def _metrics(summary: dict[str, Any]) -> str:
 
 
 def _hardware(summary: dict[str, Any]) -> str:
-    if "perf/time_per_epoch_s" not in summary:
+    if "perf/samples_per_s" not in summary:
         return ""
     if "predicted/period" in summary:  # show the fractions of whole periods, not of the whole run
         summary = {key: value for key, value in summary.items() if not key.endswith("_frac")} | {
@@ -166,7 +166,9 @@ def _hardware(summary: dict[str, Any]) -> str:
             )
         }
     rate = f"{written(summary['perf/samples_per_s'])} samples/s"
-    return f"{seconds(summary['perf/time_per_epoch_s'], summary)} an epoch, {rate}: {time_fractions(summary)}"
+    if "perf/time_per_epoch_s" in summary:  # a prediction may not know the size of its data
+        rate = f"{seconds(summary['perf/time_per_epoch_s'], summary)} an epoch, {rate}"
+    return f"{rate}: {time_fractions(summary)}"
 
 
 def _servers(summary: dict[str, Any]) -> str:

@@ -17,6 +17,8 @@ def plan_evaluation(setup: Setup) -> EvaluationPlan:
 def complete_summary(setup: Setup, execution: Execution, summary: Summary) -> Summary:
     """Return a summary with the predicted rates, the assumptions, and the figures without fused kernels."""
     summary = add_predicted_rates(summary, setup.problem.num_samples) | describe_assumptions(setup)
+    if not setup.problem.knows_epoch:
+        summary.pop("perf/time_per_epoch_s", None)
     if "predicted/step_s" in summary and execution.failure is None:
         summary |= predict_eagerly(setup)
     return summary

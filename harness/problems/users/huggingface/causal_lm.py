@@ -1,11 +1,12 @@
 """A causal language model of Hugging Face's transformers, pretrained or fresh, that predicts the next token."""
 
+import glob
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, ClassVar, Literal
+from typing import Any, ClassVar, Literal, NamedTuple
 
 import numpy as np
 import torch
@@ -35,7 +36,14 @@ from harness.problems.users.huggingface.tokenizer import load_tokenizer
 from harness.problems.without_values import empty_rows
 from harness.rules import BelowOne, Count, Natural, Positive, optional
 
-FAKE_SAMPLES = 2**16  # the size of an epoch with problem.fake=true, which reads no data
+FAKE_SAMPLES = 2**16  # the size of an epoch with problem.fake=true, if no data are counted
+
+
+class _Epoch(NamedTuple):
+    """The samples in an epoch of a prediction, and the reason if they are not those of the named data."""
+
+    num_samples: int
+    why_unknown: str = ""
 
 
 @dataclass(frozen=True)
@@ -99,7 +107,12 @@ class CausalLM(NextToken):
     def num_samples(self) -> int:
         if self.training_stream is not None:
             return self.training_stream.num_samples
-        return FAKE_SAMPLES if self.fake else self._corpus.train.num_samples
+        return self._fake_epoch.num_samples if self.fake else self._corpus.train.num_samples
+
+    @property
+    @override
+    def knows_epoch(self) -> bool:
+        return not (self.fake and self._fake_epoch.why_unknown)
 
     @cached_property
     @override
@@ -238,6 +251,8 @@ class CausalLM(NextToken):
     def notices(self) -> list[str]:
         if self.fake:
             assumed = [*notes_of_even_load(model := shapes_of(self)), *notes_of_attention(model)]
+            if reason := self._fake_epoch.why_unknown:
+                assumed.append(f"the time of an epoch is not predicted, since {reason}")
             return [*super().notices(), *assumed, *self._source.notes_of_config()]
         # Reading the samples now refuses ids from a different tokenizer before the run.
         self.gather(evenly(self._corpus.train.num_samples, self.evaluated_samples))
@@ -274,6 +289,22 @@ class CausalLM(NextToken):
     @cached_property
     def _vocabulary(self) -> int:
         return self._source.config.get_text_config().vocab_size
+
+    @cached_property
+    def _fake_epoch(self) -> _Epoch:
+        """The epoch of a prediction. It counts the samples of local files, and never downloads a dataset."""
+        if not (self.path or self.dataset):
+            return _Epoch(self.max_samples or FAKE_SAMPLES)
+        if self.streaming:
+            if stated := self.epoch_samples or self.max_samples:
+                return _Epoch(stated)
+            return _Epoch(FAKE_SAMPLES, "the stream has no length: set problem.epoch_samples")
+        if self.dataset and not glob.glob(os.path.expanduser(self.dataset)):
+            return _Epoch(FAKE_SAMPLES, f"a prediction does not download problem.dataset={self.dataset}")
+        try:
+            return _Epoch(self._corpus.train.num_samples)
+        except UserError as error:  # the data or their tokenizer may be only on the cluster
+            return _Epoch(FAKE_SAMPLES, f"the samples cannot be counted: {error}")
 
     @cached_property
     def _corpus(self) -> Corpus:

@@ -7,12 +7,14 @@ import sys
 import numpy as np
 import pytest
 import torch
-from composed import node
+from composed import node, setup
 from divided_streams import open_share, read_first_pass, read_with_resumes
 from extras import needs
 from omegaconf import OmegaConf
 
 from harness.errors import UserError
+from harness.runner.prediction.evaluation import complete_summary
+from harness.runner.program.making import make_program
 from harness.settings.build import build
 
 CPU, META = torch.device("cpu"), torch.device("meta")
@@ -312,3 +314,43 @@ def test_a_mistake_in_a_stream_is_named(documents, folder, settings, words):
     (folder / "bad.jsonl").write_text('{"text": "one two"}\n{"text": "three",}\n')
     with pytest.raises(UserError, match=words):
         problem(**{"path": None, "dataset": "rows.jsonl", "streaming": True} | settings).notices()
+
+
+def predict(*overrides):
+    """Return the summary of a prediction of the tiny model."""
+    chosen = ["problem=huggingface", "problem.model=config.json", "problem.tokenizer=bytes", "problem.context=4"]
+    chosen += ["problem.fake=true", "algorithm=ddp", "hardware=sim_pcie_t4", "hardware.num_workers=2"]
+    run = setup(*chosen, *overrides)
+    execution = run.machine.execute(make_program(run), lambda samples: None)
+    rates = {"perf/samples_per_s": 1.0, "perf/time_per_epoch_s": float(run.problem.num_samples)}
+    return complete_summary(run, execution, execution.metrics | rates)
+
+
+@pytest.mark.parametrize("settings", [{}, {"max_samples": 5}, {"test_fraction": 0.5}])
+def test_a_prediction_counts_the_samples_of_the_named_text(settings):
+    predicted = problem(fake=True, **settings)
+    assert predicted.knows_epoch
+    assert predicted.num_samples == problem(**settings).num_samples
+
+
+@pytest.mark.parametrize(
+    ("settings", "reason"),
+    [
+        ({"path": "on_the_cluster.txt"}, "on_the_cluster.txt"),
+        ({"path": None, "dataset": "someone/large"}, "does not download"),
+        ({"path": None, "dataset": "someone/large", "streaming": True}, "problem.epoch_samples"),
+    ],
+)
+def test_a_prediction_says_why_it_cannot_count_its_data(settings, reason):
+    predicted = problem(fake=True, **settings)
+    assert not predicted.knows_epoch
+    assert any("epoch is not predicted" in note and reason in note for note in predicted.notices())
+
+
+@pytest.mark.slow
+def test_a_prediction_has_the_time_of_an_epoch_only_for_counted_data():
+    summary = predict("problem.path=text.txt")
+    assert summary["perf/time_per_epoch_s"] * summary["perf/samples_per_s"] == pytest.approx(problem().num_samples)
+    summary = predict("problem.path=on_the_cluster.txt")
+    assert "predicted/step_s" in summary
+    assert "perf/time_per_epoch_s" not in summary
