@@ -169,8 +169,12 @@ class LocalSGD(OuterAlgorithm):
         return rounds * self.period + self.growth * rounds * (rounds - 1) // 2
 
     def _list_warnings(self, problem: Problem, num_workers: int, epochs: float) -> list[str]:
-        """Return warnings about uneven groups, and about a budget that ends before the first average."""
+        """Return warnings about the first epochs, uneven groups, and a budget that ends before the first average."""
         notes = []
+        if self.all_reduce_epochs and (not self.optimizer.is_linear or self.max_grad_norm):
+            averages = f"algorithm.all_reduce_epochs={self.all_reduce_epochs:g} averages weights, and not gradients"
+            cause = "algorithm.max_grad_norm" if self.optimizer.is_linear else "an optimizer such as Adam"
+            notes.append(f"{averages}: with {cause}, those epochs differ from algorithm=all_reduce")
         size = f"algorithm.group_size={self.group_size}"
         count = self.num_replicas(num_workers)
         members = f"{count} {'workers' if count == num_workers else 'replicas'}"

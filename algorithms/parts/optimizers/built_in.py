@@ -63,6 +63,11 @@ class Optimizer(Component, ABC):
         return False
 
     @property
+    def is_linear(self) -> bool:
+        """Whether steps are known to be linear in the gradients, so that averaging either gives the same model."""
+        return type(self).over in (PlainSGD.over, Momentum.over)
+
+    @property
     def is_stateless(self) -> bool:
         """Whether the optimizer keeps nothing from step to step."""
         return False

@@ -51,6 +51,11 @@ class TorchOptimizer(Optimizer):
 
     @property
     @override
+    def is_linear(self) -> bool:
+        return optimizer_class(self.name) is torch.optim.SGD
+
+    @property
+    @override
     def is_per_tensor(self) -> bool:
         known = torch.optim.Adafactor, torch.optim.Muon, torch.optim.SparseAdam
         return self.is_elementwise or optimizer_class(self.name) in known or self.per_tensor

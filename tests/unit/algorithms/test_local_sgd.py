@@ -4,7 +4,7 @@ from itertools import product
 
 import pytest
 import torch
-from composed import execution, setup
+from composed import checked, execution, setup
 from simulated_ranks import machine, steady
 
 from algorithms.flat import flatten_
@@ -132,3 +132,20 @@ def test_diloco_matches_a_reference_implementation():
 def test_settings_of_zero_are_refused(field):
     with pytest.raises(ValueError, match=rf"algorithm\.{field} must be >=? ?\d"):
         setup("algorithm=local_sgd", f"algorithm.{field}=0", *MLP)
+
+
+@pytest.mark.parametrize(
+    ("setting", "is_noted"),
+    [
+        ("algorithm/optimizer=adam", True),
+        ("algorithm.max_grad_norm=0.1", True),
+        ("algorithm/optimizer=sgd", False),
+        ("algorithm/optimizer=momentum", False),
+    ],
+)
+def test_a_note_says_if_the_first_epochs_are_no_all_reduce(setting, is_noted):
+    chosen = ["algorithm=local_sgd", "algorithm.all_reduce_epochs=1", *SIMULATED, setting]
+    notes = checked(*MLP, *chosen)[1]
+    assert any("all_reduce_epochs=1" in note for note in notes) == is_noted
+    whole = run("algorithm=all_reduce", *SIMULATED, setting).observations[-1].parameters
+    assert torch.allclose(model(run(*chosen)), whole, **EXACT) != is_noted
