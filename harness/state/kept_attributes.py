@@ -27,7 +27,7 @@ from harness.state.lazy_copies import copy_lazily
 
 _OF_EVERY_MODULE = frozenset(vars(nn.Module())) - {"training"}
 _SEARCHED_ITEMS = 1000  # the items of a longer container are taken for constants
-_SEARCHED_OBJECTS = 20_000  # so is anything beyond this many objects in one attribute
+_SEARCHED_OBJECTS = 20_000  # in one attribute, the objects beyond this number are taken for constants
 _COPIED_BYTES = 2**20  # larger arrays, nested tensors, and parameters that cannot be copied lazily are not restored
 
 
@@ -167,7 +167,7 @@ class KeptAttributes:
                     if not (torch.is_tensor(value[key]) and _is_large(value[key])):
                         value[key] = self._lend(value[key])
         elif _is_helper(value):
-            self._keep_contents(vars(value), undo)
+            self._lend(vars(value))
 
 
 def _is_large(tensor: torch.Tensor) -> bool:

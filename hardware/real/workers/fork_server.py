@@ -51,7 +51,7 @@ class _Process(context.ForkServerProcess):
 
 
 class _Context(context.ForkServerContext):
-    Process = _Process  # type: ignore[assignment]
+    Process = _Process
 
 
 def start_fork_server(modules: Sequence[str]) -> Any:
