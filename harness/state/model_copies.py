@@ -100,8 +100,10 @@ class ModelCopies:
         generators.restore()
         third = self._make_again(make, name)
         reused = tuple(f"{path}." for path, part in _list_members(third) if _identify(part) in of_second)
-        for path, _ in sorted(_describe_model(third).items() ^ before.items()):
-            if f"{path}.".startswith(reused):  # a new part may differ, since it may have a generator of its own
+        after = _describe_model(third)
+        for path, _ in sorted(after.items() ^ before.items()):
+            is_in_both = path in before and path in after
+            if not is_in_both or f"{path}.".startswith(reused):  # a new part's values may come from its own generator
                 self._refuse_edit(name, f"changes {path} again")
         return third, shared
 

@@ -144,6 +144,17 @@ def test_a_function_that_edits_the_same_model_again_is_refused(effect: str) -> N
         checked(problem_with(edit_model), "algorithm=all_reduce")
 
 
+def test_a_function_that_appends_to_the_same_list_of_layers_is_refused() -> None:
+    layers = list(tagger())
+
+    def add_layer() -> nn.Module:
+        layers.append(nn.Softmax(-1))
+        return nn.Sequential(*layers)
+
+    with pytest.raises(UserError, match="a further call changes model"):
+        checked(problem_with(add_layer), "algorithm=all_reduce")
+
+
 def test_a_constant_buffer_beside_weights_from_an_own_generator_is_no_edit() -> None:
     constant = torch.zeros(4, dtype=torch.float64)
     generator = torch.Generator().manual_seed(0)
