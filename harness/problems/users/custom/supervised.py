@@ -393,7 +393,8 @@ class Supervised(Layered):
         with forked_generators(self.seed):
             batches = [self._pick_first(4)]  # a second size tells the batch dimension from others
             with suppress(UserError):  # a collate_fn may need pairs, but in a pair its padding hides a short sample
-                if [row.dim() for row in self.gather(probed[:1])] == [row.dim() for row in self._first_row]:
+                single = [(row.dim(), row.shape[:1]) for row in self.gather(probed[:1])]
+                if single == [(row.dim(), (1,)) for row in self._first_row]:
                     batches += probed.split(1)
             for samples in (*batches, *torch.stack([probed, probed.roll(1)], 1)):
                 shapes = [(len(samples), *row.shape[1:]) for row in self._first_row]

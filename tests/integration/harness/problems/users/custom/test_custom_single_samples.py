@@ -56,6 +56,16 @@ def test_a_collate_fn_may_need_pairs(settings: str, replicas: int) -> None:
     torch.testing.assert_close(problem.labels, LABELS)
 
 
+def drop_odd_sample(samples: list) -> list[torch.Tensor]:
+    return [part[: len(samples) // 2 * 2] for part in torch.utils.data.default_collate(samples)]
+
+
+def test_batches_have_one_shape_if_a_collate_fn_drops_an_odd_sample() -> None:
+    problem = problem_of(nn.Linear(4, 1).double(), DATA, squeeze_scores, collate_fn=f"{__name__}.drop_odd_sample")
+    plain = problem_of(nn.Linear(4, 1).double(), DATA, squeeze_scores)
+    assert problem.layout(torch.arange(4)) == plain.layout(torch.arange(4))
+
+
 @pytest.mark.parametrize("is_constant", [False, True])
 def test_a_note_says_that_a_sum_over_a_constant_grows_with_the_set(is_constant: bool) -> None:
     def divided(scores: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
