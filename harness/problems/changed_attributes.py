@@ -2,8 +2,8 @@
 
 An evaluated model has the trained parameters and buffers. Its other attributes are the initial ones, as is all state of
 the loss. So a dry run takes two training passes, restores the changed attributes one by one, and watches whether the
-loss in eval mode moves. A cache, or a value that each pass overwrites, does not move it. A change may begin after a
-warm-up, so the numbers that rank 0's model has ended with are tried after the run, only in eval mode.
+loss in eval mode moves. A cache, or a value that each pass overwrites, does not move it. A change that begins after a
+warm-up is not found, since no check may follow the training in train mode.
 """
 
 import math
@@ -19,7 +19,7 @@ from harness.environment.torch_private import tree_leaves
 from harness.errors import guard_optional_check
 from harness.problems.base import Problem
 from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
-from harness.state.attributes import Counters, has_extra_state, set_counters_
+from harness.state.attributes import has_extra_state
 from harness.state.buffers import checksum, kept_buffers
 from harness.state.fingerprints import take_fingerprint
 from harness.state.kept_attributes import KeptAttributes, list_owners, locate_attributes
@@ -66,25 +66,6 @@ def find_changed_attributes(problem: Problem) -> ChangedAttributes:
     return ChangedAttributes()
 
 
-def find_missed_counters(problem: Problem, trained: Counters) -> tuple[str, ...]:
-    """Return the names of those numbers that a run has changed in a model, and on which evaluation depends."""
-    if problem.is_fake or not problem._has_users_script:
-        return ()
-    with guard_optional_check(), dry_run_model(problem, needs_values=True) as model, problem._use_eval_mode():
-        model.eval()
-        with torch.no_grad(), warnings.catch_warnings(action="ignore"):
-            problem.loss(model, first_samples(problem))  # a number may say that a cache is filled
-        attributes = _Attributes(list_owners(model, "model"), tensors_too=False)
-        evaluate = partial(_evaluate, problem, model, attributes, _Attributes({}, tensors_too=True))
-        with attributes.keep() as initial:
-            attributes.take_reading()
-            set_counters_(model, trained)
-            attributes.take_reading()
-            if not math.isnan(evaluate()):  # the numbers may fit only tensors that training has made
-                return tuple(map(".".join, _find_missed(attributes, initial, evaluate)))
-    return ()
-
-
 def _train_and_restore(problem: Problem, model: nn.Module, loss: Callable | None) -> ChangedAttributes:
     modules = list_owners(model, "model")
     of_model = _Attributes(modules, tensors_too=False)
@@ -95,23 +76,29 @@ def _train_and_restore(problem: Problem, model: nn.Module, loss: Callable | None
                 problem.loss(model, first_samples(problem))
             of_model.take_reading()
             of_loss.take_reading()
-        unsaved = [".".join(changed) for changed in of_model.list_changed() if _is_lost_on_resume(modules, *changed)]
+        lost = [attribute for attribute in of_model.list_changed() if _is_lost_on_resume(modules, *attribute)]
+        activations = [attribute for attribute in lost if _has_activation(modules, *attribute)]
         model.eval()
         if isinstance(loss, nn.Module):
             loss.eval()
         evaluate = partial(_evaluate, problem, model, of_model, of_loss)
         missed = _find_missed(of_model, initial_model, evaluate) + _find_missed(of_loss, initial_loss, evaluate)
     changed = of_model.list_changed() + of_loss.list_changed()
+    # A stored activation matters only if a later pass reads it, as that of a stateful LSTM does.
+    unsaved = [".".join(attribute) for attribute in lost if attribute in missed or attribute not in activations]
     return ChangedAttributes(tuple(map(".".join, changed)), tuple(map(".".join, missed)), unsaved=tuple(unsaved))
 
 
 def _is_lost_on_resume(modules: Mapping[str, nn.Module], path: str, name: str) -> bool:
-    """Return whether `ModuleAttributes` leaves out an attribute that is no activation and no one's extra state."""
+    """Return whether neither `ModuleAttributes` nor `get_extra_state` saves an attribute of the model."""
     value = vars(modules[path])[name]
-    is_activation = any(torch.is_tensor(leaf) and leaf.requires_grad for leaf in tree_leaves(value))
-    if is_activation or type(value) in (bool, int, float, torch.Tensor, torch.Generator):
+    if type(value) in (bool, int, float, torch.Tensor, torch.Generator) and not _has_activation(modules, path, name):
         return False
     return not any(has_extra_state(module) for outer, module in modules.items() if f"{path}.".startswith(f"{outer}."))
+
+
+def _has_activation(modules: Mapping[str, nn.Module], path: str, name: str) -> bool:
+    return any(torch.is_tensor(leaf) and leaf.requires_grad for leaf in tree_leaves(vars(modules[path])[name]))
 
 
 class _Attributes:

@@ -10,7 +10,6 @@ from algorithms.parts.federation.clients import WithClients
 from hardware.base import Execution
 from hardware.real.control.signals import deferred
 from harness.core.evaluation.final_weights import write_models
-from harness.core.measuring.measures import TRAINED_COUNTERS
 from harness.core.program.program import Program
 from harness.environment.whole_files import add_files
 from harness.errors import Diverged, TwinclockError, Unexpected
@@ -142,7 +141,7 @@ def _summarize_execution(
         summary[GIVEN_UP] = True
     if is_whole and has_blown_up(summary, live.rows):
         summary[BLEW_UP] = True
-    of_code = list_code_caveats(setup.problem, dict(summary.pop(TRAINED_COUNTERS, ())))
+    of_code = list_code_caveats(setup.problem)
     warnings = find_warnings(setup, summary, live.rows, due_samples if is_whole else None, stall)
     store_caveats_(summary, [*of_code, *warnings])
     return choose_kind(setup.problem, setup.timed_as).complete_summary(setup, execution, summary)

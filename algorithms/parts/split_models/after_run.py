@@ -1,8 +1,8 @@
 """Repeats the dry runs after a run, for a model that has counted its passes or changed further buffers.
 
 A counter is a number that a module keeps in an attribute or a buffer. The model and the loss are in eval mode, since in
-train mode they may overwrite the user's logs. So one case is not found: code that stops fitting a `tensor_plan` only in
-train mode, only for some inputs or weights, or only in a phase that is over at the end.
+train mode they may overwrite the user's logs. So this misses code that stops fitting a `tensor_plan` only in train
+mode, only for some inputs or weights, or only in a phase that is over at the end.
 """
 
 import copy

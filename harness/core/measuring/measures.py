@@ -18,11 +18,12 @@ USERS_SUMMARY = "wandb.summary of rank "  # with a rank, the key of the values t
 SKETCHES = "sketches of rank "  # with a rank, the key of the hashes of the samples that it has read from a stream
 LOSS_WARNING = "loss warning of rank "  # with a rank, the key of its warning about a term that lacks a weight
 DATA_WARNING = "data warning of rank "  # with a rank, the key of its warning that its process has made other samples
-TRAINED_COUNTERS = "counters of rank 0"  # the key of the numbers in its model's attributes that training has changed
+PLAN_WARNING = "plan warning of rank "  # with a rank, the key of its warning that the tensor plan may no longer fit
 OTHER_SAMPLES = "data/other_samples"
 OVERLAP = "data/overlap"
 DIFFERS_AT = "data/differs_at"
 UNWEIGHTED = "run/unweighted_loss"
+UNCHECKED_PLAN = "run/unchecked_plan"
 UNEQUAL = "run/unequal_parameters"
 LOST_STATE = "run/lost_state"
 SHARED_STATE = "run/shared_state"
@@ -109,7 +110,7 @@ def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
     unequal = [name for each in replicas for name in each if each[name] != replicas[0].get(name)]
     if unequal:
         found[UNEQUAL] = [*dict.fromkeys(unequal)]
-    for prefix, warning in ((LOSS_WARNING, UNWEIGHTED), (DATA_WARNING, OTHER_SAMPLES)):
+    for prefix, warning in ((LOSS_WARNING, UNWEIGHTED), (DATA_WARNING, OTHER_SAMPLES), (PLAN_WARNING, UNCHECKED_PLAN)):
         for key in [key for key in found if key.startswith(prefix)]:
             found.setdefault(warning, found.pop(key))
     sketches = [sketch for key in [*found] if key.startswith(SKETCHES) for sketch in found.pop(key).items()]

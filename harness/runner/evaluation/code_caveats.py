@@ -3,28 +3,20 @@
 from collections.abc import Iterator, Sequence
 
 from harness.problems.base import Problem
-from harness.problems.changed_attributes import ChangedAttributes, find_changed_attributes, find_missed_counters
+from harness.problems.changed_attributes import ChangedAttributes, find_changed_attributes
 from harness.problems.users.custom.supervised import Supervised
-from harness.state.attributes import Counters
 from harness.state.loss_state import LOSS_PATH
 from harness.state.model_copies import NEW_MODEL
 from harness.terminal.caveats import Caveat
 
 
-def list_code_caveats(problem: Problem, trained: Counters | None = None) -> list[Caveat]:
-    """Return the reasons why the run's metrics may differ from those of the user's own training loop.
-
-    Args:
-        trained: after a run, the numbers that it has changed in the model.
-    """
+def list_code_caveats(problem: Problem) -> list[Caveat]:
+    """Return the reasons why the run's metrics may differ from those of the user's own training loop."""
     caveats = []
     sharing = describe_sharing(problem)
     if sharing:
         caveats.append(Caveat("evaluation", f"{sharing}, so the initial loss may be wrong", NEW_MODEL))
-    attributes = find_changed_attributes(problem)
-    if trained and not attributes.missed:
-        attributes = attributes._replace(missed=find_missed_counters(problem, trained))
-    caveats += _describe_attributes(attributes)
+    caveats += _describe_attributes(find_changed_attributes(problem))
     setting = problem.find_random_test_setting() if isinstance(problem, Supervised) else ""
     if setting:
         sentence = f"problem.{setting} is random, so eval/* are measured on augmented test samples"

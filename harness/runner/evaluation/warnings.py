@@ -8,6 +8,7 @@ from harness.core.measuring.measures import (
     OTHER_SAMPLES,
     OVERLAP,
     SHARED_STATE,
+    UNCHECKED_PLAN,
     UNEQUAL,
     UNWEIGHTED,
 )
@@ -43,6 +44,7 @@ def find_warnings(
         Caveat("samples", summary.get(UNWEIGHTED, "")),
         Caveat("uncompiled", summary.get("run/uncompiled", "")),
         Caveat("state", summary.get(LOST_STATE, "")),
+        Caveat("state", summary.get(UNCHECKED_PLAN, "")),
         _describe_shared_state(summary),
         _describe_drift(summary),
         _warn_about_met_target(setup.settings.target, summary, rows),

@@ -7,7 +7,7 @@ from zlib import crc32
 from torch import nn
 
 from harness.core.contract.place import Place
-from harness.core.measuring.measures import CHECKSUMS, TRAINED_COUNTERS, Conclusion
+from harness.core.measuring.measures import CHECKSUMS, PLAN_WARNING, Conclusion
 from harness.core.program.program import Program
 from harness.errors import UserError, guard_optional_check
 from harness.state.attributes import Counters, counters
@@ -33,11 +33,10 @@ class ModelWatch:
         problem = program.problem
         is_users = self._has_users_model()
         self._is_users_model = is_users
-        self._is_split = len(algorithm.loses_writes_to) > 1
         self.is_on = is_users and algorithm.uses_standard_step
         rewritten = (lambda: problem.traits.rewritten) if is_users else tuple
         self.parameters = WatchedParameters(algorithm.loses_writes_to, rewritten)
-        self._modules: dict[str, nn.Module] = {}  # this rank's modules, while it trains
+        self._modules: dict[str, nn.Module] = {}  # this rank's modules of a split model
         self._counters: Counters = {}
         self._replica: dict[str, nn.Parameter] = {}  # the parameters that all workers should have equal
         self._path = 0
@@ -78,12 +77,11 @@ class ModelWatch:
         if self._has_finished:
             return
         self._has_finished = True
-        if self.is_on:
+        if self.is_on and self._program.algorithm.loses_writes_to:
             with self._place.clock.paused():
-                if self._program.algorithm.loses_writes_to:
-                    self.parameters.check_values()
+                self.parameters.check_values()
                 if self._modules:
-                    self._check_counters()
+                    self._check_split_again()
         if self._replica:
             self._record_checksums()
         self._compare_paths()
@@ -128,22 +126,25 @@ class ModelWatch:
         if num_models > 1 and not self._program.algorithm.uses_standard_step:  # it may update a teacher by itself
             return self.switch_off()
         self.parameters.begin()
-        if not self._modules and (self._is_split or self._place.rank == 0):
+        is_split = len(self._program.algorithm.loses_writes_to) > 1
+        if is_split and not self._modules:
             with guard_optional_check():
                 self._counters = counters(self.parameters.modules())
                 self._modules = dict(self.parameters.modules())
 
-    def _check_counters(self) -> None:
-        """Report the numbers that training has changed in the model, and check a split model with them."""
+    def _check_split_again(self) -> None:
+        """Repeat the checks of a split model, with the counters and the buffers that training has changed."""
         program = self._program
         counted: Counters = {}
         with guard_optional_check():
             counted = dict(counters(self._modules.items()).items() - self._counters.items())
         self._modules = {}
-        if counted and self._place.rank == 0:
-            self._place.measures[TRAINED_COUNTERS] = Conclusion([*counted.items()])
-        if self._is_split:
-            buffers = [name for copies in changed_buffers().values() for name in copies]
-            workers = program.workers(self._place.num_workers)
-            epochs = program.budget_samples / program.problem.num_samples
-            program.algorithm.check_again(program.problem, workers, epochs, buffers, counted)
+        buffers = [name for copies in changed_buffers().values() for name in copies]
+        workers = program.workers(self._place.num_workers)
+        epochs = program.budget_samples / program.problem.num_samples
+        program.algorithm.check_again(program.problem, workers, epochs, buffers, counted)
+        names = [".".join(filter(None, ("model", path, name))) for path, name in counted if name != "training"]
+        if names and any(axis.name == "tensor" and axis.size > 1 for axis in program.preflight.axes):
+            cause = f"training changes {min(names)}, but only the first steps were checked against the tensor_plan"
+            fix = "if the model takes another path later, compare the loss with that of algorithm=sgd"
+            self._place.measures[f"{PLAN_WARNING}{self._place.rank}"] = Conclusion(f"{cause}: {fix}")

@@ -6,11 +6,9 @@ import numpy as np
 import pytest
 import torch
 from own_losses import padded, problem_of, tagger, tokens
-from own_models import checked, executed
+from own_models import checked
 from torch import nn
 
-from harness.core.measuring.measures import TRAINED_COUNTERS
-from harness.problems.base import Problem
 from harness.problems.changed_attributes import find_changed_attributes
 from harness.runner.evaluation.code_caveats import list_code_caveats
 
@@ -18,14 +16,11 @@ from harness.runner.evaluation.code_caveats import list_code_caveats
 class Stateful(nn.Module):
     """Changes all of its state in train mode. `used` says which part its outputs depend on."""
 
-    def __init__(self, used: str, counts_in_buffer: bool = True) -> None:
-        self.counts_in_buffer = counts_in_buffer
+    def __init__(self, used: str) -> None:
         super().__init__()
         self.used = used
         self.temperature = 8.0
         self.mean = torch.zeros(())
-        self.steps = 0
-        self.stepped = 1.0
         self.ramp = SimpleNamespace(level=0)
         self.is_cached = False
         self.teacher = nn.Dropout()
@@ -35,18 +30,14 @@ class Stateful(nn.Module):
         if self.training:
             self.temperature *= 0.9
             self.mean += 1
-            if self.steps == 2:
-                self.stepped /= 2
             self.ramp.level += 1
-            if self.counts_in_buffer:
-                self.buffer += 1
+            self.buffer += 1
         if not self.is_cached:
             self.cache = torch.ones(())
             self.is_cached = True
         scores = self.teacher.eval()(scores)
         self.last = len(scores)
-        self.steps += self.training
-        factors = {"steps": self.steps > 2, "ramp": self.ramp.level}
+        factors = {"ramp": self.ramp.level}
         return scores * (1 + factors.get(self.used, getattr(self, self.used)))
 
 
@@ -63,29 +54,10 @@ def test_an_attribute_that_evaluation_lacks_is_named(used: str) -> None:
     assert find_changed_attributes(problem_of(tagger(Stateful(used)), padded(), tokens)).missed == (f"model.4.{used}",)
 
 
-def list_caveats_after_run(problem: Problem, *overrides: str) -> list[str]:
-    execution, _ = executed(problem, *overrides)
-    return [caveat.sentence for caveat in list_code_caveats(problem, dict(execution.metrics.get(TRAINED_COUNTERS, ())))]
-
-
-@pytest.mark.parametrize("algorithm", ["all_reduce", pytest.param("fsdp", marks=pytest.mark.slow)])
-@pytest.mark.parametrize("used", ["steps", "stepped"])
-def test_a_change_after_a_warm_up_is_named_after_the_run(used: str, algorithm: str) -> None:
-    problem = problem_of(tagger(Stateful(used, counts_in_buffer=False)), padded(), tokens)
-    assert not list_code_caveats(problem)
-    (sentence,) = list_caveats_after_run(problem, f"algorithm={algorithm}")
-    assert sentence.startswith(f"training changes model.4.{used},")
-
-
-def test_a_change_that_the_run_does_not_reach_gives_no_caveat() -> None:
-    problem = problem_of(tagger(Stateful("stepped")), padded(), tokens)
-    assert list_caveats_after_run(problem, "algorithm=all_reduce", "budget.steps=2") == []
-
-
 @pytest.mark.parametrize("used", ["cache", "last", "buffer"])
 def test_caches_overwritten_values_and_buffers_give_no_caveat(used: str) -> None:
     problem = problem_of(tagger(Stateful(used), nn.Dropout()), padded(), tokens)
-    assert list_caveats_after_run(problem, "algorithm=all_reduce") == []
+    assert list_code_caveats(problem) == []
 
 
 class Noisy(nn.Module):
@@ -118,6 +90,19 @@ def test_only_a_run_with_checkpoints_names_the_state_that_they_lack() -> None:
     assert note.startswith("training changes model.4.generator, which checkpoints do not save")
     assert not list_notes(Noisy())
     assert not list_notes(SavesItsNoise(), *saving)
+
+
+class Recurrent(nn.Module):
+    state: tuple[torch.Tensor, ...] = ()
+
+    def forward(self, hidden: torch.Tensor) -> torch.Tensor:
+        hidden = hidden + sum(part.detach() for part in self.state)
+        self.state = (hidden.mean((0, 1)),)
+        return hidden
+
+
+def test_an_activation_that_the_next_pass_reads_is_named_as_unsaved() -> None:
+    assert find_changed_attributes(problem_of(tagger(Recurrent()), padded(), tokens)).unsaved == ("model.4.state",)
 
 
 class Weighted(nn.Module):

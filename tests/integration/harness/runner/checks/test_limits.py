@@ -176,7 +176,7 @@ def test_a_check_for_a_caveat_may_fail() -> None:
     problem = problem_of(tagger(), data, tokens, test_dataset=problem.dataset)
     _ = problem.loss_terms
     data.is_closed = True
-    assert list_code_caveats(problem, {("", "steps"): 3}) == []
+    assert list_code_caveats(problem) == []
 
 
 class Link:
@@ -192,6 +192,19 @@ def test_a_long_chain_of_objects_is_restored() -> None:
     with KeptAttributes({"loss": last}):
         first.visits = 1
     assert first.visits == 0
+
+
+class Options(dict):
+    def __init__(self) -> None:
+        self.__dict__ = self
+
+
+def test_a_dict_may_be_its_own_table_of_attributes() -> None:
+    loss = Link(None)
+    loss.options = Options()
+    with KeptAttributes({"loss": loss}):
+        loss.visits = 1
+    assert loss.visits == 0
 
 
 def test_a_list_that_contains_itself_is_not_plain() -> None:

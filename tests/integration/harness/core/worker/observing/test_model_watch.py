@@ -7,7 +7,7 @@ import plain_loop
 import pytest
 import torch
 import torch.distributed as dist
-from own_models import CLASSES, LEARNING_RATE, assert_equal, by_pytorch, by_twinclock, checked, job
+from own_models import CLASSES, LEARNING_RATE, assert_equal, by_pytorch, by_twinclock, checked, executed, job
 from split_models import CHECKPOINTING, PIPEDREAM, PLAN, SPLITS, Block, Split, made
 from torch import nn
 
@@ -224,6 +224,18 @@ class CentredLater(nn.Module):
 def test_a_tensor_plan_that_stops_matching_the_model_ends_the_run():
     problem = made(lambda: nn.Sequential(Block(CentredLater()), nn.Linear(4, CLASSES)), PLAN)
     assert "and now the problem's tensor_plan does not work" in ROUTES["tensor_parallel"](failure_of, problem)
+
+
+class CentredLaterInTraining(CentredLater):
+    def forward(self, x: torch.Tensor) -> torch.Tensor:
+        return super().forward(x) if self.training else x
+
+
+def test_a_model_that_counts_its_steps_under_a_tensor_plan_gets_a_warning() -> None:
+    problem = made(lambda: nn.Sequential(Block(CentredLaterInTraining()), nn.Linear(4, CLASSES)), PLAN)
+    execution, _ = ROUTES["tensor_parallel"](executed, problem)
+    assert ".passes, but only the first steps" in execution.metrics["run/unchecked_plan"]
+    assert "run/unchecked_plan" not in ROUTES["fsdp"](executed, problem)[0].metrics
 
 
 class Cached(nn.Module):
