@@ -105,9 +105,9 @@ def reading_option(earlier: Any) -> Any:
     """Declare a keyword setting of how a problem reads its files. Stored runs and files that lack it get `earlier`.
 
     Only its effect, which `data_version` must state, is part of a run's identity. So runs on files that it does not
-    affect stay comparable with those of versions without the setting.
+    affect stay comparable with those of versions without the setting, if `Problem._inert_settings` names it.
     """
-    metadata = {"default": earlier, "earlier": earlier, "is_advisory": True}
+    metadata = {"default": earlier, "earlier": earlier, "is_advisory": True, "is_reading_option": True}
     return dataclasses.field(default_factory=lambda: earlier, kw_only=True, metadata=metadata)
 
 

@@ -285,6 +285,11 @@ class Problem(Component, ABC):
         return self.runs_user_code
 
     @property
+    def _inert_settings(self) -> tuple[str, ...]:
+        """The names of the settings by `reading_option` that have no effect on this problem's files."""
+        return ()
+
+    @property
     def _loads_quickly(self) -> bool:
         """Whether the training set is known to load so quickly that `result.model` may load it for a check."""
         return False

@@ -41,7 +41,7 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
         machine["hosts"] = num_hosts
     timed = [] if setup.timed_as is None else [f"timed_as={choices['timed_as']}"]
     details = own, machine, [*dict.fromkeys([*more, *timed])]
-    recorded = recorded_config(_drop_hints(config), setup.from_environment)
+    recorded = recorded_config(_drop_inert_settings(config, setup), setup.from_environment)
     return RunInfo(
         id=new_run_id(),
         name=run_name(kind, choices["algorithm"], choices["hardware"], setup.num_workers, seed, *details),
@@ -69,12 +69,13 @@ def count_hosts(setup: Setup) -> int | None:
     return setup.hardware.count_hosts(setup.num_workers + setup.num_servers)
 
 
-def _drop_hints(config: dict[str, Any]) -> dict[str, Any]:
-    """Return a configuration without the problems' hints, which must not tell runs of one problem apart."""
+def _drop_inert_settings(config: dict[str, Any], setup: Setup) -> dict[str, Any]:
+    """Return a configuration without the settings that must not tell runs of one problem apart, such as its hints."""
     config = dict(config)
+    inert = ("training_hints", *setup.problem._inert_settings)
     for group in ("problem", "timed_as"):
         if config.get(group):
-            config[group] = {key: value for key, value in config[group].items() if key != "training_hints"}
+            config[group] = {key: value for key, value in config[group].items() if key not in inert}
     return config
 
 
@@ -114,6 +115,8 @@ def _may_be_secret(component: Any, field: Field, default: Any) -> bool:
 
 def _find_default(field: Field) -> Any:
     """Return a field's default; `MISSING` if it has none, or if versions without the field behaved differently."""
+    if field.metadata.get("is_reading_option"):
+        return field.metadata["default"]
     if not field.init or field.metadata.get("is_advisory") or field.metadata.get("earlier", MISSING) is not MISSING:
         return MISSING
     if not callable(field.default_factory):

@@ -33,7 +33,8 @@ if TYPE_CHECKING:
 _MOST_CLASSES = 20  # an integer label with more distinct values is a regression target
 _MOST_CATEGORIES = 1000
 _RARE = 0.01  # the fraction of test rows that may have rare classes which the training file lacks
-_ID_NAME = re.compile(r"(^|[\W_])(?i:id)$|[a-z]I[dD]$")  # such as Id, customer_id and PassengerId
+_DISTINCT = 0.95  # the fraction of rows that need a row number of their own; the others may lack or repeat one
+_ID_NAME = re.compile(r"(^|[\W_])(?i:id)$|[a-z]I[dD]$|^(?i:index|idx|row)$")  # such as customer_id and PassengerId
 
 
 class Encoded(NamedTuple):
@@ -47,6 +48,7 @@ class Encoded(NamedTuple):
         mean: the mean that was subtracted from regression labels.
         users: the users of the training rows.
         all_users: the distinct users of all rows of the training file, even of the held-out ones.
+        row_numbers: the columns that were left out because they number the rows.
     """
 
     train: tuple[torch.Tensor, ...]
@@ -58,6 +60,7 @@ class Encoded(NamedTuple):
     mean: float = 0.0
     users: np.ndarray | None = None
     all_users: Sequence[str] = ()
+    row_numbers: Sequence[str] = ()
 
 
 class _Users(NamedTuple):
@@ -115,11 +118,11 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
     notices += [] if _is_numeric(labels) else _similar_classes(labels[rows])
     if not known.all():
         notices.append(f"rows without a label are left out: {(~known).sum():,} of {len(known):,}")
-    sets = ((features[part], targets[part]) for part in (slice(count), slice(count, None)))
+    train_set, test_set = ((features[part], targets[part]) for part in (slice(count), slice(count, None)))
     mean = float(labels[rows][:count].mean()) if targets.is_floating_point() else 0.0
     choices = [*reading.choices, *users.choices, *(f"without {name}" for name in numbering)]
     all_users = _list_all_users(problem, reading.files[0])
-    return Encoded(next(sets), next(sets), num_outputs, scale, notices, choices, mean, users.names, all_users)
+    return Encoded(train_set, test_set, num_outputs, scale, notices, choices, mean, users.names, all_users, numbering)
 
 
 def _find_row_numbers(columns: dict[str, np.ndarray], first_rows: int) -> list[str]:
@@ -132,11 +135,14 @@ def _find_row_numbers(columns: dict[str, np.ndarray], first_rows: int) -> list[s
 
 
 def _numbers_rows(name: str, values: np.ndarray) -> bool:
-    """Return whether a column has another whole number in each row, and counts from 0 or 1 or has an id's name."""
-    if not _is_numeric(values) or len(values) <= _MOST_CLASSES or (values % 1).any():
+    """Return whether a column counts the rows from 0 or 1, or has an id's name and almost no number twice."""
+    if not _is_numeric(values) or len(values) <= _MOST_CLASSES:
         return False
-    counts_rows = values.min() in (0, 1) and np.ptp(values) == len(values) - 1
-    return bool(counts_rows or _ID_NAME.search(name)) and len(np.unique(values)) == len(values)
+    numbers = np.unique(values[~np.isnan(values)])
+    if len(numbers) < _DISTINCT * len(values) or (numbers % 1).any():
+        return False
+    counts_rows = numbers[0] in (0, 1) and np.ptp(numbers) == len(values) - 1
+    return bool(counts_rows or _ID_NAME.search(name))
 
 
 def _list_all_users(problem: "Table", table: Columns) -> list[str]:

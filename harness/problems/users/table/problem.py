@@ -112,6 +112,11 @@ class Table(MLP):
         return self._encoded.notices + note_untested_samples(self, self.evaluated_samples, len(self._encoded.test[1]))
 
     @property
+    @override
+    def _inert_settings(self) -> tuple[str, ...]:
+        return () if self._encoded.row_numbers else ("keep_row_numbers",)
+
+    @property
     def _encoded(self) -> Encoded:
         return self._loaded[1]
 

@@ -11,6 +11,7 @@ from commands import command
 from composed import node
 from omegaconf import OmegaConf
 
+import twinclock
 from harness.data_files import columns
 from harness.data_files.stamps import joined, stamp
 from harness.errors import UserError
@@ -280,6 +281,9 @@ def test_a_year_as_label_names_a_column_and_is_not_taken_for_a_position(table):
         ("Id", range(1, 41), True),
         ("row", [7 * i % 40 for i in range(40)], True),
         ("PassengerId", range(892, 1012, 3), True),
+        ("index", range(5, 125, 3), True),
+        ("Id", [*range(39), ""], True),
+        ("Id", [*range(39), 7], True),
         ("year", range(1980, 2020), False),
         ("paid", range(892, 1012, 3), False),
         ("shop_id", [i // 2 for i in range(40)], False),
@@ -290,11 +294,24 @@ def test_a_column_that_numbers_the_rows_is_left_out_with_a_note(table, name, cel
     made = table(text)
     assert made.train[0].shape[1] == (1 if is_left_out else 2)
     assert any("left out" in note and note.endswith(name) for note in made.notices()) == is_left_out
-    assert table(text, keep_row_numbers=True).train[0].shape[1] == 2
+    assert table(text, keep_row_numbers=True).train[0].shape[1] > 1
 
 
 def test_row_numbers_stay_if_there_is_no_other_column(table):
     assert table(text_of([["step", "kind"], *([i, i // 20] for i in range(40))])).train[0].shape[1] == 1
+
+
+@pytest.mark.slow(all_cases=True)
+@pytest.mark.parametrize(("first", "num_tables"), [(0, 2), (0.5, 1)], ids=["row numbers", "other numbers"])
+def test_runs_from_before_row_numbers_were_left_out_compete_only_on_the_same_columns(tmp_path, first, num_tables):
+    rows = [[first + i, i % 7, i // 20] for i in range(40)]
+    (tmp_path / "t.csv").write_text(text_of([["Id", "x", "kind"], *rows]))
+    chosen = ["problem=table", f"problem.path={tmp_path / 't.csv'}", "problem.label=kind", "algorithm=sgd"]
+    chosen += ["hardware=sim_ethernet", "baseline=none", "tracking=files", "budget.epochs=1", f"runs_dir={tmp_path}"]
+    assert command(*chosen, "~problem.keep_row_numbers").returncode == 0
+    assert command(*chosen, "seed=1").returncode == 0
+    comparison = twinclock.compare(tmp_path)
+    assert len(comparison.answers) == len(comparison.to_dataframe()) == num_tables
 
 
 @pytest.mark.slow
