@@ -54,12 +54,8 @@ class Defaults:
 
     def is_unwritten(self, key: str) -> bool:
         """Return whether a setting is as one of our files has it, though it may refer to one that the user has set."""
-        return self.may_change and key not in self._chosen and self.has_our_value(key)
-
-    def has_our_value(self, key: str) -> bool:
-        """Return whether a setting is as one of our files has it, even if the user has chosen that value."""
         value = written(self.config, key)
-        return value is not ABSENT and value == self._in_our_file(key)
+        return self.may_change and value is not ABSENT and key not in self._chosen and value == self.find_our_value(key)
 
     def is_chosen(self, key: str) -> bool:
         """Return whether the command line or a user's file names a setting, or one that the setting refers to."""
@@ -143,7 +139,7 @@ class Defaults:
     def _is_job_of_resumed_sweep(self) -> bool:
         return bool(self._invocation.is_job and self._invocation.hydra.sweeper.get("resume"))
 
-    def _in_our_file(self, key: str) -> Any:
+    def find_our_value(self, key: str) -> Any:
         """Return a setting as it is written in our file of the innermost option that holds it."""
         names = key.split(".")
         for depth in reversed(range(1, len(names))):

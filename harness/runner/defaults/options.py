@@ -1,5 +1,7 @@
 """Lets the algorithm and the problem replace defaults, so that any two options train together."""
 
+from pathlib import Path
+
 from harness.problems.hints import get_hints
 from harness.runner.defaults.keys import replace_setting_
 from harness.runner.setup import Setup
@@ -12,10 +14,10 @@ TEST_PATH = "problem.test_path"
 
 def drop_foreign_test_file_(defaults: Defaults, setup: Setup) -> Setup:
     """Leave out the test file of one of our presets, if the run does not train on that preset's training file."""
-    if not defaults.has(TEST_PATH) or defaults.has_our_value(PATH) or defaults.sweep_predates(OWN_DATA_MARK):
+    if not defaults.has(TEST_PATH) or defaults.sweep_predates(OWN_DATA_MARK):
         return setup
     test_path = defaults.config.problem.test_path
-    if test_path is None:
+    if test_path is None or Path(str(defaults.config.problem.path)).name == defaults.find_our_value(PATH):
         return setup
     return replace_setting_(defaults, setup, TEST_PATH, None, f"{test_path} belongs to another training file")
 

@@ -9,6 +9,7 @@ from composed import unchecked
     [
         ([], "a9a.t"),
         (["problem.path=a9a"], "a9a.t"),
+        (["problem.path=./a9a"], "a9a.t"),
         (["problem.path=mine.txt"], None),
         (["problem.path=mine.txt", "problem.test_path=a9a.t"], "a9a.t"),
     ],
