@@ -29,6 +29,7 @@ from harness.sampling.policies import DataPolicy, Partitioned
 from harness.settings.build import setting_names
 from harness.settings.from_environment import FromEnvironment
 from harness.settings.invocation import Invocation
+from harness.settings.resolvers import MINIBATCH
 from harness.target import Target
 
 
@@ -51,7 +52,7 @@ class Setup:
             algorithm's at their defaults.
         budget_recipe: the recipe that has given the run its epochs; None if no recipe has.
         stable_fraction: the fraction of the default learning rate that is stable on the run's data.
-        divided_totals: the totals that `${per_worker:...}` divides among the workers, by the algorithm's setting.
+        divided_totals: the totals that `${per_worker:...}` divides among the workers, by their settings.
     """
 
     algorithm: Algorithm
@@ -219,12 +220,19 @@ class Setup:
         steps = self.scaling.steps
         return find_nearest_step(steps, replace(self.work, cores=self.num_workers)) if steps else None
 
+    @property
+    def undivided_minibatch_size(self) -> int:
+        """The value that `problem.minibatch_size` has for one worker."""
+        return self.divided_totals.get(MINIBATCH, self.problem.minibatch_size)
+
     def with_workers(self, num_workers: int) -> "Setup":
         """Return the same run with another number of workers, among which `${per_worker:...}` is divided anew."""
         algorithm = self.algorithm
         if num_workers != self.num_workers:
             for key, total in self.divided_totals.items():
-                algorithm = _replace_setting(algorithm, key, max(1, total // num_workers))
+                group, _, name = key.partition(".")
+                if group == "algorithm":
+                    algorithm = _replace_setting(algorithm, name, max(1, total // num_workers))
         hardware = replace(self.hardware, num_workers=num_workers)
         return replace(self, algorithm=algorithm, hardware=hardware, has_default_workers=False)
 

@@ -12,6 +12,7 @@ from harness.settings.users_files import list_values
 from harness.settings.varied import job_folder
 
 PER_WORKER = "${per_worker:"
+MINIBATCH = "problem.minibatch_size"
 _REFERENCE = re.compile(r"\$\{(\w[\w.]*)\}")
 
 
@@ -28,13 +29,18 @@ def per_worker(total: int, *, _root_: Any) -> int:
 
 
 def find_divided_totals(config: DictConfig) -> dict[str, int]:
-    """Return the total of each setting of the algorithm that is `${per_worker:...}`, or refers to such a setting."""
+    """Return the total of each setting that is `${per_worker:...}`, or refers to such a setting.
+
+    Only the algorithm's settings count, and the problem's batch size, from which the baseline takes its own.
+    """
+    values = dict(list_values(OmegaConf.to_container(config.algorithm), "algorithm"))
+    values[MINIBATCH] = written(config, MINIBATCH)
     totals = {}
-    for name, value in list_values(OmegaConf.to_container(config.algorithm), ""):
+    for name, value in values.items():
         while reference := _REFERENCE.fullmatch(str(value)):
             value = written(config, reference[1])
         if str(value).startswith(PER_WORKER):
-            totals[name] = OmegaConf.select(config.algorithm, name) * config.hardware.num_workers
+            totals[name] = OmegaConf.select(config, name) * config.hardware.num_workers
     return totals
 
 

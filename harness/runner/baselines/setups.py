@@ -34,7 +34,7 @@ def make_baseline(setup: Setup) -> Setup:
     if setup.budget_recipe is None:
         return baseline
     batch_size = baseline.algorithm.count_batch_samples(setup.problem)
-    epochs = min(baseline.epochs, count_recipe_epochs(setup.budget_recipe, batch_size, setup.problem.minibatch_size))
+    epochs = min(baseline.epochs, count_recipe_epochs(setup.budget_recipe, batch_size, setup.undivided_minibatch_size))
     budget = replace(baseline.settings.budget, epochs=epochs)
     return replace(baseline, settings=replace(baseline.settings, budget=budget))
 
@@ -102,7 +102,7 @@ def _apply_recipe(sequential: SGD, setup: Setup) -> SGD:
         optimizer = sequential.optimizer  # with the run's weight decay
     elif type(sequential.optimizer) is not PlainSGD:
         return sequential
-    size = recipe.batch_size or setup.problem.minibatch_size
+    size = recipe.batch_size or setup.undivided_minibatch_size
     return replace(sequential, learning_rate=recipe.learning_rate, batch_size=size, optimizer=optimizer)
 
 

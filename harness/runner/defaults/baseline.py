@@ -42,7 +42,7 @@ def _choose_settings(defaults: Defaults, setup: Setup) -> dict[str, Any]:
     batch_size = algorithm.count_batch_samples(problem)
     if _is_default(defaults, BATCH, PROBLEMS_BATCH) and (is_sgd or batch_size > 1):
         has_kernel = problem.kernel is not None and setup.hardware.runs_kernels
-        batch_size = 1 if has_kernel and batch_size == 1 else problem.minibatch_size
+        batch_size = 1 if has_kernel and batch_size == 1 else setup.undivided_minibatch_size
         settings["batch_size"] = batch_size
     if is_sgd:
         settings["learning_rate"] = find_sequential_rate(defaults, setup, batch_size)

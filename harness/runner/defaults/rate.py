@@ -73,7 +73,7 @@ def find_sequential_rate(defaults: Defaults, setup: Setup, batch_size: int) -> f
     rate = problem.minibatch_learning_rate
     if recipe := find_any_recipe(setup):
         exponent = recipe.exponent if type(build_recipe_optimizer(setup)) is PlainSGD else 1.0
-        rate *= recipe.compare_steps(batch_size, problem.minibatch_size) ** exponent
+        rate *= recipe.compare_steps(batch_size, setup.undivided_minibatch_size) ** exponent
     is_kernel_baseline = setup.hardware.runs_kernels and problem.kernel is not None  # it has the rate of samples
     if not is_kernel_baseline and is_unmeasured(setup):
         rate = find_stable_rate(defaults, setup, rate, batch_size)
@@ -121,6 +121,8 @@ def _has_unsuited_number(defaults: Defaults, setup: Setup, has_recipes_optimizer
     if _is_built_in(defaults, setup) or defaults.sweep_predates(OWN_DATA_MARK):
         return False
     if has_recipes_optimizer or defaults.has(SGD_RATE) or not normalises_steps(optimizer):
+        return True
+    if defaults.is_chosen("algorithm.optimizer"):
         return True
     # The user's rate names no optimizer. A high one is probably meant for SGD, and would wreck a model under Adam.
     return setup.problem.minibatch_learning_rate < setup.algorithm.learning_rate

@@ -26,6 +26,13 @@ def test_the_baseline_is_that_of_the_same_command_with_one_worker():
     assert four.batch_size == 96
 
 
+@pytest.mark.parametrize("problem", ["problem=digits_mlp", "problem=mnist1d problem.samples=500"])
+def test_the_baseline_has_the_whole_batch_of_the_problem(problem):
+    chosen = ["algorithm=all_reduce", *problem.split(), "hardware=sim_ethernet", PROBLEMS_BATCH]
+    four = make_baseline(setup(*chosen, FOUR)).algorithm
+    assert four == make_baseline(setup(*chosen, "hardware.num_workers=1")).algorithm
+
+
 def test_any_setting_of_the_algorithm_is_divided_anew():
     divided = ["algorithm.period=${per_worker:8}", "algorithm.schedule.warmup_epochs=${per_worker:4}"]
     alone = keep_one_worker(setup("algorithm=local_sgd", *DIGITS, FOUR, *divided)).algorithm

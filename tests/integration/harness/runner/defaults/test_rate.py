@@ -60,6 +60,13 @@ def test_a_users_rate_for_sgd_does_not_reach_the_adam_of_diloco():
     assert find_rate("algorithm=diloco", *USERS, "problem.minibatch_learning_rate=0.5") == 4e-3
 
 
+def test_a_high_rate_reaches_diloco_if_the_user_has_chosen_its_optimizer():
+    assert (
+        find_rate("algorithm=diloco", *USERS, "algorithm/optimizer=adamw", "problem.minibatch_learning_rate=0.01")
+        == 0.01
+    )
+
+
 def test_a_typed_rate_stays():
     assert find_rate("algorithm=diloco", *FINE_TUNING, "algorithm.learning_rate=4e-3") == 4e-3
 
