@@ -95,7 +95,7 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
     }
     ids = dict.fromkeys(name for name, values in guessed.items() if _is_id(values[train]))
     kept = {name: values for name, values in columns.items() if name not in ids}
-    numbering = [] if problem.keep_row_numbers else _find_row_numbers(kept, first_rows)
+    numbering = [] if problem.keep_row_numbers else _find_row_numbers(kept, first_rows, num_outputs > 1)
     used = [values[rows] for name, values in kept.items() if name not in numbering]
     if not used:
         raise UserError(f"{files[0]} has no columns to predict {problem.label} from: check problem.ignore and the file")
@@ -125,12 +125,15 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
     return Encoded(train_set, test_set, num_outputs, scale, notices, choices, mean, users.names, all_users, numbering)
 
 
-def _find_row_numbers(columns: dict[str, np.ndarray], first_rows: int) -> list[str]:
+def _find_row_numbers(columns: dict[str, np.ndarray], first_rows: int, has_classes: bool) -> list[str]:
     """Return the columns that number the rows of the training file, unless they are all that a model could learn from.
 
-    Many files are sorted by their label, which the number of a row then gives away.
+    Many files are sorted by their label, which the number of a row then gives away. In a regression, a column such as
+    `day` counts the rows too, so there only an id's name decides.
     """
     names = [name for name, values in columns.items() if _numbers_rows(name, values[:first_rows])]
+    if not has_classes:
+        names = [name for name in names if _ID_NAME.search(name)]
     return names if len(names) < len(columns) else []
 
 

@@ -297,6 +297,12 @@ def test_a_column_that_numbers_the_rows_is_left_out_with_a_note(table, name, cel
     assert table(text, keep_row_numbers=True).train[0].shape[1] > 1
 
 
+@pytest.mark.parametrize(("name", "num_features"), [("day", 2), ("Id", 1)])
+def test_a_regression_keeps_a_counting_column_unless_it_is_named_as_an_id(table, name, num_features):
+    text = text_of([[name, "x", "kind"], *([i, i % 7, i + 0.5] for i in range(40))])
+    assert table(text).train[0].shape[1] == num_features
+
+
 def test_row_numbers_stay_if_there_is_no_other_column(table):
     assert table(text_of([["step", "kind"], *([i, i // 20] for i in range(40))])).train[0].shape[1] == 1
 
