@@ -130,7 +130,7 @@ class StreamingDiLoCo(OuterAlgorithm):
             period=self.period,
             startup_steps=startup_steps,
             parts={"fragments": count},
-            first_average=self.period // count,
+            first_average=self.period,  # of the last fragment
         )
 
 

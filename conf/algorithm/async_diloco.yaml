@@ -7,7 +7,7 @@ defaults:
   - _self_
 
 _target_: algorithms.async_diloco.AsyncDiLoCo
-learning_rate: 4.0e-3  # learning rate of the inner optimizer on the built-in problems; others give their own
+learning_rate: 4.0e-3  # learning rate of the inner optimizer on the built-in problems; with your model or data, the problem's rate replaces it
 batch_size: ${problem.minibatch_size}  # samples per worker and step
 period: 16  # local steps of a replica between two exchanges with the server
 outer_learning_rate: 0.7  # learning rate of the server

@@ -5,4 +5,4 @@ defaults:
   - override optimizer: sign
   - _self_
 
-learning_rate: 1.0e-2  # the distance that every weight moves in a step, on the built-in problems; others give their own
+learning_rate: 1.0e-2  # the distance that every weight moves in a step, on the built-in problems; with your model or data, the problem's rate replaces it

@@ -9,11 +9,11 @@ defaults:
   - _self_
 
 _target_: algorithms.local_sgd.LocalSGD
-learning_rate: 4.0e-3  # learning rate of the inner optimizer on the built-in problems; others give their own
+learning_rate: 4.0e-3  # learning rate of the inner optimizer on the built-in problems; with your model or data, the problem's rate replaces it
 batch_size: ${problem.minibatch_size}  # samples per worker and step
 period: 16  # local steps between two synchronizations; 500 in the paper
 growth: 0  # steps by which each period is longer than the one before
-all_reduce_epochs: 0.0  # initial epochs in which workers average after every step
+all_reduce_epochs: 0.0  # initial epochs in which workers average their weights after every step
 group_size: 1  # workers with neighbouring ranks that average among themselves; 1 for no groups
 group_rounds: 4  # every n-th average is over all workers; the others are within groups
 outer_learning_rate: 0.7  # learning rate of the outer optimizer (section 3)

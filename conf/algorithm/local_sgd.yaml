@@ -13,7 +13,7 @@ learning_rate: ${problem.minibatch_learning_rate}  # learning rate of the local 
 batch_size: ${problem.minibatch_size}  # samples per worker and step
 period: 8  # local steps between two averages
 growth: 0  # steps by which each period is longer than the one before
-all_reduce_epochs: 0.0  # initial epochs in which workers average after every step: post-local SGD (Lin et al., 2020)
+all_reduce_epochs: 0.0  # initial epochs in which workers average their weights after every step: post-local SGD (Lin et al., 2020)
 group_size: 1  # workers with neighbouring ranks that average among themselves; 1 for no groups
 group_rounds: 4  # every n-th average is over all workers; the others are within groups
 outer_learning_rate: 1.0  # learning rate of the outer optimizer; 1 with plain SGD as `outer` averages the models

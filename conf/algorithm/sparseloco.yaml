@@ -5,6 +5,6 @@ defaults:
   - override optimizer@outer: sgd
   - _self_
 
-learning_rate: 1.0e-2  # learning rate of the inner optimizer on the built-in problems; others give their own
+learning_rate: 1.0e-2  # learning rate of the inner optimizer on the built-in problems; with your model or data, the problem's rate replaces it
 period: 15  # local steps between two synchronizations
 outer_learning_rate: 1.0  # learning rate of the outer optimizer

@@ -8,7 +8,7 @@ defaults:
   - _self_
 
 _target_: algorithms.streaming_diloco.StreamingDiLoCo
-learning_rate: 4.0e-3  # learning rate of the inner optimizer on the built-in problems; others give their own
+learning_rate: 4.0e-3  # learning rate of the inner optimizer on the built-in problems; with your model or data, the problem's rate replaces it
 batch_size: ${problem.minibatch_size}  # samples per worker and step
 period: 16  # local steps between two synchronizations of a fragment; 30 or 100 in the paper
 fragments: 2  # number of fragments, each of whole blocks; the paper has one for every 3 blocks

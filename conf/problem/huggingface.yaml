@@ -29,7 +29,7 @@ lora_rank: 0  # above 0, freeze the model and train LoRA adapters of this rank (
 lora_alpha: 16.0  # the output of an adapter is multiplied by lora_alpha / lora_rank
 lora_dropout: 0.0  # dropout probability of an adapter's input
 lora_modules: []  # the layers that get adapters, such as [q_proj,v_proj]; empty for peft's choice for the model
-fake: false  # predict steps on simulated GPUs without weights; local data are read only to count an epoch, which without data has max_samples or 65,536 samples
+fake: false  # predict steps on simulated GPUs, without weights. Local data are read only to count the samples of an epoch
 loss_chunk_tokens: null  # compute logits and their loss for this many tokens at a time, such as 1024; null for all at once
 float32_logits: true  # the loss converts logits of 16 bits to float32; false saves that memory, and rounds more
 dtype: float32  # dtype of weights and activations; or bfloat16, float64

@@ -1,11 +1,12 @@
 """Chooses a target for a table whose runs have none, so that they are ranked by what they learn in a given time.
 
-The target is the worst final loss in the better half of the rows, which are at least two. So one poor row cannot make
-it trivial, and the winner has a rival that reaches it too. A row counts with its worst seed. Rows that differ only in
-their hardware count once, so that a second network or a twin does not move the target.
+The target is the worst final loss of the best rows. These are the better half, and at least two. So one poor row cannot
+make the target trivial, and the winner has a rival that reaches it too. A row also joins them if it ends below the loss
+that the last of them had halfway. Otherwise a fast row that learns almost as much would just miss the target.
 
-A row has no say if its loss has hardly fallen, if it has too few evaluations, or if it cannot win. If no row is left,
-the table is ranked by throughput.
+A row counts with its worst seed. Rows that differ only in their machine or network count once, so that a twin does not
+move the target. A row does not count if its loss has hardly fallen, if it has too few evaluations, or if it cannot win.
+If no row is left, the table is ranked by throughput.
 """
 
 import math
@@ -21,7 +22,7 @@ from harness.target import LOSS, Target
 from harness.terminal.caveats import has_invalid_time
 
 LEAST_FALL = 0.01  # a loss has hardly fallen if it has lost no more than this fraction of its initial value
-FEWEST_EVALUATIONS = 4  # a curve needs so many evaluations after that of the initial model
+FEWEST_EVALUATIONS = 4  # a curve needs this number of evaluations after that of the initial model
 DIGITS = 4  # the target is rounded up to the digits that are printed, so that `--target` can repeat it
 ALIKE = 0.01  # runs learn alike if their final losses differ by at most this fraction of their change
 ROUNDING = 1e-6  # or by at most this fraction of themselves, which the rounding of float32 explains
@@ -71,15 +72,15 @@ def _find_obstacle(runs: Sequence[Run], rows: Sequence[Cell]) -> str:
 
 
 def _choose_level(rows: Sequence[Cell]) -> float:
-    """Return the worst final loss in the better half of some rows, rounded up."""
-    loss_by_training: dict[frozenset[str], float] = {}
-    for row in rows:
-        training = frozenset(run.settings_id for run in row.runs)
-        loss = _find_final_loss(row)
-        loss_by_training[training] = max(loss, loss_by_training.get(training, loss))
-    losses = sorted(loss_by_training.values())
-    better_half = losses[: max(2, math.ceil(len(losses) / 2))]
-    return float(Context(prec=DIGITS, rounding=ROUND_CEILING).create_decimal(repr(better_half[-1])))
+    """Return the worst final loss of the best rows, rounded up."""
+    row_by_training: dict[frozenset[str], Cell] = {}
+    for row in sorted(rows, key=_find_final_loss):
+        row_by_training[frozenset(run.settings_id for run in row.runs)] = row
+    ordered = sorted(row_by_training.values(), key=_find_final_loss)
+    better_half = ordered[: max(2, len(ordered) // 2)]
+    limit = _find_halfway_loss(better_half[-1])
+    level = max(loss for loss in map(_find_final_loss, rows) if loss <= limit)
+    return float(Context(prec=DIGITS, rounding=ROUND_CEILING).create_decimal(repr(level)))
 
 
 def _describe_level(target: Target, counted: Sequence[Cell], num_rows: int) -> str:
@@ -116,6 +117,16 @@ def _has_learned(row: Cell) -> bool:
 def _find_final_loss(row: Cell) -> float:
     """Return the final loss of a row's worst seed."""
     return max(_list_losses(run)[-1] for run in row.runs)
+
+
+def _find_halfway_loss(row: Cell) -> float:
+    """Return the highest loss in the second half of a row's runs."""
+    losses = []
+    for run in row.runs:
+        curve = [evaluation for evaluation in run.evaluations if LOSS in evaluation]
+        half = curve[-1]["progress/sample"] / 2
+        losses += [evaluation[LOSS] for evaluation in curve if evaluation["progress/sample"] >= half]
+    return max(losses)
 
 
 def _list_losses(run: Run) -> list[float]:

@@ -317,4 +317,6 @@ def _order_line(line: Line) -> tuple:
         return missed, math.inf
     if line.cell.first_run.target.rises:
         return missed, -line.missed_loss
+    if line.had_no_target:  # as in a sweep over workers, all rows under one condition may miss the table's target
+        return missed, float(f"{line.missed_loss:.3g}"), line.missed_s or math.inf
     return missed, line.missed_loss

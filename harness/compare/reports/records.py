@@ -4,6 +4,7 @@ Keys that do not apply are absent. The suffixes `_low` and `_high` mark the ends
 speedups of one seed, of the interval from its noise. A row has:
 
     problem, algorithm, num_workers, target   which row it is
+    target_reason                             why a table without a target has chosen this one, or none
     option.algorithm, .hardware, .problem     their names without settings, as on W&B; of twins, those of the real one
     global_batch                              the samples of one optimizer step
     algorithm.*, hardware.*, data, ...        the settings that were varied, and the defaults that differ between rows
@@ -219,6 +220,8 @@ def _identify_row(table: Table, row: Row) -> Record:
     }
     if table.key == TARGET:
         record["target"] = str(table.target)
+    if table.first_run.target_reason:
+        record["target_reason"] = table.first_run.target_reason
     if table.key:
         batch = global_batch(row.first_cell.first_run)
         if batch:

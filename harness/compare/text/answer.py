@@ -177,7 +177,7 @@ def _describe_lead(table: Table, kind: str) -> str:
     """Return the lead of a clock's fastest row over the next, or why it has none; "" if it is the only row."""
     contest = hold_main_contest(table, kind)
     if contest and contest.unlike_rivals:
-        return "other methods learn differently, so it is no winner"
+        return "other methods learn differently, so throughput names no winner"
     won = winner(table, kind)
     if won:
         return lead_phrase(won)

@@ -42,6 +42,7 @@ def test_a_faster_epoch_that_learns_less_does_not_win_in_any_output(tmp_path, ca
     assert "ddp is the fastest" in conclusion
     assert table["algorithm"].tolist() == ["ddp", "diloco"]
     assert table["simulated_outcome"].tolist() == ["won", "lost"]
+    assert table["target_reason"][0] in title
     assert table["simulated_time_s"].tolist() == pytest.approx([2.5, 5])
     assert table["simulated_time_to_target_speedup"].tolist() == pytest.approx([8 / 2.5, 8 / 5])
     assert table["simulated_statistical_efficiency"].tolist() == pytest.approx([0.8, 0.2])
@@ -69,7 +70,8 @@ def test_a_faster_epoch_that_learns_less_does_not_win_in_any_output(tmp_path, ca
         ([2.5], "0.2", "the row's final loss"),
         ([2.5, 10, 90], "0.5", "the worst final loss of the 2 best rows"),
         ([2.5, 2.5, 2.5, 90], "0.2", "the worst final loss of the 3 best rows"),
-        ([2.5, 5, 10, 40, 90], "0.5", "the worst final loss of the 3 best rows"),
+        ([2.5, 3, 5, 10, 90], "0.3334", "the worst final loss of the 3 best rows"),
+        ([2.5, 2.5, 40, 50, 90], "0.2", "the worst final loss of the 2 best rows"),
         ([2.5, 5], "0.3334", "the worst final loss of the 2 rows"),
         ([2.5, 5000], "0.2", "the final loss of the only row that counts"),
     ],
@@ -88,6 +90,24 @@ def test_a_second_network_does_not_move_the_target_and_all_seeds_reach_it(tmp_pa
     title, _, table = read_table(tmp_path)
     assert "<= 0.5 " in title
     assert table["simulated_runs_reached"].tolist() == [2, 2, 2, 2]
+
+
+@pytest.mark.parametrize("needs", [10.05, 13])
+def test_a_fast_row_that_learns_almost_as_much_wins(tmp_path, needs):
+    add(tmp_path, "all_reduce", 3.0, 10)
+    add(tmp_path, "ddp", 3.3, 10)
+    add(tmp_path, "local_sgd", 1.0, needs)
+    title, conclusion, _ = read_table(tmp_path)
+    assert "the worst final loss of the 3 rows" in title
+    assert "local_sgd is the fastest" in conclusion
+
+
+def test_rows_that_miss_the_target_with_equal_losses_are_ordered_by_their_time(tmp_path):
+    add(tmp_path, "first", 1.0, 2.5)
+    add(tmp_path, "second", 1.1, 2.5)
+    add(tmp_path, "slow", 3.0, 40)
+    add(tmp_path, "fast", 2.0, 40.01)
+    assert read_table(tmp_path)[2]["algorithm"].tolist() == ["first", "second", "fast", "slow"]
 
 
 def test_rows_that_learn_alike_keep_the_order_of_their_throughput(tmp_path):
