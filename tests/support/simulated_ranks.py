@@ -40,6 +40,7 @@ def samples(number):
         loss_terms=LossTerms(),
         build_model=lambda device, seed: torch.nn.Linear(1, 1),
         loss=lambda model, samples: model.weight.sum(),
+        _pick_first=lambda count: torch.zeros(count, dtype=torch.int32),
     )
 
 
