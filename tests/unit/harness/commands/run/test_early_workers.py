@@ -3,7 +3,7 @@
 import re
 import resource
 import signal
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -32,7 +32,6 @@ def events(monkeypatch):
     monkeypatch.setattr(Invocation, "current", lambda: SimpleNamespace(has_own_directory=True, is_job=False))
     monkeypatch.setattr(job_server, "start_job_server", calls.append)
     monkeypatch.setattr(job_server, "wait_for_job_server", lambda: calls.append("wait"))
-    monkeypatch.setattr(early_workers, "set_server_aside", nullcontext)
     return calls
 
 
