@@ -8,6 +8,7 @@ import textwrap
 import pytest
 from commands import command, module
 from composed import setup
+from extras import needs
 from pages import ROOT, arguments, page, shown, write_study
 
 from harness.settings.composing import composed
@@ -18,6 +19,7 @@ COMPOSING = f"{ALGORITHMS}#Write an outer algorithm"
 STREAMS, TUNE = "docs/guides/data.md#Streams", "docs/guides/tune.md"
 HOGWILD = "docs/guides/hogwild.md"
 NUMA = "docs/guides/numa.md"
+HUGGING_FACE = "docs/guides/huggingface.md"
 
 
 def test_a_result_follows_each_block_of_at_most_two_commands():
@@ -233,3 +235,31 @@ def test_the_guides_own_script_runs(tmp_path, guide, line):
     outcome = module("harness.commands.launch", "tracking=none", *words)
     assert outcome.returncode == 0, outcome.stderr
     assert " a step (median" in outcome.stderr
+
+
+@needs("peft")
+@pytest.mark.slow
+def test_the_commands_for_fine_tuning_end_with_a_winner_and_the_time_of_an_epoch(tmp_path):
+    """The guide's tiny model stands in for the pretrained one, which would be downloaded."""
+    write_study(HUGGING_FACE, tmp_path)
+    (named_text,) = re.findall(r"\{path: (\S+),", page(HUGGING_FACE))
+    assert (ROOT / named_text).is_file()
+    text = tmp_path / "my_study/book.txt"
+    text.write_text(text.read_text() * 200)
+    tiny = [f"problem.model={tmp_path}/my_study/config.json", "problem.pretrained=false", "problem.tokenizer=bytes"]
+    tiny += [f"problem.path={text}", "tracking=files"]
+    *trainings, prediction = shown(f"{HUGGING_FACE}#Fine-tune a pretrained model")
+    assert len(trainings) == 2
+    for line in trainings:
+        faster = "problem.minibatch_learning_rate=0.01"
+        outcome = command(*arguments(line, tmp_path), *tiny, faster, runs_dir=tmp_path / "trained")
+        assert outcome.returncode == 0, outcome.stderr
+        assert "time until train/loss <=" in outcome.stdout
+        assert "conclusion: On sim_gpu_ethernet" in outcome.stdout
+    outcome = command(*arguments(prediction, tmp_path), *tiny, runs_dir=tmp_path / "predicted")
+    assert outcome.returncode == 0, outcome.stderr
+    assert re.search(r"virtual m?s an epoch", outcome.stdout)
+    (path,) = tmp_path.glob("predicted/**/summary.json")
+    summary = json.loads(path.read_text())
+    num_tokens = 32 * summary["perf/time_per_epoch_s"] * summary["perf/samples_per_s"]
+    assert num_tokens == pytest.approx(0.9 * text.stat().st_size, abs=64)  # a tenth is held out, in whole samples
