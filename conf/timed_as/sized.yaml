@@ -1,4 +1,4 @@
 # @package _global_
-# Train the chosen problem with the times and bytes of a model of timed_as.parameters, whose step takes measured.step_s
+# Train with the times and bytes of a model of timed_as.parameters, whose step takes measured.step_s
 defaults:
   - /problem@timed_as: sized

@@ -1,5 +1,5 @@
 # @package _global_
-# Train the chosen problem with the step times, bytes and memory of problem=transformer_8b
+# Train with the step times, bytes and memory of problem=transformer_8b
 defaults:
   - /problem@timed_as: transformer_8b
 

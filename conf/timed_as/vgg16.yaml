@@ -1,5 +1,5 @@
 # @package _global_
-# Train the chosen problem with the step times, bytes and memory of problem=vgg16
+# Train with the step times, bytes and memory of problem=vgg16
 defaults:
   - /problem@timed_as: vgg16
 
