@@ -1,6 +1,6 @@
 # Weights & Biases in addition to the run's own files; offline unless WANDB_MODE=online
 _target_: harness.records.tracking.WandB
-project: ${oc.env:WANDB_PROJECT,twinclock}  # W&B project; that of `wandb init` replaces twinclock
+project: ${oc.env:WANDB_PROJECT,twinclock}  # W&B project; unless you name one, that of `wandb init` is used
 entity: ${oc.env:WANDB_ENTITY,null}  # W&B user or team; null for your default one
 mode: ${oc.env:WANDB_MODE,offline}  # offline, online or disabled
 directory: ${oc.env:WANDB_DIR,${runs_dir}}  # W&B's own files go to <directory>/wandb, the same for all runs

@@ -4,6 +4,7 @@ Each process makes the user's dataset itself. It reads the same few samples with
 each tensor to a weighted sum. Unlike hashes, such sums can be compared between processors that round differently.
 """
 
+import random
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -15,7 +16,6 @@ from harness.environment.wandb_calls.routing import EARLY, send_calls_to
 from harness.errors import guard_optional_check
 from harness.problems.base import Problem
 from harness.problems.dry_runs import cached_on_problem, get_dry_run_results
-from harness.problems.evaluation.classes import subset
 from harness.state.random_streams import forked_generators
 
 MANIFEST_KEY = "quick_sample_sketch"  # release 0.14 wrote "sample_sketch", for other samples and for slow datasets too
@@ -90,6 +90,7 @@ def do_sketches_differ(expected: Sketch, actual: Sketch) -> bool:
 def _sketch_samples(problem: Problem, num_samples: int) -> Sketch:
     with guard_optional_check(), forked_generators(0), send_calls_to(EARLY):  # a caller may even have no data
         if problem.has_rows:
-            return sketch_tensors(problem.gather(subset(num_samples, SKETCHED_SAMPLES, seed=0).int()))
+            samples = random.Random(0).sample(range(num_samples), min(num_samples, SKETCHED_SAMPLES))
+            return sketch_tensors(problem.gather(torch.tensor(sorted(samples), dtype=torch.int32)))
         return sketch_tensors(tree_leaves([getattr(problem, name) for name in problem.loss_reads]))
     return []

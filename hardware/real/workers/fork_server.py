@@ -21,6 +21,7 @@ from typing import Any
 
 from hardware.real.workers.early_server import take_early_server
 from harness.environment.hash_seed import get_seed_environment
+from harness.environment.patching import patch
 from harness.environment.system import is_linux
 from harness.errors import UserError, WorkerFailed
 from twinclock_imports.users_modules import is_ours
@@ -102,12 +103,10 @@ def _use_our_server() -> Iterator[None]:
     start_method = multiprocessing.get_start_method(allow_none=True)
     if start_method not in (None, *multiprocessing.get_all_start_methods()):
         multiprocessing.set_start_method("spawn", force=True)  # a worker would inherit joblib's "loky", and lacks it
-    connect = forkserver.connect_to_new_process
-    forkserver.connect_to_new_process = SERVER.connect_to_new_process  # there is no public way to name a server
     try:
-        yield
+        with patch(forkserver, "connect_to_new_process", SERVER.connect_to_new_process):  # no argument names a server
+            yield
     finally:
-        forkserver.connect_to_new_process = connect
         multiprocessing.set_start_method(start_method, force=True)
 
 

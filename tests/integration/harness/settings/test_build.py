@@ -65,6 +65,8 @@ def assert_names_every_field(part, name):
         named.add("first_server")  # the run sets it
     if name == "faults/availability" and cls.__name__ == "Trace":
         named.add("names_users")  # a trace of workers has ranks
+    if cls.__name__ == "WandB":
+        named.add("is_project_typed")  # the run sets it
     rare = {"recipe", "training_hints"}  # few problems have these
     if issubclass(cls, Recipe):
         rare = {"optimizer_settings", "warmup_epochs", "largest_batch"}
