@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+from harness.data_files.unpacking import SUFFIXES
 from harness.problems.hints import get_hints
 from harness.runner.defaults.keys import replace_setting_
 from harness.runner.setup import Setup
@@ -17,7 +18,11 @@ def drop_foreign_test_file_(defaults: Defaults, setup: Setup) -> Setup:
     if not defaults.has(TEST_PATH) or defaults.sweep_predates(OWN_DATA_MARK):
         return setup
     test_path = defaults.config.problem.test_path
-    if test_path is None or Path(str(defaults.config.problem.path)).name == defaults.find_our_value(PATH):
+    if test_path is None:
+        return setup
+    file = Path(str(defaults.config.problem.path))
+    name = file.stem if file.suffix in SUFFIXES else file.name
+    if name == defaults.find_our_value(PATH):
         return setup
     return replace_setting_(defaults, setup, TEST_PATH, None, f"{test_path} belongs to another training file")
 
