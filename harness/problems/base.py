@@ -286,7 +286,7 @@ class Problem(Component, ABC):
 
     @property
     def _inert_settings(self) -> tuple[str, ...]:
-        """The names of the settings by `reading_option` that have no effect on this problem's files."""
+        """The names of the settings that `reading_option` declares, and that have no effect on this problem's files."""
         return ()
 
     @property

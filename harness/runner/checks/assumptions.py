@@ -9,8 +9,8 @@
 | all processes have the same data (`harness/state/seeded_imports.py`) | `sample_sketch.py` |
 | the caller of `result.model` has them too, if they load quickly | `sample_sketch.py` |
 
-The tests miss an attribute that changes only later in the training, unless it is a number in the model. If a loss
-begins to penalize a global model only later, the run fails at its end, and any other late use of that model is missed.
+The tests miss an attribute that changes only later in the training. If a loss begins to penalize a global model only
+later, the run fails at its end, and any other late use of that model is missed.
 """
 
 from harness.errors import UserError

@@ -35,7 +35,8 @@ def check_checkpoint_settings(setup: Setup) -> list[str]:
     if not unsaved:
         return []
     fix = "if later steps depend on that, give the module the methods get_extra_state and set_extra_state"
-    return [f"training changes {unsaved}, which checkpoints do not save, so a resume starts it anew: {fix}"]
+    cause = f"training changes {unsaved}, which checkpoints do not save, so a resumed run begins with the initial value"
+    return [f"{cause}: {fix}"]
 
 
 def refuse_checkpoints(setup: Setup, reason: str) -> None:

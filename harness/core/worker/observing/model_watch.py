@@ -143,8 +143,15 @@ class ModelWatch:
         workers = program.workers(self._place.num_workers)
         epochs = program.budget_samples / program.problem.num_samples
         program.algorithm.check_again(program.problem, workers, epochs, buffers, counted)
-        names = [".".join(filter(None, ("model", path, name))) for path, name in counted if name != "training"]
-        if names and any(axis.name == "tensor" and axis.size > 1 for axis in program.preflight.axes):
-            cause = f"training changes {min(names)}, but only the first steps were checked against the tensor_plan"
-            fix = "if the model takes another path later, compare the loss with that of algorithm=sgd"
-            self._place.measures[f"{PLAN_WARNING}{self._place.rank}"] = Conclusion(f"{cause}: {fix}")
+        if any(axis.name == "tensor" and axis.size > 1 for axis in program.preflight.axes):
+            self._warn_about_tensor_plan(counted)
+
+    def _warn_about_tensor_plan(self, counted: Counters) -> None:
+        """Warn if the model counts its steps, since it may then take a path in train mode that no check has seen."""
+        for path, name in sorted(counted):
+            if name != "training":
+                counter = f"model.{path}.{name}" if path else f"model.{name}"
+                cause = f"training changes {counter}, but only the first steps were checked against the tensor_plan"
+                fix = "if the model takes another path later, compare the loss with that of algorithm=sgd"
+                self._place.measures[f"{PLAN_WARNING}{self._place.rank}"] = Conclusion(f"{cause}: {fix}")
+                return

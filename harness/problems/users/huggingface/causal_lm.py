@@ -296,7 +296,8 @@ class CausalLM(NextToken):
         if not (self.path or self.dataset):
             return _Epoch(self.max_samples or FAKE_SAMPLES)
         if self.streaming:
-            if stated := self.epoch_samples or self.max_samples:
+            stated = self.epoch_samples or self.max_samples
+            if stated:
                 return _Epoch(stated)
             return _Epoch(FAKE_SAMPLES, "the stream has no length: set problem.epoch_samples")
         if self.dataset and not glob.glob(os.path.expanduser(self.dataset)):

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 _MOST_CLASSES = 20  # an integer label with more distinct values is a regression target
 _MOST_CATEGORIES = 1000
 _RARE = 0.01  # the fraction of test rows that may have rare classes which the training file lacks
-_DISTINCT = 0.95  # the fraction of rows that need a row number of their own; the others may lack or repeat one
+_DISTINCT = 0.95  # at least this fraction of the rows must have different numbers; the rest may lack or repeat one
 _ID_NAME = re.compile(r"(^|[\W_])(?i:id)$|[a-z]I[dD]$|^(?i:index|idx|row)$")  # such as customer_id and PassengerId
 
 
