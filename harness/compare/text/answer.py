@@ -24,7 +24,7 @@ from harness.compare.text.sentences import (
     lead_phrase,
     name_marks,
 )
-from harness.compare.text.simulator import judge_simulator, list_true_twins
+from harness.compare.text.simulator import judge_simulator, list_true_twins, suggest_calibration
 from harness.compare.text.standings import describe_stopped_baseline
 from harness.compare.verdict.contests import KINDS, hold_main_contest, list_map_contests
 from harness.compare.verdict.decisions import Winner, find_faster_baseline, winner
@@ -63,7 +63,7 @@ def summarize(table: Table) -> Iterator[tuple[str, str]]:
         for kind in KINDS:
             yield from _name_fastest(table, kind)
         if list_true_twins(table):
-            yield "simulator", judge_simulator(table)
+            yield "simulator", judge_simulator(table) + suggest_calibration(table)
     across_tables = conclude_family(table)
     if across_tables:
         yield "all tables", across_tables

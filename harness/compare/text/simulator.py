@@ -11,7 +11,9 @@ from harness.compare.ranking.rows import Row, Table
 from harness.compare.text.partners import name_algorithm
 from harness.compare.verdict.decisions import Choice, choices
 from harness.records.accuracy import signed
+from harness.terminal.commands import typed
 
+FAR = 0.1  # most twins have a smaller error if the calibration is sound
 _ONE_WORKER = "a twin with one worker only repeats the time that it has measured, so compare runs with more workers"
 _BAD_MEASUREMENT = "a twin could not measure this machine reliably, so read its warning and repeat that run"
 
@@ -43,16 +45,36 @@ def describe_order(table: Table) -> str:
 
 def describe_typical_error(table: Table) -> str:
     """Return how far the twins' speedups are off, or else their times, or why that is unknown."""
-    twins = list_true_twins(table)
-    errors = list_speedup_errors(table)
-    quantity = SPEEDUP_NAMES[table.checked_speedup] if errors else "time"
-    errors = errors or list(filter(None, (row.error or row.errors.get("time_per_epoch") for row in twins)))
+    errors = _list_main_errors(table, list_true_twins(table))
+    quantity = SPEEDUP_NAMES[table.checked_speedup] if list_speedup_errors(table) else "time"
     if not errors:
         return f"The simulator is {_describe_accuracy(table)}"
     if len(errors) == 1:
-        return f"The simulated {quantity} is off by {signed(errors[0].signed)}"
+        return f"The simulated {quantity} is off by {signed(errors[0].signed)}{suggest_calibration(table)}"
     typical = signed(median(abs(error.signed) for error in errors)).removeprefix("+")
-    return f"The simulated {quantity}s are off by {typical} in the median"
+    return f"The simulated {quantity}s are off by {typical} in the median{suggest_calibration(table)}"
+
+
+def suggest_calibration(table: Table) -> str:
+    """Return a clause with the command that calibrates again, if at least half of the twins are far off; else "".
+
+    Only twins that have timed their step count, since the others do not use the calibration that this command stores.
+    """
+    twins = [row for row in list_true_twins(table) if row.last_cell.values("measured/step_s")]
+    errors = _list_main_errors(table, twins)
+    num_far = sum(abs(error.signed) > FAR and not error.is_within_noise for error in errors)
+    if not errors or 2 * num_far < len(errors):
+        return ""
+    return f": run `{typed('calibrate')}` on that machine while it is idle, and start a new sweep"
+
+
+def _list_main_errors(table: Table, twins: Sequence[Row]) -> list[Error]:
+    """Return the errors of some twins in their speedups, or in their times if the table has no error of a speedup."""
+    if list_speedup_errors(table):
+        errors = [row.errors.get(table.checked_speedup) for row in twins]
+    else:
+        errors = [row.error or row.errors.get("time_per_epoch") for row in twins]
+    return list(filter(None, errors))
 
 
 def list_true_twins(table: Table) -> list[Row]:

@@ -10,7 +10,10 @@ import twinclock
 from harness.compare.ranking.rows import tables
 from harness.compare.reading.runs import read_runs
 from harness.compare.reports.footnotes import _describe_simulation
+from harness.compare.text.answer import summarize
+from harness.compare.text.conclusion import conclude
 from harness.compare.text.simulator import judge_simulator
+from harness.terminal.commands import typed
 
 
 def write_twins(folder, needs=4, **real_baseline):
@@ -58,3 +61,33 @@ def test_a_twin_without_an_error_is_told_its_own_reason(mark, reason, tmp_path):
     write_run(tmp_path / "twin", "simulated", perf__time_per_epoch_s=1.0, **mark)
     verdict = judge_simulator(read_table(tmp_path))
     assert verdict.startswith("not checked") and reason in verdict and ";" not in verdict
+
+
+@pytest.mark.parametrize(
+    ("ratios", "step_s", "real_s", "is_named"),
+    [
+        ([1.14], 0.01, [1.0], True),
+        ([1.14, 0.8, 1.02], 0.01, [1.0], True),
+        ([1.04, 0.6, 1.02], 0.01, [1.0], False),
+        ([1.14], None, [1.0], False),
+        ([1.14], 0.01, [0.7, 1.0, 1.4], False),
+    ],
+    ids=["one twin", "most twins", "one outlier", "no stored calibration", "noisy real runs"],
+)
+def test_twins_that_are_far_off_get_the_command_that_calibrates(ratios, step_s, real_s, is_named, tmp_path):
+    for number, ratio in enumerate(ratios):
+        for seed, epoch_s in enumerate(real_s):
+            common = {"algorithm": f"method{number}", "seed": seed}
+            write_run(tmp_path / f"real {number} {seed}", perf__time_per_epoch_s=epoch_s, **common)
+            twin = {"perf__time_per_epoch_s": ratio, "measured__step_s": step_s}
+            write_run(tmp_path / f"twin {number} {seed}", "simulated", **twin, **common)
+    summary = " ".join(sentence for _, sentence in summarize(read_table(tmp_path)))
+    assert summary.count(f"`{typed('calibrate')}`") == is_named
+
+
+def test_a_conclusion_names_the_calibration_after_the_error_of_the_speedup(tmp_path):
+    for kind, baseline_s in (("real", 1.0), ("simulated", 0.8)):
+        marks = {"measured__step_s": 0.01} if kind == "simulated" else {}
+        baseline = write_baseline(tmp_path, "sgd", curve(4, epoch_s=baseline_s), kind=kind, **marks)
+        write_trained(tmp_path / kind, "ddp", curve(4, epoch_s=0.5), baseline, kind=kind, **marks)
+    assert f"speedup is off by -20%: run `{typed('calibrate')}`" in conclude(read_table(tmp_path))
