@@ -48,9 +48,10 @@ def forked_torchrun(ranks, script, *arguments, **how):
 
 
 def python(*arguments, timeout_s=PATIENCE_S, cwd=None, **environment):
-    """Return the finished process of `python *arguments`, with its output as text."""
+    """Return the finished process of `python *arguments`, with its output as text. A variable with None is unset."""
     clean = {key: value for key, value in os.environ.items() if not key.startswith(("WANDB", "HYDRA", "TWINCLOCK"))}
     environment = {**clean, "COLUMNS": "160", "TWINCLOCK_CALIBRATION": CALIBRATION, **environment}
+    environment = {name: value for name, value in environment.items() if value is not None}
     with tempfile.TemporaryFile("w+") as out, tempfile.TemporaryFile("w+") as err:
         with Python(arguments, stdout=out, stderr=err, cwd=cwd, env=environment) as process:
             status = process.poll(timeout_s)

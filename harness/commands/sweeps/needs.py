@@ -65,10 +65,10 @@ def check_named_calibration(config: DictConfig) -> None:
 def must_run_alone(setup: Setup) -> bool:
     """Return whether no other job may run beside a job.
 
-    Real runs and twins of this machine measure its cores. A run with checkpoints needs its own handlers of signals.
+    Real runs measure this machine's cores. A run with checkpoints needs its own handlers of signals.
     """
     hardware = setup.hardware
-    if not isinstance(hardware, Simulated) or measures_cores(setup) or setup.settings.checkpoint.is_on:
+    if not isinstance(hardware, Simulated) or setup.settings.checkpoint.is_on:
         return True
     return hardware.values_on != 1 or not all(isinstance(device, Roofline | Fixed) for device in hardware.devices)
 

@@ -54,6 +54,7 @@ class Job:
         avoids_devices: whether the job leaves the sweep's process if that sees the GPUs.
         training: what the job may share with others; None if it always trains by itself.
         needs: what the job needs of Slurm.
+        measures_cores: whether it is a real run, or a twin that times its step.
     """
 
     number: int
@@ -66,6 +67,7 @@ class Job:
     avoids_devices: bool = False
     training: Training | None = None
     needs: Needs = field(default_factory=Needs)
+    measures_cores: bool = False
 
     def for_launcher(self) -> list[str]:
         """Return the job's overrides with its folder and number, since launchers number their jobs anew."""
@@ -91,6 +93,7 @@ class JobChecks:
         self.is_resumed = is_resumed
         self.folders: dict[tuple[str, ...], tuple[int, str]] = {}  # the number in its check, and the folder for that
         self.runs_alone: dict[tuple[str, ...], bool] = {}
+        self.measures_cores: dict[tuple[str, ...], bool] = {}
         self.avoids_devices: dict[tuple[str, ...], bool] = {}
         self.trainings: dict[tuple[str, ...], Training | None] = {}
         self.needs: dict[tuple[str, ...], Needs] = {}
@@ -332,6 +335,7 @@ def _check_job(checks: JobChecks, overrides: tuple[str, ...], number: int) -> Ma
             check_named_calibration(config)
             setup = build_setup(config)
             checks.runs_alone[overrides] = must_run_alone(setup)
+            checks.measures_cores[overrides] = measures_cores(setup)
             checks.avoids_devices[overrides] = not (measures_cores(setup) or needs_devices(config))
             if checks.is_resumed:
                 options = {group: config.hydra.runtime.choices.get(group) for group in GROUPS}
@@ -371,6 +375,7 @@ def _make_job(checks: JobChecks, number: int, fitted: Fitted, folder: str = "") 
     folder = folder or checks.find_folder(fitted.overrides, number) or usual
     runs_alone = checks.runs_alone.get(fitted.overrides, True)
     job = Job(number, [*fitted.overrides], folder, label(given, varies), fitted.refusal, runs_alone)
+    job = replace(job, measures_cores=checks.measures_cores.get(fitted.overrides, False))
     avoids_devices = checks.avoids_devices.get(fitted.overrides, False)
     needs = checks.needs.get(fitted.overrides, Needs())
     return replace(job, avoids_devices=avoids_devices, training=checks.trainings.get(fitted.overrides), needs=needs)

@@ -25,6 +25,7 @@ from harness.commands.sweeps.saved import HYDRA_FILE, SavedJob, SavedSweep
 from harness.commands.sweeps.side_by_side import LaunchJob, run_side_by_side
 from harness.commands.sweeps.slurm_journal import settle_sweep
 from harness.commands.sweeps.tape_folder import offer_tape_folder, open_tape_folder
+from harness.commands.sweeps.twin_steps import time_twins
 from harness.errors import UserError, WorkerFailed, require
 from harness.records.record import Record
 from harness.runner.resume.lock import lock_folder
@@ -87,7 +88,7 @@ def sweep(
             Terminal().say(f"note: {note}")
         if not is_slurm(config.hydra):  # there, a job calibrates
             calibrate()
-        return _launched(config, launcher, launch_job, jobs, at_once, finished, holds_devices)
+        return _launched(config, loader, launcher, launch_job, jobs, at_once, finished, holds_devices)
 
 
 def _check_cluster(config: DictConfig, directory: Path) -> None:
@@ -143,6 +144,7 @@ def _extend(saved: SavedSweep, arguments: Sequence[str], jobs: Sequence[Job], fi
 
 def _launched(
     config: DictConfig,
+    loader: ConfigLoader,
     launcher: Launcher,
     launch_job: LaunchJob | None,
     jobs: Sequence[Job],
@@ -167,19 +169,15 @@ def _launched(
         with _continuable(directory), offer_tape_folder(directory, keys):
             SlurmSweep(config, launcher).run(jobs, left, at_once)
         return []
-    num_cores = 1
     with _continuable(directory), open_tape_folder(directory, keys):
+        cores = [] if launch_job is None else _choose_pool_cores(config, left, at_once)
+        if cores or not is_local(config.hydra):  # a launcher may run jobs side by side too
+            left = time_twins(config, loader, left)
         shared = [job for job in left if not job.runs_alone]
-        cores = choose_cores(config, len(shared))[:at_once]
-        if launch_job is not None and len(cores) > 1:
-            if file := find_overwritten_file():
-                fix = 'open it with "a" to let them run side by side'
-                Terminal().say(f'note: jobs run in turn, since your code keeps {file} open with the mode "w": {fix}')
-            else:
-                num_cores = len(cores)
-                order = shared_training.order_jobs([job.number for job in shared], keys, num_cores)
-                returned += run_side_by_side(config, launch_job, shared, cores, order)
-                left = [job for job in left if job.runs_alone]
+        if launch_job is not None and cores and shared:
+            order = shared_training.order_jobs([job.number for job in shared], keys, len(cores))
+            returned += run_side_by_side(config, launch_job, shared, cores, order)
+            left = [job for job in left if job.runs_alone]
         apart = [job for job in left if job.avoids_devices]
         if launch_job is not None and apart and holds_devices and not find_overwritten_file():
             returned += run_side_by_side(config, launch_job, apart, [choose_one_core()])
@@ -189,12 +187,24 @@ def _launched(
                 some, left = left[:at_once], left[at_once:] if at_once else []
                 returned += launcher.launch([job.for_launcher() for job in some], initial_job_idx=some[0].number)
     if train_once == "auto":
-        note = shared_training.suggest_setting(directory, trainings, num_cores)
+        note = shared_training.suggest_setting(directory, trainings, len(cores) or 1)
         if note:
             Terminal().say(f"note: {note}")
     for each in returned:
         _ = each.return_value  # raises the job's error, if the user asked for tracebacks
     return returned
+
+
+def _choose_pool_cores(config: DictConfig, jobs: Sequence[Job], at_once: int | None) -> list[int]:
+    """Return the cores on which some of these jobs run side by side; none if all have to run in turn."""
+    cores = choose_cores(config, sum(not job.runs_alone for job in jobs))[:at_once]
+    if len(cores) < 2:
+        return []
+    if file := find_overwritten_file():
+        fix = 'open it with "a" to let them run side by side'
+        Terminal().say(f'note: jobs run in turn, since your code keeps {file} open with the mode "w": {fix}')
+        return []
+    return cores
 
 
 def _refuse(config: DictConfig, job: Job) -> None:

@@ -2,6 +2,7 @@
 
 The steps are timed without communication, and never in the run that is predicted. A resumed or replayed run takes them
 from its record, and a named calibration times none. The jobs of a sweep or a tuning time each step once.
+If its jobs run side by side, a sweep does that before they begin (`harness/commands/sweeps/twin_steps.py`).
 """
 
 from collections.abc import Sequence
@@ -83,6 +84,9 @@ def _time_new_steps(setups: Sequence[Setup], progress: Progress) -> list[OwnStep
 
     if any(each.algorithm.splits_model and each.problem.is_large for each in setups):
         raise UserError("each core would hold the whole of a large model")
+    shared = read_shared_steps()
+    if {setup.work for setup in setups} <= {step.work for step in shared}:  # twins side by side wait for no lock
+        return [*shared]
     with lock_calibration(progress):
         known = {each.work: each for each in read_shared_steps()}
         new = [each for each in setups if each.work not in known]
