@@ -2,9 +2,9 @@
 
 The server says which runs it has, and how many of their rows. The marker of `wandb sync`, which is deleted whenever a
 run changes, says whether they are up to date: we list in it the destinations that have got the run.
+The server may count rows minutes late, so only the next upload checks the count.
 """
 
-import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,8 +14,6 @@ from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
 
 MOST_COPIES = 20  # the most ids under which one run is sent
-COUNT_TIMEOUT_S = 30.0  # a server may need some time to count the rows that it has taken
-COUNT_POLL_S = 1.0
 
 Folders = Mapping[str, Sequence[Path]]  # the offline folders of some runs, by their ids
 Present = Mapping[str, float]  # the number of rows of each run that a server has; infinite if it does not tell
@@ -85,7 +83,6 @@ class Destination:
         """Upload folders, given with their ids on the server, whatever their markers say. Return the deleted ones."""
         if not ids:
             return set()
-        num_rows = {folder: count_rows(folder) for folder in ids}  # a run that still trains has more afterwards
         markers = [find_marker(folder) for folder in ids]
         earlier = {marker: marker.read_text("utf-8") for marker in markers if marker.exists()}
         disproved = {find_marker(folder) for folder in ids if self._has_got(folder)}
@@ -95,9 +92,7 @@ class Destination:
             for marker in earlier:
                 marker.unlink()
             with progress.phase(f"uploading to {self.entity}/{self.project}", len(ids), "runs", "") as show_count:
-                deleted = set(sync_folders(list(ids), options=options, show_count=show_count))
-                self._confirm_rows({folder: ids[folder] for folder in ids if folder not in deleted}, num_rows)
-            return deleted
+                return set(sync_folders(list(ids), options=options, show_count=show_count))
         finally:
             for marker in markers:
                 if marker.exists() and not marker.read_bytes():
@@ -105,22 +100,6 @@ class Destination:
                     self.num_sent += 1
                 elif marker in earlier and (marker.exists() or marker not in disproved):
                     marker.write_text(earlier[marker], "utf-8")
-
-    def _confirm_rows(self, ids: Mapping[Path, str], num_rows: Mapping[Path, int]) -> None:
-        """Wait until the server has the rows of some folders. Else delete their markers, and raise a RuntimeError."""
-        deadline_s = time.monotonic() + COUNT_TIMEOUT_S
-        while True:
-            present = self.find_present(list(ids.values()))
-            lacking = [folder for folder in ids if present.get(ids[folder], -1) < num_rows[folder]]
-            if not lacking:
-                return
-            if time.monotonic() >= deadline_s:
-                break
-            time.sleep(COUNT_POLL_S)
-        for folder in lacking:
-            find_marker(folder).unlink()
-        run_id = ids[lacking[0]]
-        raise RuntimeError(f"it has {present.get(run_id, 0)} of the {num_rows[lacking[0]]} rows of the run {run_id}")
 
 
 def _name_copies(run_id: str) -> list[str]:
