@@ -30,6 +30,7 @@ from harness.records.manifest import manifest
 from harness.records.metrics import Row, Summary
 from harness.records.outcome import Outcome
 from harness.records.record import Record
+from harness.records.tracking import with_destination
 from harness.settings.folders import shown
 from harness.terminal.commands import typed
 from harness.terminal.console import Terminal
@@ -118,7 +119,9 @@ def launch(
         raise KeyboardInterrupt
     if isinstance(last.failure, OutputClosed):
         raise last.failure
-    info = replace(info, folder=directory if record else None)
+    info = replace(info, folder=directory if record else None, config=with_destination(info.config))
+    if record is not None:
+        record.amend({"config": info.config})
     with setup.tracking.open(info) as tracker:  # only now: ranks are forked, and the script may use W&B itself
         tracker.log(rows)
         outcome.report(tracker, record)

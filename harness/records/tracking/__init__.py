@@ -196,6 +196,18 @@ class WandB(Tracking):
         return BaselineTracker(tracker, settings, info, started, upload)
 
 
+def with_destination(config: dict[str, Any]) -> dict[str, Any]:
+    """Return a run's configuration with the team and the project to which `wandb init` sends it, if it is online."""
+    tracking = config.get("tracking", {})
+    if tracking.get("_target_") != f"{__name__}.WandB" or MODES.get(tracking["mode"]) != "online":
+        return config
+    named = WandB(tracking["project"], tracking["entity"], "online", "")
+    used = replace(named, is_project_typed=tracking.get("is_project_typed", False))._follow_init()
+    if (used.entity, used.project) == (named.entity, named.project):
+        return config
+    return config | {"tracking": tracking | {"entity": used.entity, "project": used.project, "is_project_typed": True}}
+
+
 class _Silent(Tracker):
     hint = ""
 

@@ -105,19 +105,14 @@ def test_the_servers_count_of_rows_overrules_a_marker(tmp_path, monkeypatch):
         return []
 
     monkeypatch.setattr(wandb_destination, "sync_folders", mark)
-    monkeypatch.setattr(wandb_destination, "COUNT_POLL_S", 0)
     run_id = write_jobs(tmp_path, 1)[0]["run/id"]
     folders = list(tmp_path.glob(f"runs/wandb/offline-run-*-{run_id}"))
     mark(folders)
-    counts = [0, 7, NUM_ROWS]  # the server is slow to count
+    counts = [0, 7, NUM_ROWS]  # the server is slow to count, and is asked once for each upload
     destination = wandb_destination.Destination("server", "lab", "thesis", lambda ids: {run_id: counts.pop(0)})
-    assert not destination.send({run_id: folders}) and destination.num_sent == 1
-
-    counts += [7, 7]
-    monkeypatch.setattr(wandb_destination, "COUNT_TIMEOUT_S", 0)
-    with pytest.raises(RuntimeError, match=f"7 of the {NUM_ROWS} rows"):
-        destination.send({run_id: folders})
-    assert not find_marker(*folders).exists() and destination.num_sent == 1
+    for num_sent in (1, 2, 2):
+        assert not destination.send({run_id: folders})
+        assert destination.num_sent == num_sent and find_marker(*folders).exists()
 
 
 @pytest.mark.slow
@@ -166,6 +161,29 @@ def test_an_online_sweep_goes_once_to_the_project_of_wandb_init(tmp_path):
         assert "1 offline run to lab/thesis" in run_module(server, tmp_path, ONLINE_SWEEP), "that is the comparison"
     assert len(list_ids(server, "lab", "thesis")) == 3
     assert {asked["project"] for name, asked in server.calls if name == "UpsertBucket"} == {"thesis"}
+
+
+@pytest.mark.slow(all_cases=True)
+@pytest.mark.parametrize(
+    ("words", "project"),
+    [
+        (ONLINE_SWEEP.replace(" -m", ""), "thesis"),
+        (ONLINE_SWEEP, "twinclock"),
+        ("harness.commands.launch --nproc-per-node 1 --hardware sim_cpu script.py", "thesis"),
+    ],
+    ids=["run", "sweep", "script"],
+)
+def test_an_online_run_stays_in_the_project_of_its_wandb_init(tmp_path, words, project):
+    (tmp_path / "script.py").write_text("print('trained')")
+    (tmp_path / "paper").mkdir()
+    with serving() as server:
+        run_module(server, tmp_path, f"wandb init -e lab -p {project}")
+        run_module(server, tmp_path, words)
+        run_module(server, tmp_path / "paper", "wandb init -e other -p paper")
+        run_module(server, tmp_path / "paper", "harness.commands.dashboard ../runs")
+    places = {(asked["entity"], asked["project"]) for name, asked in server.calls if name == "UpsertBucket"}
+    assert places == {("lab", project)}
+    assert dict(server.calls)["UpsertView2"]["projectName"] == project
 
 
 @pytest.mark.slow
