@@ -58,6 +58,16 @@ def find_written_settings(files: Sequence[MergedFile]) -> set[str]:
     return keys
 
 
+def suggest_by_algorithm(invocation: Invocation, key: str) -> str:
+    """Return where a setting of the algorithm belongs if an experiment's file gives it to all algorithms; else ""."""
+    for file in list_merged_files(invocation) if key.startswith("algorithm.") else ():
+        has_key = any(f"{written}.".startswith(f"{key}.") for written in file.values)
+        if has_key and file.name.startswith("experiment/") and not file.package:
+            place = f"experiment/by_algorithm/{invocation.choices['experiment']}_ALGORITHM.yaml"
+            return f"; if only some algorithms have it, move {key.partition('.')[2]} from {file.place} to {place}"
+    return ""
+
+
 def list_merged_files(invocation: Invocation) -> list[MergedFile]:
     """Return a run's files in the order in which they are merged; [] if it has no preset and no folder of its own."""
     has_own_folder = not all(is_ours(each) or each.provider in _OF_HYDRA for each in invocation.sources)

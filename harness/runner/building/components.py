@@ -18,7 +18,7 @@ from harness.calibration.parts import STEPS, find_needed_parts
 from harness.core.checkpoints.attempt import Checkpointing
 from harness.core.checkpoints.faults import Faults
 from harness.core.contract.loading import Loader
-from harness.errors import UserError
+from harness.errors import UnknownSetting, UserError
 from harness.problems.base import Problem
 from harness.records.tracking import DEFAULT_PROJECT, Tracking, WandB
 from harness.records.tracking.users_tracker import as_tracking
@@ -36,6 +36,7 @@ from harness.settings.folder_names import check_job_folder
 from harness.settings.from_environment import settings_from_environment, with_types
 from harness.settings.invocation import Invocation
 from harness.settings.resolvers import find_divided_totals
+from harness.settings.users_files import suggest_by_algorithm
 from harness.target import Target
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
@@ -49,7 +50,10 @@ def build_unscaled_setup(config: DictConfig, kept: Collection[str] = ()) -> Setu
     """Return the setup of a configuration without the effect of `measured.*`; see `build_setup`."""
     defaults = Defaults(config, Invocation.current(), kept)
     _mark_typed_project_(defaults)
-    setup = build_components(config)
+    try:
+        setup = build_components(config)
+    except UnknownSetting as error:
+        raise UnknownSetting(f"{error}{suggest_by_algorithm(Invocation.current(), error.field)}", error.field) from None
     setup = apply_rules_(defaults, setup, choose_kind(setup.problem, setup.timed_as).rules)
     check_job_folder(setup.invocation, defaults.notes)
     has_named_workers = _name_workers_(config, setup)

@@ -3,7 +3,7 @@
 import sys
 
 import pytest
-from commands import python
+from commands import command, python
 from hydra.core.config_store import ConfigStore
 from omegaconf import OmegaConf
 from omegaconf.errors import OmegaConfBaseException
@@ -119,3 +119,21 @@ def test_the_command_is_completed(tmp_path, line, words):
     script.write_text("import harness.terminal.commands as typed\ntyped.IS_TWINCLOCK = True\n" + DISPATCH)
     done = python(script, "-sc", "query=bash", cwd=tmp_path, COMP_LINE=line)
     assert (done.stdout.strip(), done.stderr) == (words, "")
+
+
+@pytest.mark.slow
+def test_a_setting_that_one_swept_algorithm_lacks_is_refused_with_the_place_where_it_works(tmp_path):
+    experiments = tmp_path / "study/experiment"
+    (experiments / "by_algorithm").mkdir(parents=True)
+    (experiments / "mine.yaml").write_text(GLOBAL + "defaults: [smallest]\nalgorithm: {period: 2}")
+    words = ["-m", "--config-dir", "study", "experiment=mine", "algorithm=all_reduce,local_sgd", "baseline=none"]
+    words += ["hardware=sim_ethernet", "hardware.num_workers=2", "problem.samples=200", "hydra.sweeper.n_jobs=1"]
+    refused = command(*words, cwd=tmp_path)
+    assert refused.returncode == 1
+    advice = "period from study/experiment/mine.yaml to experiment/by_algorithm/mine_ALGORITHM.yaml"
+    assert advice in " ".join(refused.stdout.split())
+    (experiments / "mine.yaml").write_text(GLOBAL + "defaults: [smallest]")
+    (experiments / "by_algorithm/mine_local_sgd.yaml").write_text("period: 2")
+    done = command(*words, cwd=tmp_path)
+    assert done.returncode == 0 and "local_sgd(period=2)" in done.stdout
+    assert "by_algorithm" not in command(*words, "algorithm.perod=2", cwd=tmp_path).stderr
