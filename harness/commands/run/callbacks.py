@@ -102,7 +102,10 @@ class Report(Callback):
 
     def on_multirun_end(self, config: DictConfig, **kwargs: Any) -> None:
         """Print the comparison of the runs, and how many finished."""
-        from harness.commands.sweeps.ending import conclude  # noqa: PLC0415 - slow imports, unlike --help
+        from harness.commands.sweeps import ending, journal, objective  # noqa: PLC0415 - slow imports, unlike --help
 
         Report.sweep_folder = Path(config.hydra.sweep.dir).absolute()
-        Report.failed = conclude(Path(config.hydra.sweep.dir))
+        Report.failed = ending.conclude(Path(config.hydra.sweep.dir))
+        if error := objective.discard_empty_search(config, len(journal.read(Report.sweep_folder)) > Report.failed):
+            say(error)
+            Report.failed += 1

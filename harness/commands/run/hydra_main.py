@@ -18,6 +18,7 @@ from harness.commands.run.completion import asks_for_completion, complete
 from harness.commands.run.early_workers import start_workers_early
 from harness.commands.run.help_page import asks_for_help, help_page
 from harness.commands.run.resume import continued
+from harness.commands.sweeps.sweeper_settings import check_sweeper_settings
 from harness.environment.ending import end_quickly, leave
 from harness.environment.importing import import_without_collecting
 from harness.environment.interrupts import handle_interrupts, remember_interrupts
@@ -155,11 +156,14 @@ def for_hydra(arguments: Sequence[str]) -> list[str]:
     """Return the arguments with the flags first, since Hydra's parser needs all overrides next to each other.
 
     Raises:
-        UserError: if there is a flag that Hydra does not know.
+        UserError: if there is a flag that Hydra does not know, or a sweeper has wrong settings.
     """
     if unknown := [each for each in get_args_parser().parse_known_args(arguments)[1] if each.startswith("-")]:
         raise UserError(f"{unknown[0]} is not a flag: write settings as key=value, such as budget.epochs=2")
-    Report.arguments = continued([quoted(argument) for argument in arguments])
+    arguments = [quoted(argument) for argument in arguments]
+    if is_sweep(arguments):
+        check_sweeper_settings(arguments)
+    Report.arguments = continued(arguments)
     arguments = without_settings_of_swept(Report.arguments) if is_sweep(Report.arguments) else Report.arguments
     return sorted(arguments, key=is_override)
 

@@ -7,7 +7,7 @@ from omegaconf import DictConfig
 from harness.commands.run.callbacks import Report
 from harness.commands.run.ranks import run_as_rank
 from harness.commands.sweeps.job import run_job
-from harness.commands.sweeps.objective import DEFAULT, read_objective
+from harness.commands.sweeps.objective import DEFAULT, check_direction, read_objective
 from harness.runner.run import run_config
 from harness.settings.invocation import Invocation
 from harness.settings.own_folder import keep_runs_together
@@ -22,5 +22,6 @@ def start(config: DictConfig) -> float:
     key = config.get("objective", DEFAULT)  # a copy of an earlier version's config.yaml has no objective
     with keep_runs_together(config):
         if Invocation.current().is_job:
+            check_direction(config, Invocation.current().direction)
             return run_job(config, key, raises=Report.hands_on, as_rank=partial(run_as_rank, config))
         return read_objective(run_config(config), key)

@@ -2,12 +2,18 @@
 
 import difflib
 import math
+import re
 from numbers import Real
+from pathlib import Path
 
+from omegaconf import DictConfig, OmegaConf
+
+from harness.commands.sweeps.saved import list_params
 from harness.errors import UserError
 from harness.records.metrics import Summary
 from harness.settings.invocation import Invocation
-from harness.target import BLEW_UP
+from harness.settings.varied import parsed, settings_of
+from harness.target import BLEW_UP, is_rising
 
 DEFAULT = "target/time_s"
 NEEDS_TARGET = (  # keys that exist only if the run and its baseline reached the target
@@ -18,6 +24,43 @@ NEEDS_TARGET = (  # keys that exist only if the run and its baseline reached the
     "stat/efficiency_ratio",
     "speedup/time_to_target",
 )
+_BEST_AT = {  # the metrics whose direction is known
+    "maximize": r"speedup/(time_to_\w+|throughput|self|parallel_efficiency)|stat/efficiency\w+|eval/accuracy"
+    r"|(perf|target|predicted)/\w+_per_s(_per_device)?|predicted/mfu|goodput/frac",
+    "minimize": r"(train/|eval/|search/best_)loss|eval/(rmse|bits_per_character)|stat/\w+_to_target"
+    r"|target/time_s|time/run_s|perf/time_per_epoch_s|predicted/step_s",
+}
+
+
+def check_direction(config: DictConfig, direction: object) -> None:
+    """Raise a UserError if a sweeper with this direction would search for the worst value of the objective."""
+    key = str(config.get("objective", DEFAULT))
+    # A user's metric is judged by its name only if the direction is Optuna's default, which is no string.
+    best = "maximize" if is_rising(key) and not isinstance(direction, str) else ""
+    if key == config.target.get("metric") and config.target.get("mode") in ("min", "max"):
+        best = f"{config.target.mode}imize"
+    best = next((name for name, pattern in _BEST_AT.items() if re.fullmatch(pattern, key)), best)
+    if direction is not None and best not in str(direction):
+        worst = f"hydra.sweeper.direction={getattr(direction, 'name', direction)} finds the worst objective={key}"
+        raise UserError(f"{worst}: use hydra.sweeper.direction={best}")
+
+
+def discard_empty_search(sweep: DictConfig, has_finished_jobs: bool) -> str:
+    """Delete Optuna's answer if all trials have the worst objective, and return the error; "" if it has an answer."""
+    file = Path(sweep.hydra.sweep.dir, "optimization_results.yaml")
+    if not file.is_file() or math.isfinite(OmegaConf.select(OmegaConf.load(file), "best_value", default=0)):
+        return ""
+    file.unlink()  # it names the first trial
+    if not has_finished_jobs or sweep.get("objective", DEFAULT) not in NEEDS_TARGET:
+        return "every trial has failed or blown up, so Optuna has no best settings: see the lines of the jobs"
+    chosen = settings_of(parsed([*list_params(sweep.hydra.sweeper.get("params")), *Invocation(sweep).overrides]))
+    larger = []
+    for key in ("budget.epochs", "budget.steps", "budget.tokens", "budget.rounds", "budget.seconds"):
+        limit = chosen.get(key, OmegaConf.select(sweep, key))
+        if isinstance(limit, int | float):
+            larger.append(f"{key}={4 * limit}")
+    fix = f"use a larger budget, such as {' '.join(larger) or 'budget.epochs=4000'}, or objective=train/loss"
+    return f"no trial has reached the target, so Optuna has no best settings: {fix}"
 
 
 def read_objective(summary: Summary, key: str) -> float:

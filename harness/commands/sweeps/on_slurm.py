@@ -25,7 +25,7 @@ from harness.commands.slurm.submitting import ONE_CPU, defer_signals, handle_sig
 from harness.commands.sweeps import baseline_jobs, journal
 from harness.commands.sweeps.journal import Ended
 from harness.commands.sweeps.lines import print_job
-from harness.commands.sweeps.objective import get_worst_objective
+from harness.commands.sweeps.objective import check_direction, get_worst_objective
 from harness.commands.sweeps.plan import Job, JobChecks
 from harness.commands.sweeps.resume import how_to_continue, how_to_end
 from harness.commands.sweeps.slurm_journal import SUPPORT, read_jobs, settle_sweep
@@ -198,6 +198,7 @@ def launch_trials(launcher: Any, trials: Sequence[Sequence[str]], first_number: 
         with checks.compose(overrides, number) as config:
             # The folder's name may have Slurm's id, which is not known yet.
             folder = OmegaConf.select(config, "hydra.sweep.subdir", throw_on_resolution_failure=False) or number
+            check_direction(config, config.hydra.sweeper.get("direction"))
             worst = get_worst_objective()
         label = varied.label(varied.parsed(overrides), sweep.hydra.callbacks.report.varies)
         jobs.append(Job(number, overrides, str(folder), label, ""))

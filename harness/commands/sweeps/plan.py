@@ -334,7 +334,8 @@ def _check_job(checks: JobChecks, overrides: tuple[str, ...], number: int) -> Ma
             checks.folders[overrides] = number, str(config.hydra.sweep.subdir)
             check_named_calibration(config)
             setup = build_setup(config)
-            checks.runs_alone[overrides] = must_run_alone(setup)
+            asks_for_turn = config.hydra.sweeper.get("n_jobs") == 1 and checks.sweep.hydra.sweeper.get("n_jobs") != 1
+            checks.runs_alone[overrides] = must_run_alone(setup) or asks_for_turn
             checks.measures_cores[overrides] = measures_cores(setup)
             checks.avoids_devices[overrides] = not (measures_cores(setup) or needs_devices(config))
             if checks.is_resumed:

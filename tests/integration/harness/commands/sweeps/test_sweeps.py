@@ -272,6 +272,7 @@ def test_a_deleting_override_may_precede_a_flag():
 
 GUIDE = page("docs/guides/tune.md#Sweeps")
 LITTLE = ["problem.hidden_sizes=[4]", "budget.epochs=0.5", "budget.observations=2", "tracking=files", "baseline=none"]
+LITTLE += ["target.loss=2.2"]  # a search needs a trial that reaches the target
 
 
 def executed(line):

@@ -1,0 +1,82 @@
+"""Checks the settings of a command's sweeper and launcher before Hydra starts. It imports nothing heavy.
+
+Hydra makes both before it chooses among swept options, so it ignores what the files of these options say about them.
+"""
+
+import itertools
+import shlex
+from collections.abc import Container, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+from hydra.core.override_parser.overrides_parser import OverridesParser
+from hydra.types import RunMode
+from omegaconf import DictConfig, OmegaConf
+
+from harness.commands.sweeps.saved import KEY, list_params, list_task_overrides
+from harness.errors import UserError
+from harness.settings.arguments import without_settings_of_swept
+from harness.settings.mistakes import MISTAKES
+from harness.settings.outside_hydra import load_command
+from harness.settings.users_files import list_values
+from harness.settings.varied import parsed, settings_of
+from harness.terminal.calls import choose_wording
+from harness.terminal.commands import typed
+
+_OF_SPEED = ("n_jobs", "max_batch_size", "train_once")  # these settings of our sweeper change no job's result
+
+
+def check_sweeper_settings(arguments: Sequence[str]) -> None:
+    """Raise a UserError if a sweep would ignore settings of its options, or search for the worst objective."""
+    arguments = [word for word in arguments if not word.startswith((KEY, "hydra.sweep.dir="))]
+    shared = [*without_settings_of_swept(arguments), *(word for word in arguments if word.startswith("target."))]
+    typed_keys = settings_of(parsed(list_task_overrides(arguments))).keys()
+    try:
+        loader, sweep = load_command(shared, RunMode.MULTIRUN)
+        params = [word for word in list_params(sweep.hydra.sweeper.get("params")) if _get_key(word) not in typed_keys]
+        overrides = OverridesParser.create(loader).parse_overrides([*params, *list_task_overrides(shared)])
+    except (*MISTAKES, ValueError):  # the sweep reports these mistakes
+        return
+    expected = _read_settings(sweep)
+    separate = {}  # the choices of each group that needs several commands
+    for override in overrides:
+        if not override.is_discrete_sweep() or not loader.get_group_options(override.key_or_group):
+            continue
+        group = override.get_key_element()
+        choices = [f"{group}={option}" for option in override.sweep_string_iterator()]
+        for choice in choices:
+            if ignored := _find_ignored_setting([*shared, choice], expected, typed_keys):
+                reason = f"{choice} sets {ignored}, which a sweep over {group} would ignore"
+                separate[group] = choices
+    if separate:
+        kept = [word for word in arguments if word.partition("=")[0] not in separate]
+        lines = [f"{reason}: run these commands instead"]
+        for chosen in itertools.product(*separate.values()):
+            lines.append(choose_wording(f"{typed('run')} {shlex.join([*kept, *chosen])}", "sweep", chosen))
+        raise UserError("\n  ".join(lines))
+    if direction := sweep.hydra.sweeper.get("direction"):
+        from harness.commands.sweeps.objective import DEFAULT, check_direction  # noqa: PLC0415 - only searches need it
+
+        if sweep.get("objective", DEFAULT) != DEFAULT:  # else a swept option may set it, and each job checks its own
+            check_direction(sweep, direction)
+
+
+def _find_ignored_setting(arguments: Sequence[str], expected: Mapping[str, Any], typed_keys: Container[str]) -> str:
+    """Return a setting of the sweeper or the launcher that differs in a job, unless a typed value replaces it."""
+    with suppress(*MISTAKES):  # the job reports these mistakes
+        for key, value in _read_settings(load_command(arguments, RunMode.MULTIRUN)[1]).items():
+            if value != expected.get(key) and _get_key(key.partition(".params.")[2]) not in typed_keys:
+                return f"{key}={value}"
+    return ""
+
+
+def _get_key(override: str) -> str:
+    return override.partition("=")[0].lstrip("+")
+
+
+def _read_settings(config: DictConfig) -> dict[str, Any]:
+    """Return the settings of the sweeper and the launcher as they are written, by their dotted keys."""
+    sweeper: Any = OmegaConf.to_container(config.hydra.sweeper)
+    if sweeper["_target_"].endswith(".TwinclockSweeper"):
+        sweeper = {name: value for name, value in sweeper.items() if name not in _OF_SPEED}
+    return dict(list_values({"sweeper": sweeper, "launcher": OmegaConf.to_container(config.hydra.launcher)}, "hydra"))
