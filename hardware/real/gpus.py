@@ -5,6 +5,7 @@ with a mask of its own, to learn which parameters got no gradient, for the seeds
 of evaluation points and checkpoints, and those with `loader.pin_memory=false` or over gloo.
 """
 
+import os
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, fields, replace
@@ -17,6 +18,7 @@ from typing_extensions import override
 from hardware.base import Execution, Hardware, crowd
 from hardware.real.cores import cuda, nccl_memory
 from hardware.real.workers.crew import Crew
+from hardware.real.world.world import find_world
 from harness.core.program.program import Program
 from harness.environment.system import allowed_cpus
 from harness.errors import UserError, require
@@ -53,7 +55,7 @@ class Gpus(Hardware):
     @property
     def workers_offered(self) -> int:
         """The number of workers: `num_workers`, or one for each device."""
-        return self.num_workers or max(len(self._devices), 1)
+        return self.num_workers or max(self._count_devices(), 1)
 
     def check_there(self) -> None:
         """Refuse a machine without a device, and a build of torch that has no kernels for a device in use."""
@@ -71,7 +73,7 @@ class Gpus(Hardware):
         Raises:
             UserError: if NCCL is missing, or has fewer GPUs than workers.
         """
-        count = len(self._devices)
+        count = self._count_devices()
         workers = self._ranks_on_gpus
         num_servers -= self.workers_offered - workers
         notices = [] if workers <= count else [_sharing(workers, num_servers, count)]
@@ -104,6 +106,11 @@ class Gpus(Hardware):
     @cached_property
     def _devices(self) -> list[cuda.CudaDevice]:
         return cuda.devices()
+
+    def _count_devices(self) -> int:
+        """Return the number of the run's GPUs. On Slurm, the job that trains its baseline has fewer."""
+        world = find_world(os.environ)
+        return max(len(self._devices), world.planned_gpus if world else 0)
 
     @property
     def _ranks_on_gpus(self) -> int:

@@ -21,7 +21,7 @@ from hardware.real.gpus import Gpus
 from hardware.real.machine import RealMachine
 from hardware.real.workers.crew import Crew
 from hardware.real.world.card import Card, addresses, every_cpu, seats, together
-from hardware.real.world.world import SRUN, SUBMITIT, World, find_world
+from hardware.real.world.world import SRUN, SUBMITIT, TORCHRUN, World, find_world
 from harness.core.program.program import Program
 from harness.environment.system import UNPINNED, may_pin
 from harness.errors import UserError, require
@@ -194,9 +194,10 @@ class Torchrun(Hardware):
         """The world; raises UserError if no launcher has started this process."""
         world = find_world(os.environ)
         if world is None:
+            num_tasks = os.environ.get("SLURM_NTASKS")
+            command = _command(SRUN, int(num_tasks)) if num_tasks else _command(TORCHRUN, 2)
             raise UserError(
-                "hardware=torchrun joins the ranks that a launcher has started, and none has: start it by "
-                f"{_command('torchrun', 2)}"
+                f"hardware=torchrun joins the ranks that a launcher has started, and none has: start it by {command}"
             )
         return world
 
@@ -271,10 +272,11 @@ class Torchrun(Hardware):
         if self.backend == "nccl":
             return ""
         for ranks in together(card.machine for card in self._cards):
-            cores = {core.cpus for rank in ranks for core in self._cards[rank].cores.cores}
+            cores = {core.siblings or core.cpus for rank in ranks for core in self._cards[rank].cores.cores}
             if len(ranks) * self.intra_op_threads > len(cores):
                 host = self._cards[ranks[0]].host
-                return f"hardware=torchrun: {_ranks(len(ranks))} share {len(cores)} cores on host {host}"
+                shared = "1 core" if len(cores) == 1 else f"{len(cores)} cores"
+                return f"hardware=torchrun: {_ranks(len(ranks))} share {shared} on host {host}"
         return ""
 
     def _facts(self) -> dict[str, Any]:

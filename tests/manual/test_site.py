@@ -23,7 +23,7 @@ OPTIONS = [
 ]
 USES_VARIABLES = ("os.environ", "getenv(", "environment.get(", 'environment["')
 DIRECT_USE = re.compile(r'(?:(?:environ|environment)(?:\[|\.\w+\()|getenv\()"([A-Z]\w+)"|"([A-Z]\w+)" in os\.environ')
-NO_VARIABLES = {"", "AF_UNIX", "SC_CLK_TCK"}
+NO_VARIABLES = {"", "AF_UNIX", "SC_CLK_TCK", "BOOT_FAIL", "NODE_FAIL", "OUT_OF_MEMORY"}
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ than the machine has. Without that folder, as on macOS, every CPU counts as a co
 
 from collections import Counter
 from collections.abc import Iterator, Set
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import count, islice
 from pathlib import Path
 from typing import NamedTuple
@@ -27,12 +27,14 @@ class Core:
         node: its NUMA node.
         socket: the index by which workers are spread: the index of its NUMA node, or a virtual socket.
         package: the physical processor of its node, which may have several nodes; None if unknown.
+        siblings: all its hardware threads, with those that this process may not use; empty if unknown.
     """
 
     cpus: tuple[int, ...]
     node: int
     socket: int
     package: int | None = None
+    siblings: tuple[int, ...] = field(default=(), compare=False, repr=False)
 
 
 @dataclass(frozen=True)
@@ -184,11 +186,15 @@ def read_topology(root: Path = SYSFS, allowed: Set[int] | None = None) -> Topolo
     """
     allowed = allowed_cpus() if allowed is None else allowed
     nodes = {cpu: node for node, cpus in _nodes(root) for cpu in cpus}
-    siblings = {_siblings(root, cpu, allowed) for cpu in allowed}
+    siblings = {_siblings(root, cpu) for cpu in allowed}
     numbered = {node: socket for socket, node in enumerate(sorted({nodes.get(cpu, 0) for cpu in allowed}))}
     # One package for each node: a virtual machine may show every core of a node as a package of its own.
     packages = {nodes.get(cpu, 0): _package(root, cpu) for cpu in sorted(allowed)}
-    cores = [Core(cpus, node := nodes.get(cpus[0], 0), numbered[node], packages[node]) for cpus in siblings]
+    cores = []
+    for threads in siblings:
+        cpus = tuple(cpu for cpu in threads if cpu in allowed)
+        node = nodes.get(cpus[0], 0)
+        cores.append(Core(cpus, node, numbered[node], packages[node], threads))
     # With several nodes, leaving cores out could remove a socket that the user has asked for.
     slow = find_slow_cpus(allowed, root) if len(numbered) == 1 else ()
     return Topology(tuple(sorted(cores, key=lambda core: (core.socket, core.cpus))), spare_cpus=slow)
@@ -204,10 +210,10 @@ def _package(root: Path, cpu: int) -> int | None:
     return int(path.read_text()) if path.exists() else None
 
 
-def _siblings(root: Path, cpu: int, allowed: Set[int]) -> tuple[int, ...]:
+def _siblings(root: Path, cpu: int) -> tuple[int, ...]:
     path = root / "cpu" / f"cpu{cpu}" / "topology" / "thread_siblings_list"
     together = parse_cpu_list(path.read_text()) if path.exists() else [cpu]
-    return tuple(sibling for sibling in together if sibling in allowed) or (cpu,)
+    return tuple(together) if cpu in together else (cpu,)
 
 
 def _turns(

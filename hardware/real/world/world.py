@@ -41,6 +41,7 @@ class World:
         is_one_host: whether the launcher says that all ranks share a host.
         is_in_agent: whether the store is torchrun's own.
         planned_hosts: if not 0, the world is that of another job on this many hosts. Its run cannot train here.
+        planned_gpus: the GPUs that this other job has with hardware=gpus, if known.
     """
 
     launcher: str
@@ -54,6 +55,7 @@ class World:
     is_one_host: bool = False
     is_in_agent: bool = False
     planned_hosts: int = 0
+    planned_gpus: int = 0
 
 
 def plan_world(size: int, num_hosts: int) -> World:
@@ -80,9 +82,12 @@ def find_world(environment: Mapping[str, str]) -> World | None:
         return World(**json.loads(environment[VARIABLE]))
     if all(name in environment for name in ("RANK", "WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT")):
         return _of_torchrun(environment)
-    if "SLURM_PROCID" in environment:
-        return _of_srun(environment)
-    return None
+    if "SLURM_PROCID" not in environment:
+        return None
+    world = _of_srun(environment)
+    # A batch script has the variables of task 0, but only srun starts the other tasks.
+    is_script = "SLURM_JOB_NODELIST" in environment and "SLURM_STEP_NUM_TASKS" not in environment
+    return None if is_script and world.size > 1 else world
 
 
 def joined_world(environment: Mapping[str, str], arguments: Sequence[str]) -> World | None:

@@ -1,6 +1,7 @@
 """The command line around Hydra, which prints errors as one sentence. It imports nothing heavy."""
 
 import os
+import re
 import select
 import sys
 import traceback
@@ -56,6 +57,9 @@ def _joined(arguments: Sequence[str]) -> World | None:
     """Return the world that this process is a rank of. Under srun a preset or a resumed run may choose the hardware."""
     world = find_world(os.environ)
     here = os.getcwd()
+    may_submit = any(re.match("hydra/launcher=submitit|resume=(?!auto$)", argument) for argument in arguments)
+    if world is not None and world.launcher == SRUN and world.size == 1 and is_sweep(arguments) and may_submit:
+        return None  # the sweep is typed in an interactive job, and submitit starts the ranks of its jobs
     if world is None or world.launcher != SRUN or is_sweep(arguments) or asks_for_help(arguments):
         return joined_world(os.environ, arguments)
     with suppress(*MISTAKES):  # the run reports these mistakes later

@@ -7,7 +7,7 @@ from harness.commands.slurm.states import NoAnswer
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.resume import how_to_continue, how_to_end
 from harness.commands.sweeps.saved import SavedJob, SavedSweep
-from harness.commands.sweeps.slurm_journal import SUPPORT, read_jobs
+from harness.commands.sweeps.slurm_journal import SUPPORT, ask_about_sweep, count_unsubmitted, read_jobs
 from harness.compare.reading.runs import read_runs
 from harness.compare.text.sentences import counted
 from harness.compare.text.table import show
@@ -31,12 +31,12 @@ def show_sweep(directory: Path) -> None:
         raise UserError(f"the sweep in {shown(directory)} cannot be read: give its folder to `{typed('compare')}`")
     console = Terminal()
     try:
-        ended = read_jobs(directory)
-        support = read_jobs(directory / SUPPORT)
+        known = ask_about_sweep(directory)
     except NoAnswer as error:
         console.say(f"note: {error}")
-        ended = journal.read(directory)
-        support = journal.read(directory / SUPPORT)
+        known = {}
+    ended = read_jobs(directory, known)
+    support = read_jobs(directory / SUPPORT, known)
     entries = [*ended.values(), *support.values()]
     is_running = bool(has_live_holder(directory)) or any(job.is_open for job in entries)
     states = {number: f"; {job.result}" for number, job in ended.items() if job.is_open}
@@ -60,7 +60,7 @@ def show_sweep(directory: Path) -> None:
         show(runs, skipped, console)
     is_incomplete = any(job.is_settled for job in ended.values())
     is_incomplete |= any(AWAITS_BASELINE in run.summary for run in runs)
-    if not is_running and (is_incomplete or _lacks_jobs(sweep, ended)):
+    if count_unsubmitted(directory) or (not is_running and (is_incomplete or _lacks_jobs(sweep, ended))):
         console.say(how_to_continue(directory))
     if any(job.job_id for job in entries):
         console.say(how_to_end(directory))
@@ -93,6 +93,8 @@ def _count_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended], is_running: 
     for status in ("queued", "failed", "refused"):
         if status in statuses:
             text += f", {statuses.count(status)} {status}"
+    if unsubmitted := count_unsubmitted(sweep.directory):
+        text += f", {unsubmitted} not submitted"
     return text
 
 

@@ -1,15 +1,15 @@
 """Calls functions in jobs of Slurm, and returns their results. The jobs are cancelled if this process stops waiting."""
 
 import signal
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any
 
 from harness.commands.slurm import states
-from harness.commands.slurm.submitting import TIME_LIMIT, defer_signals, handle_signal, submit
+from harness.commands.slurm.submitting import TIME_LIMIT, QueueFull, defer_signals, handle_signal, submit
 from harness.environment.interrupts import interrupt
 from harness.environment.user_signals import as_sigterm
-from harness.errors import TwinclockError, WorkerFailed
+from harness.errors import TwinclockError, UserError, WorkerFailed
 from harness.settings.folders import shown
 from harness.terminal.console import Terminal
 
@@ -21,33 +21,49 @@ class JobLost(WorkerFailed):
 def call_in_jobs(
     settings: Mapping[str, Any], functions: Sequence[Callable[[], Any]]
 ) -> Generator[tuple[int, Any], None, None]:
-    """Call each function in a job of one task, and yield its index and its result as soon as it has ended.
+    """Call each function in a job with these settings, and yield its index and its result as soon as it has ended.
+
+    The jobs that do not fit into Slurm's queue are submitted when the others have ended.
 
     Raises:
         TwinclockError: the first failure, once all other results have been yielded.
     """
     waiting: dict[int, Any] = {}
     failures = []
+    left = {index: partial(_call, function) for index, function in enumerate(functions)}
     with handle_signal(signal.SIGHUP, interrupt):
         try:
-            with defer_signals():
-                waiting.update(enumerate(submit(settings, [partial(_call, function) for function in functions])))
-            Terminal().say(f"waiting for Slurm: {', '.join(job.job_id for job in waiting.values())}")
-            for known in states.keep_asking(lambda: states.ask_states([job.job_id for job in waiting.values()])):
-                for index, job in [*waiting.items()]:
-                    if known is None or known[job.job_id].is_alive:
-                        continue
-                    result = _read_result(waiting.pop(index), known[job.job_id])
+            while left:
+                try:
+                    with defer_signals():
+                        waiting.update(zip(left, submit(settings, [*left.values()]), strict=True))
+                except QueueFull as full:
+                    if not waiting:
+                        raise UserError(f"{full}: repeat the command when one of them has ended") from full
+                left = {index: function for index, function in left.items() if index not in waiting}
+                for index, result in _collect_results(waiting):
                     if isinstance(result, TwinclockError):
                         failures.append(result)
                     else:
                         yield index, result
-                if not waiting:
-                    break
         finally:
             states.cancel_jobs([job.job_id for job in waiting.values()])
     if failures:
         raise failures[0]
+
+
+def _collect_results(waiting: dict[int, Any]) -> Iterator[tuple[int, Any]]:
+    """Remove each job from a dictionary when it has ended, and yield its index with its result or its error."""
+    Terminal().say(f"waiting for Slurm: {', '.join(job.job_id for job in waiting.values())}")
+    for known in states.keep_asking(
+        lambda: states.ask_states([job.job_id for job in waiting.values()]),
+        lambda: all(job.paths.result_pickle.exists() for job in waiting.values()),
+    ):
+        for index, job in [*waiting.items()]:
+            if known is not None and not known[job.job_id].is_alive:
+                yield index, _read_result(waiting.pop(index), known[job.job_id])
+        if not waiting:
+            return
 
 
 def _call(function: Callable[[], Any]) -> Any:

@@ -1,9 +1,9 @@
 """Asks Slurm about jobs, and cancels them. This module imports nothing heavy.
 
-`squeue` decides whether a job is alive, since it needs no accounting database. `sacct` only adds how a job has ended
-once `squeue` has forgotten it.
+`squeue` is asked first, since it needs no accounting database. `sacct` answers for the jobs that it does not list.
 """
 
+import os
 import subprocess
 import time
 from collections.abc import Callable, Collection, Iterator
@@ -16,6 +16,7 @@ from harness.terminal.console import Terminal
 ANSWER_S = 120.0  # the longest wait for one of Slurm's commands
 SHORTEST_PAUSE_S = 1.0
 LONGEST_PAUSE_S = 30.0  # between two questions to Slurm, whose controller serves all users
+LOOKS = 10  # how often a pause checks whether the jobs' files show their end
 _ENDS = {"COMPLETED", "FAILED", "CANCELLED", "TIMEOUT", "OUT_OF_MEMORY"}
 _ENDS |= {"BOOT_FAIL", "DEADLINE", "NODE_FAIL", "PREEMPTED"}
 FORGOTTEN = "no longer in the queue"
@@ -40,17 +41,21 @@ def ask_states(job_ids: Collection[str]) -> dict[str, State]:
         return {}
     arrays = "--jobs=" + ",".join(sorted({job_id.partition("_")[0] for job_id in job_ids}))
     states = {}
-    for line in _call("squeue", "--noheader", "--array", "--states=all", "--format=%i|%T|%r", arrays):
+    for line in _call("squeue", "--me", "--noheader", "--array", "--states=all", "--format=%i|%T|%r", arrays):
         job_id, name, reason = line.split("|", 2)
         # A cancelled job keeps the reason for which it was waiting, which would read as the cause.
         has_reason = reason != "None" and (name != "CANCELLED" or reason == "DependencyNeverSatisfied")
         states[job_id] = State(name not in _ENDS, f"{name} ({reason})" if has_reason else name)
     if not states.keys() >= {*job_ids}:
+        cluster = os.environ.get("SLURM_CLUSTERS")  # sacct alone does not read it
+        flags = [arrays, f"--clusters={cluster}"] if cluster else [arrays]
         with suppress(NoAnswer):
-            for line in _call("sacct", "--parsable2", "--format=JobID,State", arrays):
+            for line in _call("sacct", "--parsable2", "--format=JobID,State", *flags):
                 job_id, name, *_ = line.split("|")
-                states.setdefault(job_id, State(False, name))
-    return {job_id: states.get(job_id, State(False, FORGOTTEN)) for job_id in job_ids}
+                # The jobs of an array that have not begun share one line, such as "7_[2-5]|PENDING".
+                states.setdefault(job_id.partition("_[")[0], State(name.partition(" ")[0] not in _ENDS, name))
+    forgotten = State(False, FORGOTTEN)
+    return {job_id: states.get(job_id) or states.get(job_id.partition("_")[0], forgotten) for job_id in job_ids}
 
 
 def cancel_jobs(job_ids: Collection[str]) -> None:
@@ -59,9 +64,13 @@ def cancel_jobs(job_ids: Collection[str]) -> None:
         _call("scancel", "--quiet", *job_ids)
 
 
-def keep_asking(ask: Callable[[], Answer]) -> Iterator[Answer | None]:
-    """Yield answers for ever, with growing pauses. While Slurm gives none, yield None after one note."""
-    start_s = time.monotonic()
+def keep_asking(ask: Callable[[], Answer], have_ended: Callable[[], bool] = lambda: False) -> Iterator[Answer | None]:
+    """Yield answers for ever, with growing pauses. While Slurm gives none, yield None after one note.
+
+    Args:
+        have_ended: tells from files whether the jobs have ended, which cuts a pause short.
+    """
+    pause_s = SHORTEST_PAUSE_S
     has_answered = True
     while True:
         answer = None
@@ -72,12 +81,18 @@ def keep_asking(ask: Callable[[], Answer]) -> Iterator[Answer | None]:
                 Terminal().say(f"note: {error}")
         has_answered = answer is not None
         yield answer
-        time.sleep(min(LONGEST_PAUSE_S, SHORTEST_PAUSE_S + (time.monotonic() - start_s) / 60))
+        for _ in range(LOOKS):
+            time.sleep(pause_s / LOOKS)
+            if have_ended():
+                break
+        pause_s = min(LONGEST_PAUSE_S, 2 * pause_s)
 
 
 def _call(*command: str) -> list[str]:
+    # A profile may have filters, such as SQUEUE_PARTITION, that would hide our jobs.
+    variables = {name: value for name, value in os.environ.items() if not name.startswith(("SQUEUE_", "SCANCEL_"))}
     try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=ANSWER_S, check=False)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=ANSWER_S, check=False, env=variables)
     except (OSError, subprocess.TimeoutExpired) as error:
         reason = getattr(error, "strerror", "no answer")
     else:

@@ -1,8 +1,10 @@
 """Submits functions through submitit, with the settings of Hydra's launcher. Its own `launch` returns no ids."""
 
+import os
+import re
 import signal
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, redirect_stderr
+from contextlib import contextmanager, nullcontext, redirect_stderr
 from io import StringIO
 from typing import Any
 
@@ -18,41 +20,71 @@ ONE_CPU = (
 )
 TIME_LIMIT = "it came within hydra.launcher.signal_delay_s of its time limit: raise hydra.launcher.timeout_min"
 _COMMON = ("name", "timeout_min", "mem_gb", "nodes", "cpus_per_task", "gpus_per_node", "tasks_per_node")
+_OF_SITE = ("SLURM_CONF", "SLURM_CLUSTERS", "SLURM_JWT", "SBATCH_")  # these describe no job, but how to submit one
 
 
-def submit(
-    settings: Mapping[str, Any], tasks: Sequence[Callable[[], Any]], has_ranks: bool = False, after: Sequence[str] = ()
-) -> list[Any]:
-    """Submit functions as one array, and return submitit's jobs.
+class QueueFull(UserError):
+    """Slurm accepts no further job until one of the user's jobs has ended."""
+
+
+def submit(settings: Mapping[str, Any], tasks: Sequence[Callable[[], Any]], after: Sequence[str] = ()) -> Iterator[Any]:
+    """Submit functions in arrays as long as Slurm accepts, and yield submitit's job for each, in their order.
 
     Args:
-        has_ranks: whether a job has the launcher's nodes and tasks. Otherwise it has one task.
+        settings: the result of `fit_resources`.
         after: Slurm's dependencies, such as "afterany:12".
 
     Raises:
+        QueueFull: once all jobs that fit into the queue have been yielded.
         UserError: if Slurm is missing, or refuses the settings.
     """
-    import submitit  # noqa: PLC0415 - an optional package
-
-    settings = dict(settings)
-    flags = {key.replace("-", "_"): value for key, value in settings["additional_parameters"].items()}
-    if not has_ranks:
-        settings |= {"nodes": 1, "tasks_per_node": 1}
-        flags = {key: value for key, value in flags.items() if key not in ("nodes", "ntasks", "ntasks_per_node")}
+    check_cluster(settings)
+    flags = dict(settings["additional_parameters"])
+    if "no_requeue" not in flags:  # with JobRequeue=0, Slurm requeues only the jobs that ask for it
+        flags["requeue"] = True
     if after:
         flags["dependency"] = ",".join(filter(None, [flags.get("dependency"), *after]))
         flags["kill_on_invalid_dep"] = "yes"  # else such a job would wait for ever
-    settings["additional_parameters"] = flags
+    size = len(tasks)
+    while tasks:
+        size = min(size, len(tasks))
+        try:
+            yield from _submit_array({**settings, "additional_parameters": flags}, tasks[:size])
+            tasks = tasks[size:]
+        except (RuntimeError, NameError, ValueError) as error:
+            reason = " ".join(str(error).partition("Valid param")[0].split())
+            limit = re.search(r"\w*(Max|Grp)Submit\w*", reason)  # such as QOSMaxSubmitJobPerUserLimit
+            if size > 1 and (limit or "Invalid job array" in reason):  # the answer above MaxArraySize
+                size //= 2
+            elif limit:
+                raise QueueFull(f"Slurm accepts no more of your jobs for now ({limit[0]})") from error
+            else:
+                fix = "give hydra.launcher settings that Slurm accepts, on a host that has sbatch"
+                raise UserError(f"hydra/launcher=submitit_slurm cannot submit ({reason}): {fix}") from error
+
+
+def _submit_array(settings: dict[str, Any], tasks: Sequence[Callable[[], Any]]) -> list[Any]:
+    import submitit  # noqa: PLC0415 - an optional package
+
     folder = settings.pop("submitit_folder")
-    try:
-        executor = submitit.AutoExecutor(folder, "slurm", slurm_max_num_timeout=settings.pop("max_num_timeout"))
-        executor.update_parameters(**{key if key in _COMMON else f"slurm_{key}": settings[key] for key in settings})
+    executor = submitit.AutoExecutor(folder, "slurm", slurm_max_num_timeout=settings.pop("max_num_timeout"))
+    executor.update_parameters(**{key if key in _COMMON else f"slurm_{key}": settings[key] for key in settings})
+    kept = {name: value for name, value in os.environ.items() if name.startswith(_OF_SITE)}
+    # A job would inherit the CPU binding and the memory of the job in which it is submitted.
+    with submitit.helpers.clean_env() if "SLURM_JOB_ID" in os.environ else nullcontext():
+        os.environ.update(kept)
         with redirect_stderr(StringIO()):  # submitit prints the text of the error that it raises
             return executor.submit_array(tasks)
-    except (RuntimeError, NameError, ValueError) as error:
-        reason = " ".join(str(error).partition("Valid param")[0].split())
-        fix = "give hydra.launcher settings that Slurm accepts, on a host that has sbatch"
-        raise UserError(f"hydra/launcher=submitit_slurm cannot submit ({reason}): {fix}") from error
+
+
+def check_cluster(launcher: Mapping[str, Any]) -> None:
+    """Refuse a cluster that only sbatch would know of, since squeue and scancel would not find its jobs."""
+    chosen = os.environ.get("SLURM_CLUSTERS")
+    flags = launcher["additional_parameters"]
+    cluster = flags.get("clusters") or flags.get("cluster") or chosen or os.environ.get("SBATCH_CLUSTERS")
+    if cluster and str(cluster) != chosen:
+        fix = f"type `export SLURM_CLUSTERS={cluster}` in each shell that submits or shows them"
+        raise UserError(f"clusters={cluster} in hydra.launcher or SBATCH_CLUSTERS hides the jobs from squeue: {fix}")
 
 
 @contextmanager

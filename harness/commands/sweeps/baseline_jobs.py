@@ -15,6 +15,7 @@ from typing import Any
 from omegaconf import DictConfig
 
 from hardware.real.world.world import World, assume_world, plan_world
+from harness.commands.slurm.resources import find_gpus, fit_resources
 from harness.commands.sweeps.launchers import plan_launchers_world
 from harness.commands.sweeps.log import LOG
 from harness.compare.grouping.machines import identify_machine
@@ -148,11 +149,14 @@ def _find_difference(record: Record, references: References, index: RunIndex) ->
 
 
 def _find_runs_world(finished: Record | None) -> World | None:
-    """Return the ranks that a run has had, or else those that the launcher's settings give it."""
-    hosts = finished.manifest()["facts"].get("hosts") if finished else None
-    if hosts:
-        return plan_world(sum(len(host["ranks"]) for host in hosts), len(hosts))
-    return plan_launchers_world(Invocation.current().hydra)
+    """Return the ranks and the GPUs that a run has had, or else those that the launcher's settings give it."""
+    hydra = Invocation.current().hydra
+    facts = finished.manifest()["facts"] if finished else {}
+    world = plan_launchers_world(hydra)
+    if hosts := facts.get("hosts"):
+        world = plan_world(sum(len(host["ranks"]) for host in hosts), len(hosts))
+    counts = [count for _, count in find_gpus(fit_resources(hydra.launcher)["additional_parameters"]).values()]
+    return world and replace(world, planned_gpus=len(facts.get("devices", ())) or max(counts, default=0))
 
 
 def _read_outcome(record: Record) -> Outcome:

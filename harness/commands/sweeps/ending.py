@@ -12,7 +12,7 @@ from harness.commands.sweeps.launchers import CLAIMS
 from harness.commands.sweeps.lines import list_notes
 from harness.commands.sweeps.rebasing import rebase
 from harness.commands.sweeps.resume import how_to_continue
-from harness.commands.sweeps.slurm_journal import SUPPORT, read_jobs, settle_sweep
+from harness.commands.sweeps.slurm_journal import SUPPORT, ask_about_sweep, count_unsubmitted, read_jobs, settle_sweep
 from harness.commands.sweeps.tape_folder import delete_tape_folders
 from harness.commands.workspaces import end_with_workspace
 from harness.compare.reading.run import Run
@@ -48,29 +48,33 @@ def conclude(directory: Path) -> int:
 
 def review_slurm_jobs(directory: Path, console: Terminal) -> bool:
     """Print which jobs of a sweep on Slurm have not finished. Return False if the folder has no such sweep."""
-    if not any(job.job_id for job in journal.read(directory).values()):
+    if not any(job.job_id for job in journal.read(directory).values()) and not count_unsubmitted(directory):
         return False
     try:
         if not settle_sweep(directory) and not has_live_holder(directory):
             _delete_shared_files(directory)
-        jobs = read_jobs(directory) | read_jobs(directory / SUPPORT)
+        states = ask_about_sweep(directory)
     except UserError as error:
         console.say(f"note: {error}")
-        jobs = journal.read(directory) | journal.read(directory / SUPPORT)
+        states = {}
+    jobs = read_jobs(directory, states) | read_jobs(directory / SUPPORT, states)
     latest = {job.folder: job for job in jobs.values()}  # a baseline may have been submitted again
     unfinished = [job for job in latest.values() if job.status != "finished"]
     for job in unfinished:
         console.say(job.line(max(len(other.label) for other in unfinished)))
     console.say(_count_jobs(directory))
+    if count_unsubmitted(directory):
+        console.say(how_to_continue(directory))
     return True
 
 
 def find_open_sweeps(parent: Path) -> list[Path]:
-    """Return the sweeps in a `runs_dir`, or in a folder of sweeps, whose jobs Slurm may still have."""
+    """Return the sweeps in a `runs_dir`, or in a folder of sweeps, whose jobs Slurm may still have or lacks."""
     directories = []
     for file in sorted([*parent.glob(f"*/{journal.FILE}"), *parent.glob(f"sweeps/*/{journal.FILE}")]):
         jobs = journal.read(file.parent) | journal.read(file.parent / SUPPORT)
-        if file.parent.name != SUPPORT and any(job.is_open for job in jobs.values()):
+        is_open = any(job.is_open for job in jobs.values()) or count_unsubmitted(file.parent)
+        if file.parent.name != SUPPORT and is_open:
             directories.append(file.parent)
     return directories
 
@@ -113,6 +117,8 @@ def _count_jobs(directory: Path) -> str:
     finished = sum(job.status == "finished" for job in jobs)
     alive = sum(job.is_open for job in jobs)
     queued = f", {alive} still on Slurm" if alive else ""
+    if unsubmitted := count_unsubmitted(directory):
+        queued += f", {unsubmitted} not submitted"
     return f"{counted(finished, 'job')} finished, {len(jobs) - finished - alive} failed{queued}: {shown(directory)}"
 
 

@@ -7,10 +7,12 @@ from omegaconf import DictConfig
 from hardware.simulated.costs.compute import Fixed, Roofline
 from hardware.simulated.machine import Simulated
 from harness.calibration.in_use import is_calibrated, is_twin
-from harness.commands.slurm.submitting import needs_cpus
+from harness.commands.slurm.submitting import check_cluster, needs_cpus
 from harness.commands.sweeps.launchers import is_slurm
+from harness.commands.unneeded_devices import needs_devices
 from harness.compare.ranking.baselines import is_speedup
 from harness.errors import require
+from harness.hidden_devices import keeps_devices
 from harness.records import stored_calibration
 from harness.runner.baselines.comparison import needs_timings
 from harness.runner.baselines.origin import run_key
@@ -29,6 +31,8 @@ class Needs:
         calibration: whether its hardware has the constants of a compute node.
         baseline: a key that jobs share if one job trains their baselines; "" if it needs no such job.
         length: whether its baseline depends on how long it has trained.
+        gpus: the most GPUs that it asks for; None for those of the launcher.
+        support_gpus: the most GPUs that the job of its baseline or its calibration asks for.
     """
 
     ranks: bool = True
@@ -36,23 +40,37 @@ class Needs:
     calibration: bool = False
     baseline: str = ""
     length: bool = False
+    gpus: int | None = None
+    support_gpus: int = 0
 
 
 def find_needs(config: DictConfig, setup: Setup) -> Needs:
     """Return what a job needs of Slurm, and refuse a wrong number of ranks before it waits in the queue."""
     if not is_slurm(config.hydra):
         return Needs()
+    check_cluster(config.hydra.launcher)
     if setup.hardware.joins_world:
         setup.machine.check_size()
     is_measured = bool(setup.calibration) and not stored_calibration.is_named()
-    needs = Needs(setup.hardware.joins_world, needs_cpus(setup), is_measured)
+    needs = Needs(setup.hardware.joins_world, needs_cpus(setup), is_measured, gpus=find_most_gpus(config))
     # Without files nothing could be joined, and an objective is needed when the run ends.
     can_wait = setup.tracking.writes_files and not is_speedup(str(config.get("objective")))
     if not (can_wait and needs_timings(setup) and setup.settings.baseline in (*FOUND, "tuned")):
         return needs
     may_end_early = setup.settings.budget.may_end_early
     baseline = make_sequential_baseline(match_run_length(setup, None) if may_end_early else setup)
-    return replace(needs, baseline=run_key(lift_limit(baseline) or baseline), length=may_end_early)
+    # The baseline's job also times the algorithm on one worker, whose servers may have GPUs of their own.
+    has_gpu_servers = setup.hardware.has_gpus and setup.algorithm.known_settings.servers_on == "devices"
+    num_gpus = 1 + (setup.algorithm.servers() if has_gpu_servers else 0)
+    key = run_key(lift_limit(baseline) or baseline)
+    return replace(needs, baseline=key, length=may_end_early, support_gpus=num_gpus)
+
+
+def find_most_gpus(config: DictConfig) -> int | None:
+    """Return how many GPUs a simulated job can use, which is one or none. Return None for a real job."""
+    if config.hardware._target_ != "hardware.simulated.machine.Simulated":
+        return None
+    return int(needs_devices(config) or keeps_devices())
 
 
 def check_named_calibration(config: DictConfig) -> None:

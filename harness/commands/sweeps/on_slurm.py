@@ -1,7 +1,7 @@
 """Submits all jobs of a sweep to Slurm, and waits until its journal has the end of each.
 
     the calibration   one job, if twins need it. They start only if it succeeds
-    the runs          an array for those with ranks, and one for those of a single task
+    the runs          an array for each kind of job: with ranks or a single task, with or without GPUs
     the baselines     one job for each. It follows its runs if it needs their lengths
 
 A baseline trains whole unless its model is large, and its job also times the algorithms on one worker. An extension of
@@ -21,14 +21,16 @@ from omegaconf import DictConfig, OmegaConf
 
 from harness.calibration.in_use import COPY
 from harness.commands.slurm import states
-from harness.commands.slurm.submitting import ONE_CPU, defer_signals, handle_signal, submit
+from harness.commands.slurm.resources import fit_resources
+from harness.commands.slurm.submitting import ONE_CPU, QueueFull, defer_signals, handle_signal, submit
 from harness.commands.sweeps import baseline_jobs, journal
 from harness.commands.sweeps.journal import Ended
 from harness.commands.sweeps.lines import print_job
+from harness.commands.sweeps.needs import Needs, find_most_gpus
 from harness.commands.sweeps.objective import check_direction, get_worst_objective
 from harness.commands.sweeps.plan import Job, JobChecks
 from harness.commands.sweeps.resume import how_to_continue, how_to_end
-from harness.commands.sweeps.slurm_journal import SUPPORT, read_jobs, settle_sweep
+from harness.commands.sweeps.slurm_journal import SUPPORT, ask_about_sweep, count_unsubmitted, read_jobs, settle_sweep
 from harness.commands.sweeps.slurm_tasks import BaselineTask, CalibrationTask, RunTask, SupportTask
 from harness.compare.text.sentences import counted
 from harness.errors import UserError
@@ -90,18 +92,32 @@ class SlurmSweep:
                 if not alive:  # running jobs save first, and a resume would wait for them instead of submitting them
                     break
             raise KeyboardInterrupt(f"in mid-sweep, and cancelled {counted(len(job_ids), 'job')} on Slurm") from None
+        except QueueFull as full:
+            raise UserError(f"{full}, {self._explain_full_queue()}") from full
         except UserError:
             if job_ids := self._list_open_ids():
                 Terminal().say(f"note: Slurm has the jobs {', '.join(job_ids)}; {how_to_continue(self._directory)}")
             raise
 
+    def _explain_full_queue(self) -> str:
+        """Return how to get the jobs that Slurm has not accepted. A search cancels the others, as it cannot go on."""
+        if not self._is_search:
+            count = count_unsubmitted(self._directory)
+            left = counted(count, "job") if count else "the rest"
+            return f"so {left} must wait until some have ended; {how_to_continue(self._directory)}"
+        job_ids = self._list_open_ids()
+        states.cancel_jobs(job_ids)
+        num_jobs = max(1, len(job_ids) // 2)  # Slurm may still count one round when the next is submitted
+        return "so repeat the search " + (f"with hydra.sweeper.n_jobs={num_jobs}" if job_ids else "later")
+
     def _submit_runs(self, jobs: Sequence[Job], at_once: int | None) -> None:
         copy = self._directory / COPY
-        arrays: dict[tuple[bool, bool], list[Job]] = {}
+        arrays: dict[tuple[bool, int | None, bool], list[Job]] = {}
         for job in jobs:
-            arrays.setdefault((job.needs.ranks, job.needs.calibration and not copy.is_file()), []).append(job)
+            kind = job.needs.ranks, job.needs.gpus, job.needs.calibration and not copy.is_file()
+            arrays.setdefault(kind, []).append(job)
         after_batch: list[str] = []
-        for (has_ranks, lacks_calibration), array in arrays.items():
+        for (_, _, lacks_calibration), array in arrays.items():
             after = []
             if lacks_calibration:
                 queued = self._find_support(CALIBRATION)
@@ -109,10 +125,11 @@ class SlurmSweep:
             size = at_once or len(array)
             for start in range(0, len(array), size):
                 with use_copy(copy) if lacks_calibration else nullcontext():
-                    array_id = self._submit_array(array[start : start + size], has_ranks, after + after_batch)
-                after_batch = [f"afterany:{array_id}"] if at_once else []
+                    array_ids = self._submit_array(array[start : start + size], after + after_batch)
+                after_batch = [f"afterany:{array_id}" for array_id in array_ids] if at_once else []
 
-    def _submit_array(self, jobs: Sequence[Job], has_ranks: bool, after: Sequence[str]) -> str:
+    def _submit_array(self, jobs: Sequence[Job], after: Sequence[str]) -> list[str]:
+        """Submit jobs with equal needs, and return the ids of their arrays. Slurm's limits may require several."""
         tasks = []
         for job in jobs:
             entry = Ended(job.number, job.label, job.folder, "queued", 0.0, "")
@@ -120,10 +137,12 @@ class SlurmSweep:
             (self._directory / job.folder / baseline_jobs.FILE).unlink(
                 missing_ok=True
             )  # the user's code may be another
-        submitted = submit(self._launcher.params, tasks, has_ranks, after)
-        for task, slurm_job in zip(tasks, submitted, strict=True):
+        array_ids = set()
+        settings = fit_resources(self._launcher.params, jobs[0].needs.ranks, jobs[0].needs.gpus)
+        for task, slurm_job in zip(tasks, submit(settings, tasks, after), strict=True):
             task.record_submission(slurm_job.job_id)
-        return submitted[0].job_id.partition("_")[0]
+            array_ids.add(slurm_job.job_id.partition("_")[0])
+        return sorted(array_ids)
 
     def _submit_baselines(self, jobs: Sequence[Job], new: Sequence[Job]) -> None:
         entries = journal.read(self._directory)
@@ -148,8 +167,9 @@ class SlurmSweep:
         self, kind: type[SupportTask], name: str, label: str, jobs: Sequence[Job], after: Sequence[str] = ()
     ) -> str:
         entry = Ended(min(journal.read(self._support), default=0) - 1, label, name, "queued", 0.0, "")
+        settings = fit_resources(self._launcher.params, most_gpus=max(job.needs.support_gpus for job in jobs))
         task = kind(self._launcher, self._support, entry, jobs)
-        (slurm_job,) = submit(self._launcher.params, [task], after=after)
+        (slurm_job,) = submit(settings, [task], after)
         task.record_submission(slurm_job.job_id)
         return slurm_job.job_id
 
@@ -172,14 +192,15 @@ class SlurmSweep:
         width = max(self._width, *(len(job.label) for job in waiting))
         queued = {}
         with suppress(states.NoAnswer):  # Slurm's words may show that a job can never start
-            known = [*read_jobs(self._directory).values(), *read_jobs(self._support).values()]
+            answer = ask_about_sweep(self._directory)
+            known = [*read_jobs(self._directory, answer).values(), *read_jobs(self._support, answer).values()]
             queued = {job.job_id: job for job in known if job.status == "queued"}
         for job in waiting:
             print_job(self._directory, queued.get(job.job_id, job), width)
         if not self._is_search:
             Terminal().say(f"Ctrl-C cancels these jobs, but you may log out; {how_to_end(self._directory)}")
         job_ids = {job.job_id for job in waiting if job.is_open}
-        for _ in states.keep_asking(lambda: settle_sweep(self._directory)):
+        for _ in states.keep_asking(lambda: settle_sweep(self._directory), lambda: not self._list_open_ids()):
             jobs = [job for job in self._list_jobs() if job.job_id in job_ids]
             for job in jobs:
                 if not job.is_open:
@@ -200,8 +221,9 @@ def launch_trials(launcher: Any, trials: Sequence[Sequence[str]], first_number: 
             folder = OmegaConf.select(config, "hydra.sweep.subdir", throw_on_resolution_failure=False) or number
             check_direction(config, config.hydra.sweeper.get("direction"))
             worst = get_worst_objective()
+            needs = Needs(gpus=find_most_gpus(config))
         label = varied.label(varied.parsed(overrides), sweep.hydra.callbacks.report.varies)
-        jobs.append(Job(number, overrides, str(folder), label, ""))
+        jobs.append(Job(number, overrides, str(folder), label, "", needs=needs))
     SlurmSweep(sweep, launcher, is_search=True).run(jobs, jobs, None)
     entries = journal.read(Path(sweep.hydra.sweep.dir))
     returned = []

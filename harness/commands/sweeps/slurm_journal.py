@@ -1,30 +1,53 @@
 """Completes a sweep's journal with what Slurm knows: which jobs wait or run, and which it has lost."""
 
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
 from harness.commands.slurm.states import FORGOTTEN, State, ask_states
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.journal import Ended, Status
+from harness.commands.sweeps.saved import SavedSweep
 
 SUPPORT = "support"  # the folder in a sweep with the journal and the logs of its calibration and its baselines
 
 
-def read_jobs(directory: Path) -> dict[int, Ended]:
-    """Return a journal with the states that Slurm reports, in which lost jobs have failed. Nothing is written."""
-    states = ask_states([job.job_id for job in journal.read(directory).values() if job.is_open])
-    jobs = journal.read(directory)  # only now, since a job writes its line before Slurm sees its end
+def ask_about_sweep(directory: Path) -> dict[str, State]:
+    """Return the states of all open jobs of a sweep, from one question to Slurm."""
+    jobs = [*journal.read(directory).values(), *journal.read(directory / SUPPORT).values()]
+    return ask_states([job.job_id for job in jobs if job.is_open])
+
+
+def read_jobs(directory: Path, states: Mapping[str, State]) -> dict[int, Ended]:
+    """Return a journal with the states that Slurm has reported, in which lost jobs have failed. Nothing is written.
+
+    The journal is read after Slurm's answer, since a job writes its line before Slurm sees its end.
+    """
+    jobs = journal.read(directory)
+    sweep = directory.parent if directory.name == SUPPORT else directory
     for number, job in jobs.items():
         if job.is_open and job.job_id in states:
-            jobs[number] = _apply_state(job, states[job.job_id])
+            jobs[number] = _apply_state(job, states[job.job_id], sweep)
     return jobs
 
 
-def _apply_state(job: Ended, state: State) -> Ended:
+def count_unsubmitted(directory: Path) -> int:
+    """Return how many jobs of a sweep were never submitted; 0 unless the sweep is on Slurm."""
+    saved = SavedSweep.read(directory)
+    jobs = journal.read(directory)
+    is_on_slurm = saved and "hydra/launcher=submitit_slurm" in saved.command.arguments
+    if saved and saved.jobs and (is_on_slurm or any(job.job_id for job in jobs.values())):
+        return len(saved.jobs) - len(jobs)
+    return 0
+
+
+def _apply_state(job: Ended, state: State, sweep: Path) -> Ended:
     if state.is_alive:
         status: Status = "running" if state.text.startswith(("RUNNING", "COMPLETING")) else "queued"
         return replace(job, status=status, result=f"Slurm's job {job.job_id} is {state.text}")
     result = f"Slurm's job {job.job_id} is lost: {state.text}"
+    if logs := sorted(sweep.glob(f".submitit/{job.job_id}/*_0_log.*")):  # a job that never began has none
+        result += f", see {logs[0].relative_to(sweep)} in the sweep's folder"
     if job.status == "failed":  # it has given a reason, which may only follow from Slurm's
         is_its_fault = state.text.startswith(("COMPLETED", "FAILED", FORGOTTEN))
         result = job.result if is_its_fault else f"{result}; {job.result}"
@@ -34,8 +57,9 @@ def _apply_state(job: Ended, state: State) -> Ended:
 def settle_sweep(directory: Path) -> list[str]:
     """Write the lost jobs of a sweep into its journals, and return the ids of those that are alive."""
     alive = []
+    states = ask_about_sweep(directory)
     for folder in (directory, directory / SUPPORT):
-        jobs = read_jobs(folder)
+        jobs = read_jobs(folder, states)
         for number, written in journal.read(folder).items():
             job = jobs.get(number, written)
             if written.is_open and job.is_settled and job.job_id == written.job_id:

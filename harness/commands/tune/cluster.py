@@ -11,6 +11,7 @@ from omegaconf import DictConfig, OmegaConf, read_write
 
 from harness.calibration.in_use import is_calibrated
 from harness.commands.slurm.calls import call_in_jobs
+from harness.commands.slurm.resources import fit_resources
 from harness.commands.slurm.submitting import ONE_CPU, needs_cpus
 from harness.commands.sweeps.launchers import is_slurm
 from harness.commands.sweeps.plan import combinations
@@ -49,18 +50,19 @@ class Cluster:
         is_limited = not self._hydra.launcher.cpus_per_task and any(needs_cpus(row.setup) for row in rows)
         return [ONE_CPU] if is_limited else []
 
-    def run_trials(self, folder: Path, trials: Sequence[Trial]) -> Iterator[tuple[Trial, Result]]:
-        """Run each trial as a job, and yield it as soon as it has ended."""
-        with closing(self._call_all(folder, [partial(run_trial, trial) for trial in trials])) as results:
+    def run_trials(self, folder: Path, num_gpus: int | None, trials: Sequence[Trial]) -> Iterator[tuple[Trial, Result]]:
+        """Run each trial as a job with at most `num_gpus` GPUs, and yield it as soon as it has ended."""
+        with closing(self._call_all(folder, [partial(run_trial, trial) for trial in trials], num_gpus)) as results:
             for index, result in results:
                 yield trials[index], result
 
-    def _call_all(self, folder: Path, functions: Sequence[Callable[[], Any]]) -> Any:
+    def _call_all(self, folder: Path, functions: Sequence[Callable[[], Any]], most_gpus: int | None = None) -> Any:
         with read_write(self._hydra):
             self._hydra.sweep.dir = str(folder.absolute())
         settings: Any = OmegaConf.to_container(self._hydra.launcher, resolve=True)
         del settings["_target_"]
         variables = dict(self._hydra.job.env_set)
+        settings = fit_resources(settings, most_gpus=most_gpus)
         return call_in_jobs(settings, [partial(_call_as_job, function, variables) for function in functions])
 
 

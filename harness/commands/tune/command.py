@@ -32,6 +32,7 @@ from harness.environment.limits import count_usable_cores
 from harness.environment.system import allowed_cpus
 from harness.environment.whole_files import explain_unwritable, replace_text
 from harness.errors import UserError
+from harness.hidden_devices import keeps_devices
 from harness.records.canonical import to_json
 from harness.records.own_steps import share_steps
 from harness.records.record import Record
@@ -175,7 +176,8 @@ def _answers(
 
         pools: list[pool.Pool] = [pool.launcher(of_launcher, folder / "jobs") if of_launcher else own, pool.here]
         if cluster:
-            pools = [partial(cluster.run_trials, folder / "jobs")] * 2
+            most_gpus = int(on_gpu or keeps_devices()), None  # of a simulated trial, and of a real one
+            pools = [partial(cluster.run_trials, folder / "jobs", most) for most in most_gpus]
         journal = Journal(folder)
         run = partial(_run_trials, journal=journal, pools=pools, forecast=forecast, show_progress=show_progress)
         answers = driven(search(), partial(_answer_trials, journal=journal, repeats=Repeats(rows), run=run))

@@ -13,7 +13,7 @@ from small_runs import settings
 from torch.distributed.elastic.multiprocessing.errors import ChildFailedError, ProcessFailure
 from worlds import by_hand, close_store, free_port, parameters, rows, summary, together, torchrun, world
 
-from hardware.real.cores.topology import Core, Topology
+from hardware.real.cores.topology import Core, Topology, read_topology
 from hardware.real.timing.breakdown import Ledger
 from hardware.real.torchrun import Torchrun
 from hardware.real.world import card
@@ -111,6 +111,19 @@ def test_a_small_dev_shm_is_noted_on_a_host_with_several_gpus(hosts, num_notices
     assert ["64 MiB free on host small" in notice for notice in hardware.check()] == [True] * num_notices
 
 
+@pytest.mark.parametrize(("cpus", "num_notices"), [((0, 1), 1), ((0, 2), 0)])
+def test_ranks_that_are_bound_to_the_threads_of_one_core_are_noted(cpus, num_notices, tmp_path, monkeypatch):
+    cards = []
+    for cpu in cpus:
+        folder = tmp_path / f"cpu/cpu{cpu}/topology"
+        folder.mkdir(parents=True)
+        (folder / "thread_siblings_list").write_text("0-1" if cpu < 2 else "2-3")
+        cards.append(Card("host", 1, "host", "clock", "1.1.1.1", read_topology(tmp_path, {cpu}), None, None, None))
+    monkeypatch.setattr(Torchrun, "_cards", cards)
+    hardware = Torchrun(2, backend="gloo", pinning=False, pin_policy="spread", intra_op_threads=1, timeout_s=1.0)
+    assert ["2 ranks share 1 core " in notice for notice in hardware.check()] == [True] * num_notices
+
+
 def test_a_world_of_one_rank_trains():
     with world(1):
         alone = execution(*MLP, "algorithm=sgd", "algorithm.batch_size=24", "tracking=none", "hardware=torchrun")
@@ -158,6 +171,16 @@ def test_slurm_tasks_that_ask_for_other_hardware_are_separate_runs():
     assert joined_world(task, ["hardware=cpu"]) is None
     assert joined_world(task, ["hardware=torchrun"]) == find_world(task)
     assert joined_world(by_hand(2, 1), ["hardware=cpu"]) is not None
+
+
+def test_a_batch_script_with_several_tasks_is_told_to_use_srun(monkeypatch):
+    script = slurm(0, 2, 1) | {"SLURM_JOB_NODELIST": "localhost"}
+    assert find_world(script | {"SLURM_STEP_NUM_TASKS": "2"}).size == 2
+    assert find_world(script | {"SLURM_NTASKS": "1"}).size == 1
+    for name, value in script.items():
+        monkeypatch.setenv(name, value)
+    with pytest.raises(UserError, match="srun -n 2 twinclock run"):
+        setup(*TWO, "hardware=torchrun").hardware.check_there()
 
 
 def test_a_slurm_step_may_have_fewer_tasks_than_its_job():

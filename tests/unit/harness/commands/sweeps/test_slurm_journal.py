@@ -20,6 +20,9 @@ QUEUED = Ended(0, "seed=0", ".", "queued", 0.0, "", "7_0")
         ("failed", ["7_0|PENDING|BeginTime"], [], None),
         ("interrupted", ["7_0|TIMEOUT|TimeLimit"], [], "is lost: TIMEOUT (TimeLimit)"),
         ("queued", [], ["JobID|State", "7_0|OUT_OF_MEMORY", "7_0.0|FAILED"], "is lost: OUT_OF_MEMORY"),
+        ("queued", [], ["JobID|State", "7_0|RUNNING"], None),
+        ("queued", [], ["JobID|State", "7_[0-2%3]|PENDING"], None),
+        ("queued", [], ["7_0|CANCELLED by 5", "7_[1-2%3]|PENDING"], "is lost: CANCELLED by 5"),
         ("queued", ["7_0|CANCELLED|Dependency"], [], "is lost: CANCELLED"),
         ("queued", [], [], "is lost: no longer in the queue"),
         ("failed", ["7_0|NODE_FAIL|None"], [], "is lost: NODE_FAIL; its reason"),
@@ -38,6 +41,16 @@ def test_a_job_has_failed_only_once_slurm_has_ended_it(
     assert settle_sweep(tmp_path) == ([] if result else ["7_0"])
     job = journal.read(tmp_path)[0]
     assert job.is_open == (result is None) and job.result.endswith(result or "its reason")
+
+
+def test_the_line_of_a_lost_job_names_its_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(states, "_call", lambda *_: ["7_0|FAILED|None"])
+    log = Path(".submitit/7_0/7_0_0_log.err")
+    (tmp_path / log.parent).mkdir(parents=True)
+    (tmp_path / log).touch()
+    journal.add(tmp_path, QUEUED)
+    settle_sweep(tmp_path)
+    assert str(log) in journal.read(tmp_path)[0].result
 
 
 def test_no_job_is_lost_because_slurm_does_not_answer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,53 @@
+"""Fits the launcher's settings, which describe the largest run, to a job that needs fewer nodes or GPUs."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from hardware.real.world.world import first_host
+
+
+def fit_resources(launcher: Mapping[str, Any], has_ranks: bool = False, most_gpus: int | None = None) -> dict[str, Any]:
+    """Return the settings for one job. All that concern GPUs are then among its `additional_parameters`.
+
+    Args:
+        has_ranks: whether the job has the launcher's nodes and tasks. Otherwise it has one task.
+        most_gpus: the most GPUs that the job asks for; None for those of the launcher.
+    """
+    settings = dict(launcher)
+    flags = {key: settings.pop(key) for key in launcher if ("gpu" in key or key == "gres") and launcher[key]}
+    flags |= {key.replace("-", "_"): value for key, value in launcher["additional_parameters"].items()}
+    if not has_ranks:
+        if "nodelist" in flags and str(flags.get("nodes", settings["nodes"])) != "1":  # it names more hosts than one
+            flags["nodelist"] = first_host(flags["nodelist"])
+        settings |= {"nodes": 1, "tasks_per_node": 1}
+        flags = {key: value for key, value in flags.items() if key not in ("nodes", "ntasks", "ntasks_per_node")}
+    if most_gpus is not None:
+        for key, (kind, count) in find_gpus(flags).items():
+            requests = [request for request in str(flags.pop(key)).split(",") if not _is_for_gpus(key, request)]
+            if most_gpus:
+                requests.append(f"{kind}:{min(count, most_gpus)}".lstrip(":"))
+            if requests:
+                flags[key] = ",".join(requests)
+    if most_gpus == 0:  # the job keeps the CPUs and the memory of one GPU
+        renamed = {"cpus_per_gpu": "cpus_per_task", "mem_per_gpu": "mem"}
+        flags = {renamed.get(key, key): value for key, value in flags.items() if key in renamed or "gpu" not in key}
+    return settings | {"additional_parameters": flags}
+
+
+def find_gpus(flags: Mapping[str, Any]) -> dict[str, tuple[str, int]]:
+    """Return the kind and the number of GPUs for each flag of sbatch that asks for some.
+
+    >>> find_gpus({"gres": "gpu:a100:8,disk:50", "gpus_per_node": 4, "mem": 8})
+    {'gres': ('gpu:a100', 8), 'gpus_per_node': ('', 4)}
+    """
+    gpus = {}
+    for key, value in flags.items():
+        for request in str(value).split(","):
+            if _is_for_gpus(key, request):
+                kind, _, count = request.rpartition(":")
+                gpus[key] = (kind, int(count)) if count.isdigit() else (request, 1)
+    return gpus
+
+
+def _is_for_gpus(key: str, request: str) -> bool:
+    return key.startswith("gpus") or (key == "gres" and request.partition(":")[0] == "gpu")
