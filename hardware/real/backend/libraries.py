@@ -6,14 +6,18 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import torch
 import torch.distributed as dist
+from typing_extensions import override
 
+from hardware.real.backend import pair_gather
 from hardware.routes import Pairs
 
+LOOPBACK = "127.0.0.1"
 Message = tuple[bool, torch.Tensor, int]  # whether the message is a receive, its tensor, the peer's rank in the group
 
 
@@ -61,6 +65,15 @@ class Gloo(Library):
         chosen._devices = [dist.ProcessGroupGloo.create_device(hostname=address)]
         store = dist.PrefixStore("gloo", options.store)
         super().__init__(dist.ProcessGroupGloo(store, options.group_rank, options.group_size, chosen), "gloo", options)
+        self._is_pair_on_network = options.group_size == 2 and address != LOOPBACK
+
+    @override
+    def collective(self, name: str) -> Callable[..., dist.Work]:
+        if self._is_pair_on_network and name == "allgather":
+            return partial(pair_gather.gather_list, self.backend)
+        if self._is_pair_on_network and name == "_allgather_base":
+            return partial(pair_gather.gather_single, self.backend)
+        return super().collective(name)
 
 
 def request_early_connections() -> None:

@@ -31,7 +31,7 @@ from hardware import python_groups, routes
 from hardware.python_groups import unwrap_tensors
 from hardware.real.backend import gloo_threads, staging
 from hardware.real.backend.arguments import count_bytes, is_on_cpu
-from hardware.real.backend.libraries import Connections, Gloo, Nccl
+from hardware.real.backend.libraries import LOOPBACK, Connections, Gloo, Nccl
 from hardware.real.backend.metered_work import MeteredWork, keep_works_of_reducers, record_stalls
 from hardware.real.timing.meter import ANYONE, Log, Meter
 from hardware.real.timing.stopwatch import stopwatch_of
@@ -40,7 +40,6 @@ from hardware.real.transport.progress import Progress
 from harness.core.contract.timekeeping import NO_UNTIMED_MESSAGES
 from harness.errors import UserError
 
-LOOPBACK = "127.0.0.1"
 NO_CONNECTIONS = Connections()
 
 
@@ -231,7 +230,9 @@ class MeteredGroup(dist.ProcessGroup):
         if self._shared is not None:
             return self._start_sends_first(operations)
         direct = [each for each in operations if self._routes.is_direct(each.group_peer, each.tag)]
-        works = {each: routes.begin(each) for each in operations if each not in direct}
+        # Receives begin first. Otherwise gloo's notice of a receive waits behind the data of a send to the same peer.
+        receives_first = sorted(operations, key=lambda operation: operation.op is dist.isend)
+        works = {operation: routes.begin(operation) for operation in receives_first if operation not in direct}
         if direct:
             assert self.nccl is not None
             messages = [(each.op is dist.irecv, _on_gpu(each.tensor), each.group_peer) for each in direct]
