@@ -13,6 +13,7 @@ network:
   changes: {}                          # bandwidth factors by link and by the virtual time in s at which they start: {host3.up: {5.0: 0.1, 9.0: 0.0}}
 protocol:
   first_window_bytes: 14480            # TCP slow start: initial window in bytes, doubled every round trip: 10 packets (RFC 6928)
+  envelope_bytes: 400.0                # further bytes on the wire for every transfer; measured: a host's counters during collectives of torch 2.13
   overhead_s: 3.0e-5                   # s of every transfer: estimated from collectives of 64 KiB measured at 1 Gb/s on an AMD EPYC, checked with 256 bytes
   gap_s: 7.0e-5                        # minimum s to send a transfer from a dedicated core: estimated from the same measured collectives
 memory: null                           # workers share no memory

@@ -65,7 +65,7 @@ def calibrate_cluster(world: World, folder: Path, name: str, progress: Progress)
     with TemporaryDirectory(prefix="twinclock-") as aside, stored_calibration.at(Path(aside, "host.yaml")):
         of_host = calibrate(progress, chosen=HOST_PARTS)
     origin = f"{processor()}, measured on {hosts} on {datetime.date.today()}"
-    origin += f"; an all-gather that was not fitted had an error of {signed(error)}"
+    origin += f"; an all-reduce that was not fitted had an error of {signed(error)}"
     paths = cluster_files.write_cluster(folder, name, origin, of_link, of_host)
     return Cluster({constant.name: constant for constant in of_link}, error, paths)
 

@@ -13,6 +13,8 @@ from harness.errors import UserError, require
 from harness.settings.folders import CONF
 
 NETWORK = "hardware.simulated.network.ethernet.SharedCard"
+# In collectives of 2 to 8 ranks, a host sent 300 to 410 bytes for each small transfer, besides the frames of its data.
+ENVELOPE_BYTES = 400.0
 
 
 def check_name(folder: Path, name: str) -> None:
@@ -68,6 +70,7 @@ def _format_cluster(name: str, origin: str, of_link: Sequence[Constant], of_host
         "  tcp_bytes_per_s: null  # the measured bandwidth already includes the costs of TCP",
         *files.format_group("network", constants),
         "protocol:",
+        f"  envelope_bytes: {ENVELOPE_BYTES}  # further bytes on the wire for every transfer; assumed by the fit",
         *files.format_group("protocol", constants),
     ]
 

@@ -16,7 +16,9 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.base import Algorithm, Baseline
+from hardware.simulated.machine import Simulated
 from harness.calibration import exchange_kinds, loops, messages, twins
+from harness.calibration.cluster_files import ENVELOPE_BYTES
 from harness.calibration.constant import Constant
 from harness.calibration.exchange_kinds import Exchanges
 from harness.calibration.fit import Seconds
@@ -31,7 +33,8 @@ MEASURING_S = 30.0  # no further round begins after this time
 UNTIMED_TURNS = 3
 TIMED_TURNS = 10
 BESIDE_STEPS = 64  # these steps take about as long as a large message
-UNFITTED = "large all_gather"
+# Latency, bandwidth and the cost of a step all decide this case, and the fit sees no message of its size.
+UNFITTED = "medium all_reduce after a step"
 _SIZE = "large_bytes"
 _GUESS = {STEP: 3e-4, "network.latency_s": 5e-5, "protocol.call_s": 2e-5, "protocol.skew": 0.05}
 _GUESS |= {"protocol.after_computing_s": 5e-5, "protocol.core_share": 0.3}
@@ -80,8 +83,7 @@ def fit_link(timings: Timings) -> tuple[list[Constant], float]:
     """Return the constants of the network and the protocol, and their relative error in the case `UNFITTED`."""
     cases = _list_cases(timings.large_bytes, messages.draw_batches)
     unfitted = {UNFITTED: cases.pop(UNFITTED)}
-    protocol = twins.option("hardware/protocol/gloo")
-    machine = replace(twins.simulated(2, twins.FREE), protocol=protocol)
+    machine = make_two_hosts()
 
     def simulate(chosen: Mapping[str, loops.Loop], costs: Mapping[str, float]) -> Seconds:
         return loops.seconds(messages.apply_costs(machine, costs), chosen, loops.STATELESS)
@@ -92,6 +94,12 @@ def fit_link(timings: Timings) -> tuple[list[Constant], float]:
     fit = loops.fitted(timings.rounds, partial(simulate, cases), guess, most, partial(np.median, axis=0), passes=3)
     error = simulate(unfitted, fit.constants)[UNFITTED] / medians_s[UNFITTED] - 1
     return list(messages.describe_costs(fit)), error
+
+
+def make_two_hosts() -> Simulated:
+    """Return the simulated hosts whose constants are fitted."""
+    protocol = replace(twins.option("hardware/protocol/gloo"), envelope_bytes=ENVELOPE_BYTES)
+    return replace(twins.simulated(2, twins.FREE), protocol=protocol)
 
 
 def _list_cases(large_bytes: int, stepping: loops.Loop) -> dict[str, loops.Loop]:
@@ -111,7 +119,7 @@ def _list_exchanges(large_bytes: int) -> Iterator[tuple[str, str, int, int]]:
         yield f"large {kind}", kind, large_bytes, 0
         yield f"larger {kind}", kind, 2 * large_bytes, 0
     yield "large swap beside steps", "swap_beside", large_bytes, BESIDE_STEPS
-    yield UNFITTED, "all_gather", 3 * large_bytes, 0
+    yield UNFITTED, "all_reduce", large_bytes // 4, 1
 
 
 def _choose_large_size(bench: loops.Bench) -> int:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from harness.calibration.cluster import Cluster
 
 UNSTEADY = 0.1  # the rounds on an idle link agree on its bandwidth within this fraction
-FAR_OFF = 0.4  # on an idle link, the simulator's all-gather is up to a third too fast
+FAR_OFF = 0.15  # on an idle link, the error in the case that is not fitted stays within this fraction
 UNSEEN = (
     "Two hosts cannot show contention in the switches, longer routes between racks, or hosts that differ in speed. "
     "The model has none of these, so it may be too fast for many hosts."
@@ -56,7 +56,7 @@ def _print_results(cluster: "Cluster", folder: Path, name: str) -> None:
     bandwidth = fitted.value
     print(f"\nbandwidth   {bandwidth / 1e6:,.2f} MB/s ({8 * bandwidth / 1e6:,.1f} Mb/s) on the wire, in each direction")
     print(f"latency     {cluster.constants['network.latency_s'].value * 1e6:,.0f} us from host to host")
-    print(f"error       {signed(cluster.error)} in the simulated time of an all-gather, which was not fitted")
+    print(f"error       {signed(cluster.error)} in the simulated time of an all-reduce, which was not fitted")
     if (fitted.spread or 0.0) > UNSTEADY or abs(cluster.error) > FAR_OFF:
         print("warning     these values are unreliable: delete the files, and measure again on idle hosts and links")
     print(f"\n{UNSEEN}\nIt covers CPUs over gloo. For NCCL, run nccl-tests and set measured.collectives.")

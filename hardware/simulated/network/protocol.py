@@ -142,6 +142,8 @@ class Gloo(Protocol):
         overhead_s: seconds of every transfer beyond the links' latency.
         gap_s: the least seconds that a transfer takes to leave, since a core handles each (g of the LogP model).
         efficiency: payload over bytes on the wire.
+        envelope_bytes: further bytes on the wire for every transfer: gloo's header and its two notices, each in a frame
+            of its own, and TCP's acknowledgments of them. They matter for the small segments of a ring on a slow link.
         rendezvous: whether senders wait for a notice; otherwise, messages leave at once.
         threads: how many collectives of a group a rank carries out at the same time; others queue.
         window_bytes: the most that a TCP connection moves in a round trip.
@@ -179,6 +181,7 @@ class Gloo(Protocol):
     skew: NonNegative = 0.0
     gap_s: NonNegative = 0.0
     transport: Transport = optional("gloo")
+    envelope_bytes: NonNegative = optional(0.0)
 
     library: ClassVar[str] = "gloo"
     notices_deaths: ClassVar[bool] = True  # gloo uses TCP connections, which the kernel closes when a process ends
@@ -224,8 +227,21 @@ class Gloo(Protocol):
 
     @override
     def priced(self, plan: Plan, hosts: np.ndarray, payload_bytes: float) -> Plan:
-        costs = {name: getattr(self, name) for name in ("setup_s", "overhead_s", "gap_s", "efficiency", "window_bytes")}
-        return replace(plan, **costs)
+        costs = {name: getattr(self, name) for name in ("setup_s", "overhead_s", "gap_s", "window_bytes")}
+        return replace(plan, efficiency=self._find_efficiency(plan), **costs)
+
+    def _find_efficiency(self, plan: Plan) -> float:
+        """Return a plan's payload as a fraction of its bytes on the wire, including the envelopes."""
+        if not self.envelope_bytes:
+            return self.efficiency
+        payload_bytes = 0.0
+        num_transfers = 0
+        for step, times in plan.rounds:
+            payload_bytes += times * float(step.payload_bytes.sum())
+            num_transfers += times * np.count_nonzero(step.payload_bytes)
+        if not num_transfers:
+            return self.efficiency
+        return float(payload_bytes / (payload_bytes / self.efficiency + num_transfers * self.envelope_bytes))
 
     @override
     def message_begins_s(self, sent_s: float, received_s: float, latency_s: float, from_anyone: bool) -> float:

@@ -2,7 +2,6 @@
 
 import json
 import re
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -37,8 +36,7 @@ def write_lab(folder: Path, name: str = "lab") -> list[Path]:
 
 @pytest.mark.slow
 def test_the_constants_of_a_simulated_link_are_found():
-    machine = replace(twins.simulated(2, twins.FREE), protocol=twins.option("hardware/protocol/gloo"))
-    machine = twins.changed(machine, LINK | {"seconds_per_sample": 2e-5})
+    machine = twins.changed(link.make_two_hosts(), LINK | {"seconds_per_sample": 2e-5})
     times_s = loops.seconds(machine, link._list_cases(2**16, messages.draw_batches), loops.STATELESS)
     constants, error = link.fit_link(link.Timings([times_s], 2**16))
     # A fit is linear between two points of a model that is linear in pieces.
@@ -109,7 +107,7 @@ def test_operators_are_timed_on_no_more_workers_than_there_are_cores(monkeypatch
     assert workers == [1]
 
 
-@pytest.mark.parametrize(("spread", "error", "warns"), [(0.01, -0.25, False), (0.3, -0.25, True), (0.01, -0.75, True)])
+@pytest.mark.parametrize(("spread", "error", "warns"), [(0.01, -0.05, False), (0.3, -0.05, True), (0.01, -0.25, True)])
 def test_an_unsteady_or_badly_fitted_link_gets_a_warning(capsys, spread, error, warns):
     constants = {key: Constant(key, value, "known", spread) for key, value in LINK.items()}
     _print_results(cluster.Cluster(constants, error, []), Path("study"), "lab")

@@ -8,6 +8,7 @@ import json
 from dataclasses import replace
 from functools import partial
 
+import numpy as np
 import pytest
 import torch
 import torch.distributed as dist
@@ -84,6 +85,14 @@ def test_gloo_takes_as_many_latencies_as_measured(case):
     found = results(body, 4, network=Switch({}, {}, LATENCY_S, 1e30), protocol=GLOO)
     for rank, expected in enumerate(latencies):
         assert expected is None or found[rank] == pytest.approx(expected), rank
+
+
+@pytest.mark.parametrize(("kind", "num_segments"), [("all_gather", 6), ("all_reduce", 12)])
+def test_every_segment_of_a_ring_has_an_envelope(kind, num_segments):
+    protocol = replace(GLOO, efficiency=0.5, envelope_bytes=400.0)
+    plan = protocol.plan(kind, np.arange(4), 8000.0, 0, None)
+    (ends,), _ = carried(Switch({}, {}, 0.0, 1e3), 4, [(0.0, plan, range(4))])
+    assert ends == pytest.approx(num_segments * (1000 / 0.5 + 400) / 1e3)
 
 
 @pytest.mark.parametrize(("numbers", "latencies"), [(4, [1, 2]), (5, [2, 2])])
