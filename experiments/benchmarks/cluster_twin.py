@@ -1,33 +1,53 @@
 """Measures how well `twinclock calibrate cluster` finds a link's rate, and how far off its twin's epochs are.
 
-    python -m experiments.benchmarks.cluster_twin [--problem mnist1d] [MEGABITS_PER_SECOND ...]
+    python -m experiments.benchmarks.cluster_twin [--problem mnist1d] [--set OVERRIDE] [MEGABITS_PER_SECOND ...]
 
-The two hosts are network namespaces with one core each, which need root and iproute2. `tc tbf` limits their link to a
-rate that the calibration does not know. Each error is the simulated time of an epoch, divided by the median of three
-real runs, minus one. The winner is the algorithm with the shortest epoch. A rate takes about ten minutes.
+The hosts are network namespaces, which need root and iproute2. `tc tbf` limits their links to a rate that the
+calibration does not know. Two hosts are calibrated, and their twin is compared with 2, 4 and 8 hosts of `netns4`. These
+share this machine's cores and the twin's hosts do not, so choose a rate at which the links limit the runs.
+
+Each error is the simulated time of an epoch, divided by the median of the real runs, minus one. The winner is the
+algorithm with the shortest epoch. A rate takes about 20 minutes.
 """
 
 import argparse
 import json
 import os
-import shlex
 import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from statistics import median
 from tempfile import TemporaryDirectory
 
+import numpy as np
 import yaml
 
 from hardware.real.namespaces import Links, address, connected
 from harness.environment.system import allowed_cpus
 from harness.terminal.commands import SCRIPT
 
-# The steps of each run: an epoch of mnist1d, but fewer for a pipeline, whose activations take long on a slow link.
-STEPS = {"all_reduce": 260, "local_sgd": 260, "gossip": 260, "pipeline": 16, "fsdp": 260}
-RUN = ("run", "--config-dir=study", "baseline=none", "tracking=files", "budget.observations=2", "hardware=torchrun")
-REPEATS = 3
+# The settings of each run. Its steps take a few seconds at 20 Mb/s.
+ALGORITHMS = {
+    "all_reduce": "algorithm=all_reduce budget.steps=12",
+    "ddp": "algorithm=ddp budget.steps=12",
+    "local_sgd": "algorithm=local_sgd algorithm.period=4 budget.steps=48",
+    "gossip": "algorithm=gossip budget.steps=12",
+    "federated": (
+        "algorithm=federated algorithm.num_clients=${hardware.num_workers} algorithm.participation=1 "
+        "algorithm.local_epochs=1 algorithm.batch_size=0 budget.epochs=4"
+    ),
+    "synchronous server": "algorithm=parameter_server algorithm.consistency=synchronous budget.steps=4",
+    "asynchronous server": "algorithm=parameter_server algorithm.consistency=asynchronous budget.steps=160",
+    "pipeline": "algorithm=pipeline algorithm.batch_size=512 algorithm.micro_batches=16 budget.steps=10",
+    "fsdp": "algorithm=fsdp budget.steps=8",
+}
+# A pipeline on eight hosts needs eight layers.
+DEEP_MODELS = {
+    "digits_mlp": ["problem.hidden_sizes=[96,96,96,96,96,96,96]"],
+    "mnist1d": ["problem.layers=7", "problem.samples=1024"],
+}
+HOSTS = (2, 4, 8)
+QUIET = ("baseline=none", "tracking=files", "budget.observations=1", "target.loss=null", "weights.save=false")
 
 
 def run_on_hosts(hosts: Sequence[str], folder: Path, *arguments: str) -> None:
@@ -44,50 +64,59 @@ def run_on_hosts(hosts: Sequence[str], folder: Path, *arguments: str) -> None:
         raise subprocess.CalledProcessError(max(statuses, key=abs), arguments)
 
 
-def read_epoch_s(run: Path) -> float:
-    """Return the time of an epoch of the run in a folder."""
-    return json.loads((run / "summary.json").read_text())["perf/time_per_epoch_s"]
+def time_epochs(folder: Path, settings: Sequence[str]) -> list[float]:
+    """Run a sweep over the numbers of hosts, and return the time of an epoch on each."""
+    counts = f"hardware.num_workers={','.join(map(str, HOSTS))}"
+    times_s = []
+    with TemporaryDirectory(dir=folder) as sweep:
+        places = f"hydra.sweep.dir={sweep}", "hydra.sweep.subdir=${hydra.job.num}"
+        command = [str(SCRIPT), "run", "-m", "--config-dir=study", *QUIET, *settings, counts, *places]
+        subprocess.run(command, cwd=folder, stdout=sys.stderr, check=True)
+        for job in range(len(HOSTS)):
+            summary = json.loads(Path(sweep, str(job), "summary.json").read_text())
+            times_s.append(summary["perf/time_per_epoch_s"])
+    return times_s
 
 
-def measure_rate(bytes_per_s: float, problem: str, folder: Path) -> dict:
-    """Calibrate two hosts whose link has this rate, and compare their runs with those of the twin."""
-    real_s: dict[str, list[float]] = {algorithm: [] for algorithm in STEPS}
+def measure_rate(bytes_per_s: float, overrides: Sequence[str], repeats: int, folder: Path) -> dict:
+    """Calibrate two hosts whose link has this rate, and compare runs on more such hosts with those of the twin."""
     with connected(2, Links(0.0, bytes_per_s)) as hosts:
         run_on_hosts(hosts, folder, "calibrate", "cluster", "--name=lab", "--output=study")
-        for repeat in range(REPEATS):
-            for algorithm, times_s in real_s.items():
-                run = folder / f"{algorithm}-{repeat}"
-                settings = f"algorithm={algorithm}", f"problem={problem}", f"budget.steps={STEPS[algorithm]}"
-                run_on_hosts(hosts, folder, *RUN, *settings, f"hydra.run.dir={run}")
-                times_s.append(read_epoch_s(run))
-    twin_s = {}
-    for algorithm in STEPS:
-        twin = json.loads((folder / f"{algorithm}-0/summary.json").read_text())["run/twin_command"]
-        command = [str(SCRIPT), *shlex.split(twin)[1:], f"hydra.run.dir={algorithm}"]
-        subprocess.run(command, cwd=folder, stdout=sys.stderr, check=True)
-        twin_s[algorithm] = read_epoch_s(folder / algorithm)
+    real = "hardware=netns4", f"hardware.network.bandwidth_bytes_per_s={bytes_per_s}"
+    repeated_s: dict[str, list[list[float]]] = {name: [] for name in ALGORITHMS}
+    for _ in range(repeats):
+        for name, settings in ALGORITHMS.items():
+            repeated_s[name].append(time_epochs(folder, [*settings.split(), *overrides, *real]))
+    twins = [time_epochs(folder, [*settings.split(), *overrides, "hardware=lab"]) for settings in ALGORITHMS.values()]
+    twin_s = np.array(twins)  # (algorithms, hosts)
+    real_s = np.median([*repeated_s.values()], axis=1)  # (algorithms, hosts)
+    errors = (twin_s / real_s - 1).round(3)
+    names = [*ALGORITHMS]
     network = yaml.safe_load((folder / "study/hardware/lab.yaml").read_text())["network"]
-    errors = {algorithm: round(twin_s[algorithm] / median(real_s[algorithm]) - 1, 3) for algorithm in STEPS}
     return {
         "bandwidth_error": round(network["bandwidth_bytes_per_s"] / bytes_per_s - 1, 3),
-        "epoch_errors": errors,
-        "median_error": median(map(abs, errors.values())),
-        "real_winner": min(STEPS, key=lambda algorithm: median(real_s[algorithm])),
-        "twin_winner": min(STEPS, key=twin_s.__getitem__),
+        "epoch_errors": dict(zip(names, errors.tolist(), strict=True)),
+        "median_error": np.median(abs(errors)),
+        "largest_error": max(errors.flat, key=abs),
+        "real_winners": [names[index] for index in real_s.argmin(axis=0)],
+        "twin_winners": [names[index] for index in twin_s.argmin(axis=0)],
     }
 
 
 def main() -> None:
     """Print one JSON line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("rates", nargs="*", type=float, default=[20, 200], help="the rates of the link in Mb/s")
-    parser.add_argument("--problem", default="mnist1d")
+    parser.add_argument("rates", nargs="*", type=float, default=[20], help="the rates of the links in Mb/s")
+    parser.add_argument("--problem", default="digits_mlp")
+    parser.add_argument("--set", action="append", default=[], metavar="OVERRIDE", help="a setting of every run")
+    parser.add_argument("--repeats", type=int, default=3, help="the number of real runs of each kind")
     arguments = parser.parse_args()
+    overrides = [f"problem={arguments.problem}", *DEEP_MODELS.get(arguments.problem, []), *arguments.set]
     results = {}
     for megabits in arguments.rates:
         with TemporaryDirectory() as folder:
-            results[f"{megabits:g} Mb/s"] = measure_rate(megabits * 1e6 / 8, arguments.problem, Path(folder))
-    print(json.dumps({"benchmark": "cluster_twin", "problem": arguments.problem, **results}))
+            results[f"{megabits:g} Mb/s"] = measure_rate(megabits * 1e6 / 8, overrides, arguments.repeats, Path(folder))
+    print(json.dumps({"benchmark": "cluster_twin", "problem": arguments.problem, "hosts": HOSTS, **results}))
 
 
 if __name__ == "__main__":
