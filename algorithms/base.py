@@ -67,6 +67,7 @@ class KnownSettings:
         servers_on: where the algorithm's servers run; see `ServerAlgorithm`.
         mixing: the graph on which models are averaged. The default rate and epochs of SGD follow it.
         consistency, backups: when a server waits for its workers, as in `ParameterServer`.
+        by_rounds: whether a server collects a round of pushes before it answers any of them.
     """
 
     optimizer: Optimizer | None = None
@@ -85,6 +86,7 @@ class KnownSettings:
     mixing: Mixing | None = None
     consistency: str | None = None
     backups: int = 0
+    by_rounds: bool = False
 
 
 @dataclass(frozen=True)

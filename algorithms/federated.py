@@ -62,6 +62,7 @@ class Federated(WithClients):
     tracks_state: ClassVar[bool] = True
     uses_standard_step: ClassVar[bool] = True
     supports_fake_tensors: ClassVar[bool] = True
+    by_rounds: ClassVar[bool] = True
 
     participation: Fraction
     dropout: BelowOne

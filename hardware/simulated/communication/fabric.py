@@ -45,6 +45,8 @@ class Fabric:
         host_bytes: the part of `sent_bytes` that has passed from a GPU through the host.
         direct_pairs: the ranks whose messages go over NCCL, while others pass through the host; None if there is no
             such choice, as between CPUs and in a user's script.
+        push_spacing: the fraction of a message's time on its receiver's link after which the next message may begin, if
+            that rank receives from any sender; see `lockstep.py`.
         sizing: replaces the sizes of exchanges; None if exchanges have the sizes of their tensors.
     """
 
@@ -60,6 +62,7 @@ class Fabric:
         self.group_sizes: set[int] = set()
         self.direct_pairs: Pairs | None = None
         self.has_timeouts = True  # False if ranks may wait for an absent worker, which takes any time
+        self.push_spacing = 0.0
         self.sizing: Sizing | None = None
         self.links: AnyLinks = Links(network, engine, num_ranks) if links is None else links
         self.hosts = network.hosts(num_ranks)
@@ -67,6 +70,7 @@ class Fabric:
         self._channels: dict[GroupKey, list[Channel]] = defaultdict(list)
         self._plans = PlanCache(network, num_ranks)
         self._latencies_s: dict[tuple[int, int], float] = {}
+        self._next_push_s = defaultdict[int, float](float)  # when the next push to each rank may begin
         self._numbers = count()
 
     def channel(self, key: GroupKey, rank: int) -> Channel:
@@ -200,7 +204,18 @@ class Fabric:
         protocol = self.protocol
         if sent.route == "host":
             protocol, latency_s = GLOO, max(latency_s, self.host_route.latency_s)
-        return protocol.message_begins_s(sent.arrived_s, received.arrived_s, latency_s, from_anyone)
+        begins_s = protocol.message_begins_s(sent.arrived_s, received.arrived_s, latency_s, from_anyone)
+        if from_anyone and self.push_spacing:
+            begins_s = max(begins_s, self._next_push_s[target])
+            alone_s = sent.size_bytes / self._find_last_rate(source, target)
+            self._next_push_s[target] = begins_s + self.push_spacing * alone_s
+        return begins_s
+
+    def _find_last_rate(self, source: int, target: int) -> float:
+        """Return the bytes per second of the last link of a route. A slow sender then delays no other sender."""
+        (links,) = self._wires.route(np.array([source]), np.array([target]))
+        rates = self._wires.bandwidth_bytes_per_s[links[links >= 0]]
+        return float(rates[-1]) if len(rates) else np.inf
 
     def _latency_s(self, source: int, target: int) -> float:
         if (source, target) not in self._latencies_s:

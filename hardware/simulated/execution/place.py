@@ -324,6 +324,8 @@ class SimulatedPlace(MemoryPlace):
         activity = self._machine.engine.current
         models = self._machine.models
         factor = None if self.rank in self._machine.servers_on_cores else self._machine.compute_factor
+        if self.rank in self._machine.speeds:
+            factor = (factor or 1.0) / self._machine.speeds[self.rank]
         charge = self.timelines.charge if factor is None else partial(self._charge_scaled, factor)
         activity.pay = partial(charge, 0.0)
         spend = partial(self.timelines.charge, 0.0)

@@ -8,7 +8,7 @@ from typing import Any
 
 from hardware.base import Execution
 from hardware.simulated.costs.repeats.mode import Repeats
-from hardware.simulated.execution import timeline
+from hardware.simulated.execution import lockstep, timeline
 from hardware.simulated.execution.deaths import death_metrics, look_at_the_end, reporting_death
 from hardware.simulated.execution.description import Description
 from hardware.simulated.execution.follower import Follower
@@ -105,6 +105,8 @@ def _configure_machine(hardware: Description, program: Program, machine: Machine
     machine.compute_factor = hardware.compute_factor
     if hardware.has_gpus and isinstance(hardware.network, WithServers):
         machine.servers_on_cores = hardware.network.servers
+    machine.speeds = lockstep.spread_speeds(program, machine.num_ranks)
+    machine.fabric.push_spacing = lockstep.choose_push_spacing(program)
     machine.fabric.has_timeouts = program.timetable is None
     machine.engine.before_turn = program.rank_streams().switch
     if hardware.compute.streams and isinstance(hardware.protocol, Nccl):

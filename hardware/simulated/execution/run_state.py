@@ -63,6 +63,8 @@ class Machine:
     compute_factor: float | None = field(default=None, kw_only=True)
     # the ranks on the CPUs of GPU hosts, which that factor leaves out
     servers_on_cores: range = field(default=range(0), kw_only=True)
+    # the relative speeds of the ranks that `lockstep.py` sets apart
+    speeds: Mapping[int, float] = field(default_factory=dict, kw_only=True)
     fake: bool = False  # whether `torch_world.isolated` adapts torch to fake tensors
     placement: dict[str, dict[str, object]] = field(default_factory=dict)  # NUMA placement, for the manifest
     observations: list[Observation] = field(default_factory=list)
