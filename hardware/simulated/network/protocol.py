@@ -238,10 +238,10 @@ class Gloo(Protocol):
         num_transfers = 0
         for step, times in plan.rounds:
             payload_bytes += times * float(step.payload_bytes.sum())
-            num_transfers += times * np.count_nonzero(step.payload_bytes)
+            num_transfers += times * int(np.count_nonzero(step.payload_bytes))
         if not num_transfers:
             return self.efficiency
-        return float(payload_bytes / (payload_bytes / self.efficiency + num_transfers * self.envelope_bytes))
+        return payload_bytes / (payload_bytes / self.efficiency + num_transfers * self.envelope_bytes)
 
     @override
     def message_begins_s(self, sent_s: float, received_s: float, latency_s: float, from_anyone: bool) -> float:
