@@ -64,7 +64,8 @@ def suggest_by_algorithm(invocation: Invocation, key: str) -> str:
         has_key = any(f"{written}.".startswith(f"{key}.") for written in file.values)
         if has_key and file.name.startswith("experiment/") and not file.package:
             place = f"experiment/by_algorithm/{invocation.choices['experiment']}_ALGORITHM.yaml"
-            return f"; if only some algorithms have it, move {key.partition('.')[2]} from {file.place} to {place}"
+            name = key.partition(".")[2]
+            return f"; if only some algorithms have it, move {name} from {file.place} to the top level of {place}"
     return ""
 
 

@@ -13,7 +13,7 @@ from harness.errors import UserError
 from harness.records.metrics import Summary
 from harness.settings.invocation import Invocation
 from harness.settings.varied import parsed, settings_of
-from harness.target import BLEW_UP, is_rising
+from harness.target import BLEW_UP
 
 DEFAULT = "target/time_s"
 NEEDS_TARGET = (  # keys that exist only if the run and its baseline reached the target
@@ -25,7 +25,8 @@ NEEDS_TARGET = (  # keys that exist only if the run and its baseline reached the
     "speedup/time_to_target",
 )
 _BEST_AT = {  # the metrics whose direction is known
-    "maximize": r"speedup/(time_to_\w+|throughput|self|parallel_efficiency)|stat/efficiency\w+|eval/accuracy"
+    "maximize": r"speedup/(time_to_\w+|throughput|self|parallel_efficiency)|stat/efficiency\w+"
+    r"|eval/(accuracy|acc|top[15]|f1|auc|r2|precision|recall)"
     r"|(perf|target|predicted)/\w+_per_s(_per_device)?|predicted/mfu|goodput/frac",
     "minimize": r"(train/|eval/|search/best_)loss|eval/(rmse|bits_per_character)|stat/\w+_to_target"
     r"|target/time_s|time/run_s|perf/time_per_epoch_s|predicted/step_s",
@@ -35,14 +36,16 @@ _BEST_AT = {  # the metrics whose direction is known
 def check_direction(config: DictConfig, direction: object) -> None:
     """Raise a UserError if a sweeper with this direction would search for the worst value of the objective."""
     key = str(config.get("objective", DEFAULT))
-    # A user's metric is judged by its name only if the direction is Optuna's default, which is no string.
-    best = "maximize" if is_rising(key) and not isinstance(direction, str) else ""
+    best = ""
     if key == config.target.get("metric") and config.target.get("mode") in ("min", "max"):
         best = f"{config.target.mode}imize"
-    best = next((name for name, pattern in _BEST_AT.items() if re.fullmatch(pattern, key)), best)
+    for name, pattern in _BEST_AT.items():
+        if re.fullmatch(pattern, key):
+            best = name
     if direction is not None and best not in str(direction):
-        worst = f"hydra.sweeper.direction={getattr(direction, 'name', direction)} finds the worst objective={key}"
-        raise UserError(f"{worst}: use hydra.sweeper.direction={best}")
+        setting = f"hydra.sweeper.direction={getattr(direction, 'name', direction)}"
+        fix = f"use hydra.sweeper.direction={best}"
+        raise UserError(f"{setting} would search for the worst value of objective={key}: {fix}")
 
 
 def discard_empty_search(sweep: DictConfig, has_finished_jobs: bool) -> str:

@@ -46,7 +46,7 @@ def check_sweeper_settings(arguments: Sequence[str]) -> None:
         choices = [f"{group}={option}" for option in override.sweep_string_iterator()]
         for choice in choices:
             if ignored := _find_ignored_setting([*shared, choice], expected, typed_keys):
-                reason = f"{choice} sets {ignored}, which a sweep over {group} would ignore"
+                reason = f"{choice} sets {ignored}, which Hydra ignores if {group} has several values"
                 separate[group] = choices
     if separate:
         kept = [word for word in arguments if word.partition("=")[0] not in separate]

@@ -130,7 +130,7 @@ def test_a_setting_that_one_swept_algorithm_lacks_is_refused_with_the_place_wher
     words += ["hardware=sim_ethernet", "hardware.num_workers=2", "problem.samples=200", "hydra.sweeper.n_jobs=1"]
     refused = command(*words, cwd=tmp_path)
     assert refused.returncode == 1
-    advice = "period from study/experiment/mine.yaml to experiment/by_algorithm/mine_ALGORITHM.yaml"
+    advice = "period from study/experiment/mine.yaml to the top level of experiment/by_algorithm/mine_ALGORITHM.yaml"
     assert advice in " ".join(refused.stdout.split())
     (experiments / "mine.yaml").write_text(GLOBAL + "defaults: [smallest]")
     (experiments / "by_algorithm/mine_local_sgd.yaml").write_text("period: 2")

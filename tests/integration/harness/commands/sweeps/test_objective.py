@@ -45,7 +45,7 @@ def test_a_direction_that_contradicts_the_objective_is_refused(words, needed):
     [
         "objective=eval/score",
         "objective=eval/score hydra.sweeper.direction=maximize",
-        "objective=eval/recall_gap hydra.sweeper.direction=minimize",
+        "objective=eval/recall_gap",
         "experiment=mnist1d objective=eval/recall_gap target.metric=eval/recall_gap target.mode=min",
     ],
 )
