@@ -21,7 +21,7 @@ from hardware.real.gpus import Gpus
 from hardware.real.machine import RealMachine
 from hardware.real.workers.crew import Crew
 from hardware.real.world.card import Card, addresses, every_cpu, seats, together
-from hardware.real.world.world import SRUN, SUBMITIT, TORCHRUN, World, find_world
+from hardware.real.world.world import ANY_RUN, SRUN, SUBMITIT, TORCHRUN, World, count_slurm_tasks, find_world
 from harness.core.program.program import Program
 from harness.environment.system import UNPINNED, may_pin
 from harness.errors import UserError, require
@@ -194,8 +194,8 @@ class Torchrun(Hardware):
         """The world; raises UserError if no launcher has started this process."""
         world = find_world(os.environ)
         if world is None:
-            num_tasks = os.environ.get("SLURM_NTASKS")
-            command = _command(SRUN, int(num_tasks)) if num_tasks else _command(TORCHRUN, 2)
+            num_tasks = count_slurm_tasks(os.environ)
+            command = _command(SRUN, num_tasks) if num_tasks else _command(TORCHRUN, 2)
             raise UserError(
                 f"hardware=torchrun joins the ranks that a launcher has started, and none has: start it by {command}"
             )
@@ -351,4 +351,4 @@ def _command(launcher: str, ranks: int) -> str:
     if launcher == SUBMITIT:
         return f"a sweep in which hydra.launcher.nodes times hydra.launcher.tasks_per_node is {ranks}"
     start = f"srun -n {ranks}" if launcher == SRUN else f"torchrun --nproc-per-node {ranks} --no-python"
-    return f"`{start} twinclock run ... hardware=torchrun`"
+    return f"`{start} {ANY_RUN}`"

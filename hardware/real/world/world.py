@@ -21,6 +21,7 @@ from pathlib import Path
 TORCHRUN = "torchrun"
 SRUN = "srun"
 SUBMITIT = "submitit"
+ANY_RUN = "twinclock run ... hardware=torchrun"  # in an error, the command line replaces this by what was typed
 VARIABLE = "TWINCLOCK_WORLD"
 LOOPBACK = "127.0.0.1"
 FIRST_PORT, PORTS = 20_000, 10_000  # below the kernel's range of ephemeral ports
@@ -84,10 +85,14 @@ def find_world(environment: Mapping[str, str]) -> World | None:
         return _of_torchrun(environment)
     if "SLURM_PROCID" not in environment:
         return None
-    world = _of_srun(environment)
     # A batch script has the variables of task 0, but only srun starts the other tasks.
     is_script = "SLURM_JOB_NODELIST" in environment and "SLURM_STEP_NUM_TASKS" not in environment
-    return None if is_script and world.size > 1 else world
+    return None if is_script and count_slurm_tasks(environment) > 1 else _of_srun(environment)
+
+
+def count_slurm_tasks(environment: Mapping[str, str]) -> int:
+    """Return the tasks of the enclosing job of Slurm, which has one on each node by default; 0 outside a job."""
+    return int(environment.get("SLURM_NTASKS") or environment.get("SLURM_JOB_NUM_NODES") or 0)
 
 
 def joined_world(environment: Mapping[str, str], arguments: Sequence[str]) -> World | None:

@@ -7,8 +7,9 @@ from harness.commands.slurm.states import NoAnswer
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.resume import how_to_continue, how_to_end
 from harness.commands.sweeps.saved import SavedJob, SavedSweep
-from harness.commands.sweeps.slurm_journal import SUPPORT, ask_about_sweep, count_unsubmitted, read_jobs
+from harness.commands.sweeps.slurm_journal import SUPPORT, ask_about_sweep, read_jobs
 from harness.compare.reading.runs import read_runs
+from harness.compare.reading.unsubmitted import count_unsubmitted
 from harness.compare.text.sentences import counted
 from harness.compare.text.table import show
 from harness.errors import UserError

@@ -1,5 +1,6 @@
 """Calls functions in jobs of Slurm, and returns their results. The jobs are cancelled if this process stops waiting."""
 
+import os
 import signal
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from functools import partial
@@ -56,7 +57,7 @@ def _collect_results(waiting: dict[int, Any]) -> Iterator[tuple[int, Any]]:
     """Remove each job from a dictionary when it has ended, and yield its index with its result or its error."""
     Terminal().say(f"waiting for Slurm: {', '.join(job.job_id for job in waiting.values())}")
     for known in states.keep_asking(
-        lambda: states.ask_states([job.job_id for job in waiting.values()]),
+        lambda: states.ask_states([job.job_id for job in waiting.values()], os.getuid()),
         lambda: all(job.paths.result_pickle.exists() for job in waiting.values()),
     ):
         for index, job in [*waiting.items()]:

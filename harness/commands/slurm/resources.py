@@ -1,9 +1,14 @@
 """Fits the launcher's settings, which describe the largest run, to a job that needs fewer nodes or GPUs."""
 
+import os
+import re
 from collections.abc import Mapping
 from typing import Any
 
 from hardware.real.world.world import first_host
+from harness.hidden_devices import keeps_devices
+
+HAS_LOST_GPUS = "has_lost_gpus"  # a key of the fitted settings that is not for submitit
 
 
 def fit_resources(launcher: Mapping[str, Any], has_ranks: bool = False, most_gpus: int | None = None) -> dict[str, Any]:
@@ -16,6 +21,10 @@ def fit_resources(launcher: Mapping[str, Any], has_ranks: bool = False, most_gpu
     settings = dict(launcher)
     flags = {key: settings.pop(key) for key in launcher if ("gpu" in key or key == "gres") and launcher[key]}
     flags |= {key.replace("-", "_"): value for key, value in launcher["additional_parameters"].items()}
+    flags |= {name.removeprefix("SBATCH_").lower(): value for name, value in find_gpu_variables().items()}
+    if most_gpus == 0 and keeps_devices():
+        most_gpus = 1
+    settings[HAS_LOST_GPUS] = most_gpus == 0 and bool(find_gpus(flags))
     if not has_ranks:
         if "nodelist" in flags and str(flags.get("nodes", settings["nodes"])) != "1":  # it names more hosts than one
             flags["nodelist"] = first_host(flags["nodelist"])
@@ -32,6 +41,11 @@ def fit_resources(launcher: Mapping[str, Any], has_ranks: bool = False, most_gpu
         renamed = {"cpus_per_gpu": "cpus_per_task", "mem_per_gpu": "mem"}
         flags = {renamed.get(key, key): value for key, value in flags.items() if key in renamed or "gpu" not in key}
     return settings | {"additional_parameters": flags}
+
+
+def find_gpu_variables() -> dict[str, str]:
+    """Return sbatch's variables that concern GPUs. They take precedence over the flags in a job's script."""
+    return {name: value for name, value in os.environ.items() if re.match("SBATCH_(GRES$|.*GPU)", name) and value}
 
 
 def find_gpus(flags: Mapping[str, Any]) -> dict[str, tuple[str, int]]:

@@ -6,8 +6,8 @@
 import os
 import subprocess
 import time
-from collections.abc import Callable, Collection, Iterator
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from typing import NamedTuple, TypeVar
 
 from harness.errors import UserError
@@ -35,13 +35,17 @@ class State(NamedTuple):
     text: str
 
 
-def ask_states(job_ids: Collection[str]) -> dict[str, State]:
-    """Return the state of each job by its id, or raise `NoAnswer`."""
+def ask_states(job_ids: Collection[str], user_id: int) -> dict[str, State]:
+    """Return the state of each job by its id, or raise `NoAnswer`. Asking for one user's jobs spares the controller."""
     if not job_ids:
         return {}
     arrays = "--jobs=" + ",".join(sorted({job_id.partition("_")[0] for job_id in job_ids}))
     states = {}
-    for line in _call("squeue", "--me", "--noheader", "--array", "--states=all", "--format=%i|%T|%r", arrays):
+    question = ["squeue", "--noheader", "--array", "--states=all", "--format=%i|%T|%r", arrays]
+    lines = _call(*question, f"--user={user_id}")
+    if not {line.partition("|")[0] for line in lines} >= {*job_ids}:  # a colleague may have resumed the sweep
+        lines = _call(*question)
+    for line in lines:
         job_id, name, reason = line.split("|", 2)
         # A cancelled job keeps the reason for which it was waiting, which would read as the cause.
         has_reason = reason != "None" and (name != "CANCELLED" or reason == "DependencyNeverSatisfied")
@@ -86,6 +90,19 @@ def keep_asking(ask: Callable[[], Answer], have_ended: Callable[[], bool] = lamb
             if have_ended():
                 break
         pause_s = min(LONGEST_PAUSE_S, 2 * pause_s)
+
+
+@contextmanager
+def set_variables(variables: Mapping[str, str]) -> Iterator[None]:
+    """Set environment variables within this block. An empty value removes one, since Slurm would still read it."""
+    before = {name: os.environ.pop(name) for name in variables if name in os.environ}
+    os.environ.update({name: value for name, value in variables.items() if value})
+    try:
+        yield
+    finally:
+        for name in variables:
+            os.environ.pop(name, None)
+        os.environ.update(before)
 
 
 def _call(*command: str) -> list[str]:

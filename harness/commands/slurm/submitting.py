@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import signal
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, redirect_stderr
@@ -11,7 +12,10 @@ from typing import Any
 from hardware.real.control.signals import deferred
 from hardware.real.machine import RealMachine
 from harness.calibration.in_use import is_twin
+from harness.commands.slurm.resources import HAS_LOST_GPUS, find_gpu_variables
+from harness.commands.slurm.states import set_variables
 from harness.errors import UserError
+from harness.hidden_devices import KEEP_VARIABLE
 from harness.runner.setup import Setup
 
 ONE_CPU = (
@@ -40,16 +44,21 @@ def submit(settings: Mapping[str, Any], tasks: Sequence[Callable[[], Any]], afte
     """
     check_cluster(settings)
     flags = dict(settings["additional_parameters"])
-    if "no_requeue" not in flags:  # with JobRequeue=0, Slurm requeues only the jobs that ask for it
-        flags["requeue"] = True
-    if after:
-        flags["dependency"] = ",".join(filter(None, [flags.get("dependency"), *after]))
-        flags["kill_on_invalid_dep"] = "yes"  # else such a job would wait for ever
+    wishes = [flags.pop("requeue", True), not flags.pop("no_requeue", False)]
+    flags["requeue" if all(wishes) else "no_requeue"] = True  # with JobRequeue=0, a job must ask to be requeued
+    dependencies = [*filter(None, [flags.get("dependency"), *after])]
+    is_limited = settings["array_parallelism"] < len(tasks)  # Slurm applies this limit to each array
+    earlier: list[str] = []
     size = len(tasks)
     while tasks:
         size = min(size, len(tasks))
+        if after or earlier:
+            flags["dependency"] = ",".join(dependencies + earlier)
+            flags["kill_on_invalid_dep"] = "yes"  # else such a job would wait for ever
         try:
-            yield from _submit_array({**settings, "additional_parameters": flags}, tasks[:size])
+            jobs = _submit_array({**settings, "additional_parameters": flags}, tasks[:size])
+            yield from jobs
+            earlier = [f"afterany:{jobs[0].job_id.partition('_')[0]}"] if is_limited else []
             tasks = tasks[size:]
         except (RuntimeError, NameError, ValueError) as error:
             reason = " ".join(str(error).partition("Valid param")[0].split())
@@ -60,12 +69,18 @@ def submit(settings: Mapping[str, Any], tasks: Sequence[Callable[[], Any]], afte
                 raise QueueFull(f"Slurm accepts no more of your jobs for now ({limit[0]})") from error
             else:
                 fix = "give hydra.launcher settings that Slurm accepts, on a host that has sbatch"
+                if settings[HAS_LOST_GPUS]:
+                    fix = f"a simulation asks for no GPU, so set {KEEP_VARIABLE}=1 if Slurm demands one, or else {fix}"
                 raise UserError(f"hydra/launcher=submitit_slurm cannot submit ({reason}): {fix}") from error
 
 
 def _submit_array(settings: dict[str, Any], tasks: Sequence[Callable[[], Any]]) -> list[Any]:
     import submitit  # noqa: PLC0415 - an optional package
 
+    del settings[HAS_LOST_GPUS]
+    of_gpus = find_gpu_variables()  # only sbatch must not see them, since a baseline counts its run's GPUs
+    exports = [f"export {name}={shlex.quote(value)}" for name, value in of_gpus.items()]
+    settings["setup"] = [*exports, *(settings["setup"] or ())]
     folder = settings.pop("submitit_folder")
     executor = submitit.AutoExecutor(folder, "slurm", slurm_max_num_timeout=settings.pop("max_num_timeout"))
     executor.update_parameters(**{key if key in _COMMON else f"slurm_{key}": settings[key] for key in settings})
@@ -73,7 +88,8 @@ def _submit_array(settings: dict[str, Any], tasks: Sequence[Callable[[], Any]]) 
     # A job would inherit the CPU binding and the memory of the job in which it is submitted.
     with submitit.helpers.clean_env() if "SLURM_JOB_ID" in os.environ else nullcontext():
         os.environ.update(kept)
-        with redirect_stderr(StringIO()):  # submitit prints the text of the error that it raises
+        # submitit prints the text of the error that it raises.
+        with redirect_stderr(StringIO()), set_variables(dict.fromkeys(of_gpus, "")):
             return executor.submit_array(tasks)
 
 
@@ -81,10 +97,11 @@ def check_cluster(launcher: Mapping[str, Any]) -> None:
     """Refuse a cluster that only sbatch would know of, since squeue and scancel would not find its jobs."""
     chosen = os.environ.get("SLURM_CLUSTERS")
     flags = launcher["additional_parameters"]
-    cluster = flags.get("clusters") or flags.get("cluster") or chosen or os.environ.get("SBATCH_CLUSTERS")
+    key = next((key for key in ("clusters", "cluster") if flags.get(key)), "")
+    cluster = flags.get(key) or chosen or os.environ.get("SBATCH_CLUSTERS")
     if cluster and str(cluster) != chosen:
-        fix = f"type `export SLURM_CLUSTERS={cluster}` in each shell that submits or shows them"
-        raise UserError(f"clusters={cluster} in hydra.launcher or SBATCH_CLUSTERS hides the jobs from squeue: {fix}")
+        field = f"hydra.launcher.additional_parameters.{key}" if key else "SBATCH_CLUSTERS"
+        raise UserError(f"{field}={cluster} hides the jobs from squeue: first type `export SLURM_CLUSTERS={cluster}`")
 
 
 @contextmanager

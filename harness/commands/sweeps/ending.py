@@ -12,11 +12,12 @@ from harness.commands.sweeps.launchers import CLAIMS
 from harness.commands.sweeps.lines import list_notes
 from harness.commands.sweeps.rebasing import rebase
 from harness.commands.sweeps.resume import how_to_continue
-from harness.commands.sweeps.slurm_journal import SUPPORT, ask_about_sweep, count_unsubmitted, read_jobs, settle_sweep
+from harness.commands.sweeps.slurm_journal import SUPPORT, ask_about_sweep, read_jobs, settle_sweep
 from harness.commands.sweeps.tape_folder import delete_tape_folders
 from harness.commands.workspaces import end_with_workspace
 from harness.compare.reading.run import Run
 from harness.compare.reading.runs import Skipped, read_runs, with_readable_rows
+from harness.compare.reading.unsubmitted import count_unsubmitted
 from harness.compare.text.brief import show_briefly
 from harness.compare.text.sentences import counted
 from harness.environment.hidden import scrubbed
@@ -91,6 +92,7 @@ def end_runs(paths: Sequence[str], console: Terminal, is_sweep: bool = False) ->
             console.say("\n".join(["", *notes]))
     if not runs:
         return
+    reported |= {folder.directory.resolve() for folder in skipped if count_unsubmitted(folder.directory)}
     show_briefly(runs, [folder for folder in skipped if folder.directory.resolve() not in reported], console)
     for sentence in rebase(runs, announces=not is_sweep):
         console.say(sentence)

@@ -12,7 +12,6 @@ from harness.commands.sweeps.launchers import is_slurm
 from harness.commands.unneeded_devices import needs_devices
 from harness.compare.ranking.baselines import is_speedup
 from harness.errors import require
-from harness.hidden_devices import keeps_devices
 from harness.records import stored_calibration
 from harness.runner.baselines.comparison import needs_timings
 from harness.runner.baselines.origin import run_key
@@ -70,7 +69,7 @@ def find_most_gpus(config: DictConfig) -> int | None:
     """Return how many GPUs a simulated job can use, which is one or none. Return None for a real job."""
     if config.hardware._target_ != "hardware.simulated.machine.Simulated":
         return None
-    return int(needs_devices(config) or keeps_devices())
+    return int(needs_devices(config))
 
 
 def check_named_calibration(config: DictConfig) -> None:

@@ -1,7 +1,7 @@
 """Submits all jobs of a sweep to Slurm, and waits until its journal has the end of each.
 
     the calibration   one job, if twins need it. They start only if it succeeds
-    the runs          an array for each kind of job: with ranks or a single task, with or without GPUs
+    the runs          an array for the jobs that ask for the same nodes, tasks and GPUs
     the baselines     one job for each. It follows its runs if it needs their lengths
 
 A baseline trains whole unless its model is large, and its job also times the algorithms on one worker. An extension of
@@ -10,6 +10,8 @@ the sweep keeps the recorded time, unless other programs have disturbed the base
 No job needs this process. Ctrl-C cancels them, while SIGTERM and a hang-up only end the wait.
 """
 
+import json
+import os
 import signal
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
@@ -30,9 +32,18 @@ from harness.commands.sweeps.needs import Needs, find_most_gpus
 from harness.commands.sweeps.objective import check_direction, get_worst_objective
 from harness.commands.sweeps.plan import Job, JobChecks
 from harness.commands.sweeps.resume import how_to_continue, how_to_end
-from harness.commands.sweeps.slurm_journal import SUPPORT, ask_about_sweep, count_unsubmitted, read_jobs, settle_sweep
+from harness.commands.sweeps.slurm_journal import (
+    CLUSTER,
+    SUPPORT,
+    ask_about_sweep,
+    read_cluster,
+    read_jobs,
+    settle_sweep,
+)
 from harness.commands.sweeps.slurm_tasks import BaselineTask, CalibrationTask, RunTask, SupportTask
+from harness.compare.reading.unsubmitted import count_unsubmitted
 from harness.compare.text.sentences import counted
+from harness.environment.whole_files import replace_text
 from harness.errors import UserError
 from harness.records.stored_calibration import use_copy
 from harness.settings import varied
@@ -63,6 +74,15 @@ class SlurmSweep:
 
     def run(self, jobs: Sequence[Job], left: Sequence[Job], at_once: int | None) -> None:
         """Submit the jobs that are left and not queued yet, with all that they lack, and wait for the whole sweep."""
+        cluster = read_cluster(self._directory)
+        if not self._list_open_ids():  # only then may the sweep move to another cluster
+            cluster = os.environ.get("SLURM_CLUSTERS", cluster)
+        self._directory.mkdir(parents=True, exist_ok=True)
+        replace_text(self._directory / CLUSTER, cluster)
+        with states.set_variables({"SLURM_CLUSTERS": cluster}):
+            self._submit_and_wait(jobs, left, at_once)
+
+    def _submit_and_wait(self, jobs: Sequence[Job], left: Sequence[Job], at_once: int | None) -> None:
         entries = journal.read(self._directory)
         earlier_ids = {job.job_id for job in self._list_jobs() if not job.is_open}
         new = []
@@ -103,8 +123,9 @@ class SlurmSweep:
         """Return how to get the jobs that Slurm has not accepted. A search cancels the others, as it cannot go on."""
         if not self._is_search:
             count = count_unsubmitted(self._directory)
-            left = counted(count, "job") if count else "the rest"
-            return f"so {left} must wait until some have ended; {how_to_continue(self._directory)}"
+            left = f"{count} jobs were" if count > 1 else "1 job was" if count else "the rest was"
+            command = how_to_continue(self._directory).removeprefix("to continue: ")
+            return f"so {left} not submitted; when some have ended, type {command}"
         job_ids = self._list_open_ids()
         states.cancel_jobs(job_ids)
         num_jobs = max(1, len(job_ids) // 2)  # Slurm may still count one round when the next is submitted
@@ -112,12 +133,14 @@ class SlurmSweep:
 
     def _submit_runs(self, jobs: Sequence[Job], at_once: int | None) -> None:
         copy = self._directory / COPY
-        arrays: dict[tuple[bool, int | None, bool], list[Job]] = {}
+        arrays: dict[tuple[str, bool], list[Job]] = {}
         for job in jobs:
-            kind = job.needs.ranks, job.needs.gpus, job.needs.calibration and not copy.is_file()
+            settings = fit_resources(self._launcher.params, job.needs.ranks, job.needs.gpus)
+            kind = json.dumps(settings, sort_keys=True, default=str), job.needs.calibration and not copy.is_file()
             arrays.setdefault(kind, []).append(job)
         after_batch: list[str] = []
-        for (_, _, lacks_calibration), array in arrays.items():
+        is_limited = at_once or self._launcher.params["array_parallelism"] < len(jobs)
+        for (_, lacks_calibration), array in arrays.items():
             after = []
             if lacks_calibration:
                 queued = self._find_support(CALIBRATION)
@@ -126,7 +149,7 @@ class SlurmSweep:
             for start in range(0, len(array), size):
                 with use_copy(copy) if lacks_calibration else nullcontext():
                     array_ids = self._submit_array(array[start : start + size], after + after_batch)
-                after_batch = [f"afterany:{array_id}" for array_id in array_ids] if at_once else []
+                after_batch = [f"afterany:{array_id}" for array_id in array_ids] if is_limited else []
 
     def _submit_array(self, jobs: Sequence[Job], after: Sequence[str]) -> list[str]:
         """Submit jobs with equal needs, and return the ids of their arrays. Slurm's limits may require several."""

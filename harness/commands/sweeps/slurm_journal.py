@@ -1,21 +1,29 @@
 """Completes a sweep's journal with what Slurm knows: which jobs wait or run, and which it has lost."""
 
+import os
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from harness.commands.slurm.states import FORGOTTEN, State, ask_states
+from harness.commands.slurm.states import FORGOTTEN, State, ask_states, set_variables
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.journal import Ended, Status
-from harness.commands.sweeps.saved import SavedSweep
 
 SUPPORT = "support"  # the folder in a sweep with the journal and the logs of its calibration and its baselines
+CLUSTER = ".slurm_cluster"  # the file in a sweep with the SLURM_CLUSTERS of its jobs; it is empty if that was unset
+
+
+def read_cluster(directory: Path) -> str:
+    """Return the SLURM_CLUSTERS of a sweep's jobs, or that of this shell if the sweep has not recorded it."""
+    file = directory / CLUSTER
+    return file.read_text(encoding="utf-8") if file.is_file() else os.environ.get("SLURM_CLUSTERS", "")
 
 
 def ask_about_sweep(directory: Path) -> dict[str, State]:
     """Return the states of all open jobs of a sweep, from one question to Slurm."""
     jobs = [*journal.read(directory).values(), *journal.read(directory / SUPPORT).values()]
-    return ask_states([job.job_id for job in jobs if job.is_open])
+    with set_variables({"SLURM_CLUSTERS": read_cluster(directory)}):
+        return ask_states([job.job_id for job in jobs if job.is_open], directory.stat().st_uid)
 
 
 def read_jobs(directory: Path, states: Mapping[str, State]) -> dict[int, Ended]:
@@ -29,16 +37,6 @@ def read_jobs(directory: Path, states: Mapping[str, State]) -> dict[int, Ended]:
         if job.is_open and job.job_id in states:
             jobs[number] = _apply_state(job, states[job.job_id], sweep)
     return jobs
-
-
-def count_unsubmitted(directory: Path) -> int:
-    """Return how many jobs of a sweep were never submitted; 0 unless the sweep is on Slurm."""
-    saved = SavedSweep.read(directory)
-    jobs = journal.read(directory)
-    is_on_slurm = saved and "hydra/launcher=submitit_slurm" in saved.command.arguments
-    if saved and saved.jobs and (is_on_slurm or any(job.job_id for job in jobs.values())):
-        return len(saved.jobs) - len(jobs)
-    return 0
 
 
 def _apply_state(job: Ended, state: State, sweep: Path) -> Ended:

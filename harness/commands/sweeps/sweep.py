@@ -23,7 +23,7 @@ from harness.commands.sweeps.plan import Job, choices, plan
 from harness.commands.sweeps.resume import begin, extend, how_to_continue
 from harness.commands.sweeps.saved import HYDRA_FILE, SavedJob, SavedSweep
 from harness.commands.sweeps.side_by_side import LaunchJob, run_side_by_side
-from harness.commands.sweeps.slurm_journal import settle_sweep
+from harness.commands.sweeps.slurm_journal import read_cluster, settle_sweep
 from harness.commands.sweeps.tape_folder import offer_tape_folder, open_tape_folder
 from harness.commands.sweeps.twin_steps import time_twins
 from harness.errors import UserError, WorkerFailed, require
@@ -95,6 +95,8 @@ def _check_cluster(config: DictConfig, directory: Path) -> None:
     """Record the jobs that Slurm has lost. Refuse another launcher beside its jobs, and note other numbers of nodes."""
     job_ids = settle_sweep(directory)
     if job_ids and not is_slurm(config.hydra):
+        if cluster := read_cluster(directory):
+            job_ids.insert(0, f"--clusters={cluster}")
         fix = f"wait for them with hydra/launcher=submitit_slurm, or end them with `scancel {' '.join(job_ids)}`"
         raise UserError(f"resume={shown(directory)} names a sweep that still has jobs on Slurm: {fix}")
     if (directory / HYDRA_FILE).is_file() and is_slurm(config.hydra):

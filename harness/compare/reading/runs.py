@@ -7,6 +7,7 @@ two that every `runs_dir` has: `wandb`, and `baselines` unless the user names it
 import glob
 import os
 import re
+import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -14,6 +15,7 @@ from pathlib import Path
 from harness.compare.reading.naming import distinguished
 from harness.compare.reading.roles import assign_roles
 from harness.compare.reading.run import Run
+from harness.compare.reading.unsubmitted import count_unsubmitted
 from harness.compare.reading.versions import number_versions
 from harness.errors import UserError
 from harness.records.canonical import find_versions, normalize_manifest
@@ -21,6 +23,7 @@ from harness.records.class_defaults import complete_settings
 from harness.records.judging import judge_crossing
 from harness.records.record import Record
 from harness.records.time_scale import restore_baseline_times
+from harness.settings.defaults import SWEEP_FILE
 from harness.terminal.commands import typed
 
 SEARCHED_IF_NAMED = ("baselines", "wandb")
@@ -65,6 +68,9 @@ def read_runs(paths: Iterable[str | Path]) -> tuple[list[Run], list[Skipped]]:
 def read_run(directory: Path) -> Run | Skipped:
     """Read the run in a folder, or return why it cannot be compared."""
     record = Record(directory)
+    if count := count_unsubmitted(directory):
+        command = f"{typed('run')} -m {shlex.quote(f'resume={directory}')}"
+        return Skipped(directory, f"{count} of its jobs, which Slurm has not accepted; to submit the rest: {command}")
     if not (directory / "manifest.json").exists():
         return Skipped(directory, "has no manifest.json: its run never began")
     try:
@@ -111,10 +117,12 @@ def _explain_absence(path: Path) -> str:
 
 
 def _find_run_folders(directory: Path) -> Iterator[Path]:
-    """Yield the folders of runs, including runs that never began."""
+    """Yield the folders of runs, including runs that never began, and of sweeps with unsubmitted jobs."""
     for folder, subfolders, files in os.walk(directory):
         if "manifest.json" in files or "summary.json" in files or ".hydra" in subfolders:
             subfolders.clear()
+            yield Path(folder)
+        elif SWEEP_FILE in files and count_unsubmitted(Path(folder)):
             yield Path(folder)
         searched = [name for name in subfolders if not name.startswith(".") and name not in SEARCHED_IF_NAMED]
         subfolders[:] = sorted(searched, key=_split_numbers)

@@ -5,10 +5,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from harness.compare.reading.run import Run
+from harness.compare.reading.unsubmitted import JOURNAL
 from harness.compare.verdict.repeating import find_sweep_folders
 from harness.environment.json_lines import read_lines
-
-JOURNAL = "jobs.jsonl"  # a sweep's file with a line for each job that has ended
 
 
 def read_durations_s(runs: Sequence[Run]) -> dict[Path, float]:

@@ -6,7 +6,7 @@ import re
 import numpy as np
 import pytest
 import torch
-from commands import ROOT, forked_torchrun
+from commands import ROOT, command, forked_torchrun
 from composed import execution, setup
 from pages import page
 from small_runs import settings
@@ -181,6 +181,15 @@ def test_a_batch_script_with_several_tasks_is_told_to_use_srun(monkeypatch):
         monkeypatch.setenv(name, value)
     with pytest.raises(UserError, match="srun -n 2 twinclock run"):
         setup(*TWO, "hardware=torchrun").hardware.check_there()
+
+
+def test_a_batch_script_on_several_nodes_is_told_its_own_command_with_srun(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name, value in {"SLURM_PROCID": "0", "SLURM_JOB_NODELIST": "localhost", "SLURM_JOB_NUM_NODES": "2"}.items():
+        monkeypatch.setenv(name, value)
+    arguments = ["hardware=torchrun", "problem=least_squares", "algorithm=all_reduce", "tracking=none"]
+    done = command(*arguments)
+    assert done.returncode == 1 and "`srun -n 2 " in done.stderr and f" {' '.join(arguments)}`" in done.stderr
 
 
 def test_a_slurm_step_may_have_fewer_tasks_than_its_job():

@@ -70,9 +70,10 @@ def test_jobs_of_a_sweep_in_an_interactive_job_ask_only_for_what_they_need(monke
 def test_a_full_queue_takes_a_part_of_a_sweep_and_the_printed_command_adds_the_rest() -> None:
     Path("room").write_text("3")
     done = command(*SWEEP, "hardware=sim_ethernet", "seed=0,1,2,3,4")
-    assert done.returncode == 1 and "2 jobs must wait" in done.stderr and "-m resume=sweep" in done.stderr
+    assert done.returncode == 1 and "2 jobs were not submitted" in done.stderr and "-m resume=sweep" in done.stderr
     assert "3 queued, 2 not submitted" in module("harness.commands.show", "sweep").stdout
     assert "3 still on Slurm, 2 not submitted" in module("harness.commands.dashboard", "sweep").stdout
+    assert "2 of its jobs, which Slurm has not accepted" in module("harness.commands.compare", "sweep").stdout
     Path("room").write_text("2")
     submit_sweep("-m", "resume=sweep")
     assert "0 of 5 jobs finished, 5 queued\n" in module("harness.commands.show", "sweep").stdout
@@ -85,7 +86,39 @@ def test_a_cluster_that_squeue_would_not_ask_is_refused(way: str, monkeypatch: p
     flags = ["+hydra.launcher.additional_parameters.clusters=gpu"] if way == "flag" else []
     done = command(*SWEEP, "hardware=sim_ethernet", *flags)
     assert done.returncode == 1 and "export SLURM_CLUSTERS=gpu" in done.stderr
+    assert ("SBATCH_CLUSTERS" in done.stderr) == (way == "variable") != ("hydra.launcher" in done.stderr)
     assert not [*Path("accepted").iterdir()]
+
+
+@pytest.mark.slow
+def test_array_parallelism_holds_for_all_arrays_and_equal_requests_share_one() -> None:
+    launcher = ["hydra.launcher.array_parallelism=1", "+hydra.launcher.additional_parameters.requeue=false"]
+    first, second = submit_sweep(*SWEEP, "hardware=cpu,sim_ethernet,sim_cpu,sim_numa2", "baseline=none", *launcher)
+    assert "--dependency" not in first and "--dependency=afterany:1\n" in second
+    assert "--no-requeue" in first and "--requeue" not in first
+
+
+@pytest.mark.slow
+def test_a_resume_submits_to_the_cluster_that_has_the_other_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
+    Path("room").write_text("1")
+    Path("bin/squeue").write_text('#!/bin/sh\n[ "$SLURM_CLUSTERS" != gpu ] || cat queue\n')
+    monkeypatch.setenv("SLURM_CLUSTERS", "gpu")
+    assert "1 job was not submitted" in command(*SWEEP, "hardware=sim_ethernet", "seed=0,1").stderr
+    monkeypatch.delenv("SLURM_CLUSTERS")
+    Path("room").write_text("9")
+    _, second = submit_sweep("-m", "resume=sweep")
+    assert "\nSLURM_CLUSTERS=gpu\n" in second and "--array" not in second
+
+
+@pytest.mark.slow
+def test_a_site_that_demands_a_gpu_gets_one_with_the_variable_in_the_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    demand = '[ -z "$SBATCH_GRES" ] && grep -q -e --gres=gpu:1 "$1" || { echo QOSMinGRES >&2; exit 1; }'
+    Path("bin/sbatch").write_text(f"#!/bin/sh\n{demand}\n{SBATCH}")
+    monkeypatch.setenv("SBATCH_GRES", "gpu:8")
+    assert "TWINCLOCK_KEEP_GPUS=1" in command(*SWEEP, "hardware=sim_ethernet").stderr
+    monkeypatch.setenv("TWINCLOCK_KEEP_GPUS", "1")
+    (script,) = submit_sweep("-m", "resume=sweep")
+    assert "export SBATCH_GRES=gpu:8" in script
 
 
 def test_calls_that_do_not_fit_into_the_queue_follow_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -97,5 +130,5 @@ def test_calls_that_do_not_fit_into_the_queue_follow_the_others(monkeypatch: pyt
 
     monkeypatch.setattr(calls, "submit", submit_two)
     monkeypatch.setattr(calls, "_read_result", lambda job, _: job.result)
-    monkeypatch.setattr(states, "ask_states", lambda _: {"7": states.State(False, "COMPLETED")})
+    monkeypatch.setattr(states, "ask_states", lambda *_: {"7": states.State(False, "COMPLETED")})
     assert [*calls.call_in_jobs({}, [letter.upper for letter in "abcde"])] == [*enumerate("ABCDE")]

@@ -15,16 +15,16 @@ def test_questions_are_about_the_users_jobs_and_ignore_the_filters_of_a_profile(
     calls = {}
 
     def run(command: list[str], env: dict[str, str], **_: object) -> subprocess.CompletedProcess:
-        calls[command[0]] = command
+        calls.setdefault(command[0], command)
         assert "SLURM_CLUSTERS" in env and not env.keys() & {"SQUEUE_PARTITION", "SCANCEL_PARTITION"}
         return subprocess.CompletedProcess(command, 0, "", "")
 
     for name in ("SQUEUE_PARTITION", "SCANCEL_PARTITION", "SLURM_CLUSTERS"):
         monkeypatch.setenv(name, "gpu")
     monkeypatch.setattr(subprocess, "run", run)
-    states.ask_states(["7_0", "8"])
+    states.ask_states(["7_0", "8"], 5)
     states.cancel_jobs(["8"])
-    assert "--me" in calls["squeue"] and "--clusters=gpu" in calls["sacct"] and "scancel" in calls
+    assert "--user=5" in calls["squeue"] and "--clusters=gpu" in calls["sacct"] and "scancel" in calls
 
 
 @pytest.mark.parametrize(

@@ -65,3 +65,19 @@ def test_a_job_that_ends_before_its_submission_is_written_stays_finished(tmp_pat
     journal.add(tmp_path, replace(QUEUED, status="finished"))
     journal.add(tmp_path, QUEUED)
     assert journal.read(tmp_path)[0].status == "finished"
+
+
+@pytest.mark.parametrize("is_the_owners", [True, False])
+def test_no_job_is_lost_because_it_is_a_colleagues(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_the_owners: bool
+) -> None:
+    filters = []
+
+    def answer(*command: str) -> list[str]:
+        filters.append([word for word in command if word.startswith("--user")])
+        return ["7_0|PENDING|None"] if is_the_owners or not filters[-1] else []
+
+    monkeypatch.setattr(states, "_call", answer)
+    journal.add(tmp_path, QUEUED)
+    assert settle_sweep(tmp_path) == ["7_0"]
+    assert filters[0] == [f"--user={tmp_path.stat().st_uid}"] and len(filters) == (1 if is_the_owners else 2)

@@ -104,3 +104,13 @@ def test_a_run_with_a_damaged_history_is_skipped_when_curves_are_drawn(tmp_path)
         (write_run(tmp_path / name) / "history.jsonl").write_text(text)
     runs, skipped = with_readable_rows(read_runs([tmp_path])[0])
     assert names(runs) == ["good"] and len(runs[0].rows) == 1 and names(skipped) == ["bad"]
+
+
+@pytest.mark.parametrize(("launcher", "num_notes"), [("submitit_slurm", 1), ("basic", 0)])
+def test_jobs_that_slurm_has_not_accepted_are_counted(tmp_path, launcher, num_notes):
+    sweep = tmp_path / "sweeps/one"
+    write_run(sweep / "0-sgd")
+    (sweep / "sweep.json").write_text(json.dumps({"arguments": [f"hydra/launcher={launcher}"], "jobs": [{}] * 3}))
+    (sweep / "jobs.jsonl").write_text('{"number": 0, "folder": "0-sgd"}\n')
+    runs, skipped = read_runs([tmp_path])
+    assert len(runs) == 1 and [folder.reason.startswith("2 of its jobs") for folder in skipped] == [True] * num_notes
