@@ -11,5 +11,6 @@ plan_cache.py    keeps the plan of transfers that the protocol has chosen for an
 gloo_threads.py  limits the collectives that a rank runs at once over gloo
 host_route.py    carries the messages between GPUs that NCCL cannot carry
 slow_start.py    delays the first bytes of a TCP connection
+push_queue.py    lets the pushes to an asynchronous server begin in turn
 sizing.py        the hook that times exchanges with other sizes
 """

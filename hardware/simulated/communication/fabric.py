@@ -18,6 +18,7 @@ from hardware.simulated.communication.exchange import Carry, Exchange, Part
 from hardware.simulated.communication.gloo_threads import GlooThreads
 from hardware.simulated.communication.host_route import GLOO, HostRoute, after_both
 from hardware.simulated.communication.plan_cache import PlanCache, Targets
+from hardware.simulated.communication.push_queue import PushQueue
 from hardware.simulated.communication.sizing import Sizing
 from hardware.simulated.communication.slow_start import SlowStart
 from hardware.simulated.engine.engine import Engine
@@ -45,8 +46,6 @@ class Fabric:
         host_bytes: the part of `sent_bytes` that has passed from a GPU through the host.
         direct_pairs: the ranks whose messages go over NCCL, while others pass through the host; None if there is no
             such choice, as between CPUs and in a user's script.
-        push_spacing: the fraction of a message's time on its receiver's link after which the next message may begin, if
-            that rank receives from any sender; see `lockstep.py`.
         sizing: replaces the sizes of exchanges; None if exchanges have the sizes of their tensors.
     """
 
@@ -62,7 +61,6 @@ class Fabric:
         self.group_sizes: set[int] = set()
         self.direct_pairs: Pairs | None = None
         self.has_timeouts = True  # False if ranks may wait for an absent worker, which takes any time
-        self.push_spacing = 0.0
         self.sizing: Sizing | None = None
         self.links: AnyLinks = Links(network, engine, num_ranks) if links is None else links
         self.hosts = network.hosts(num_ranks)
@@ -70,7 +68,7 @@ class Fabric:
         self._channels: dict[GroupKey, list[Channel]] = defaultdict(list)
         self._plans = PlanCache(network, num_ranks)
         self._latencies_s: dict[tuple[int, int], float] = {}
-        self._next_push_s = defaultdict[int, float](float)  # when the next push to each rank may begin
+        self._pushes: PushQueue | None = None
         self._numbers = count()
 
     def channel(self, key: GroupKey, rank: int) -> Channel:
@@ -205,17 +203,13 @@ class Fabric:
         if sent.route == "host":
             protocol, latency_s = GLOO, max(latency_s, self.host_route.latency_s)
         begins_s = protocol.message_begins_s(sent.arrived_s, received.arrived_s, latency_s, from_anyone)
-        if from_anyone and self.push_spacing:
-            begins_s = max(begins_s, self._next_push_s[target])
-            alone_s = sent.size_bytes / self._find_last_rate(source, target)
-            self._next_push_s[target] = begins_s + self.push_spacing * alone_s
+        if self._pushes is not None and target in self._pushes.servers:
+            begins_s += self._pushes.take_turn(source, target, sent.size_bytes, exchange.began_s, self.engine.origin_s)
         return begins_s
 
-    def _find_last_rate(self, source: int, target: int) -> float:
-        """Return the bytes per second of the last link of a route. A slow sender then delays no other sender."""
-        (links,) = self._wires.route(np.array([source]), np.array([target]))
-        rates = self._wires.bandwidth_bytes_per_s[links[links >= 0]]
-        return float(rates[-1]) if len(rates) else np.inf
+    def queue_pushes(self, servers: range) -> None:
+        """Let the messages to these ranks begin in turn."""
+        self._pushes = PushQueue(self._network, len(self.sent_bytes), servers) if servers else None
 
     def _latency_s(self, source: int, target: int) -> float:
         if (source, target) not in self._latencies_s:

@@ -8,6 +8,7 @@ place.py         the `Place` of a rank; memory_place.py has its services for sha
 run.py           runs a program's workers, and collects the outcome with metrics.py and timeline.py
 follower.py      the hooks through which later layers take part in a run
 clock_start.py   starts the run's clock after the set-up
+lockstep.py      keeps asynchronous workers from running in lockstep
 real_values.py   the real processors that compute for the ranks
 deaths.py        the outcome of a run in which ranks died
 restarts.py      ends a run at a fault, and continues after it

@@ -45,9 +45,10 @@ def test_workers_that_take_turns_equal_plain_pytorch(hardware, optimizer):
 
 
 def test_a_gradient_misses_the_updates_since_its_weights_were_read():
-    """Equally fast workers read together, and then miss 0, 1, 2 and 3 updates."""
-    metrics = execution(*RUN, "hardware.num_workers=4", "budget.steps=16").metrics
-    assert (metrics["async/staleness_mean"], metrics["async/staleness_max"]) == (1.5, 3)
+    """The first gradients miss 0, 1, 2 and 3 updates. Once the workers have drifted apart, each misses up to 3."""
+    first = execution(*RUN, "hardware.num_workers=4", "budget.steps=4").metrics
+    assert (first["async/staleness_mean"], first["async/staleness_max"]) == (1.5, 3)
+    assert 2.5 < execution(*RUN, "hardware.num_workers=4", "budget.steps=240").metrics["async/staleness_mean"] <= 3
 
 
 @pytest.mark.parametrize(

@@ -96,7 +96,8 @@ def test_virtual_time_and_bytes_do_not_grow_with_the_table(settings, optimizer):
         execution, _ = executed(make_problem(rows=rows), *chosen, workers=1 if settings == SGD else 2)
         first, last = execution.observations  # the first step also creates the optimizer's state
         costs.append((last.time_s - first.time_s, sum(each.sent_bytes for each in execution.workers)))
-    assert costs[1] == pytest.approx(costs[0], rel=1e-9)
+    # Hogwild's workers drift apart, so the length of their first step decides a few waits for cache lines.
+    assert costs[1] == pytest.approx(costs[0], rel=1e-3 if settings == HOGWILD else 1e-9)
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,7 @@
 import pytest
 from composed import execution, setup
 
+from hardware.simulated.communication import push_queue
 from hardware.simulated.execution import lockstep
 from harness.runner.program.making import make_program
 
@@ -23,6 +24,11 @@ def test_a_gradient_misses_about_one_update_of_each_other_worker(algorithm, work
     assert 0.8 <= done.metrics["async/staleness_mean"] / (workers - 1) <= 1
 
 
+def test_a_straggler_does_not_cancel_the_difference_in_speed():
+    done = run("algorithm=hogwild hardware=sim_cpu hardware.num_workers=2 budget.steps=120 +hardware.stragglers.0=1.03")
+    assert done.metrics["async/staleness_mean"] >= 0.8
+
+
 @pytest.mark.parametrize(("workers", "most"), [(2, 1.5), (4, 1.25)])
 def test_a_saturated_server_receives_and_sends_at_the_same_time(workers, most):
     """Two real workers take 1.05 to 1.9 times as long as their pushes, four 1.1 to 1.3 times, and lockstep 2 times."""
@@ -31,11 +37,34 @@ def test_a_saturated_server_receives_and_sends_at_the_same_time(workers, most):
     assert 1 <= done.run_s / pushes_s <= most
 
 
+def test_turns_follow_the_changes_of_a_link():
+    words = "algorithm=parameter_server hardware=sim_ethernet hardware.num_workers=2 budget.steps=20"
+    changes = ",".join(f"host{host}.{end}:{{0.0:10.0}}" for host in range(3) for end in ("up", "down"))
+    changed = run(f"{words} hardware.network.bandwidth_bytes_per_s=1e5 +hardware.network.changes={{{changes}}}")
+    assert changed.run_s == pytest.approx(run(f"{words} hardware.network.bandwidth_bytes_per_s=1e6").run_s)
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        f"{SLOW_LINK} hardware.num_workers=4 algorithm.push_buckets=2",
+        "hardware=sim_sites hardware.num_workers=16 hardware.network.site_bandwidth_bytes_per_s=1e6 "
+        "hardware.network.site_latency_s=1e-4",
+    ],
+    ids=["buckets", "sites"],
+)
+def test_buckets_and_pushes_from_another_site_take_turns_too(words, monkeypatch):
+    words = f"algorithm=parameter_server budget.steps=96 {words}"
+    spaced = run(words)
+    monkeypatch.setattr(push_queue, "SPACING", 0.0)
+    assert spaced.run_s < 0.85 * run(words).run_s
+
+
 def test_a_push_on_a_slow_link_reserves_no_more_of_the_servers_link_than_others(monkeypatch):
     words = f"algorithm=parameter_server {SLOW_LINK} hardware.num_workers=3 budget.steps=60"
     words += " +hardware.network.changes={host0.up:{0.0:0.1}}"
     spaced = run(words)
-    monkeypatch.setattr(lockstep, "PUSH_SPACING", 0.0)
+    monkeypatch.setattr(push_queue, "SPACING", 0.0)
     assert spaced.run_s <= run(words).run_s
 
 
@@ -55,7 +84,7 @@ def test_a_push_on_a_slow_link_reserves_no_more_of_the_servers_link_than_others(
 )
 def test_only_workers_that_do_not_wait_for_each_other_are_set_apart(words, has_speeds, is_queued):
     program = make_program(setup(*QUIET.split(), "hardware=sim_numa2", "hardware.num_workers=4", *words.split()))
-    speeds = lockstep.spread_speeds(program, 4 + program.algorithm.servers())
+    speeds = lockstep.spread_speeds(program, 4 + program.algorithm.servers(), {})
     assert len(set(speeds.values())) == 4 * has_speeds
     assert sum(speeds.values()) == pytest.approx(len(speeds))
-    assert (lockstep.choose_push_spacing(program) > 0) == is_queued
+    assert [*lockstep.find_asynchronous_servers(program, 5)] == [4] * is_queued

@@ -1,0 +1,62 @@
+"""Lets the pushes to an asynchronous server begin in turn.
+
+With equal shares of a link, workers would all push together and then all pull together, so that the link would carry
+only one direction at a time. Real TCP connections get unequal shares, so workers drift apart within a few steps. Two
+workers with large messages may take a hundred pushes for that.
+"""
+
+from collections import defaultdict
+from functools import cache
+
+import numpy as np
+
+from hardware.simulated.network.base import Network
+
+# The next push begins after this fraction of the time that the last one needs on their link. Against 2 to 8 real hosts
+# at 20 to 100 Mb/s, the mean error was about 40 % with 0, 20 % with 1, and 14 % with fractions from 0.5 to 0.75.
+SPACING = 0.6
+
+
+class PushQueue:
+    """The turns of the messages to some servers.
+
+    Args:
+        servers: the ranks of the servers.
+    """
+
+    def __init__(self, network: Network, num_ranks: int, servers: range) -> None:
+        self.servers = servers
+        self._network = network
+        self._wires = network.wires(num_ranks)
+        self._next_turn_s = defaultdict[int, float](float)  # by link
+        self._find_link = cache(self._find_bottleneck)
+
+    def take_turn(self, source: int, server: int, size_bytes: int, ready_s: float, origin_s: float) -> float:
+        """Queue a message, and return the seconds for which it has to wait.
+
+        Args:
+            ready_s: the virtual time at which the message could begin.
+            origin_s: the virtual time from which the changes of links count.
+        """
+        link = self._find_link(source, server)
+        bytes_per_s = 0.0 if link is None else self._find_rate(link, ready_s - origin_s)
+        if link is None or bytes_per_s <= 0:
+            return 0.0
+        turn_s = max(ready_s, self._next_turn_s[link])
+        self._next_turn_s[link] = turn_s + SPACING * size_bytes / bytes_per_s
+        return turn_s - ready_s
+
+    def _find_bottleneck(self, source: int, server: int) -> int | None:
+        """Return the last of the slowest links of a route, without the sender's link. None means an empty route."""
+        (route,) = self._wires.route(np.array([source]), np.array([server]))
+        links = route[route >= 0].tolist()
+        return min(reversed(links[1:] or links), key=lambda link: self._wires.bandwidth_bytes_per_s[link], default=None)
+
+    def _find_rate(self, link: int, run_s: float) -> float:
+        """Return the bytes per second that a link's changes and its background traffic leave at a run time."""
+        name = self._wires.names[link]
+        factor = 1.0
+        for from_s, changed in sorted(self._network.changes.get(name, {}).items()):
+            if from_s <= run_s:
+                factor = changed
+        return factor * float(self._wires.bandwidth_bytes_per_s[link]) - self._network.background.get(name, 0.0)
