@@ -10,7 +10,7 @@ own_byte_s: {}                         # extra s for each byte of the payload, b
 overhead_s: 0.0                        # s of every transfer; included in the links' latency
 gap_s: 0.0                             # minimum s to send a transfer, since a core handles each; assumed: none
 efficiency: 0.941                      # payload as a fraction of the bytes on the wire: 1,448 of an Ethernet frame's 1,538, TCP with time stamps (IEEE 802.3)
-envelope_bytes: 0.0                    # further bytes on the wire for every transfer; assumed: none, though about 400 matter for small tensors below 1 Gb/s
+envelope_bytes: 0.0                    # further bytes on the wire for every transfer; assumed: none, though the measured 400 bytes matter for small tensors below 1 Gb/s
 rendezvous: true                       # a sender waits until the receiver is ready, which adds one latency; gloo/transport/tcp/pair.cc
 threads: 2                             # concurrent collectives of a group; the others queue; torch's ProcessGroupGloo.cpp
 window_bytes: 3145728                  # TCP window, in bytes per round trip: half of tcp_rmem's 6 MiB (Linux, ip-sysctl.rst); measured: 3.0 MiB

@@ -16,13 +16,14 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
+from hardware.real.backend import gloo_threads
 from hardware.real.backend.staging import DoneWork
 
 TAG = 2**31 - 1  # the largest tag, since gloo has no negative ones
 
 
 def gather_list(backend: Any, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any) -> dist.Work:
-    """Do what the backend's `allgather` does. The backend gets all unusual arguments, and refuses the invalid ones."""
+    """Do what the backend's `allgather` does. Unusual arguments go to the backend, which refuses invalid ones."""
     if len(outputs) != 1 or len(inputs) != 1 or not _are_parts_like(outputs[0], inputs[0]):
         return backend.allgather(outputs, inputs, opts)
     return _swap_parts(backend, outputs[0], inputs[0], opts.asyncOp)
@@ -47,7 +48,9 @@ def _swap_parts(backend: Any, parts: Sequence[Tensor], input: Tensor, is_async: 
     # Autograd does not see writes to `data`, and FSDP gathers weights that it has saved for the backward pass.
     sent = parts[rank].data.copy_(input.data).contiguous()
     received = parts[peer].data.contiguous()
-    works = [backend.recv([received], peer, TAG), backend.send([sent], peer, TAG)]
+    works = [backend.recv([received], peer, TAG)]
+    gloo_threads.give_way()  # the part leaves only once gloo's thread has read that the peer is ready
+    works.append(backend.send([sent], peer, TAG))
 
     def complete() -> list[Tensor]:
         for work in works:

@@ -68,7 +68,7 @@ def _time_job(checks: JobChecks, job: Job, successes: dict[str, bool]) -> bool:
 
 
 def _identify_twin(setup: Setup, job: Job) -> str:
-    """Return a key that twins share if they differ only in their seeds, and these change none of their components."""
+    """Return a key that twins share if they have equal components, and equal settings apart from the seed."""
     overrides = [override for override in job.overrides if not override.lstrip("+").startswith("seed=")]
     components = [setup.problem, setup.algorithm, setup.data]
     return digest([overrides, *map(describe_component, components)])
