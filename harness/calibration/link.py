@@ -1,7 +1,7 @@
 """Measures the link between two hosts, and fits the constants of gloo over a switch to these times.
 
-Small messages show the latency and what an exchange costs a core. Large ones show the bandwidth. They keep both
-directions busy all the time, so a shaper's burst does not pass for bandwidth. Their size follows the link's speed.
+Large messages alone decide the bandwidth, since a shaper lets small ones pass in a burst. Their size follows the link's
+speed. Small messages then show the latency, and what an exchange costs a core.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -21,7 +21,7 @@ from harness.calibration import exchange_kinds, loops, messages, twins
 from harness.calibration.cluster_files import ENVELOPE_BYTES
 from harness.calibration.constant import Constant
 from harness.calibration.exchange_kinds import Exchanges
-from harness.calibration.fit import Seconds
+from harness.calibration.fit import Fit, Seconds
 from harness.calibration.messages import BYTE, STEP
 from harness.core.worker import Worker
 from harness.problems.base import Problem
@@ -36,7 +36,9 @@ BESIDE_STEPS = 64  # these steps take about as long as a large message
 # Latency, bandwidth and the cost of a step all decide this case, and the fit sees no message of its size.
 UNFITTED = "medium all_reduce after a step"
 _SIZE = "large_bytes"
-_GUESS = {STEP: 3e-4, "network.latency_s": 5e-5, "protocol.call_s": 2e-5, "protocol.skew": 0.05}
+_LARGE_CASES = ("large swap", "larger swap", "large all_reduce", "larger all_reduce")
+_LATENCY = "network.latency_s"
+_GUESS = {STEP: 3e-4, _LATENCY: 5e-5, "protocol.call_s": 2e-5, "protocol.skew": 0.05}
 _GUESS |= {"protocol.after_computing_s": 5e-5, "protocol.core_share": 0.3}
 
 
@@ -84,16 +86,23 @@ def fit_link(timings: Timings) -> tuple[list[Constant], float]:
     cases = _list_cases(timings.large_bytes, messages.draw_batches)
     unfitted = {UNFITTED: cases.pop(UNFITTED)}
     machine = make_two_hosts()
-
-    def simulate(chosen: Mapping[str, loops.Loop], costs: Mapping[str, float]) -> Seconds:
-        return loops.seconds(messages.apply_costs(machine, costs), chosen, loops.STATELESS)
-
     medians_s = {case: float(np.median([times[case] for times in timings.rounds])) for case in timings.rounds[0]}
-    guess = _GUESS | {BYTE: medians_s["large swap"] / timings.large_bytes}
-    most = {"protocol.core_share": 1.0}
-    fit = loops.fitted(timings.rounds, partial(simulate, cases), guess, most, partial(np.median, axis=0), passes=3)
-    error = simulate(unfitted, fit.constants)[UNFITTED] / medians_s[UNFITTED] - 1
-    return list(messages.describe_costs(fit)), error
+
+    def simulate(chosen: Mapping[str, loops.Loop], known: Mapping[str, float], costs: Mapping[str, float]) -> Seconds:
+        return loops.seconds(messages.apply_costs(machine, {**known, **costs}), chosen, loops.STATELESS)
+
+    def fit(chosen: Mapping[str, loops.Loop], known: Mapping[str, float], guess: Mapping[str, float]) -> Fit:
+        most = {"protocol.core_share": 1.0}
+        median = partial(np.median, axis=0)
+        return loops.fitted(timings.rounds, partial(simulate, chosen, known), guess, most, median, passes=3)
+
+    large = {case: cases[case] for case in _LARGE_CASES}
+    of_large = fit(large, _GUESS, {BYTE: medians_s["large swap"] / timings.large_bytes, _LATENCY: _GUESS[_LATENCY]})
+    byte_cost = {BYTE: of_large.constants[BYTE]}
+    of_all = fit(cases, byte_cost, _GUESS)
+    error = simulate(unfitted, byte_cost, of_all.constants)[UNFITTED] / medians_s[UNFITTED] - 1
+    bandwidth, _ = messages.describe_costs(of_large)
+    return [*messages.describe_costs(of_all), bandwidth], error
 
 
 def make_two_hosts() -> Simulated:

@@ -45,6 +45,16 @@ def test_the_constants_of_a_simulated_link_are_found():
 
 
 @pytest.mark.slow
+def test_small_messages_that_pass_in_a_burst_do_not_raise_the_bandwidth():
+    machine = twins.changed(link.make_two_hosts(), LINK | {"seconds_per_sample": 2e-5})
+    times_s = loops.seconds(machine, link._list_cases(2**16, messages.draw_batches), loops.STATELESS)
+    times_s = {case: time_s / 4 if case.startswith("small") else time_s for case, time_s in times_s.items()}
+    constants, _ = link.fit_link(link.Timings([times_s], 2**16))
+    (bandwidth,) = [constant.value for constant in constants if constant.name == messages.BANDWIDTH]
+    assert bandwidth == pytest.approx(LINK[messages.BANDWIDTH], rel=0.02)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("workers", "per_host"), [(2, 1), (32, 1), (8, 4)])
 def test_the_files_simulate_any_number_of_hosts_without_a_calibration(tmp_path, workers, per_host):
     write_lab(tmp_path / "my study")
