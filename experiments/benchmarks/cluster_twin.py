@@ -7,7 +7,7 @@ calibration does not know. Two hosts are calibrated, and their twin is compared 
 share this machine's cores and the twin's hosts do not, so choose a rate at which the links limit the runs.
 
 Each error is the simulated time of an epoch, divided by the median of the real runs, minus one. The winner is the
-algorithm with the shortest epoch. A rate takes about 20 minutes.
+algorithm with the shortest epoch. A rate takes about 15 minutes.
 """
 
 import argparse

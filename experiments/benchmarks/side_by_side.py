@@ -5,7 +5,7 @@
 Both are whole commands, with their baselines and their report, and they take turns. It needs idle cores.
 
 With --twins it times the README's sweep on both clocks, whose real jobs always run alone. The target is then 0.75 on
-two cores, and one repetition takes up to half an hour. Run `twinclock calibrate` first, or the first sweep has to.
+two cores, and one repetition takes about 15 minutes. Run `twinclock calibrate` first, or the first sweep has to.
 """
 
 import argparse
