@@ -4,6 +4,7 @@ metered_group.py      the process group, which chooses shared memory, gloo or NC
 metered_work.py       records how long a rank waits for an asynchronous operation
 arguments.py          inspects the tensors of an operation
 libraries.py          creates torch's backends for gloo and NCCL
+pair_gather.py        all-gathers between two hosts, by a receive and a send
 staging.py            passes CUDA tensors through host memory
 background_copies.py  does that for messages while the GPU computes
 gloo_threads.py       keeps gloo's threads from interrupting a worker
