@@ -21,7 +21,7 @@ from hardware.real.gpus import Gpus
 from hardware.real.machine import RealMachine
 from hardware.real.workers.crew import Crew
 from hardware.real.world.card import Card, addresses, every_cpu, seats, together
-from hardware.real.world.world import ANY_RUN, SRUN, SUBMITIT, TORCHRUN, World, count_slurm_tasks, find_world
+from hardware.real.world.world import SRUN, SUBMITIT, TORCHRUN, World, count_slurm_tasks, find_world
 from harness.core.program.program import Program
 from harness.environment.system import UNPINNED, may_pin
 from harness.errors import UserError, require
@@ -195,10 +195,10 @@ class Torchrun(Hardware):
         world = find_world(os.environ)
         if world is None:
             num_tasks = count_slurm_tasks(os.environ)
-            command = _command(SRUN, num_tasks) if num_tasks else _command(TORCHRUN, 2)
-            raise UserError(
-                f"hardware=torchrun joins the ranks that a launcher has started, and none has: start it by {command}"
-            )
+            fix = f"start it by {_command(TORCHRUN, 2)}"
+            if num_tasks:
+                fix = f"put `srun -n {num_tasks}` before the command"
+            raise UserError(f"hardware=torchrun joins the ranks that a launcher has started, and none has: {fix}")
         return world
 
     @cached_property
@@ -351,4 +351,4 @@ def _command(launcher: str, ranks: int) -> str:
     if launcher == SUBMITIT:
         return f"a sweep in which hydra.launcher.nodes times hydra.launcher.tasks_per_node is {ranks}"
     start = f"srun -n {ranks}" if launcher == SRUN else f"torchrun --nproc-per-node {ranks} --no-python"
-    return f"`{start} {ANY_RUN}`"
+    return f"`{start} twinclock run ... hardware=torchrun`"

@@ -21,7 +21,6 @@ from pathlib import Path
 TORCHRUN = "torchrun"
 SRUN = "srun"
 SUBMITIT = "submitit"
-ANY_RUN = "twinclock run ... hardware=torchrun"  # in an error, the command line replaces this by what was typed
 VARIABLE = "TWINCLOCK_WORLD"
 LOOPBACK = "127.0.0.1"
 FIRST_PORT, PORTS = 20_000, 10_000  # below the kernel's range of ephemeral ports

@@ -1,6 +1,5 @@
 """Hydra callbacks that print the error of a failed run, and the comparison at the end of a sweep."""
 
-import shlex
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
@@ -14,16 +13,13 @@ from hydra.experimental.callback import Callback
 from hydra.types import RunMode
 from omegaconf import DictConfig, OmegaConf, open_dict
 
-from hardware.real.world.world import ANY_RUN
 from harness.commands.sweeps.launchers import is_slurm
 from harness.commands.unneeded_devices import hide_devices_from_runs
-from harness.environment.hidden import scrubbed
 from harness.records.manifest import new_run_id
 from harness.settings.arguments import is_override, of_hydra
 from harness.settings.folder_names import list_named_settings
 from harness.settings.mistakes import MISTAKES, say, sentence
 from harness.settings.varied import parsed, varying
-from harness.terminal import commands
 
 
 class Report(Callback):
@@ -70,8 +66,7 @@ class Report(Callback):
             return
         Report.failed += 1
         if isinstance(error, MISTAKES):
-            command = scrubbed(f"{commands.typed('run')} {shlex.join(self.arguments)}") if self.arguments else ANY_RUN
-            say(sentence(error).replace(ANY_RUN, command), getattr(error, "details", ""))
+            say(sentence(error), getattr(error, "details", ""))
             if not self.hands_on:
                 job_return.status = JobStatus.COMPLETED
                 job_return.return_value = None

@@ -179,17 +179,17 @@ def test_a_batch_script_with_several_tasks_is_told_to_use_srun(monkeypatch):
     assert find_world(script | {"SLURM_NTASKS": "1"}).size == 1
     for name, value in script.items():
         monkeypatch.setenv(name, value)
-    with pytest.raises(UserError, match="srun -n 2 twinclock run"):
+    with pytest.raises(UserError, match="`srun -n 2` before"):
         setup(*TWO, "hardware=torchrun").hardware.check_there()
 
 
-def test_a_batch_script_on_several_nodes_is_told_its_own_command_with_srun(tmp_path, monkeypatch):
+def test_a_batch_script_on_several_nodes_is_told_to_use_srun(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     for name, value in {"SLURM_PROCID": "0", "SLURM_JOB_NODELIST": "localhost", "SLURM_JOB_NUM_NODES": "2"}.items():
         monkeypatch.setenv(name, value)
     arguments = ["hardware=torchrun", "problem=least_squares", "algorithm=all_reduce", "tracking=none"]
     done = command(*arguments)
-    assert done.returncode == 1 and "`srun -n 2 " in done.stderr and f" {' '.join(arguments)}`" in done.stderr
+    assert done.returncode == 1 and "put `srun -n 2` before the command" in done.stderr
 
 
 def test_a_slurm_step_may_have_fewer_tasks_than_its_job():
