@@ -9,13 +9,12 @@ from typing import Any
 
 from omegaconf import DictConfig, OmegaConf
 
-from harness.settings.folders import CONF
+from harness.settings.folders import CONF, SWEEP_FILE
 from harness.settings.invocation import Invocation
 from harness.settings.options import plain, with_parts
 from harness.settings.users_files import MergedFile, find_written_settings, list_merged_files
 
 ABSENT = object()
-SWEEP_FILE = "sweep.json"  # the file with the arguments that started a sweep
 # A sweep that began before some rules for defaults existed lacks their key in that file, and goes on without them.
 SWEEP_MARK = "defaults_give_way"
 USERS_MARK = "traces_name_users"

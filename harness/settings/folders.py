@@ -11,6 +11,7 @@ from pathlib import Path
 from harness.environment.working_directory import typed_in
 
 CONF = Path(__file__).parents[2] / "conf"
+SWEEP_FILE = "sweep.json"  # the file with the arguments that started a sweep
 CONFIG_DIR = ("--config-dir", "-cd")  # flags whose value is a folder of the user's own
 GROUPS = (
     "algorithm",

@@ -23,7 +23,7 @@ from harness.records.class_defaults import complete_settings
 from harness.records.judging import judge_crossing
 from harness.records.record import Record
 from harness.records.time_scale import restore_baseline_times
-from harness.settings.defaults import SWEEP_FILE
+from harness.settings.folders import SWEEP_FILE
 from harness.terminal.commands import typed
 
 SEARCHED_IF_NAMED = ("baselines", "wandb")

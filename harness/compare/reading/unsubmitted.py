@@ -5,7 +5,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from harness.environment.json_lines import read_lines
-from harness.settings.defaults import SWEEP_FILE
+from harness.settings.folders import SWEEP_FILE
 
 JOURNAL = "jobs.jsonl"  # a sweep's file with a line for each job that was submitted or has ended
 
