@@ -47,7 +47,7 @@ class Plot(NamedTuple):
         key: the metric that the figure shows, if the user has asked for one.
         setting: the setting against which the figure plots, if any.
         quantity: what it plots against that setting.
-        is_panel: whether the report begins with the figure. It folds the others away.
+        is_panel: whether the figure comes early among those of a table, and is in the report of a tuning.
         over: the x axis of the curve of `key`, one of `curves.OVER`.
     """
 

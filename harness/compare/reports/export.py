@@ -60,7 +60,7 @@ def write_drawn(problems: Iterable[tuple[str, Mapping[str, Captioned]]], folder:
         prefix = stem if seen[stem] == 1 else f"{stem}-{seen[stem]}"
         if figures:
             named[f"{prefix}-overview"] = _draw_overview(figures, prefix)
-        for name in sorted(figures, key=lambda name: name != WINNERS.name):  # a report begins with that map
+        for name in sorted(figures, key=lambda name: name != WINNERS.name):  # that map continues the conclusion
             named[f"{prefix}-{name}"] = figures[name]
     folder.mkdir(parents=True, exist_ok=True)
     files = {}

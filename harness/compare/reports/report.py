@@ -1,4 +1,4 @@
-"""A comparison as one HTML file that works offline: its conclusion, its panels, the ranking, and its command.
+"""A comparison as one HTML file that works offline: its conclusion, its ranking, its figures, and its command.
 
 The file contains Plotly's own JavaScript and the figures, compressed; the browser unpacks both. Text that users typed
 is escaped: by `escape` in HTML, by the figures in their labels. The scripts contain only base64.
@@ -26,8 +26,8 @@ from harness.compare.reports.export import Captioned, name_figures
 from harness.compare.text.answer import list_details, summarize
 from harness.compare.text.caveats import caveats
 from harness.compare.text.partners import versions
-from harness.compare.text.run_caveats import describe_run_caveats
-from harness.compare.text.sentences import counted
+from harness.compare.text.sentences import counted, join_words
+from harness.compare.text.simulator import list_true_twins
 from harness.compare.text.table import WINNERS, conclusions, lay_out_winners, parts, title
 from harness.compare.verdict.repeating import list_sweep_commands
 from harness.environment.importing import rare_full_collections
@@ -35,6 +35,7 @@ from harness.environment.importing import rare_full_collections
 OPEN_LINES = 16  # a ranking with more lines is collapsed
 ILLUSTRATED = 4  # the most tables of one problem that get figures; the first one shows the sweep over all of them
 REPEATED = 3  # a sentence that so many captions have stands once, below their figures
+NAMED_FACTORS = 5  # the title names at most so many varied settings, apart from the hardware and the seed
 OPEN_NAMES = 3  # a longer list of the cells that a figure leaves out is collapsed
 STYLE = """
 body { font: 15px/1.5 Arial, Helvetica, "Liberation Sans", sans-serif; color: #222; margin: 0 auto; padding: 0 16px;
@@ -121,7 +122,8 @@ def html(runs: Sequence[Run], skipped: Sequence[Skipped], metrics: Sequence[str]
     figures: list[str] = []
     body: list[str] = []
     seen: Counter[str] = Counter()
-    for table in tables(runs, metrics):
+    ranked = tables(runs, metrics)
+    for table in ranked:
         problem = table.problem.partition("(")[0]
         seen[problem] += 1
         body += _section(table, [*drawn(table)] if seen[problem] <= ILLUSTRATED else [], figures)
@@ -130,7 +132,26 @@ def html(runs: Sequence[Run], skipped: Sequence[Skipped], metrics: Sequence[str]
         body.append(f"<p>These runs differ in their versions: {escape(differing)}</p>")
     if skipped:
         body += ["<h2>Skipped folders</h2>", *_list(f"{folder.directory}: {folder.reason}" for folder in skipped)]
-    return page(f"Comparison of {counted(len(runs), 'run')}", body, figures)
+    return page(_name_study(ranked), body, figures)
+
+
+def _name_study(ranked: Sequence[Table]) -> str:
+    """Return the problems and what was varied, such as "mnist1d, by algorithm, workers and seed"."""
+    if not ranked:
+        return "No runs to compare"
+    cells = [line.cell for table in ranked for line in table.lines]
+    subject = join_words(list(dict.fromkeys(cell.first_run.problem_option for cell in cells)))
+    if len({cell.option for cell in cells}) == 1:
+        subject = f"{cells[0].option} on {subject}"
+    design = ranked[0].overall_design or ranked[0].design
+    varied = [design.name_factor(factor) for factor in design.factors if factor not in ("problem", "hardware")]
+    if len(varied) > NAMED_FACTORS:
+        varied[NAMED_FACTORS - 1 :] = [counted(len(varied) - NAMED_FACTORS + 1, "other setting")]
+    if len({cell.machine for cell in cells}) > 1:
+        varied.append("hardware")
+    if not all(cell.has_one_seed for cell in cells):
+        varied.append("seed")
+    return f"{subject}, by {join_words(varied)}" if varied else subject
 
 
 def page(title: str, body: Iterable[str], figures: Iterable[str]) -> str:
@@ -187,29 +208,35 @@ def _show_commands(runs: Sequence[Run]) -> list[str]:
 
 def _section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures: list[str]) -> Iterator[str]:
     """Yield the HTML for one table with its plots, and append these, as JSON, to `figures`."""
-    panels = name_figures((plot, figure) for plot, figure in plots if plot.is_panel)
-    folded = name_figures((plot, figure) for plot, figure in plots if not plot.is_panel)
+    named = name_figures(plots)
+    opened = {name: named.pop(name) for name in _choose_open_figures(table, [plot for plot, _ in plots])}
     (heading, ranking), *others = parts(table)
     yield f"<h2>{escape(title(table))}</h2>"
-    opening = list(summarize(table))
-    num_caveats = len(list(describe_run_caveats(table.lines)))
-    if num_caveats and panels:
-        opening.append(("caution", f"The runs have {counted(num_caveats, 'caveat')}: see below the figures."))
-    yield from show_sentences(opening)
-    if "winners" in panels:  # the map continues the conclusion
-        panels = {"winners": panels["winners"]} | panels
-    yield from show_figures(panels, figures)
-    yield from show_sentences([*list_details(table), *caveats(table)], "caveats")
-    winners = None if "winners" in panels else lay_out_winners(table)
-    if winners:
-        yield fold(WINNERS, _grid(winners), is_open=winners.row_count <= OPEN_LINES)
+    yield from show_sentences(summarize(table))
     yield fold(heading, _grid(ranking), is_open=ranking.row_count <= OPEN_LINES or not plots)
+    yield from show_sentences(caveats(table), "caveats")
+    yield from show_figures(opened, figures)
+    yield from show_sentences(list_details(table), "caveats")
+    winners = lay_out_winners(table)
+    if winners:
+        yield fold(WINNERS, _grid(winners))
     for other_heading, grid in others:
         yield fold(other_heading, _grid(grid))
     notes = list(conclusions(table))
     if notes:
         yield fold("the simulator's choices, and runs that could not be compared", _list(notes))
-    yield from fold_figures(folded, figures)
+    yield from fold_figures(named, figures)
+
+
+def _choose_open_figures(table: Table, plots: Sequence[Plot]) -> list[str]:
+    """Return the names of the figures that are not folded away. Without a speedup, the throughput takes its place."""
+    panels = {plot.quantity: plot.name for plot in plots if plot.is_panel and plot.setting}
+    wanted = [panels.get("speedup") or panels.get("throughput"), panels.get("statistical_efficiency")]
+    wanted += ["loss_over_epochs", "loss_over_time"]
+    if list_true_twins(table):
+        wanted.append("predicted_and_measured")
+    names = {plot.name for plot in plots}
+    return [name for name in wanted if name in names]
 
 
 def _figure(reading: str, figure: go.Figure, figures: list[str]) -> str:

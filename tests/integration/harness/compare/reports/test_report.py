@@ -46,8 +46,8 @@ def test_every_figure_is_drawn_and_responds_to_the_mouse(browser, tmp_path):
     study = write_study(tmp_path / "runs", workers=(1, 2, 4, 8), seeds=(0, 1), rows=5)
     path = report(study, tmp_path / "report.html")
     figures = number_of_figures(path)
-    panels = path.read_text().partition("<summary>ranking")[0].count("<figure")
-    assert figures == 23 and 5 <= panels < figures
+    panels = path.read_text().partition("more figures</summary>")[0].count("<figure")
+    assert figures == 23 and panels == 5
     with opened(browser, path) as page:
         wait_for(lambda: page.run(DRAWN) == panels)
         page.run(UNFOLD)
@@ -95,7 +95,20 @@ def test_the_html_tables_match_the_terminals_and_need_no_javascript(tmp_path):
     (table,) = tables(runs)
     printed = [list(column.cells) for _, grid in parts(table) for column in grid.columns]
     assert sorted(cells) == sorted(cell.plain for column in printed for cell in column)
-    assert text.index("<dt>conclusion") < text.index("Loss over run time") < text.index("<table>")
+    assert text.index("<dt>conclusion") < text.index("<table>") < text.index("<figure")
+
+
+def list_open_headings(text):
+    return re.findall(r"<h3>([^<]*)</h3>", text.partition("more figures</summary>")[0])
+
+
+def test_the_title_names_the_study_and_four_figures_are_open_beside_that_of_the_twins(tmp_path):
+    study = write_study(tmp_path / "runs", ("all_reduce", "hogwild"), workers=(2, 4), seeds=(0, 1), rows=3)
+    text = report(study, tmp_path / "report.html").read_text()
+    assert re.search("<h1>[a-z_]+, by algorithm, workers, hardware and seed</h1>", text)
+    first = ["Speedup over workers", "Statistical efficiency over workers", "Loss over epochs", "Loss over run time"]
+    assert list_open_headings(text) == [*first, "Simulated against real time"]
+    assert text.count("more figures</summary>") == 1
 
 
 @pytest.mark.slow

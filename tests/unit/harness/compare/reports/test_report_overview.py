@@ -1,4 +1,4 @@
-"""A report begins with its command, its result and its panels, which show all runs."""
+"""A report begins with its conclusion, its ranking and a few figures, which show all runs."""
 
 import json
 import math
@@ -13,8 +13,8 @@ import twinclock
 from harness.compare.reading.runs import read_runs
 from harness.compare.reports.export import write_figures
 
-PANELS = ["Speedup", "Throughput", "Statistical efficiency", "Loss over run time", "Simulated against real time"]
-PANELS += ["Speedup over the loss reached", "Statistical efficiency over the loss reached"]
+PANELS = ["Speedup", "Throughput", "Statistical efficiency", "Loss over run time"]
+OPEN = ["Speedup", "Statistical efficiency", "Loss over epochs", "Loss over run time", "Simulated against real time"]
 NEEDS = {"a": 2, "b": 3, "c": 4, "d": 5, "e": 8, "missed": 20}  # epochs to the target; the budget has 10
 
 
@@ -38,18 +38,18 @@ def with_points(figure):
     return {line.name: line for line in figure.data if line.x != (None,)}
 
 
-def test_the_report_has_its_conclusion_then_its_panels_and_folds_the_rest_away(comparison):
-    unfolded, _, rest = comparison.to_html().partition("<details")
-    assert re.findall("<dt>(.*?)</dt>", unfolded.partition("<figure")[0]) == ["conclusion"]
-    assert unfolded.count("Hatched bars are simulated.") == 1
-    assert re.findall("<h3>(.*?)</h3>", unfolded) == PANELS
+def test_the_report_has_its_conclusion_its_ranking_and_five_figures_and_folds_the_rest_away(comparison):
+    unfolded, _, rest = comparison.to_html().partition("more figures</summary>")
+    assert re.search("<dt>conclusion</dt><dd>[^<]*</dd>\n</dl>\n<details open><summary>ranking", unfolded)
+    assert re.findall("<h3>(.*?)</h3>", unfolded) == OPEN
     assert rest.count("<figure>") >= 3 and "<details open" not in rest
 
 
 def test_without_a_baseline_the_panels_show_times_and_none_is_empty(tmp_path):
     comparison = twinclock.compare(write_trained(tmp_path / "run", "ddp", curve(2)))
-    unfolded = comparison.to_html().partition("<details")[0]
-    titles = ["Time to target", "Throughput", "Epochs to the target", "Loss over run time"]
+    unfolded = comparison.to_html().partition("more figures</summary>")[0]
+    assert "<h1>ddp on logistic_regression</h1>" in unfolded
+    titles = ["Time to target", "Epochs to the target", "Loss over epochs", "Loss over run time"]
     assert re.findall("<h3>(.*?)</h3>", unfolded) == titles
     assert comparison.figures["speedup_over_workers"].layout.xaxis.title.text == "time to target (virtual s)"
 
@@ -116,7 +116,7 @@ def test_the_first_panels_are_exported_as_one_figure_with_one_legend(sweep, monk
     monkeypatch.setattr("harness.compare.reports.export.save", asked.update)
     write_figures(read_runs([sweep])[0], tmp_path)
     figure = asked[tmp_path / "logistic_regression-overview.svg"]
-    assert [note.text for note in figure.layout.annotations if note.xref == "paper"] == PANELS[:4]
+    assert [note.text for note in figure.layout.annotations if note.xref == "paper"] == PANELS
     assert {line.xaxis for line in figure.data} == {"x", "x2", "x3", "x4"}
     legend = [line.name for line in figure.data if line.showlegend]
     assert len(legend) == len({*legend}) and {*NEEDS, "real", "simulated", "baseline"} <= {*legend}

@@ -25,10 +25,10 @@ def add_periods(study, luck=(1.0,)):
 
 def test_the_first_panels_are_over_the_swept_number(study):
     add_periods(study, luck=(0.9, 1 / 0.9))
-    unfolded = study.compare().to_html().partition("<details")[0]
-    titles = [f"{each} over period" for each in ("Speedup", "Throughput", "Statistical efficiency", "Communication")]
-    over_loss = ["Speedup over the loss reached", "Statistical efficiency over the loss reached"]
-    assert re.findall("<h3>(.*?)</h3>", unfolded) == [*titles, "Loss over run time", *over_loss]
+    unfolded = study.compare().to_html().partition("more figures</summary>")[0]
+    assert "<h1>local on logistic_regression, by period and seed</h1>" in unfolded
+    titles = ["Speedup over period", "Statistical efficiency over period", "Loss over epochs", "Loss over run time"]
+    assert re.findall("<h3>(.*?)</h3>", unfolded) == titles
     line = study.compare().figures["speedup_over_algorithm_period"].data[0]
     assert (line.x, line.y) == ((1, 8, 64), pytest.approx((1, 4, 4 / 3), rel=1e-3))
     assert line.error_y.array[1] == pytest.approx(4 / 0.9 - 4, rel=1e-3)
