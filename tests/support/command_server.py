@@ -133,6 +133,33 @@ def prepare_fork_server():
     util.spawnv_passfds = use_spare
 
 
+def hold_ranks_until_all_are_forked():
+    """Let no rank of `torchrun --start-method=fork` begin while torchrun is still forking the others.
+
+    A thread of torchrun looks up the address of every rank that connects, and holds a lock of glibc's resolver for
+    that. A rank that is forked at that moment inherits the lock, and hangs in its first call of `getaddrinfo`.
+    """
+    multiprocessing = importlib.import_module("torch.multiprocessing")
+    start_processes = multiprocessing.start_processes
+
+    def start_together(fn, **options):
+        reading_end, writing_end = os.pipe()
+
+        def wait_and_begin(*arguments):
+            os.close(writing_end)
+            os.read(reading_end, 1)  # returns once torchrun has closed its writing end too
+            os.close(reading_end)
+            return fn(*arguments)
+
+        multiprocessing.start_processes = start_processes  # for a rank that starts processes itself
+        ranks = start_processes(wait_and_begin, **options)
+        os.close(reading_end)
+        os.close(writing_end)
+        return ranks
+
+    multiprocessing.start_processes = start_together
+
+
 def become(arguments, directory, environment):
     """Do what `python *arguments` does, and exit."""
     os.chdir(directory)
@@ -141,6 +168,8 @@ def become(arguments, directory, environment):
     sys.path[:0] = filter(None, environment.get("PYTHONPATH", "").split(os.pathsep))
     sys.stdout.reconfigure(line_buffering=bool(environment.get("PYTHONUNBUFFERED")))
     faulthandler.register(signal.SIGRTMAX)  # for a command that hangs
+    if "--start-method=fork" in arguments:
+        hold_ranks_until_all_are_forked()
     tempfile.tempdir, status = None, 0
     try:
         run(*arguments)
