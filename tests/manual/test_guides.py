@@ -20,6 +20,27 @@ STREAMS, TUNE = "docs/guides/data.md#Streams", "docs/guides/tune.md"
 HOGWILD = "docs/guides/hogwild.md"
 NUMA = "docs/guides/numa.md"
 HUGGING_FACE = "docs/guides/huggingface.md"
+# This is local SGD around the lines of the guide that skip autograd. It averages changes, as the built-in one does.
+DIRECT = """
+import torch.distributed as dist
+
+from twinclock import FlatModel, GradientAlgorithm
+
+
+class Direct(GradientAlgorithm):
+    synchronous = decentralised = True
+
+    def train(self, worker, problem):
+        {build}
+        common = model.weights.clone()
+        for step, batch in enumerate(worker.batches(problem, self.batch_size), start=1):
+        {step}
+            if step % 8 == 0:
+                change = (common - model.weights).div_(worker.num_workers)
+                dist.all_reduce(change)
+                model.weights.copy_(common.sub_(change))
+        {observe}
+"""
 
 
 def test_a_result_follows_each_block_of_at_most_two_commands():
@@ -56,7 +77,7 @@ def test_hogwild_takes_the_settings_of_its_guide():
 
 @pytest.mark.slow
 def test_a_shared_model_is_twice_as_slow_on_two_sockets_and_replicas_gain(tmp_path):
-    simulated, _ = shown(f"{NUMA}#One socket against two")
+    (simulated,) = shown(f"{NUMA}#One socket against two")
     outcome = command(*shlex.split(simulated), *QUICK, "budget.epochs=1", runs_dir=tmp_path)
     assert outcome.returncode == 0, outcome.stderr
     rates = []
@@ -89,9 +110,17 @@ def test_own_algorithm_runs_from_its_own_folder(tmp_path, line):
 @pytest.mark.slow
 def test_own_algorithm_ties_with_the_built_in_one_if_it_skips_autograd_and_else_has_a_caveat(tmp_path):
     write_study(ALGORITHMS, tmp_path)
-    (line,) = shown(f"{ALGORITHMS}#Skip autograd")
-    words = arguments(line.replace(",direct", ",direct,my_local_sgd"), tmp_path)
-    outcome = command(*words, *QUICK, runs_dir=tmp_path / "runs")
+    (block,) = re.findall(r"```python\n(.*?)```", page(f"{ALGORITHMS}#Skip autograd"), re.S)
+    build, _, *step, observe = block.splitlines()
+    source = DIRECT.format(build=build, step="\n        ".join(step), observe=observe)
+    (tmp_path / "my_study/direct.py").write_text(source)
+    (tmp_path / "my_study/algorithm/direct.yaml").write_text(
+        "{_target_: direct.Direct, learning_rate: 1, batch_size: 32}"
+    )
+    line = "-m --config-dir my_study algorithm=local_sgd,direct,my_local_sgd algorithm.learning_rate=1"
+    line += " algorithm.batch_size=32 problem.synthetic_samples=4000 hardware=sim_ethernet hardware.num_workers=2"
+    line += " budget.steps=64 target.loss=null"
+    outcome = command(*arguments(line, tmp_path), *QUICK, runs_dir=tmp_path / "runs")
     assert outcome.returncode == 0, outcome.stderr
     summaries = [json.loads(path.read_text()) for path in sorted(tmp_path.glob("runs/sweeps/*/*/summary.json"))]
     assert [summary["run/skips_autograd"] for summary in summaries] == [True, True, False]
@@ -103,7 +132,7 @@ def test_own_algorithm_ties_with_the_built_in_one_if_it_skips_autograd_and_else_
 @pytest.mark.slow
 def test_own_outer_algorithm_over_fsdp_is_diloco(tmp_path):
     assert 0 < write_study(COMPOSING, tmp_path)["my_study/my_diloco.py"] <= 32
-    line, _ = (line for line in shown(COMPOSING) if "my_study" in line)
+    (line,) = shown(COMPOSING)
     little = "-m", *arguments(line, tmp_path), *QUICK, "budget.steps=9", "problem.dtype=float64", "algorithm.period=4"
     both = [word.replace("=my_diloco", "=my_diloco,diloco") for word in little]
     outcome = command(*both, runs_dir=tmp_path / "runs")
@@ -117,7 +146,8 @@ def test_own_outer_algorithm_over_fsdp_is_diloco(tmp_path):
 @pytest.mark.slow
 def test_own_outer_algorithm_is_predicted_as_diloco_is(tmp_path):
     write_study(COMPOSING, tmp_path)
-    _, line = (line for line in shown(COMPOSING) if "my_study" in line)
+    (line,) = shown(COMPOSING)
+    line += " problem=transformer_8b problem.layers=2 hardware=sim_sites hardware.num_workers=16"
     both = [word.replace("=my_diloco", "=my_diloco,diloco") for word in arguments(line, tmp_path)]
     outcome = command("-m", *both, "tracking=files", "algorithm.period=8", runs_dir=tmp_path / "runs")
     assert outcome.returncode == 0, outcome.stderr
@@ -182,7 +212,7 @@ def test_own_cluster_is_as_described(tmp_path):
 
 def test_a_run_takes_the_guides_disturbances_and_ends_with_the_death(tmp_path):
     settings = re.findall(r"^\| `'(hardware\..*)'` \|", page(CLUSTERS), re.M)
-    assert len(settings) == 5
+    assert len(settings) == 6
     chosen = ["algorithm=all_reduce", "problem=digits_mlp", "hardware=sim_ethernet"]
     outcome = command(*chosen, *settings, *QUICK, runs_dir=tmp_path)
     assert outcome.returncode == 1

@@ -28,7 +28,7 @@ def test_make_run_prints_a_speedup(tmp_path):
 
 
 NOT_HERE = (  # these need files, a certain processor or many minutes
-    "my_study|experiment=scaling|finetune|calibrated|download|hardware.simd|hardware.pin_policy|transformer_70b"
+    "my_study|experiment=scaling|finetune|calibrated|download|hardware.pin_policy|transformer_70b"
 )
 SELDOM_RUN = "-m |transformer_"  # other tests do the like
 
@@ -38,7 +38,6 @@ def executed(line):
 
 
 COMMANDS = shown("README.md", "docs/reference/options.md", "docs/guides/clusters.md", "docs/guides/hogwild.md")
-COMMANDS += [line for line in shown("docs/reference/metrics.md") if "budget." in line]
 
 
 @pytest.mark.slow

@@ -24,6 +24,25 @@ OPTIONS = [
 USES_VARIABLES = ("os.environ", "getenv(", "environment.get(", 'environment["')
 DIRECT_USE = re.compile(r'(?:(?:environ|environment)(?:\[|\.\w+\()|getenv\()"([A-Z]\w+)"|"([A-Z]\w+)" in os\.environ')
 NO_VARIABLES = {"", "AF_UNIX", "SC_CLK_TCK", "BOOT_FAIL", "NODE_FAIL", "OUT_OF_MEMORY"}
+# Twinclock passes these between its own processes, so users do not set them.
+INTERNAL_VARIABLES = {
+    "TWINCLOCK_CALIBRATION_COPY",
+    "TWINCLOCK_CALIBRATION_UPDATED",
+    "TWINCLOCK_FORK_SERVER_FOLDER",
+    "TWINCLOCK_LOG",
+    "TWINCLOCK_OWN_STEPS",
+    "TWINCLOCK_READS",
+    "TWINCLOCK_SIMULATED_GPUS",
+    "TWINCLOCK_TAPES",
+    "TWINCLOCK_WORLD",
+}
+# These patterns match variables of other programs, whose values are no settings of Twinclock.
+FOREIGN_VARIABLES = """
+    ATEN_CPU_CAPABILITY COLUMNS COMP_LINE CUDA_LAUNCH_BLOCKING GROUP_RANK GROUP_WORLD_SIZE HF_DEACTIVATE_ASYNC_LOAD
+    JPY_PARENT_PID KMP_* MKL_* NCCL_* NODE_RANK NUMBA_DISABLE_JIT NVIDIA_TF32_OVERRIDE ONEDNN_MAX_CPU_ISA
+    PYTHONIOENCODING PYTHONPATH PYTHONSAFEPATH PYTORCH_* ROLE_* TORCH_* TORCHELASTIC_MAX_RESTARTS
+    TORCHINDUCTOR_CACHE_DIR WANDB_ERROR_REPORTING WANDB_SERVICE WANDB_SILENT
+"""
 
 
 @pytest.fixture
@@ -69,10 +88,11 @@ def test_a_description_is_not_read_as_markdown(site_module):
     assert escaped == r"\|w_i\| \* \<b> \_a\_ `_target_`"
 
 
-def test_the_page_of_environment_variables_has_all_that_the_source_uses():
+def test_the_page_of_environment_variables_has_all_that_users_may_set():
     listed = []
     for names in re.findall(r"^\| `(.+?)` \|", (ROOT / "docs/reference/environment.md").read_text(), re.M):
         listed += names.split("`, `")
+    listed += [*INTERNAL_VARIABLES, *FOREIGN_VARIABLES.split()]
     used = find_variables()
     assert {"TWINCLOCK_DATA", "NUMBA_CACHE_DIR", "SLURM_PROCID", "WANDB_TAGS", "CXX"} <= used
     assert [name for name in sorted(used) if not any(fnmatch(name, pattern) for pattern in listed)] == []
