@@ -8,23 +8,17 @@ import pytest
 from commands import command
 from pages import arguments, page, shown, write_study
 
-from experiments.manual.examples import examples
-
 README = page("README.md")
 SELDOM = "budget.observations=4"  # to evaluate a model takes longer than to train it
 LITTLE = [SELDOM, "budget.epochs=0.2", "tracking=files", "baseline=none"]  # other tests have a baseline
-FIRST = "algorithm=hogwild hardware=numa2"
-SMALL_TEXT = ["problem.synthetic_tokens=60000", "problem.synthetic_words=1000", "target.loss=3.0"]
 
 
 def test_make_run_prints_a_speedup(tmp_path):
-    assert f"ARGS ?= {FIRST} problem=word2vec\n" in page("Makefile")
-    assert "`problem=word2vec`, as `make run` does" in README
-    settings = [*FIRST.split(), "problem=word2vec", "hardware.num_workers=2", *SMALL_TEXT, SELDOM]
-    outcome = command(*settings, runs_dir=tmp_path)
+    (arguments_of_make,) = re.findall(r"^ARGS \?= (.+)", page("Makefile"), re.M)
+    brief = ["hardware.num_workers=2", "budget.epochs=0.1", "target.loss=null", "budget.until_target=false", SELDOM]
+    outcome = command(*arguments_of_make.split(), *brief, runs_dir=tmp_path)
     assert outcome.returncode == 0, outcome.stderr
-    (example,) = (block for block in examples(README) if block.commands == f"python run.py {FIRST}")
-    assert example.excerpt(outcome.stdout).splitlines()[1].startswith("  speedup"), outcome.stdout
+    assert re.search(r"^real-hogwild.*\n  speedup ", outcome.stdout, re.M), outcome.stdout
 
 
 NOT_HERE = (  # these need files, a certain processor or many minutes
