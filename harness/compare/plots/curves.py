@@ -23,7 +23,7 @@ from harness.compare.reading.runs import with_readable_rows
 from harness.compare.verdict.contests import KINDS, list_map_contests
 from harness.target import LOSS, Target
 
-MOST = 12  # the most curves of a panel; the legend of more would fill it
+MOST = 16  # the most curves of a panel, as of eight methods on two clocks; the legend of more would fill it
 MOST_IN_ALL = 120  # the most curves of all panels together
 SHOWN = 6  # the most curves that get a band; more bands would hide each other
 WIDE = 8  # an axis of times or bytes is logarithmic if the longest curve is this many times as long as the shortest

@@ -31,6 +31,7 @@ Plan = dict[str, Any]  # a figure's "data" and "layout", as in Plotly's JSON
 Stroke = Literal["solid", "dash", "dot", "dashdot", ""]
 SYMBOLS = {"filled": "circle", "hollow": "circle-open", "ring": "circle-open", "cross": "x-thin-open"}
 NO_POINT = (None,)  # the coordinates of a line without points; the legend would omit an empty one
+CROWDED = 8  # a figure with more curves than these is taller, so that they lie further apart
 SPARSE = 6  # the most marks on a line whose marks only tell it from others
 SHAPES = {"": "linear", "after": "hv", "middle": "hvh"}
 
@@ -140,7 +141,8 @@ def plan_lines(
     if x.log:
         drawn = [_above_zero(line) for line in drawn if max(line.x, default=0) > 0]
     drawn = [*drawn, *(Line((), (), remark, "#FFFFFF") for remark in remarks)]
-    layout: dict[str, Any] = {"template": TEMPLATE, "height": HEIGHT, **titled(title)}
+    is_crowded = sum(line.sparse for line in drawn) > CROWDED
+    layout: dict[str, Any] = {"template": TEMPLATE, "height": HEIGHT * (1.5 if is_crowded else 1), **titled(title)}
     x_values: list[float] = []
     y_values: list[float] = []
     for line in drawn:

@@ -14,7 +14,7 @@ from typing import Any
 from harness.compare.grouping.design import Design, is_number, order_value
 from harness.compare.ranking.lines import Line
 from harness.compare.ranking.rows import Row, Table
-from harness.compare.reading.settings import WORKERS, belongs_to_problem
+from harness.compare.reading.settings import WORKERS
 
 
 @dataclass(frozen=True)
@@ -173,7 +173,7 @@ def find_sweeps(table: Table) -> list[Sweep]:
     """
     sweeps = [Sweep(factor, table.rows, table.design) for factor in _list_numeric_factors(table)]
     if table.family:
-        for factor in filter(belongs_to_problem, _list_numeric_factors(table.family)):
+        for factor in _list_numeric_factors(table.family):
             if factor not in table.design.factors:
                 sweeps.append(Sweep(factor, table.family.rows, table.family.design))
     varied = [sweep for sweep in sweeps if sweep.is_varied]
