@@ -51,16 +51,21 @@ def is_another_machine(simulated: Run, real: Run) -> bool:
     return "seconds_per_sample" in compute or _get_float32_rate(compute) in _read_data_sheet_rates()
 
 
+def choose_true_twin(real: Run) -> str:
+    """Return the built-in hardware that models the machine of a real run; "" if the user has to choose a model."""
+    if _list_gpus(real) or real.machine == "torchrun":
+        return ""
+    return "sim_netns4" if real.machine == "netns4" else "sim_here"
+
+
 def name_true_twin(real: Run) -> str:
     """Return a clause that names the settings which model the machine of a real run."""
     gpus = _list_gpus(real)
     if gpus:
         return f"the true twin needs the hardware/compute of {' and '.join(sorted(gpus))}"
-    if real.machine == "netns4":
-        return "the true twin is hardware=sim_netns4, which is calibrated on this one"
     if real.machine == "torchrun":
         return "the true twin is hardware=sim_here for one host; for several, run `twinclock calibrate cluster`"
-    return "the true twin is hardware=sim_here, which is calibrated on this one"
+    return f"the true twin is hardware={choose_true_twin(real)}, which is calibrated on this one"
 
 
 def _list_gpus(real: Run) -> set[str]:

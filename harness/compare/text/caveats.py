@@ -15,7 +15,7 @@ from harness.compare.text.sentences import (
     counted,
     rough_sentence,
 )
-from harness.compare.text.simulator import describe_other_machines, list_true_twins
+from harness.compare.text.simulator import advise_on_other_machines, list_true_twins
 from harness.records.time_scale import TIMINGS
 from harness.target import EARLIER_RULE
 
@@ -30,7 +30,6 @@ def caveats(table: Table) -> Iterator[tuple[str, str]]:
         "one worker": _describe_measured_twins(table),
         "timed again": _describe_repeated_times(table),
         "other seeds": _describe_other_seeds(table),
-        ANOTHER: describe_other_machines(table) if list_true_twins(table) else "",  # else "simulator" says it
         "too few runs": _describe_missing_runs(table),
     }
     yield from ((label, sentence) for label, sentence in details.items() if sentence)
@@ -44,6 +43,7 @@ def explain_marks(table: Table) -> Iterator[tuple[str, str]]:
     names = [spell_label(row.name, row.first_cell.first_run) for row in table.rows]
     sentences = {
         "in all rows": ", ".join(find_shared_settings(names)),
+        ANOTHER: advise_on_other_machines(table),
         "timed as": table.first_run.summary.get("timed_as/note", ""),
         "not held": _describe_lost_targets(table),
         "test samples": _describe_test_subset(table),

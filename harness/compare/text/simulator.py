@@ -4,12 +4,13 @@ from collections import Counter
 from collections.abc import Sequence
 from statistics import median
 
-from harness.compare.grouping.machines import ANOTHER, name_true_twin
+from harness.compare.grouping.machines import ANOTHER, choose_true_twin, is_another_machine, name_true_twin
 from harness.compare.ranking.errors import BADLY_MEASURED, SPEEDUP_NAMES, WHOLLY_MEASURED, Error, predicted
 from harness.compare.ranking.lines import RANKED_BY
 from harness.compare.ranking.rows import Row, Table
 from harness.compare.text.partners import name_algorithm
 from harness.compare.verdict.decisions import Choice, choices
+from harness.compare.verdict.repeating import repeat_with_twin
 from harness.records.accuracy import signed
 from harness.terminal.commands import typed
 
@@ -89,24 +90,39 @@ def list_speedup_errors(table: Table) -> list[Error]:
 
 
 def describe_other_machines(table: Table) -> str:
-    """Return which simulated machines are not those of their real partners, and which machine is; "" if all are."""
-    rows = [row for row in table.rows if row.is_another_machine]
-    if not rows:
-        return ""
-    machines = list(dict.fromkeys(row.last_cell.machine for row in rows))
-    true_twin = name_true_twin(rows[0].first_cell.first_run)
-    if len(machines) == 1:
-        return f"{machines[0]} is a model of {ANOTHER}; {true_twin}"
-    return f"{' and '.join(machines)} are models of other machines; {true_twin}"
+    """Return which simulated machines are not those of the real runs; "" if all are.
+
+    A simulated run without a real partner, such as one with more workers, counts unless the table has true twins.
+    """
+    cells = [row.last_cell for row in table.rows if row.is_another_machine]
+    real_runs = [line.cell.first_run for line in table.on("real")]
+    if real_runs and not list_true_twins(table):
+        for line in table.on("simulated"):
+            if all(is_another_machine(line.cell.first_run, real) for real in real_runs):
+                cells.append(line.cell)
+    machines = list(dict.fromkeys(cell.machine for cell in cells))
+    if len(machines) > 1:
+        return f"{' and '.join(machines)} are models of other machines"
+    return f"{machines[0]} is a model of {ANOTHER}" if machines else ""
+
+
+def advise_on_other_machines(table: Table) -> str:
+    """Return the same sentence and, if the table has no true twins, their hardware and the command that runs them."""
+    other_machines = describe_other_machines(table)
+    if not other_machines or list_true_twins(table):
+        return other_machines
+    real_runs = [run for line in table.on("real") for run in line.cell.runs]
+    sentence = f"{other_machines}; {name_true_twin(real_runs[0])}"
+    twin = choose_true_twin(real_runs[0])
+    command = repeat_with_twin(real_runs, twin) if twin else ""
+    return f"{sentence}: {command}" if command else sentence
 
 
 def _describe_accuracy(table: Table) -> str:
     """Return the verdict on the simulator's error in the ranked time, or else in the time per epoch."""
     rows = list_true_twins(table)
-    if not rows:
-        other_machines = describe_other_machines(table)
-        if other_machines:
-            return f"not checked: {other_machines}"
+    if not rows and describe_other_machines(table):
+        return f"not checked: {describe_other_machines(table)}"
     errors = [row.error for row in rows if row.error]
     if errors:
         return _summarize_errors(errors, RANKED_BY[table.key])

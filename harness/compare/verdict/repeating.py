@@ -1,5 +1,6 @@
 """The commands of recorded runs: that of their sweep, and one that repeats them with other settings."""
 
+import re
 import shlex
 from collections.abc import Sequence
 from contextlib import suppress
@@ -9,9 +10,11 @@ from harness.compare.grouping.cells import Cell
 from harness.compare.reading.run import Run
 from harness.errors import UserError
 from harness.records.manifest import read_num_hosts
+from harness.terminal.calls import choose_wording, reword_commands
 from harness.terminal.commands import name_launcher, select_slurm_overrides, typed
 
 DROPPED = ("seed", "sweep", "replay", "resume", "tracking.id")  # settings that belong to the earlier run or its sweep
+OF_ONE_SWEEP = ("sweep", "resume", "hydra.sweep.dir", "hydra.sweeper.only_like")  # a new sweep must not repeat these
 
 
 def command(cell: Cell, settings: Sequence[str], seeds: Sequence[int] = ()) -> str:
@@ -36,13 +39,10 @@ def command(cell: Cell, settings: Sequence[str], seeds: Sequence[int] = ()) -> s
         if _parse_key(argument) not in replaced:
             arguments.append(argument)
     arguments.append("seed=" + ",".join(str(seed) for seed in seeds))
-    words = shlex.join([*arguments, *settings])
+    arguments += settings
     if cell.machine == "torchrun" and not is_on_slurm:
-        return f"{name_launcher(read_num_hosts(cell.first_run.manifest))} {words}"
-    # Relative paths and the user's modules are resolved from that folder.
-    if folder.is_dir() and not folder.samefile("."):
-        return f"(cd {shlex.quote(str(folder))} && twinclock run {words})"
-    return f"{typed('run')} {words}"
+        return f"{name_launcher(read_num_hosts(cell.first_run.manifest))} {shlex.join(arguments)}"
+    return _format_command(arguments, folder)
 
 
 def list_sweep_commands(runs: Sequence[Run]) -> list[str]:
@@ -59,6 +59,38 @@ def list_sweep_commands(runs: Sequence[Run]) -> list[str]:
                 arguments = [word for word in saved.arguments if _parse_key(word) != "hydra.sweeper.only_like"]
                 commands.append(f"twinclock run {shlex.join(arguments)}")
     return commands
+
+
+def repeat_with_twin(real_runs: Sequence[Run], twin: str) -> str:
+    """Return the command of the first real run's sweep, with the hardware `twin` in place of its simulated machines.
+
+    For a run outside a sweep, this is the command of its twin, or "" if it has recorded none.
+    """
+    from harness.settings.defaults import SWEEP_FILE  # noqa: PLC0415 - imports Hydra
+    from harness.settings.saved_command import SavedCommand  # noqa: PLC0415
+
+    first = real_runs[0]
+    folders = find_sweep_folders([first])
+    saved = SavedCommand.read(folders[0], SWEEP_FILE) if folders else None
+    if saved is None:
+        return reword_commands(first.summary).get("run/twin_command", "")
+    machines = dict.fromkeys(run.machine for run in real_runs if run.directory.absolute().is_relative_to(folders[0]))
+    hardware = f"hardware={','.join([*machines, twin])}"
+    arguments = []
+    for argument in saved.arguments:
+        group, *names = re.split("[./@]", _parse_key(argument))
+        is_simulated = group == "hardware" and not (names and names[0] in first.config["hardware"])
+        if not is_simulated and _parse_key(argument) not in OF_ONE_SWEEP:
+            arguments.append(saved.move_paths(argument))
+    arguments.append(hardware)
+    return choose_wording(_format_command(arguments, saved.places.found(saved.places.working)), "sweep", [hardware])
+
+
+def _format_command(arguments: Sequence[str], folder: Path) -> str:
+    """Return a command that runs in a folder, from which relative paths and the user's modules are resolved."""
+    if folder.is_dir() and not folder.samefile("."):
+        return f"(cd {shlex.quote(str(folder))} && twinclock run {shlex.join(arguments)})"
+    return f"{typed('run')} {shlex.join(arguments)}"
 
 
 def find_sweep_folders(runs: Sequence[Run]) -> list[Path]:

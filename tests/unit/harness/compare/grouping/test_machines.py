@@ -1,13 +1,17 @@
 """The difference between a real run and a model of another machine is not the simulator's error."""
 
+import json
 from pathlib import Path
 
 import pytest
+from rich.console import Console
 from trained_runs import curve, write_trained
 
 import twinclock
 from harness.compare.grouping.machines import is_another_machine
 from harness.compare.reading.run import Run
+from harness.compare.reading.runs import read_runs
+from harness.compare.text.brief import show_briefly
 from harness.settings.composing import composed
 
 DATA_SHEET = {"hardware": {"compute": {"flops_per_s": {"float32": 1.6e11}}}}
@@ -54,6 +58,21 @@ def test_every_output_labels_another_machine_and_names_the_true_twin(tmp_path):
     assert "another machine" in comparison.figures["predicted_and_measured"].layout.title.text
     assert "sim_numa2 (another machine)" in {line.name for line in comparison.figures["loss_over_time"].data}
     assert comparison.to_dataframe()["simulated_is_another_machine"].all()
+
+
+@pytest.mark.parametrize("simulated_workers", [2, 4])
+def test_a_sweep_beside_another_machine_ends_with_its_command_for_the_true_twin(
+    tmp_path, capsys, monkeypatch, simulated_workers
+):
+    monkeypatch.chdir(tmp_path)
+    write_trained(tmp_path / "real", "a", curve(2), kind="real", workers=2)
+    write_trained(tmp_path / "simulated", "a", curve(2), config=DATA_SHEET, workers=simulated_workers)
+    typed = ["-m", "hardware=numa2,sim_numa2", "hardware.network.latency_s=1", "seed=0", "hydra.sweep.dir=here"]
+    (tmp_path / "sweep.json").write_text(json.dumps({"arguments": typed}))
+    show_briefly(*read_runs([tmp_path]), Console())
+    (line,) = [line for line in capsys.readouterr().out.splitlines() if line.startswith("another machine: ")]
+    assert "sim_numa2 is a model of another machine" in line
+    assert line.endswith("twinclock run -m seed=0 hardware=numa2,sim_here")
 
 
 def test_beside_another_machine_only_the_true_twin_counts_in_the_error(tmp_path):
