@@ -1,15 +1,18 @@
-"""Makes a folder of links, in which `wandb leet` finds only some runs, under short names.
+"""Makes a folder of links, in which `wandb leet` shows some runs together, under short names.
 
 Leet lists the entries of one folder that begin with "run-", and shows about thirty characters of each. It takes a
 run's id from what follows "run-<date>_<time>-" anywhere in the name, so a label may come before that. Such entries are
-sorted by name, and the first one is opened (core/internal/leet/workspacedirwatcher.go and model.go in W&B's source).
+sorted by name (core/internal/leet/workspacedirwatcher.go and model.go in W&B's source). It draws the runs that the
+folder's `.wandb-leet.json` lists as selected, and else only the first (pull request 12887 of wandb/wandb).
 """
 
+import json
 import os
 import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from harness.environment.whole_files import replace_text
 from harness.records.tracking.wandb_content import shorten_name
 
 LABEL_WIDTH = 28  # a label is padded to this width, so that leet cuts off the rest of the name
@@ -18,7 +21,7 @@ SEPARATOR = re.compile(r"[(),/\s]|(?<!\de)(?<!=)-")  # the minus of a number sep
 
 
 def link_runs(view: Path, jobs: Mapping[Path, str], baselines: Mapping[Path, str]) -> None:
-    """Replace the links in the folder `view`, given the name of the run in each of some folders of W&B.
+    """Replace the links in the folder `view`, and select them all, given the run's name for each of W&B's folders.
 
     Raises:
         OSError: if the folder cannot be written, or its file system has no links.
@@ -28,10 +31,13 @@ def link_runs(view: Path, jobs: Mapping[Path, str], baselines: Mapping[Path, str
     view.mkdir(parents=True, exist_ok=True)
     for link in view.glob("run-*"):
         link.unlink()
+    names = []
     digits = len(str(len(labels)))
     for number, (folder, label) in enumerate(zip([*jobs, *baselines], labels, strict=True), 1):
         name = f"run-{number:0{digits}} {shorten_name(label, MAX_LABEL):{LABEL_WIDTH}} {folder.name}"
         (view / name).symlink_to(os.path.relpath(folder.resolve(), view.resolve()))
+        names.append(name)
+    replace_text(view / ".wandb-leet.json", json.dumps({"selected_runs": names}))
 
 
 def label_runs(names: Sequence[str]) -> list[str]:

@@ -184,7 +184,7 @@ def test_the_numbers_that_a_user_logs_in_training_and_in_evaluations_get_panels(
     assert [plot["metrics"][0] for plot in curves] == ["train/loss", "train/loss", "margin", "train/grad_norm"]
 
 
-def test_leet_gets_only_the_runs_and_baselines_of_a_sweep_under_short_names(tmp_path):
+def test_leet_shows_only_the_runs_and_baselines_of_a_sweep_under_short_names(tmp_path):
     baseline = write_baseline(tmp_path, "sgd", curve(2, rows=10))
     write_job(tmp_path, "../earlier")
     for workers in (2, 4):
@@ -192,7 +192,8 @@ def test_leet_gets_only_the_runs_and_baselines_of_a_sweep_under_short_names(tmp_
         lines = list(dashboard([str(tmp_path / "sweep")]))
     (view,) = tmp_path.glob("wandb/view-*")
     assert "wandb leet " in lines[1] and lines[1].endswith(view.name)
-    links = sorted(view.iterdir())
+    links = sorted(view.glob("run-*"))
+    assert json.loads((view / ".wandb-leet.json").read_text()) == {"selected_runs": [link.name for link in links]}
     assert [link.name.split()[1] for link in links] == ["w2", "w4", "baseline"]
     for link in links:
         run_id = re.split(r"run-\d{8}_\d{6}-", link.name)[1]  # this is how leet finds the file
