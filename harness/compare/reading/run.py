@@ -91,7 +91,7 @@ class Run:
 
     @cached_property
     def rules(self) -> dict[str, str]:
-        """What the user chose for the settings whose values were computed: an interpolation, or "default"."""
+        """The rule of each setting whose value was computed: the interpolation that the user typed, or "default"."""
         rules = {name: "default" for name in self.manifest.get("suited", ()) if name.startswith("algorithm.")}
         with suppress(OSError, UnicodeError):
             overrides = (self.directory / ".hydra" / "overrides.yaml").read_text(encoding="utf-8")
