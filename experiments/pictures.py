@@ -5,6 +5,7 @@ files. The numbers inside are the same on every machine.
 """
 
 import json
+from collections.abc import Sequence
 from html import escape, unescape
 from pathlib import Path
 from typing import Any
@@ -16,6 +17,8 @@ from harness.compare.reports.report import page
 from harness.errors import UserError
 
 BEGIN, END = "<metadata>", "</metadata>"
+PANEL_PIXELS = 720  # the width of a single panel on a page
+TEXT_STYLE = "white-space: pre-line; max-width: 62em"
 
 
 def save(figure: go.Figure, path: Path) -> None:
@@ -38,7 +41,7 @@ def numbers(path: Path) -> dict[str, Any]:
     return json.loads(unescape(rest.partition(END)[0]))
 
 
-def publish(figure: go.Figure, title: str, words: str, path: Path) -> list[Path]:
+def publish(figure: go.Figure, title: str, words: str, path: Path, method: Sequence[str] = ()) -> list[Path]:
     """Write a figure as a page that works offline and, if Kaleido and a browser are there, as SVG.
 
     Returns the files.
@@ -47,10 +50,18 @@ def publish(figure: go.Figure, title: str, words: str, path: Path) -> list[Path]
         figure: the figure.
         title, words: the text above the figure, in plain text.
         path: the path of the files, without a suffix.
+        method: paragraphs of plain text below the figure.
     """
-    written, height = path.with_suffix(".html"), f"height: {figure.layout.height:.0f}px"
-    body = [f'<p style="white-space: pre-line">{escape(words)}</p>', f'<div id="figure0" style="{height}"></div>']
-    written.write_text(page(title, body, [figure.to_json()]), encoding="utf-8")
+    size = f"height: {figure.layout.height:.0f}px; max-width: {figure.layout.width or PANEL_PIXELS:.0f}px"
+    body = [f'<p style="{TEXT_STYLE}">{escape(words)}</p>', f'<div id="figure0" style="{size}"></div>']
+    if method:
+        body.append("<h2>Method</h2>")
+    for paragraph in method:
+        body.append(f'<p style="{TEXT_STYLE}">{escape(paragraph)}</p>')
+    fluid = go.Figure(figure)
+    fluid.layout.width = None  # a figure without a width shrinks to fit the window
+    written = path.with_suffix(".html")
+    written.write_text(page(title, body, [fluid.to_json()]), encoding="utf-8")
     try:
         save(figure, path.with_suffix(".svg"))
     except UserError:

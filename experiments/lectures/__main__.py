@@ -1,6 +1,7 @@
 """Give a lecture: python -m experiments.lectures NAME [key=value ...]; without a name, list them."""
 
 import ast
+import shlex
 import sys
 from importlib import import_module
 from pathlib import Path
@@ -15,9 +16,23 @@ NAMES = sorted(
 
 
 def title(name: str) -> str:
-    """Return the first sentence of a lecture's file, without importing it."""
+    """Return the first sentence of a lecture's file."""
+    return _read_paragraphs(name)[0]
+
+
+def _read_paragraphs(name: str) -> list[str]:
+    """Return the paragraphs of a lecture's docstring, without importing its file."""
     text = (Path(__file__).parent / f"{name}.py").read_text(encoding="utf-8")
-    return str(ast.get_docstring(ast.parse(text))).splitlines()[0]
+    docstring = str(ast.get_docstring(ast.parse(text)))
+    return [paragraph.replace("\n", " ") for paragraph in docstring.split("\n\n")]
+
+
+def _describe_method(name: str, settings: list[str]) -> list[str]:
+    """Return the paragraphs below a lecture's picture: its background, and the command that made it."""
+    command = f"This command made the runs: twinclock lecture {shlex.join([name, *settings])}"
+    if settings:
+        command += "\nThe text above describes the lecture without these settings."
+    return [*_read_paragraphs(name)[1:], command]
 
 
 def listed() -> str:
@@ -32,7 +47,7 @@ def give(name: str, settings: list[str]) -> int:
     Raises:
         UserError: if there is no such lecture, or no run finished.
     """
-    from experiments.lectures.lecture import new_folder, rows  # noqa: PLC0415 - a list of lectures needs no libraries
+    from experiments.lectures.lecture import new_folder, rows, where  # noqa: PLC0415 - a list needs no libraries
     from experiments.pictures import publish  # noqa: PLC0415
 
     if name not in NAMES:
@@ -41,9 +56,12 @@ def give(name: str, settings: list[str]) -> int:
     status = lecture.run(folder, settings)
     if not folder.exists():
         return status
-    found = rows(folder)
-    words = lecture.words(found)
-    files = publish(lecture.draw(found), title(name), words, folder / "picture")
+    finished = rows(folder)
+    shown = where(finished, "time/clock", "wall") or finished
+    words = lecture.words(shown)
+    if len(shown) < len(finished):
+        words += "\nThe simulated runs are left out, since real and virtual times have no mean."
+    files = publish(lecture.draw(shown), title(name), words, folder / "picture", _describe_method(name, settings))
     print(f"\n{words}\npicture: {', '.join(map(str, files))}")
     return status
 

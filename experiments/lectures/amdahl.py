@@ -1,12 +1,106 @@
 """Amdahl's law: more workers speed up only the part of a step that they share.
 
-A batch of 256 samples is divided among the workers. The all-reduce of gradients takes as long with many workers as with
-few, since a ring sends 2 (P - 1) / P of the model's bytes over each link (the law: Amdahl, AFIPS 1967).
+If a fraction f of a step is serial, P workers are 1 / (f + (1 - f) / P) times as fast as one, and never more than 1 / f
+times (Amdahl, AFIPS 1967). Here the workers divide a batch of 256 samples. The serial part is the all-reduce of their
+gradients: a ring sends 2 (P - 1) / P of the model's bytes over each link, so more workers do not shorten it.
 """
 
-from experiments.lectures.lecture import Lecture
+from collections.abc import Sequence
 
-SLOW_NETWORK = "hardware.network.bandwidth_bytes_per_s=2.5e7"  # the all-reduce takes a twentieth of a batch's time
+import numpy as np
+import plotly.graph_objects as go
+
+from experiments.lectures.lecture import THROUGHPUT, WORKERS, Lecture, Row, by, format_factor, name_clock, where
+from harness.compare.plots.bars import stacked
+from harness.compare.plots.lines import Line, lines
+from harness.compare.plots.panels import side_by_side
+from harness.compare.plots.style import BLUE, GREY, ORANGE, RED, SKY, Axis, unit
+from harness.compare.ranking.laws import Law, amdahl
+from harness.compare.text.sentences import counted
+from harness.terminal.numbers import written
+
+SLOW_NETWORK = "hardware.network.bandwidth_bytes_per_s=2.5e7"  # the all-reduce takes a fifteenth of a batch's time
+TOLERANCE = 1.1  # the factor within which the law must give every speedup
+LEAST_SERIAL = 1e-4  # a smaller fraction sets no limit within a thousand workers
+BEYOND = 8  # the law is drawn for up to this many times the workers that ran
+
+
+def speedups(rows: Sequence[Row]) -> dict[int, float]:
+    """Return the throughput by number of workers, scaled so that the fewest workers have their ideal speedup."""
+    throughputs = dict(sorted(by(rows, WORKERS, THROUGHPUT).items()))
+    fewest = min(throughputs)
+    return {workers: throughput / throughputs[fewest] * fewest for workers, throughput in throughputs.items()}
+
+
+def fitted(rows: Sequence[Row]) -> Law | None:
+    """Return Amdahl's law for the speedups; None if there are too few, or if they do not follow it."""
+    measured = speedups(rows)
+    law = amdahl([*measured], [*measured.values()])
+    if law is None or law.contention >= 1 or not law.is_close([*measured], [*measured.values()], TOLERANCE):
+        return None
+    return law
+
+
+def draw(rows: Sequence[Row]) -> go.Figure:
+    """Return the speedups with the law and its limit, beside the parts of a step."""
+    return side_by_side(_draw_speedups(rows), _draw_steps(rows))
+
+
+def _draw_speedups(rows: Sequence[Row]) -> go.Figure:
+    """Return the runs as dots on the law's curve, which goes on towards its limit."""
+    measured = speedups(rows)
+    counts = [*measured]
+    drawn = [Line(counts, counts, "ideal", GREY, "dot", width=1, is_guide=True)]
+    ticks = counts
+    law = fitted(rows)
+    if law is not None and law.contention >= LEAST_SERIAL:
+        ends = [counts[0], BEYOND * counts[-1]]
+        ticks = [*counts, ends[1]]
+        curve = np.geomspace(*ends, 60)
+        name = f"Amdahl's law, {law.contention:.1%} serial"
+        drawn.append(Line(curve, [law.speedup(count) for count in curve], name, ORANGE))
+        limit = law.rate / law.contention
+        drawn.append(Line(ends, [limit, limit], f"limit: {written(limit)}x", RED, "dash", width=1, is_guide=True))
+    drawn.append(Line(counts, [*measured.values()], "runs", BLUE, "", "filled"))
+    x = Axis("workers that divide a batch", log=True, ticks=ticks)
+    return lines(drawn, x, Axis(f"speedup in {name_clock(rows)} time", log=True, suffix="x"), "Speedup")
+
+
+def _draw_steps(rows: Sequence[Row]) -> go.Figure:
+    """Return a bar for the time of a step with each number of workers, divided by what the workers do."""
+    updates_per_s = dict(sorted(by(rows, WORKERS, "perf/updates_per_s").items()))
+    name, size = unit([1 / rate for rate in updates_per_s.values()])
+    steps = {}
+    for workers, rate in updates_per_s.items():
+        computing = by(where(rows, WORKERS, workers), WORKERS, "perf/compute_frac").get(workers)
+        if computing is not None:
+            step = 1 / rate / size
+            parts = {"not computing": (1 - computing) * step, "computing": computing * step}
+            steps[counted(workers, "worker")] = parts
+    return stacked(steps, Axis(f"{name_clock(rows)} {name}"), "Time of a step", (ORANGE, SKY))
+
+
+def lesson(rows: Sequence[Row]) -> str:
+    """Return the speedup of the most workers, the serial fraction, and the limit that it sets."""
+    measured = speedups(rows)
+    fewest = min(measured)
+    most = max(measured)
+    if fewest == most:
+        return "Compare several values of hardware.num_workers."
+    speedup = format_factor(measured[most] / fewest)
+    comparison = f"In {name_clock(rows)} time, {most} workers are {speedup} as fast as {fewest}."
+    if len(measured) < 3:
+        return f"{comparison}\nA fit of Amdahl's law needs three values of hardware.num_workers."
+    law = fitted(rows)
+    if law is None:
+        return f"{comparison}\nThese speedups do not follow Amdahl's law, so they give no serial fraction."
+    if law.contention < LEAST_SERIAL:
+        return f"{comparison}\nThey share all of the work, so Amdahl's law sets no limit."
+    return (
+        f"{comparison}\nAmdahl's law fits with a serial fraction of {law.contention:.1%}.\n"
+        f"So no number of workers is more than {written(1 / law.contention)} times as fast as one."
+    )
+
 
 LECTURE = Lecture(
     machine=("hardware=sim_ethernet", "hardware/compute=fixed", SLOW_NETWORK, "hardware.network.latency_s=1e-6"),
@@ -19,4 +113,6 @@ LECTURE = Lecture(
         "budget.observations=1",
         "target.loss=null",
     ),
+    draw=draw,
+    lesson=lesson,
 )

@@ -12,7 +12,7 @@ from statistics import fmean
 import numpy as np
 import plotly.graph_objects as go
 
-from experiments.lectures.lecture import Lecture, Row, by, clock, where
+from experiments.lectures.lecture import Lecture, Row, by, format_factor, format_time, name_clock, where
 from harness.compare.grouping.statistics import CONFIDENCE, student
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import side_by_side
@@ -58,7 +58,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         sizes = np.geomspace(min(*steps, fit.batch), max(*steps, fit.batch), 40)
         drawn.append(Line(sizes, [fit.steps(size) for size in sizes], "fit", GREY, "dot"))
         drawn.append(Line([fit.batch], [fit.steps(fit.batch)], "critical batch size", ORANGE, "", "ring"))
-    x = Axis("samples of a batch", log=True, ticks=[*steps])
+    x = Axis("samples in a batch", log=True, ticks=[*steps])
 
     def panel(values: dict[int, float], unit: str, title: str) -> go.Figure:
         line = Line([*values], [*values.values()], marks="filled")
@@ -67,7 +67,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     return side_by_side(
         lines(drawn, x, Axis("steps to the target", log=True), "Steps"),
         panel(epochs, "epochs", "Epochs"),
-        panel(times_s, f"{clock(rows)}seconds", "Time"),
+        panel(times_s, f"{name_clock(rows)} seconds", "Time"),
     )
 
 
@@ -77,12 +77,13 @@ def lesson(rows: Sequence[Row]) -> str:
     if not epochs:
         return "No run reached its target: raise budget.steps."
     few, fast = min(epochs, key=epochs.__getitem__), min(times_s, key=times_s.__getitem__)
-    words = f"{_critical(_fit(rows))} Batches of {few} need the fewest epochs ({epochs[few]:.2g})"
+    words = f"{_critical(_fit(rows))}\nBatches of {few} need the fewest epochs ({epochs[few]:.2g})"
+    least = format_time(times_s[fast], rows)
     if few == fast:
-        return f"{words}, and the least time."
+        return f"{words}, and the least time ({least})."
     return (
-        f"{words}; batches of {fast} need {epochs[fast]:.2g} epochs and the least time: "
-        f"they are {times_s[few] / times_s[fast]:.2g} times as fast."
+        f"{words}; batches of {fast} need {epochs[fast]:.2g} epochs and the least time ({least}): "
+        f"they are {format_factor(times_s[few] / times_s[fast])} as fast."
     )
 
 

@@ -1,8 +1,10 @@
 """Goodput: frequent checkpoints cost time to save, rare ones lose many steps at each failure.
 
+The goodput is the share of the time that goes into steps that are kept.
+
 A job fails every M seconds on average, saves for C seconds after every T seconds of work, and restarts in R. The best T
-is about sqrt(2 C M) (Young, CACM 1974). For Poisson failures, which also strike saves and restarts, the fraction of
-time in steps that are kept is exactly T / (M exp(R / M) (exp((T + C) / M) - 1)) (Daly, FGCS 2006).
+is about sqrt(2 C M) (Young, CACM 1974). For Poisson failures, which also strike saves and restarts, the goodput is
+exactly T / (M exp(R / M) (exp((T + C) / M) - 1)) (Daly, FGCS 2006).
 """
 
 import math
@@ -11,9 +13,10 @@ from collections.abc import Sequence
 import numpy as np
 import plotly.graph_objects as go
 
-from experiments.lectures.lecture import Lecture, Row, by, clock
+from experiments.lectures.lecture import Lecture, Row, by, name_clock
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.style import BLUE, GREY, Axis
+from harness.terminal.numbers import written
 
 EVERY, GOODPUT = "checkpoint.every_s", "goodput/frac"
 
@@ -43,25 +46,31 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         intervals, best_s = np.geomspace(min(found), max(found), 60), math.sqrt(2 * costs[0] * costs[2])
         drawn.append(Line(intervals, [exact_goodput(each, *costs) for each in intervals], "exact (Daly)", GREY))
         drawn.append(Line([best_s, best_s], [0, exact_goodput(best_s, *costs)], "optimum (Young)", GREY, "dot"))
-    x = Axis(f"{clock(rows)}seconds of work between checkpoints", log=True, ticks=[*found])
-    return lines(drawn, x, Axis("goodput", limits=(0, 1)), f"{rows[0]['run/num_workers']} workers that fail")
+    x = Axis(f"{name_clock(rows)} seconds of work between checkpoints", log=True, ticks=[*found])
+    return lines(drawn, x, Axis("share of the time in steps that are kept", limits=(0, 1)), "Goodput")
 
 
 def lesson(rows: Sequence[Row]) -> str:
-    """Return the best interval of the runs, and that of Young's formula."""
-    found = {every_s: frac for every_s, frac in by(rows, EVERY, GOODPUT).items() if every_s}
-    if not found:
+    """Return the goodput of the best interval and of the most extreme ones, and the interval of Young's formula."""
+    goodputs = {every_s: frac for every_s, frac in by(rows, EVERY, GOODPUT).items() if every_s}
+    if not goodputs:
         return f"No interval has a goodput for all seeds: set {EVERY}."
-    best, unit = max(found, key=found.__getitem__), f"{clock(rows)}s"
-    words = f"Checkpoints every {best:g} {unit} keep most of the time, {found[best]:.0%}"
-    words += "".join(
-        f"; every {each:g} {unit} keep {found[each]:.0%}" for each in sorted({min(found), max(found)} - {best})
-    )
-    if (costs := _costs(rows[0])) is None:
-        return f"{words}."
-    young_s = math.sqrt(2 * costs[0] * costs[2])
-    exact = exact_goodput(young_s, *costs)
-    return f"{words}.\nYoung's optimum is {young_s:.3g} {unit}, where the exact goodput is {exact:.0%}."
+    best = max(goodputs, key=goodputs.__getitem__)
+    unit = f"{name_clock(rows)} s"
+    sentences = [f"With a checkpoint every {best:g} {unit}, the goodput is {goodputs[best]:.0%}."]
+    for every_s in sorted({min(goodputs), max(goodputs)} - {best}):
+        how = "more often" if every_s < best else "less often"
+        sentences.append(f"Saving {how}, every {every_s:g} {unit}, lowers it to {goodputs[every_s]:.0%}.")
+    costs = _costs(rows[0])
+    if costs is not None:
+        save_s, _, mtbf_s = costs
+        young_s = math.sqrt(2 * save_s * mtbf_s)
+        sentences.append(
+            f"A save takes {save_s:g} {unit}, and the job fails every {written(mtbf_s)} {unit} on average."
+        )
+        exact = exact_goodput(young_s, *costs)
+        sentences.append(f"So Young's optimum is {written(young_s)} {unit}, where the exact goodput is {exact:.0%}.")
+    return "\n".join(sentences)
 
 
 LECTURE = Lecture(

@@ -1,13 +1,16 @@
 """Hogwild: workers that share a model without a lock scale well, unless they often write to the same weights.
 
-Hogwild! (Niu et al., NIPS 2011) trains a logistic regression here, beside the same updates under one lock, and beside
-minibatch SGD, whose workers all-reduce a dense gradient. All are compared with Hogwild on one worker, which is
-sequential SGD. Rows have 20 nonzeros. If a million features are equally frequent, two rows seldom share one: updates
-seldom collide, but the model also does little more than memorise its rows. In text, a few features are in most rows.
+Hogwild! (Niu et al., NIPS 2011) runs beside the same updates under one lock, and beside minibatch SGD, whose workers
+all-reduce a dense gradient. All are compared with Hogwild on one worker, which is sequential SGD. The statistical
+efficiency is the number of samples that sequential SGD needs to the target, divided by the number that a run needs.
 
-The learning rates and the global batches are tuned: no neighbouring power of two reaches the target more than 10%
-sooner. Minibatch SGD keeps its global batch for all numbers of workers. With rare features, the fastest batch is so
-large that one step reaches the target.
+An update of word2vec computes much, on 7 of 10,000 vectors. An update of the logistic regression computes little, on 20
+weights, and a few features are in most rows, as in text. Both train on generated data. An update collides if another
+worker has changed one of its weights since it read them.
+
+The learning rates and the global batches are tuned: twice or half of one reaches the target at most 10% sooner.
+Minibatch SGD keeps its global batch for all numbers of workers. It runs in PyTorch, and Hogwild in a compiled loop, so
+their times differ even with one worker.
 """
 
 import math
@@ -17,7 +20,7 @@ from typing import NamedTuple
 
 import plotly.graph_objects as go
 
-from experiments.lectures.lecture import Lecture, Row, by, clock, where
+from experiments.lectures.lecture import WORKERS, Lecture, Row, by, name_clock, where
 from experiments.lectures.locks import LOCKS
 from hardware.real.cores.topology import read_topology
 from harness.compare.plots.lines import Line, lines
@@ -25,16 +28,24 @@ from harness.compare.plots.panels import in_two_columns
 from harness.compare.plots.style import COLOURS, GREY, Axis
 from harness.environment.limits import cpu_quota
 
-WORKERS = "run/num_workers"
-POPULARITY = "problem.synthetic_popularity"
 RATE = "algorithm.learning_rate"
-RARE_FEATURES = (f"{POPULARITY}=uniform", "problem.synthetic_features=1000000")
-TEXT_LIKE_FEATURES = (f"{POPULARITY}=zipf",)
+WORD_VECTORS = (
+    "problem=word2vec",
+    "problem.synthetic_tokens=200000",  # a quarter of the default text and of its words, to keep the lecture short
+    "problem.synthetic_words=5000",
+    "budget.epochs=2",
+)
+REGRESSION = (
+    "problem=logistic_regression",
+    "problem.synthetic_nonzeros_per_sample=20",
+    "target.loss=0.3",
+    "budget.epochs=4",
+)
 SHARED_MODEL = ("algorithm=hogwild", "algorithm.locking=none,global_spin")
-DATA = {"uniform": "rare features", "zipf": "text-like features"}
 HOGWILD = "Hogwild"
 MINIBATCH = "minibatch SGD"
 MARGIN = 1.5  # the factor by which the axis of speedups reaches beyond its points
+TIE = 1.1  # speedups within this factor of 1 are neither a gain nor a loss
 SYMBOLS = ("circle", "square", "diamond")
 
 
@@ -83,21 +94,23 @@ def measure_scaling(rows: Sequence[Row]) -> dict[str, Scaling]:
 
 
 def measure_data_sets(rows: Sequence[Row]) -> dict[str, dict[str, Scaling]]:
-    """Return how each method scales, by the name of the data."""
+    """Return how each method scales, by the name of the problem."""
     data_sets = {}
-    for popularity in sorted({row.get(POPULARITY) for row in rows}, key=str):
-        data_sets[DATA.get(popularity or "", "these data")] = measure_scaling(where(rows, POPULARITY, popularity))
+    for problem in sorted({row["problem"] for row in rows}, reverse=True):  # word2vec, which scales, comes first
+        data_sets[problem] = measure_scaling(where(rows, "problem", problem))
     return data_sets
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
-    """Return the speedups above the statistical efficiencies, with a column for each data set."""
+    """Return the speedups above the statistical efficiencies, with a column for each problem."""
     counts = sorted({row[WORKERS] for row in rows})
     styles = dict(zip(list_methods(rows), zip(cycle(COLOURS), cycle(SYMBOLS)), strict=False))
     ideal = Line(counts, [workers / counts[0] for workers in counts], "ideal", GREY, "dot", width=1, is_guide=True)
     x = Axis("workers", log=True, ticks=counts)
     data_sets = measure_data_sets(rows)
-    speedup_axis = Axis(f"speedup in {clock(rows)}time", log=True, limits=_find_limits(data_sets, ideal), suffix="x")
+    speedup_axis = Axis(
+        f"speedup in {name_clock(rows)} time", log=True, limits=_find_limits(data_sets, ideal), suffix="x"
+    )
     efficiency_axis = Axis("statistical efficiency", limits=(0, None), suffix="x")
     upper = []
     lower = []
@@ -107,8 +120,8 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         for method, scaling in scalings.items():
             speedups.append(_make_line(scaling.speedup, method, *styles[method]))
             efficiencies.append(_make_line(scaling.efficiency, method, *styles[method]))
-        upper.append(lines([*speedups, ideal], x, speedup_axis, f"Speedup with {data}"))
-        lower.append(lines(efficiencies, x, efficiency_axis, f"Statistical efficiency with {data}"))
+        upper.append(lines([*speedups, ideal], x, speedup_axis, f"Speedup on {data}"))
+        lower.append(lines(efficiencies, x, efficiency_axis, f"Statistical efficiency on {data}"))
     return in_two_columns(*upper, *lower)
 
 
@@ -129,25 +142,50 @@ def _make_line(values: dict[int, float], method: str, colour: str, symbol: str) 
 
 
 def lesson(rows: Sequence[Row]) -> str:
-    """Return the speedup and the statistical efficiency of each method with the most workers."""
+    """Return the speedup and the statistical efficiency of each method with the most workers, and what was learned."""
     fewest = min(row[WORKERS] for row in rows)
     most = max(row[WORKERS] for row in rows)
     if fewest == most:
         return "Compare several numbers of workers to see a speedup: hardware.num_workers=1,2."
     sentences = [
-        f"These are the {clock(rows) or 'real '}speedups of {most} workers over {list_methods(rows)[0]} on {fewest}, "
+        f"These are the {name_clock(rows)} speedups of {most} workers over {list_methods(rows)[0]} on {fewest}, "
         "with the statistical efficiency in brackets."
     ]
-    for data, scalings in measure_data_sets(rows).items():
+    for problem, scalings in measure_data_sets(rows).items():
         results = []
         for method, scaling in scalings.items():
             if most in scaling.speedup:
-                results.append(f"{method} has {scaling.speedup[most]:.2g}x ({scaling.efficiency[most]:.2f})")
+                results.append(f"{method} {scaling.speedup[most]:.2g}x ({scaling.efficiency[most]:.2f})")
         missed = "these runs or their baseline missed the target: raise budget.epochs"
-        sentences.append(f"With {data}, {', '.join(results) or missed}.")
-    if not clock(rows):
-        sentences.append("These runs are short, so trust only large differences, and only if no run was disturbed.")
+        sentences.append(f"On {problem}: {', '.join(results) or missed}.")
+        if HOGWILD in scalings and most in scalings[HOGWILD].speedup:
+            runs = [row for row in where(rows, "problem", problem) if name_method(row) == HOGWILD]
+            sentences.append(_judge_hogwild(where(runs, WORKERS, most), scalings[HOGWILD].speedup[most]))
     return "\n".join(sentences)
+
+
+def _judge_hogwild(runs: Sequence[Row], speedup: float) -> str:
+    """Return whether Hogwild has gained in these runs, how often its updates collided, and how well it has learned."""
+    verdict = "neither gains nor loses"
+    if speedup > TIE:
+        verdict = "gains"
+    elif speedup < 1 / TIE:
+        verdict = "loses"
+    words = f"  Hogwild {verdict}."
+    conflicts = _average(runs, "async/conflict_frac")
+    if conflicts is not None:
+        words += f" {conflicts:.0%} of its updates collide."
+    for key, name, style in (("eval/accuracy", "accuracy", ".0%"), ("eval/loss", "loss", ".3g")):
+        start = _average(runs, f"start/{key}")
+        end = _average(runs, key)
+        if start is not None and end is not None:
+            return f"{words} Its test {name} goes from {start:{style}} to {end:{style}}."
+    return words
+
+
+def _average(runs: Sequence[Row], key: str) -> float | None:
+    """Return the mean of a key over runs with the same number of workers; None if one of them lacks it."""
+    return by(runs, WORKERS, key).get(runs[0][WORKERS])
 
 
 def list_real_workers() -> list[int]:
@@ -165,21 +203,14 @@ LECTURE = Lecture(
     machine=("hardware=sim_numa2", "hardware.num_workers=1,2,4,8,16"),
     on_real_hardware=(
         f"hardware.num_workers={','.join(map(str, list_real_workers()))}",
-        "seed=0,1,2",  # a run takes only milliseconds, so one timing is not enough
+        "seed=0,1,2",  # a run takes less than a second, so one timing is not enough
     ),
-    sweep=(
-        "problem=logistic_regression",
-        "problem.synthetic_nonzeros_per_sample=20",
-        "target.loss=0.3",
-        "budget.epochs=4",
-        "budget.until_target=true",
-        "budget.observations=4",
-    ),
+    sweep=("budget.until_target=true", "budget.observations=4"),
     parts={
-        "rare_features/hogwild": (*RARE_FEATURES, *SHARED_MODEL, f"{RATE}=8"),
-        "text_like_features/hogwild": (*TEXT_LIKE_FEATURES, *SHARED_MODEL, f"{RATE}=2"),
-        "rare_features/minibatch": (*RARE_FEATURES, *list_minibatch_settings(65536, learning_rate=8 * 65536)),
-        "text_like_features/minibatch": (*TEXT_LIKE_FEATURES, *list_minibatch_settings(2048, learning_rate=2048)),
+        "word2vec/hogwild": (*WORD_VECTORS, *SHARED_MODEL, f"{RATE}=0.1"),
+        "word2vec/minibatch": (*WORD_VECTORS, *list_minibatch_settings(8192, learning_rate=512)),
+        "logistic_regression/hogwild": (*REGRESSION, *SHARED_MODEL, f"{RATE}=2"),
+        "logistic_regression/minibatch": (*REGRESSION, *list_minibatch_settings(2048, learning_rate=2048)),
     },
     draw=draw,
     lesson=lesson,

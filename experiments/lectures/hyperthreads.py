@@ -1,19 +1,25 @@
 """Hyperthreads: two workers on one core share its execution units and its cache; on two cores they share neither.
 
-Hogwild!'s workers write to the same cache lines, which travel between cores, but not between the hyperthreads.
-With replicas of the model no line travels, and only the execution units matter.
+Two workers train a logistic regression with Hogwild! (Niu et al., NIPS 2011). With one model, they write to the same
+cache lines, which travel between cores, but not between the hyperthreads of a core. With replicas of the model no line
+travels, and only the execution units matter.
 """
 
 from collections.abc import Sequence
 
 import plotly.graph_objects as go
 
-from experiments.lectures.lecture import Lecture, Row, by, clock, where
+from experiments.lectures.lecture import WORKERS, Lecture, Row, by, format_factor, format_throughput, name_clock, where
 from harness.compare.plots.bars import bars
 from harness.compare.plots.style import BLUE, ORANGE, Axis
 
-PLACES = {"fill": "own cores", "spread": "own cores", "siblings": "hyperthreads"}
-MODELS = {"shared": "one model", "replica_per_worker": "a model each"}
+PLACES = {"fill": "separate cores", "spread": "separate cores", "siblings": "hyperthreads"}
+MODELS = {"shared": "one model", "replica_per_worker": "replicas"}
+REASONS = {  # by the model and the faster placement
+    ("one model", "hyperthreads"): "The model's cache lines travel between cores, but not between hyperthreads.",
+    ("replicas", "separate cores"): "Replicas share no cache lines, but hyperthreads share the execution units.",
+}
+TIE = 1.05  # throughputs that differ by a smaller factor count as equal
 
 
 def pace(rows: Sequence[Row]) -> dict[str, dict[str, float]]:
@@ -31,18 +37,28 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a bar for the throughput of each combination."""
     found = {f"{model}, {place}": [rate / 1e6] for model, each in pace(rows).items() for place, rate in each.items()}
     colours = [ORANGE if name.endswith("hyperthreads") else BLUE for name in found]
-    return bars(found, Axis(f"million samples a {clock(rows)}second"), f"{rows[0]['run/num_workers']} workers", colours)
+    x = Axis(f"million samples a {name_clock(rows)} second")
+    return bars(found, x, f"Throughput of {rows[0][WORKERS]} workers", colours)
 
 
 def lesson(rows: Sequence[Row]) -> str:
     """Return how cores compare with hyperthreads, for a shared model and for replicas."""
     sentences = []
-    for model, each in pace(rows).items():
-        fast, slow = max(each, key=each.__getitem__), min(each, key=each.__getitem__)
-        if fast != slow:
-            sentences.append(
-                f"With {model}, workers on {fast} are {each[fast] / each[slow]:.2g} times as fast as on {slow}."
-            )
+    for model, throughputs in pace(rows).items():
+        if len(throughputs) < 2:
+            continue
+        fast = max(throughputs, key=throughputs.__getitem__)
+        slow = min(throughputs, key=throughputs.__getitem__)
+        ratio = throughputs[fast] / throughputs[slow]
+        if ratio < TIE:
+            sentences.append(f"With {model}, workers process as many samples wherever they run.")
+            continue
+        sentences.append(
+            f"With {model}, workers on {fast} process {format_throughput(throughputs[fast], rows)}, "
+            f"{format_factor(ratio)} as many as on {slow}."
+        )
+        if (model, fast) in REASONS:
+            sentences.append(REASONS[model, fast])
     return "\n".join(sentences) or "Compare both placements of workers: hardware.pin_policy=fill,siblings."
 
 

@@ -13,6 +13,7 @@ from typing import Any
 
 import plotly.graph_objects as go
 from hydra.core.override_parser.overrides_parser import OverridesParser
+from hydra.errors import HydraException
 
 from harness.compare.plots.catalogue import draw_plots, list_plots, overview
 from harness.compare.ranking.lines import TARGET
@@ -22,9 +23,14 @@ from harness.compare.reading.runs import read_runs
 from harness.compare.text.answer import headlines
 from harness.environment.system import allowed_cpus
 from harness.errors import UserError
+from harness.settings.composing import composed
+from harness.terminal.numbers import TIME_UNITS, choose_unit, written
 
 RUN = Path(__file__).parents[2] / "run.py"
 COMMON = ("tracking=files", "baseline=none")
+WORKERS = "run/num_workers"
+THROUGHPUT = "perf/samples_per_s"
+REAL_TIMES = "Real times vary, so trust only large differences, and only if no run was disturbed."
 Row = Mapping[str, Any]
 
 
@@ -57,7 +63,7 @@ class Lecture:
         draw: draws the rows of all runs, if the lecture needs another picture, such as one with a paper's formula.
         lesson: returns a sentence about what the picture shows.
         parts: settings that belong together, such as data and their target, by the name of a folder. The sweep runs
-            once with each part.
+            once with each part whose problem has the user's settings.
         on_real_hardware: further settings for the case that the user chooses hardware that is not simulated.
     """
 
@@ -72,15 +78,18 @@ class Lecture:
         """Return the command line of the sweep, with the user's settings last, since the last value counts."""
         own_machine = any(setting.startswith("hardware=") for setting in settings)
         machine = [each for each in self.machine if each.startswith("hardware.num_workers=") or not own_machine]
-        if any(re.match(r"hardware=(?!sim_)", setting) for setting in settings):
-            machine += self.on_real_hardware
-        return [*COMMON, *machine, *self.sweep, *settings]
+        is_real = any(re.match(r"hardware=(?!sim_)", setting) for setting in settings)
+        return [*COMMON, *machine, *self.sweep, *(self.on_real_hardware if is_real else ()), *settings]
 
     def run(self, folder: Path, settings: Sequence[str]) -> int:
         """Run the sweep as `twinclock run -m` does, until one of its parts fails; return the exit status."""
         if not self.parts:
             return self._run_sweep(folder, settings)
+        chosen = self.choose_parts(settings)
         for name, part in self.parts.items():
+            if name not in chosen:
+                print(f"\n{name}: this sweep is left out, since your settings are for another problem", flush=True)
+                continue
             print(
                 f"\n{name}: this sweep's speedups have a baseline of its own, unlike those of the picture", flush=True
             )
@@ -89,23 +98,62 @@ class Lecture:
                 return status
         return 0
 
+    def choose_parts(self, settings: Sequence[str]) -> list[str]:
+        """Return the parts whose problem has all settings. If none has, return all, so that a sweep names the error."""
+        chosen = []
+        for name, part in self.parts.items():
+            if _has_problem_settings(self.arguments([*part, *settings])):
+                chosen.append(name)
+        return chosen or [*self.parts]
+
     def _run_sweep(self, folder: Path, settings: Sequence[str]) -> int:
         command = [sys.executable, str(RUN), "-m", f"hydra.sweep.dir={folder}", *self.arguments(settings)]
         return subprocess.run(command, check=False).returncode
 
     def words(self, rows: Sequence[Row]) -> str:
         """Return what the picture shows, how many runs it lacks, and over which settings it takes means."""
-        own = OverridesParser.create().parse_overrides([*self.machine, *self.sweep, *chain(*self.parts.values())])
-        compared = {"seed", *(each.key_or_group for each in own if each.is_sweep_override())}
-        joined = [name for name in rows[0]["varied"] if name not in compared and self.lesson is not conclude_sweep]
+        sentences = [self.lesson(rows)]
+        if not is_simulated(rows):
+            sentences.append(REAL_TIMES)
         missed = sum(row.get("target/reached") is False for row in rows)
-        return "\n".join(
-            [
-                self.lesson(rows),
-                *([f"{missed} of {len(rows)} runs missed their target."] if missed else []),
-                *([f"Each number is a mean over {' and '.join(joined)}."] if joined else []),
-            ]
-        )
+        if missed:
+            sentences.append(f"{missed} of {len(rows)} runs missed their target.")
+        averaged = self._list_averaged(rows)
+        if averaged and self.lesson is not conclude_sweep:
+            sentences.append(f"Each number is a mean over {' and '.join(averaged)}.")
+        return "\n".join(sentences)
+
+    def _list_averaged(self, rows: Sequence[Row]) -> list[str]:
+        """Return the settings that differ between the runs, and that the lecture does not compare.
+
+        Only the last word of a name counts, since real and simulated hardware keep a setting in different places.
+        """
+        compared = {"seed"}
+        for override in OverridesParser.create().parse_overrides(
+            [*self.machine, *self.sweep, *chain(*self.parts.values())]
+        ):
+            if override.is_sweep_override():
+                compared.add(override.key_or_group.rpartition(".")[2])
+        averaged = []
+        for name, value in rows[0]["varied"].items():
+            differs = any(row["varied"].get(name, value) != value for row in rows)
+            if differs and name.rpartition(".")[2] not in compared:
+                averaged.append(name)
+        return averaged
+
+
+def _has_problem_settings(arguments: Sequence[str]) -> bool:
+    """Return whether the problem of a command has all settings that the command gives it."""
+    choices = [argument for argument in arguments if argument.startswith("problem=")]
+    try:
+        problem = composed(choices[-1:]).problem
+    except HydraException:  # these are several problems, or one that only the sweep can find
+        return True
+    for argument in arguments:
+        setting = re.match(r"problem\.(\w+)", argument)
+        if setting and setting[1] not in problem:
+            return False
+    return True
 
 
 def new_folder(name: str) -> Path:
@@ -115,6 +163,8 @@ def new_folder(name: str) -> Path:
 
 def rows(folder: Path) -> list[Row]:
     """Return a row for each run of a sweep: its settings by their dotted names, and the keys of its summary.
+
+    The evaluation before training has keys such as `start/eval/loss`.
 
     Raises:
         UserError: if no run finished.
@@ -129,11 +179,15 @@ def _row(run: Run) -> Row:
     algorithm, hardware, problem = run.manifest["tags"][:3]
     choices = {"algorithm": algorithm, "hardware": hardware, "problem": problem}
     varied = {"varied": run.manifest.get("varied", {})}
+    start = {}
+    if run.rows and run.rows[0].get("progress/sample") == 0:
+        start = run.rows[0]
     return {
         **dict(_settings(run.manifest["config"])),
         **choices,
         **varied,
         **run.summary,
+        **{f"start/{key}": value for key, value in start.items()},
         "run/directory": run.directory,
     }
 
@@ -160,9 +214,45 @@ def by(rows: Sequence[Row], setting: str, key: str) -> dict[Any, float]:
     return {value: fmean(each) for value, each in found.items() if None not in each}  # type: ignore[arg-type]
 
 
-def clock(rows: Sequence[Row]) -> str:
-    """Return "virtual " for simulated runs, to precede a unit of time."""
-    return "virtual " if rows[0]["time/clock"] == "virtual" else ""
+def is_simulated(rows: Sequence[Row]) -> bool:
+    """Return whether the times of the runs are virtual."""
+    return bool(rows[0]["time/clock"] == "virtual")
+
+
+def name_clock(rows: Sequence[Row]) -> str:
+    """Return "virtual" or "real", which precedes every unit of time."""
+    return "virtual" if is_simulated(rows) else "real"
+
+
+def format_time(time_s: float, rows: Sequence[Row]) -> str:
+    """Return a duration with the clock of the runs.
+
+    >>> format_time(0.0201, [{"time/clock": "wall"}])
+    '20.1 real ms'
+    """
+    unit, size = choose_unit(time_s, TIME_UNITS)
+    return f"{written(time_s / size)} {name_clock(rows)} {unit}"
+
+
+def format_throughput(samples_per_s: float, rows: Sequence[Row]) -> str:
+    """Return a throughput with the clock of the runs.
+
+    >>> format_throughput(8_004_129, [{"time/clock": "virtual"}])
+    '8 million samples a virtual second'
+    """
+    number = written(samples_per_s)
+    if samples_per_s >= 1e6:
+        number = f"{written(samples_per_s / 1e6)} million"
+    return f"{number} samples a {name_clock(rows)} second"
+
+
+def format_factor(ratio: float) -> str:
+    """Return a ratio with two digits, as it precedes "as fast" or "as many".
+
+    >>> format_factor(2.04), format_factor(113)
+    ('2 times', '110 times')
+    """
+    return f"{written(ratio, 2)} times"
 
 
 def cores() -> int:

@@ -1,14 +1,15 @@
 """Locks: the cost of keeping workers with one model from overwriting each other's updates.
 
 Hogwild! (Niu et al., NIPS 2011) updates a shared model without any lock. The same updates are made here with atomic
-additions, under one lock for the whole model, under a lock for each coordinate, and in turns.
+additions, under one lock for the whole model, under a lock for each coordinate, and in turns. The problem is a
+logistic regression. A bar is the mean of three runs, and a dot is one run.
 """
 
 from collections.abc import Sequence
 
 import plotly.graph_objects as go
 
-from experiments.lectures.lecture import Lecture, Row, by, clock, cores
+from experiments.lectures.lecture import THROUGHPUT, Lecture, Row, by, cores, format_throughput, name_clock
 from harness.compare.plots.bars import bars
 from harness.compare.plots.style import BLUE, GREY, Axis
 
@@ -31,20 +32,25 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     shown = {name: each for name, each in found.items() if each}
     colours = [BLUE if name == LOCKS["none"] else GREY for name in shown]
     workers = rows[0]["run/num_workers"]
-    return bars(shown, Axis(f"million samples a {clock(rows)}second"), f"{workers} workers update one model", colours)
+    return bars(
+        shown, Axis(f"million samples a {name_clock(rows)} second"), f"{workers} workers update one model", colours
+    )
 
 
 def lesson(rows: Sequence[Row]) -> str:
-    """Return how much slower the fastest and the slowest lock are."""
-    pace = by(rows, "algorithm.locking", "perf/samples_per_s")
-    free = pace.pop("none", 0.0)
-    if not free or not pace:
+    """Return the throughput without a lock, and how much of it the fastest and the slowest lock keep."""
+    throughputs = by(rows, "algorithm.locking", THROUGHPUT)
+    free = throughputs.pop("none", 0.0)
+    if not free or not throughputs:
         return "Compare algorithm.locking=none with a lock to see what the lock costs."
-    best, worst = max(pace, key=pace.__getitem__), min(pace, key=pace.__getitem__)
-    return (
-        f"Without locks the workers process {free / pace[best]:.2g} times as many samples a second as with "
-        f"{LOCKS[best]}, and {free / pace[worst]:.2g} times as many as with {LOCKS[worst]}."
-    )
+    best = max(throughputs, key=throughputs.__getitem__)
+    worst = min(throughputs, key=throughputs.__getitem__)
+    sentences = [f"Without a lock, the workers process {format_throughput(free, rows)}."]
+    sentences.append(f"With {LOCKS[best]}, they reach {throughputs[best] / free:.0%} of that.")
+    if worst != best:
+        sentences[-1] += " No other lock is faster."
+        sentences.append(f"With {LOCKS[worst]}, the most costly way, they reach {throughputs[worst] / free:.0%}.")
+    return "\n".join(sentences)
 
 
 LECTURE = Lecture(

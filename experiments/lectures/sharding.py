@@ -1,20 +1,24 @@
 """Sharding: workers that divide a model among them keep less of it, and send more.
 
 DDP copies everything to every worker, ZeRO-1 divides the optimiser's state, and FSDP also parameters and gradients
-(Rajbhandari et al., SC 2020).
+(Rajbhandari et al., SC 2020). A step of Llama 3 8B with AdamW is predicted for eight H200s, since DDP does not fit into
+an H100. Real hardware trains a small transformer instead.
 """
 
 from collections.abc import Sequence
 
 import plotly.graph_objects as go
 
-from experiments.lectures.lecture import Lecture, Row, by
+from experiments.lectures.lecture import WORKERS, Lecture, Row, by, format_factor, format_time, name_clock
 from harness.compare.plots.bars import bars, stacked
 from harness.compare.plots.panels import side_by_side
-from harness.compare.plots.style import BLUE, GREEN, ORANGE, SKY, Axis
+from harness.compare.plots.style import BLUE, BYTES, GREEN, GREY, ORANGE, SKY, Axis, unit
+from harness.terminal.numbers import format_quantity, written
 
 PARTS = {"parameter": "parameters", "gradient": "gradients", "optimizer": "optimiser", "activation": "activations"}
 SENT = "comm/bytes_per_update"
+UPDATES = "perf/updates_per_s"
+MIB = 2**20
 
 
 def kept(rows: Sequence[Row]) -> dict[str, dict[str, float]]:
@@ -22,49 +26,74 @@ def kept(rows: Sequence[Row]) -> dict[str, dict[str, float]]:
     found = {name: by(rows, "algorithm", f"mem/{part}_bytes_max") for part, name in PARTS.items()}
     algorithms = set.intersection(*map(set, found.values()))
     return {
-        algorithm: {name: each[algorithm] / 2**20 for name, each in found.items()}
+        algorithm: {name: each[algorithm] / MIB for name, each in found.items()}
         for algorithm in by(rows, "algorithm", "run/num_workers")
         if algorithm in algorithms
     }
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
-    """Return what a worker keeps in memory, and what all workers send for a step."""
-    sent = {name: [size / 2**20] for name, size in by(rows, "algorithm", SENT).items()}
-    title = f"Each of {rows[0]['run/num_workers']} workers keeps"
+    """Return what a worker keeps in memory, what all workers send for a step, and the time of a step."""
+    mebibytes = kept(rows)
+    name, size = unit([sum(parts.values()) * MIB for parts in mebibytes.values()], BYTES)
+    memory = {}
+    totals = {}
+    for algorithm, parts in mebibytes.items():
+        memory[algorithm] = {part: amount * MIB / size for part, amount in parts.items()}
+        totals[algorithm] = written(sum(memory[algorithm].values()))
+    title = f"Memory of each of {rows[0][WORKERS]} workers"
+    sent = by(rows, "algorithm", SENT)
+    sent_name, sent_size = unit([*sent.values()], BYTES)
+    sent_bars = {algorithm: [amount / sent_size] for algorithm, amount in sent.items()}
+    steps_ms = {algorithm: [1e3 / rate] for algorithm, rate in by(rows, "algorithm", UPDATES).items()}
     return side_by_side(
-        stacked(kept(rows), Axis("MiB"), title, (BLUE, SKY, GREEN, ORANGE)),
-        bars(sent, Axis("MiB of payload a step"), "All of them send", (BLUE,)),
+        stacked(memory, Axis(name), title, (BLUE, SKY, GREEN, ORANGE), totals),
+        bars(sent_bars, Axis(sent_name), "Bytes that all workers send in a step", (GREY,)),
+        bars(steps_ms, Axis(f"{name_clock(rows)} ms"), "Time of a step", (GREY,)),
     )
 
 
 def lesson(rows: Sequence[Row]) -> str:
-    """Return how the algorithms with the least and the most memory compare, in memory and in bytes sent."""
-    whole, sent = {name: sum(parts.values()) for name, parts in kept(rows).items()}, by(rows, "algorithm", SENT)
-    if len(whole) < 2:
+    """Return the memory, the bytes sent and the time of each algorithm, and compare the least memory with the most."""
+    memory = {algorithm: sum(parts.values()) * MIB for algorithm, parts in kept(rows).items()}
+    if len(memory) < 2:
         return "Compare several values of algorithm among ddp, zero1, fsdp and others that shard a model."
-    least, most = min(whole, key=whole.__getitem__), max(whole, key=whole.__getitem__)
-    memory = f"A worker of {most} keeps {whole[most] / whole[least]:.2g} times as much memory as one of {least}"
-    return f"{memory}, which sends {sent[least] / sent[most]:.2g} times as many bytes a step."
+    sent = by(rows, "algorithm", SENT)
+    updates_per_s = by(rows, "algorithm", UPDATES)
+    sentences = []
+    for algorithm, amount in memory.items():
+        sentences.append(
+            f"With {algorithm}, a worker keeps {format_quantity(amount, BYTES)}. A step sends "
+            f"{format_quantity(sent.get(algorithm, 0), BYTES)}, and takes "
+            f"{format_time(1 / updates_per_s[algorithm], rows)}."
+        )
+    least = min(memory, key=memory.__getitem__)
+    most = max(memory, key=memory.__getitem__)
+    if least != most and sent.get(most) and sent.get(least):
+        sentences.append(
+            f"So {least} keeps {memory[least] / memory[most]:.0%} of the memory of {most}, and sends "
+            f"{format_factor(sent[least] / sent[most])} as many bytes."
+        )
+    return "\n".join(sentences)
 
 
 LECTURE = Lecture(
-    machine=("hardware=sim_dgx", "hardware.num_workers=4"),
+    machine=("hardware=sim_dgx", "hardware/compute=h200", "hardware.num_workers=8"),
     sweep=(
         "algorithm=ddp,zero1,fsdp",
         "algorithm/optimizer=adamw",
-        "algorithm.batch_size=2",
         "problem=transformer_8b",
-        "problem.fake=false",
-        "problem.dtype=float32",
-        *(
-            "problem.layers=4",
-            "problem.width=128",
-            "problem.hidden=384",
-            "problem.heads=4",
-            "problem.key_value_heads=4",
-        ),
-        *("problem.context=64", "problem.vocabulary=512", "problem.samples=32"),
+        "problem.context=2048",
+    ),
+    on_real_hardware=(
+        "problem=transformer",
+        "problem.layers=4",
+        "problem.width=128",
+        "problem.hidden=384",
+        "problem.context=64",
+        "problem.synthetic_characters=8192",
+        "algorithm.batch_size=2",
+        "hardware.num_workers=2",
         "budget.epochs=1",
         "budget.observations=1",
         "target.loss=null",

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import plotly.graph_objects as go
 
-from experiments.lectures.lecture import Lecture, Row, by, clock, where
+from experiments.lectures.lecture import Lecture, Row, by, format_time, name_clock, where
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import side_by_side
 from harness.compare.plots.style import BLUE, COLOURS, GREY, Axis
@@ -65,7 +65,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         lines(
             speedups,
             Axis("workers", log=True, ticks=[*found]),
-            Axis(f"speedup in {clock(rows)}time", log=True, suffix="x"),
+            Axis(f"speedup in {name_clock(rows)} time", log=True, suffix="x"),
             "Speedup with the best learning rate",
         ),
     )
@@ -83,7 +83,8 @@ def lesson(rows: Sequence[Row]) -> str:
         f"The best learning rate is {stale.rate:g} against {fresh.rate:g}, and the target takes {stale.epochs:.2g} "
         f"epochs against {fresh.epochs:.2g}.\nSo {many} workers process samples "
         f"{stale.samples_per_s / fresh.samples_per_s:.2g} times as fast, and reach the target "
-        f"{fresh.time_s / stale.time_s:.2g} times as fast."
+        f"{fresh.time_s / stale.time_s:.2g} times as fast: in {format_time(stale.time_s, rows)} against "
+        f"{format_time(fresh.time_s, rows)}."
     )
 
 

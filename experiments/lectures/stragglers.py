@@ -3,15 +3,17 @@
 Workers push gradients to a server, which either waits for all of them or takes a step for each as it arrives (Dean et
 al., NIPS 2012). One of eight workers is five times as slow. Steps along a stale gradient are divided by its staleness
 (Zhang et al., IJCAI 2016), so that both servers converge with the same learning rate.
+A bar is the mean of three seeds, and a dot is one seed.
 """
 
 from collections.abc import Sequence
 
 import plotly.graph_objects as go
 
-from experiments.lectures.lecture import Lecture, Row, by
+from experiments.lectures.lecture import WORKERS, Lecture, Row, by, format_factor, format_time, name_clock
 from harness.compare.plots.bars import bars
 from harness.compare.plots.style import BLUE, GREY, Axis
+from harness.compare.text.sentences import counted
 
 CONSISTENCY, STRAGGLERS, TIME = "algorithm.consistency", "hardware.stragglers", "target/time_s"
 
@@ -19,7 +21,7 @@ CONSISTENCY, STRAGGLERS, TIME = "algorithm.consistency", "hardware.stragglers", 
 def named(row: Row) -> str:
     """Return a name for a row's server and stragglers."""
     slow = len(row[STRAGGLERS])
-    return f"{row[CONSISTENCY].replace('_', ' ')}, {f'{slow} slow' if slow else 'all alike'}"
+    return f"{row[CONSISTENCY].replace('_', ' ')}, {counted(slow, 'straggler') if slow else 'no straggler'}"
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
@@ -27,21 +29,25 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     kin = {name: [row for row in rows if named(row) == name] for name in map(named, rows)}
     found = {name: [1e3 * row[TIME] for row in own] for name, own in kin.items() if all(TIME in row for row in own)}
     colours = [BLUE if name.startswith("async") else GREY for name in found]
-    return bars(found, Axis("virtual ms to the target"), f"{rows[0]['run/num_workers']} workers", colours)
+    return bars(found, Axis(f"{name_clock(rows)} ms"), f"Time to the target with {rows[0][WORKERS]} workers", colours)
 
 
 def lesson(rows: Sequence[Row]) -> str:
     """Return by how much stragglers delay each server."""
-    slow, alike = (
-        by([row for row in rows if bool(row[STRAGGLERS]) == wanted], CONSISTENCY, TIME) for wanted in (True, False)
-    )
-    delays = {name.replace("_", " "): slow[name] / alike[name] for name in slow if name in alike}
-    if not delays:
+    slow_s = by([row for row in rows if row[STRAGGLERS]], CONSISTENCY, TIME)
+    alike_s = by([row for row in rows if not row[STRAGGLERS]], CONSISTENCY, TIME)
+    sentences = []
+    for name, time_s in slow_s.items():
+        if name in alike_s:
+            sentences.append(
+                f"With stragglers, the {name.replace('_', ' ')} server needs {format_factor(time_s / alike_s[name])} "
+                f"as long to the target: {format_time(time_s, rows)} against {format_time(alike_s[name], rows)}."
+            )
+    if not sentences:
         return (
             "No server reached its target both with and without stragglers: see hardware.stragglers and budget.epochs."
         )
-    delayed = [f"the {name} server {delay:.1f} times as long" for name, delay in delays.items()]
-    return f"With stragglers training to the target takes {' and '.join(delayed)} as without."
+    return "\n".join(sentences)
 
 
 LECTURE = Lecture(

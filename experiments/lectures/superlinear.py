@@ -1,46 +1,70 @@
 """Superlinear speedup: the data of each worker fit into its cache, but all data together do not.
 
-Each worker visits only its own part of the rows and has a model of its own, so that nothing but the caches differs
-between few and many workers.
+The workers divide the rows of a logistic regression, and each trains a replica of the model, so that they share no
+cache lines. The simulated cores have no shared cache, so rows that do not fit into a core's cache come from memory.
 """
 
 from collections.abc import Sequence
 
 import plotly.graph_objects as go
 
-from experiments.lectures.lecture import Lecture, Row, by, clock
+from experiments.lectures.amdahl import speedups
+from experiments.lectures.lecture import (
+    THROUGHPUT,
+    WORKERS,
+    Lecture,
+    Row,
+    by,
+    format_throughput,
+    is_simulated,
+    name_clock,
+)
 from harness.compare.plots.lines import Line, lines
+from harness.compare.plots.panels import in_two_columns
 from harness.compare.plots.style import BLUE, GREY, Axis
+from harness.compare.text.sentences import counted
 
-
-def speedups(rows: Sequence[Row]) -> dict[int, float]:
-    """Return the throughput by number of workers, relative to one worker or to the fewest."""
-    pace = dict(sorted(by(rows, "run/num_workers", "perf/samples_per_s").items()))
-    fewest = min(pace)
-    return {workers: rate / pace[fewest] * fewest for workers, rate in pace.items()}
+LEAST_GAIN = 1.02  # a smaller factor over the ideal speedup does not count as superlinear
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
-    """Return the speedup for each worker, which is above 1 if the caches help."""
-    found = speedups(rows)
-    workers, each = [*found], [speedup / count for count, speedup in found.items()]
-    drawn = [
-        Line(workers, [1] * len(workers), "ideal", GREY, "dot"),
-        Line(workers, each, "speedup", BLUE, marks="filled"),
+    """Return the speedup with the ideal one, and the throughput of a worker, which rises if the caches help."""
+    measured = speedups(rows)
+    counts = [*measured]
+    throughputs = by(rows, WORKERS, THROUGHPUT)
+    millions = [throughputs[workers] / workers / 1e6 for workers in counts]
+    x = Axis("workers that divide the data", log=True, ticks=counts)
+    speedup = [
+        Line(counts, counts, "linear speedup", GREY, "dot"),
+        Line(counts, [*measured.values()], "runs", BLUE, marks="filled"),
     ]
-    x = Axis("workers that share the data out", log=True, ticks=workers)
-    return lines(drawn, x, Axis("speedup / workers", limits=(0, None)), "Speedup for each worker")
+    per_worker = [
+        Line(counts, [millions[0]] * len(counts), "linear speedup", GREY, "dot"),
+        Line(counts, millions, "runs", BLUE, marks="filled"),
+    ]
+    rate = Axis(f"million samples a {name_clock(rows)} second", limits=(0, None))
+    return in_two_columns(
+        lines(speedup, x, Axis(f"speedup in {name_clock(rows)} time", log=True, suffix="x"), "Speedup"),
+        lines(per_worker, x, rate, "Throughput of each worker"),
+    )
 
 
 def lesson(rows: Sequence[Row]) -> str:
     """Return the number of workers with the greatest gain for each; simulated ones can gain only by caches."""
-    found = speedups(rows)
-    fewest = min(found)
-    best = max(found, key=lambda workers: found[workers] / workers)
-    if found[best] <= best:
+    measured = speedups(rows)
+    fewest = min(measured)
+    best = max(measured, key=lambda workers: measured[workers] / workers)
+    if measured[best] < LEAST_GAIN * best:
         return "No number of workers is superlinear here: take data that are larger than one cache."
-    why = ", since caches hold more of the rows of each" if clock(rows) else ""
-    return f"{best} workers are {found[best] / fewest:.3g} times as fast as {fewest}{why}."
+    throughputs = by(rows, WORKERS, THROUGHPUT)
+    sentences = [
+        f"{best} workers are {measured[best] / fewest:.3g} times as fast as {fewest}, which is more than linear.",
+        f"Each of them processes {format_throughput(throughputs[best] / best, rows)}, "
+        f"{measured[best] / best - 1:.0%} more than with {counted(fewest, 'worker')}.",
+    ]
+    if is_simulated(rows):
+        sentences.append("A worker visits fewer rows, so its cache holds more of them.")
+    return "\n".join(sentences)
 
 
 LECTURE = Lecture(

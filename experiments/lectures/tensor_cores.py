@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 import plotly.graph_objects as go
 
-from experiments.lectures.lecture import Lecture, Row, by
+from experiments.lectures.lecture import Lecture, Row, by, format_factor, format_time, name_clock
 from harness.compare.plots.bars import bars
 from harness.compare.plots.style import BLUE, Axis
 
@@ -23,7 +23,7 @@ def steps_s(rows: Sequence[Row]) -> dict[str, float]:
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a bar for the time of a step with matmuls of each format."""
     found = {name: [step_s] for name, step_s in steps_s(rows).items()}
-    return bars(found, Axis("virtual seconds a step"), "Products in", (BLUE,))
+    return bars(found, Axis(f"{name_clock(rows)} seconds"), "Time of a step, by the format of its matmuls", (BLUE,))
 
 
 def lesson(rows: Sequence[Row]) -> str:
@@ -34,7 +34,11 @@ def lesson(rows: Sequence[Row]) -> str:
     fast, slow = min(found, key=found.__getitem__), max(found, key=found.__getitem__)
     if found[slow] < 1.01 * found[fast]:
         return "A step takes as long with matmuls in any of these formats: they are too small to matter."
-    return f"With matmuls in {fast} a step is {found[slow] / found[fast]:.2g} times as fast as in {slow}."
+    sentences = [f"With matmuls in {slow}, a step takes {format_time(found[slow], rows)}."]
+    for name in sorted(found, key=found.__getitem__, reverse=True)[1:]:
+        speedup = format_factor(found[slow] / found[name])
+        sentences.append(f"In {name}, it takes {format_time(found[name], rows)}, and is {speedup} as fast.")
+    return "\n".join(sentences)
 
 
 LECTURE = Lecture(

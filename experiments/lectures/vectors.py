@@ -3,6 +3,7 @@
 The same training runs with the vector instructions of every x86-64 processor (128 bits), with AVX2 (256 bits) and,
 where the processor has it, with AVX-512. Operators that wait for memory gain less than matmuls. If the
 processor offers no choice, the core is simulated, with the peak of each width.
+A bar is the mean of three runs, and a dot is one run.
 """
 
 from collections.abc import Sequence
@@ -10,7 +11,7 @@ from statistics import fmean
 
 import plotly.graph_objects as go
 
-from experiments.lectures.lecture import Lecture, Row, clock
+from experiments.lectures.lecture import Lecture, Row, format_factor, format_throughput, name_clock
 from hardware.real.cores.simd import supported
 from harness.compare.plots.bars import bars
 from harness.compare.plots.style import BLUE, Axis
@@ -34,17 +35,21 @@ def paces(rows: Sequence[Row]) -> dict[str, list[float]]:
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a bar for the throughput with each width of vectors."""
-    workers = rows[0]["run/num_workers"]
-    return bars(paces(rows), Axis(f"samples a {clock(rows)}second"), f"{workers} worker{'s' * (workers > 1)}", (BLUE,))
+    return bars(
+        paces(rows), Axis(f"samples a {name_clock(rows)} second"), "Throughput, by the width of vectors", (BLUE,)
+    )
 
 
 def lesson(rows: Sequence[Row]) -> str:
-    """Return the speedup by the widest vectors."""
+    """Return the speedup of each width over the first, which is the narrowest."""
     pace = {width: fmean(each) for width, each in paces(rows).items()}
-    narrow, wide = next(iter(pace)), next(reversed(pace))
+    narrow = next(iter(pace))
     if len(pace) < 2:
         return f"Compare several values of {LEVEL}, or of {PEAK} on simulated cores."
-    return f"Vectors of {wide} are {pace[wide] / pace[narrow]:.2g} times as fast as those of {narrow}."
+    sentences = [f"With vectors of {narrow}, training processes {format_throughput(pace[narrow], rows)}."]
+    for width in [*pace][1:]:
+        sentences.append(f"With vectors of {width}, it is {format_factor(pace[width] / pace[narrow])} as fast.")
+    return "\n".join(sentences)
 
 
 LECTURE = Lecture(

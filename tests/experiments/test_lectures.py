@@ -1,8 +1,9 @@
 """Lectures: what their sweeps are, and that a lecture ends with its picture and its sentence."""
 
+import gzip
+import json
 import re
 import subprocess
-from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
 from types import SimpleNamespace
@@ -11,12 +12,12 @@ import pytest
 from commands import python
 from pages import ROOT
 
-from experiments.lectures import hogwild
+from experiments.lectures import amdahl, bubbles, hogwild, sharding
 from experiments.lectures.__main__ import NAMES, listed, main, title
 from experiments.lectures.amdahl import LECTURE
-from experiments.lectures.lecture import by, conclude_sweep
+from experiments.lectures.lecture import REAL_TIMES, by
 from experiments.manual.examples import examples
-from harness.deprecated import lectures as earlier
+from harness.compare.plots.timelines import FILE
 from harness.errors import UserError
 
 
@@ -38,17 +39,12 @@ def test_user_overrides_win_and_may_replace_the_hardware():
     assert not [each for each in real if "network" in each or "compute" in each]
 
 
-def test_the_fit_recovers_a_planted_amdahl_limit():
-    rows = [{"run/num_workers": n, "perf/samples_per_s": 1000 / (0.1 + 0.9 / n)} for n in (1, 2, 4, 8)]
-    assert "10.0% of the work is not shared" in earlier.conclude_amdahl(
-        rows
-    ) and "more than 10x" in earlier.conclude_amdahl(rows)
-
-
 ONE = {  # what the lectures read of a run; its hardware is real, and has neither links nor a choice of precision
     "run/num_workers": 2,
     "time/clock": "wall",
+    "run/directory": Path("no_such_run"),
     "varied": {},
+    "problem": "word2vec",
     "seed": 0,
     "algorithm": "fsdp",
     "algorithm.learning_rate": 0.1,
@@ -70,8 +66,6 @@ ONE = {  # what the lectures read of a run; its hardware is real, and has neithe
 
 def said(name, *rows):
     lecture = import_module(f"experiments.lectures.{name}").LECTURE
-    if lecture.lesson is conclude_sweep:  # that reads the runs' files; the functions of earlier releases take rows
-        lecture = replace(lecture, draw=getattr(earlier, f"draw_{name}"), lesson=getattr(earlier, f"conclude_{name}"))
     rows = [ONE | row for row in rows]
     assert lecture.draw(rows).data
     return lecture.words(rows)
@@ -80,6 +74,83 @@ def said(name, *rows):
 @pytest.mark.parametrize("name", NAMES)
 def test_a_lecture_of_one_run_claims_no_difference(name):
     assert " times as " not in said(name, reached(1.0) | {"checkpoint.every_s": 2.0, "goodput/frac": 0.9})
+
+
+@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize(("clock", "word", "other"), [("wall", "real", "virtual"), ("virtual", "virtual", "real")])
+def test_a_picture_names_its_clock(name, clock, word, other):
+    row = ONE | reached(1.0) | {"checkpoint.every_s": 2.0, "goodput/frac": 0.9, "time/clock": clock}
+    lecture = import_module(f"experiments.lectures.{name}").LECTURE
+    titles = " ".join(axis.title.text or "" for axis in lecture.draw([row]).select_xaxes())
+    titles += " ".join(axis.title.text or "" for axis in lecture.draw([row]).select_yaxes())
+    assert word in titles and other not in titles
+    assert (REAL_TIMES in lecture.words([row])) == (word == "real")
+
+
+def scale(throughputs):
+    """Return a run for each number of workers, with its throughput."""
+    return [ONE | {"run/num_workers": workers, "perf/samples_per_s": rate} for workers, rate in throughputs.items()]
+
+
+def test_the_fit_recovers_a_planted_serial_fraction_and_draws_the_law_beyond_the_runs():
+    rows = scale({workers: 1000 / (0.1 + 0.9 / workers) for workers in (1, 2, 4, 8)})
+    words = said("amdahl", *rows)
+    assert "a serial fraction of 10.0%" in words and "more than 10 times as fast as one" in words
+    traces = {trace.name: trace for trace in amdahl.draw(rows).data}
+    assert traces["runs"].mode == "markers" and max(traces["Amdahl's law, 10.0% serial"].x) > 8
+    assert list(traces["limit: 10x"].y) == [10, 10]
+
+
+@pytest.mark.parametrize(
+    ("throughputs", "reason"),
+    [
+        ({1: 10.0, 2: 8.0}, "needs three values"),
+        ({1: 10.0, 2: 19.0, 4: 30.0, 8: 12.0}, "do not follow"),
+        ({1: 10.0, 2: 6.7, 4: 5.7}, "do not follow"),  # the law's formula fits, but with a fraction of 200%
+    ],
+)
+def test_speedups_that_do_not_show_amdahls_law_give_no_fraction(throughputs, reason):
+    rows = scale(throughputs)
+    words = said("amdahl", *rows)
+    assert reason in words and "%" not in words
+    assert not [trace for trace in amdahl.draw(rows).data if "law" in (trace.name or "")]
+
+
+def pipeline(count, throughput, idle):
+    """Return a run of four stages with this many micro-batches."""
+    results = {"perf/samples_per_s": throughput, "perf/idle_frac": idle, "pipeline/bubble_frac": 3 / (count + 3)}
+    return ONE | {"algorithm.micro_batches": count} | results
+
+
+def test_bubbles_compares_the_idle_time_with_the_formula():
+    words = said("bubbles", pipeline(64, 50.0, 0.1), pipeline(1, 100.0, 0.7), pipeline(9, 200.0, 0.3))
+    assert "100 samples a real second, and are 70% idle (formula: 75%)" in words
+    assert "9 micro-batches are best, and 2 times as fast as 1" in words and "too small" in words
+    assert "too small" not in said("bubbles", pipeline(1, 100.0, 0.7), pipeline(9, 200.0, 0.3))
+    assert "gain nothing" in said("bubbles", pipeline(1, 100.0, 0.7), pipeline(9, 90.0, 0.3))
+
+
+def test_bubbles_draws_only_the_first_step_of_a_timeline(tmp_path):
+    slices = [("step", "step 0", 0, 4000), ("compute", "compute", 1000, 2000), ("compute", "compute", 5000, 1000)]
+    events = [{"pid": 0, "cat": kind, "name": name, "ts": begin, "dur": length} for kind, name, begin, length in slices]
+    (tmp_path / FILE).write_bytes(gzip.compress(json.dumps({"traceEvents": events}).encode()))
+    timeline = bubbles.draw([pipeline(1, 100.0, 0.7) | {"run/directory": tmp_path}]).data[0]
+    assert (list(timeline.base), list(timeline.x)) == ([1], [2])
+
+
+def test_sharding_states_memory_bytes_and_time():
+    copied = {"algorithm": "ddp", "mem/parameter_bytes_max": 4e9, "comm/bytes_per_update": 2e9}
+    sharded = {"algorithm": "fsdp", "mem/parameter_bytes_max": 1e9, "comm/bytes_per_update": 3e9}
+    words = said("sharding", copied, sharded)
+    assert "With ddp, a worker keeps 4 GB. A step sends 2 GB, and takes 100 real ms." in words
+    assert "fsdp keeps 25% of the memory of ddp, and sends 1.5 times as many bytes" in words
+
+
+def test_sharding_calls_only_the_large_model_by_its_name():
+    def choose_problem(*typed):
+        return [setting for setting in sharding.LECTURE.arguments(typed) if setting.startswith("problem=")][-1]
+
+    assert choose_problem() == "problem=transformer_8b" and choose_problem("hardware=cpu") == "problem=transformer"
 
 
 @pytest.mark.parametrize(("name", "advice"), [("batch_size", "budget.steps"), ("goodput", "checkpoint.every_s")])
@@ -99,7 +170,8 @@ def test_stragglers_delay_those_that_wait():
     alike = [reached(1.0, consistency=name) for name in ("synchronous", "asynchronous")]
     slow = [reached(time_s, consistency=name) for time_s, name in ((4.0, "synchronous"), (1.5, "asynchronous"))]
     words = said("stragglers", *alike, *({"hardware.stragglers": {3: 5.0}} | each for each in slow))
-    assert "the synchronous server 4.0 times as long and the asynchronous server 1.5 times as long" in words
+    assert "the synchronous server needs 4 times as long to the target: 4 real s against 1 real s" in words
+    assert "the asynchronous server needs 1.5 times as long" in words
 
 
 def test_the_best_batch_is_not_the_one_of_fewest_epochs():
@@ -130,38 +202,64 @@ def test_staleness_compares_each_number_of_workers_at_its_best_learning_rate():
     assert "process samples 4 times as fast, and reach the target 2 times as fast" in words
 
 
-def trained(popularity, method, workers, time_s, epochs=1.0):
+def trained(problem, method, workers, time_s, epochs=1.0):
     """Return a simulated run of the lecture on Hogwild. The method is a lock or `all_reduce`."""
     algorithm = {"algorithm": "hogwild", "algorithm.locking": method}
     if method == "all_reduce":
         algorithm = {"algorithm": method}
-    run = {"problem.synthetic_popularity": popularity, "run/num_workers": workers, "time/clock": "virtual"}
+    run = {"problem": problem, "run/num_workers": workers, "time/clock": "virtual"}
     result = {"target/time_s": time_s, "stat/epochs_to_target": epochs} if time_s else {"target/reached": False}
     return ONE | algorithm | run | result
 
 
 def test_all_methods_are_compared_with_hogwild_on_one_worker_and_the_same_data():
-    rows = [trained("uniform", "all_reduce", 1, 4.0), trained("uniform", "all_reduce", 16, 4.0, epochs=2.0)]
-    rows += [trained("uniform", "global_spin", 1, 16.0), trained("uniform", "global_spin", 16, 32.0)]
-    rows += [trained("uniform", "none", 16, 1.0, epochs=1.25), trained("uniform", "none", 1, 8.0)]
-    rows += [trained("zipf", "none", 1, 2.0), trained("zipf", "none", 16, 4.0), trained("zipf", "all_reduce", 16, None)]
+    rows = [trained("word2vec", "all_reduce", 1, 4.0), trained("word2vec", "all_reduce", 16, 4.0, epochs=2.0)]
+    rows += [trained("word2vec", "global_spin", 1, 16.0), trained("word2vec", "global_spin", 16, 32.0)]
+    rows += [trained("word2vec", "none", 16, 1.0, epochs=1.25), trained("word2vec", "none", 1, 8.0)]
+    rows += [trained("svm", "none", 1, 2.0), trained("svm", "none", 16, 4.0), trained("svm", "all_reduce", 16, None)]
     words = said("hogwild", *rows)
     assert "virtual speedups of 16 workers over Hogwild on 1" in words
-    assert "Hogwild has 8x (0.80), Hogwild with one spin lock has 0.25x (1.00), minibatch SGD has 2x (0.50)." in words
-    assert words.endswith("With text-like features, Hogwild has 0.5x (1.00).\n1 of 9 runs missed their target.")
+    assert "word2vec: Hogwild 8x (0.80), Hogwild with one spin lock 0.25x (1.00), minibatch SGD 2x (0.50).\n" in words
+    assert "\n  Hogwild gains.\n" in words
+    assert words.endswith("On svm: Hogwild 0.5x (1.00).\n  Hogwild loses.\n1 of 9 runs missed their target.")
     drawn = {(trace.yaxis, trace.name): list(trace.y) for trace in hogwild.draw(rows).data}
     assert drawn["y", "Hogwild"] == [1, 8] and drawn["y2", "Hogwild"] == [1, 0.5]
     assert drawn["y3", "minibatch SGD"] == [1, 0.5] and ("y2", "minibatch SGD") not in drawn
 
 
+def test_hogwild_says_how_well_the_most_workers_have_learned():
+    loss = {"start/eval/loss": 4.0, "eval/loss": 2.0, "async/conflict_frac": 0.25}
+    one = trained("svm", "none", 1, 1.0) | loss | {"eval/loss": 1.0}
+    two = trained("svm", "none", 2, 1.0) | loss
+    words = said("hogwild", one, two)
+    assert "neither gains nor loses. 25% of its updates collide. Its test loss goes from 4 to 2." in words
+    accuracy = {"start/eval/accuracy": 0.5, "eval/accuracy": 0.56}
+    assert "Its test accuracy goes from 50% to 56%." in said("hogwild", one, two | accuracy)
+
+
+@pytest.mark.parametrize(
+    ("typed", "problems"),
+    [
+        ("seed=0,1", {"word2vec", "logistic_regression"}),
+        ("problem.synthetic_samples=1000,2000", {"logistic_regression"}),
+        ("problem=svm", {"logistic_regression"}),
+        ("problem.vector_size=16", {"word2vec"}),
+        ("problem.no_such=1", {"word2vec", "logistic_regression"}),
+        ("problem=no_such", {"word2vec", "logistic_regression"}),
+    ],
+)
+def test_a_setting_of_one_problem_runs_only_the_parts_with_that_problem(typed, problems):
+    assert {name.split("/")[0] for name in hogwild.LECTURE.choose_parts([typed])} == problems
+
+
 def test_real_speedups_of_hogwild_are_labelled_and_rough():
-    words = said("hogwild", *(trained("zipf", "none", workers, 1.0) | {"time/clock": "wall"} for workers in (1, 2)))
+    words = said("hogwild", *(trained("svm", "none", workers, 1.0) | {"time/clock": "wall"} for workers in (1, 2)))
     assert "the real speedups of 2 workers" in words and "only if no run was disturbed" in words
 
 
 def test_hogwild_has_no_speedup_if_one_worker_missed_the_target():
-    words = said("hogwild", trained("zipf", "none", 1, None), trained("zipf", "none", 2, 1.0))
-    assert "missed the target: raise budget.epochs" in words and " has " not in words
+    words = said("hogwild", trained("svm", "none", 1, None), trained("svm", "none", 2, 1.0))
+    assert "missed the target: raise budget.epochs" in words and "x (" not in words and "gains" not in words
 
 
 @pytest.mark.parametrize(
@@ -186,16 +284,25 @@ def test_only_real_hardware_changes_the_numbers_of_workers():
 
 def test_gossip_is_compared_on_each_network():
     at = "hardware.network.latency_s"
-    pace = {("gossip", 1e-6): 10.0, ("ddp", 1e-6): 20.0, ("gossip", 0.01): 9.0, ("ddp", 0.01): 3.0}
-    rows = [{"algorithm": name, at: latency_s, "perf/samples_per_s": each} for (name, latency_s), each in pace.items()]
-    assert "1 µs ddp is 2 times as fast as gossip. With a latency of 10 ms gossip is 3 times" in said("gossip", *rows)
+    steps_s = {("gossip", 1e-6): 0.002, ("ddp", 1e-6): 0.001, ("gossip", 0.01): 0.022, ("ddp", 0.01): 0.121}
+    rows = []
+    for (name, latency_s), step_s in steps_s.items():
+        rows.append({"algorithm": name, at: latency_s, "perf/updates_per_s": 1 / step_s})
+    words = said("gossip", *rows)
+    assert "1 µs, ddp is 2 times as fast as gossip" in words and "10 ms, gossip is 5.5 times as fast as ddp" in words
+    assert "a step waits is 2 with gossip and 12 with ddp" in words
+    assert "On this hardware, gossip and ddp tie" in said("gossip", {"algorithm": "gossip"}, {"algorithm": "ddp"})
 
 
 def test_the_faster_placement_of_workers_comes_first():
     rows = [
         {"hardware.pin_policy": policy, "perf/samples_per_s": pace} for policy, pace in (("fill", 5), ("siblings", 10))
     ]
-    assert "one model, workers on hyperthreads are 2 times as fast as on own cores" in said("hyperthreads", *rows)
+    words = said(
+        "hyperthreads", *(row | {"varied": {"hardware.pin_policy": row["hardware.pin_policy"]}} for row in rows)
+    )
+    assert "workers on hyperthreads process 10 samples a real second, 2 times as many as on separate cores" in words
+    assert "cache lines travel" in words and "a mean over" not in words
 
 
 def test_matmuls_that_take_no_time_show_no_difference():
@@ -205,12 +312,15 @@ def test_matmuls_that_take_no_time_show_no_difference():
 
 def test_speedups_are_over_the_fewest_workers_that_ran():
     rows = [{"run/num_workers": workers, "perf/samples_per_s": 10.0 * workers} for workers in (2, 4, 8)]
-    assert "8 workers are 4 times as fast as 2: they share all of the work" in said("amdahl", *rows)
+    assert "8 workers are 4 times as fast as 2.\nThey share all of the work" in said("amdahl", *rows)
 
 
 def test_the_lesson_names_the_settings_that_it_averages_over():
-    row = reached(1.0, batch_size=4) | {"varied": {"algorithm.batch_size": 4, "problem": "cnn", "seed": 0}}
-    assert said("batch_size", row).endswith("Each number is a mean over problem.")
+    rows = []
+    for problem in ("cnn", "digits_mlp"):
+        varied = {"algorithm.batch_size": 4, "problem": problem, "seed": 0}
+        rows.append(reached(1.0, batch_size=4) | {"varied": varied})
+    assert said("batch_size", *rows).endswith("Each number is a mean over problem.")
 
 
 def test_a_value_that_some_runs_lack_has_no_mean():
@@ -251,7 +361,7 @@ def test_a_lecture_ends_with_its_sentence_and_its_picture(typed, capfd, tmp_path
     printed = capfd.readouterr().out
     assert re.search(r"\n.+\.\npicture: \S+picture\.html", printed)
     (page,) = tmp_path.rglob("picture.html")
-    assert "Plotly.newPlot" in page.read_text()
+    assert "Plotly.newPlot" in page.read_text() and f"twinclock lecture {typed.split()[0]}" in page.read_text()
     for example in examples((ROOT / "README.md").read_text()):
         if example.commands == f"twinclock lecture {typed}":
             # Another processor rounds otherwise, which may move a crossing by one probe, or 10%.
