@@ -52,7 +52,8 @@ def give(name: str, settings: list[str]) -> int:
 
     if name not in NAMES:
         raise UserError(f"{name} is not a lecture: use one of {', '.join(NAMES)}")
-    lecture, folder = import_module(f"{__package__}.{name}").LECTURE, new_folder(name)
+    lecture = import_module(f"{__package__}.{name}").LECTURE
+    folder = new_folder(name)
     status = lecture.run(folder, settings)
     if not folder.exists():
         return status

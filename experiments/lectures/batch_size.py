@@ -2,6 +2,7 @@
 
 A batch of B samples needs about S_min (1 + B_crit / B) steps to the target (McCandlish et al., arXiv:1812.06162). Each
 batch size has the best of four learning rates, since the best one grows with the batch (Shallue et al., JMLR 2019).
+Some rates are too high for small batches, so these runs miss the target. One worker trains a perceptron on digits.
 """
 
 import math
@@ -52,7 +53,8 @@ def best(rows: Sequence[Row]) -> tuple[dict[int, float], dict[int, float]]:
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return the steps to the target with their fit, the epochs and the time, each over the batch size."""
-    steps, (epochs, times_s) = _means(rows, STEPS), best(rows)
+    steps = _means(rows, STEPS)
+    epochs, times_s = best(rows)
     drawn = [Line([*steps], [*steps.values()], "runs, mean over seeds", BLUE, "", "filled")]
     if (fit := _fit(rows)) and _is_known(fit):
         sizes = np.geomspace(min(*steps, fit.batch), max(*steps, fit.batch), 40)
@@ -76,7 +78,8 @@ def lesson(rows: Sequence[Row]) -> str:
     epochs, times_s = best(rows)
     if not epochs:
         return "No run reached its target: raise budget.steps."
-    few, fast = min(epochs, key=epochs.__getitem__), min(times_s, key=times_s.__getitem__)
+    few = min(epochs, key=epochs.__getitem__)
+    fast = min(times_s, key=times_s.__getitem__)
     words = f"{_critical(_fit(rows))}\nBatches of {few} need the fewest epochs ({epochs[few]:.2g})"
     least = format_time(times_s[fast], rows)
     if few == fast:
@@ -106,7 +109,7 @@ LECTURE = Lecture(
         "algorithm=sgd",
         "problem=digits_mlp",
         f"{SIZE}=2,8,32,128,512",
-        f"{RATE}=0.125,0.25,0.5,1.0",
+        f"{RATE}=0.125,0.35,0.7,1.0",
         "budget.steps=600",
         "budget.until_target=true",
         "budget.observations=4",

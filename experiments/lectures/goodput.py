@@ -43,7 +43,8 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     found = {every_s: frac for every_s, frac in by(rows, EVERY, GOODPUT).items() if every_s}
     drawn = [Line([*found], [*found.values()], "runs, mean over seeds", BLUE, "", marks="filled")]
     if found and (costs := _costs(rows[0])):
-        intervals, best_s = np.geomspace(min(found), max(found), 60), math.sqrt(2 * costs[0] * costs[2])
+        intervals = np.geomspace(min(found), max(found), 60)
+        best_s = math.sqrt(2 * costs[0] * costs[2])
         drawn.append(Line(intervals, [exact_goodput(each, *costs) for each in intervals], "exact (Daly)", GREY))
         drawn.append(Line([best_s, best_s], [0, exact_goodput(best_s, *costs)], "optimum (Young)", GREY, "dot"))
     x = Axis(f"{name_clock(rows)} seconds of work between checkpoints", log=True, ticks=[*found])
@@ -57,7 +58,7 @@ def lesson(rows: Sequence[Row]) -> str:
         return f"No interval has a goodput for all seeds: set {EVERY}."
     best = max(goodputs, key=goodputs.__getitem__)
     unit = f"{name_clock(rows)} s"
-    sentences = [f"With a checkpoint every {best:g} {unit}, the goodput is {goodputs[best]:.0%}."]
+    sentences = [f"A checkpoint every {best:g} {unit} gives the best goodput, {goodputs[best]:.0%}."]
     for every_s in sorted({min(goodputs), max(goodputs)} - {best}):
         how = "more often" if every_s < best else "less often"
         sentences.append(f"Saving {how}, every {every_s:g} {unit}, lowers it to {goodputs[every_s]:.0%}.")

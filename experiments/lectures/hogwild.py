@@ -4,9 +4,9 @@ Hogwild! (Niu et al., NIPS 2011) runs beside the same updates under one lock, an
 all-reduce a dense gradient. All are compared with Hogwild on one worker, which is sequential SGD. The statistical
 efficiency is the number of samples that sequential SGD needs to the target, divided by the number that a run needs.
 
-An update of word2vec computes much, on 7 of 10,000 vectors. An update of the logistic regression computes little, on 20
-weights, and a few features are in most rows, as in text. Both train on generated data. An update collides if another
-worker has changed one of its weights since it read them.
+An update of word2vec computes much, on 7 of about 10,000 vectors. An update of the logistic regression computes little,
+on 20 weights, and a few features are in most rows, as in text. Both train on generated data. An update collides if
+another worker has changed one of its weights since it read them.
 
 The learning rates and the global batches are tuned: twice or half of one reaches the target at most 10% sooner.
 Minibatch SGD keeps its global batch for all numbers of workers. It runs in PyTorch, and Hogwild in a compiled loop, so

@@ -3,6 +3,9 @@
 DDP copies everything to every worker, ZeRO-1 divides the optimiser's state, and FSDP also parameters and gradients
 (Rajbhandari et al., SC 2020). A step of Llama 3 8B with AdamW is predicted for eight H200s, since DDP does not fit into
 an H100. Real hardware trains a small transformer instead.
+
+The payload is what the workers pass to collectives, so it counts a shard once, however many workers receive it. The
+bytes on the wire differ. A worker that keeps a shard also updates only that shard, which saves time.
 """
 
 from collections.abc import Sequence
@@ -32,6 +35,12 @@ def kept(rows: Sequence[Row]) -> dict[str, dict[str, float]]:
     }
 
 
+def _measure_steps_s(rows: Sequence[Row]) -> dict[str, float]:
+    """Return the seconds of a step by algorithm. A prediction leaves out its first steps, as the ranking does."""
+    steps_s = {algorithm: 1 / rate for algorithm, rate in by(rows, "algorithm", UPDATES).items()}
+    return steps_s | by(rows, "algorithm", "predicted/step_s")
+
+
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return what a worker keeps in memory, what all workers send for a step, and the time of a step."""
     mebibytes = kept(rows)
@@ -45,10 +54,10 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     sent = by(rows, "algorithm", SENT)
     sent_name, sent_size = unit([*sent.values()], BYTES)
     sent_bars = {algorithm: [amount / sent_size] for algorithm, amount in sent.items()}
-    steps_ms = {algorithm: [1e3 / rate] for algorithm, rate in by(rows, "algorithm", UPDATES).items()}
+    steps_ms = {algorithm: [1e3 * step_s] for algorithm, step_s in _measure_steps_s(rows).items()}
     return side_by_side(
         stacked(memory, Axis(name), title, (BLUE, SKY, GREEN, ORANGE), totals),
-        bars(sent_bars, Axis(sent_name), "Bytes that all workers send in a step", (GREY,)),
+        bars(sent_bars, Axis(sent_name), "Payload of all workers in a step", (GREY,)),
         bars(steps_ms, Axis(f"{name_clock(rows)} ms"), "Time of a step", (GREY,)),
     )
 
@@ -59,20 +68,20 @@ def lesson(rows: Sequence[Row]) -> str:
     if len(memory) < 2:
         return "Compare several values of algorithm among ddp, zero1, fsdp and others that shard a model."
     sent = by(rows, "algorithm", SENT)
-    updates_per_s = by(rows, "algorithm", UPDATES)
+    steps_s = _measure_steps_s(rows)
     sentences = []
     for algorithm, amount in memory.items():
         sentences.append(
-            f"With {algorithm}, a worker keeps {format_quantity(amount, BYTES)}. A step sends "
+            f"With {algorithm}, a worker keeps {format_quantity(amount, BYTES)}. A step has a payload of "
             f"{format_quantity(sent.get(algorithm, 0), BYTES)}, and takes "
-            f"{format_time(1 / updates_per_s[algorithm], rows)}."
+            f"{format_time(steps_s[algorithm], rows)}."
         )
     least = min(memory, key=memory.__getitem__)
     most = max(memory, key=memory.__getitem__)
     if least != most and sent.get(most) and sent.get(least):
         sentences.append(
             f"So {least} keeps {memory[least] / memory[most]:.0%} of the memory of {most}, and sends "
-            f"{format_factor(sent[least] / sent[most])} as many bytes."
+            f"{format_factor(sent[least] / sent[most])} as much payload."
         )
     return "\n".join(sentences)
 

@@ -2,7 +2,8 @@
 
 An asynchronous server applies each gradient as it arrives (Dean et al., NIPS 2012). With P workers, it has made about
 P - 1 other updates since the weights for that gradient were read. Old gradients overshoot, so the best learning rate
-falls as P grows. Each number of workers has the best of four learning rates.
+falls as P grows. Each number of workers has the best of four learning rates. The runs with rates that are too high
+miss the target, and are not drawn.
 """
 
 from collections.abc import Sequence
@@ -76,7 +77,8 @@ def lesson(rows: Sequence[Row]) -> str:
     found = best(rows)
     if len(found) < 2:
         return "Fewer than two numbers of workers reached the target: see hardware.num_workers and budget.epochs."
-    few, many = min(found), max(found)
+    few = min(found)
+    many = max(found)
     fresh, stale = found[few], found[many]
     return (
         f"A gradient is {stale.staleness:.0f} updates old with {many} workers, and {fresh.staleness:.0f} with {few}.\n"

@@ -31,7 +31,8 @@ def lesson(rows: Sequence[Row]) -> str:
     found = steps_s(rows)
     if len(found) < 2:
         return f"Compare several values of {FORMAT}."
-    fast, slow = min(found, key=found.__getitem__), max(found, key=found.__getitem__)
+    fast = min(found, key=found.__getitem__)
+    slow = max(found, key=found.__getitem__)
     if found[slow] < 1.01 * found[fast]:
         return "A step takes as long with matmuls in any of these formats: they are too small to matter."
     sentences = [f"With matmuls in {slow}, a step takes {format_time(found[slow], rows)}."]

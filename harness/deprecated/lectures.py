@@ -1,10 +1,9 @@
-"""The word for a lecture's clock, from the time when only virtual seconds were labelled."""
+"""The word for a lecture's clock, which is empty for real time."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from typing import Any
 
-from experiments.lectures.lecture import Row, is_simulated
 
-
-def clock(rows: Sequence[Row]) -> str:
+def clock(rows: Sequence[Mapping[str, Any]]) -> str:
     """Return "virtual " for simulated runs, to precede a unit of time."""
-    return "virtual " if is_simulated(rows) else ""
+    return "virtual " if rows[0]["time/clock"] == "virtual" else ""

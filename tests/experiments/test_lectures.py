@@ -142,8 +142,8 @@ def test_sharding_states_memory_bytes_and_time():
     copied = {"algorithm": "ddp", "mem/parameter_bytes_max": 4e9, "comm/bytes_per_update": 2e9}
     sharded = {"algorithm": "fsdp", "mem/parameter_bytes_max": 1e9, "comm/bytes_per_update": 3e9}
     words = said("sharding", copied, sharded)
-    assert "With ddp, a worker keeps 4 GB. A step sends 2 GB, and takes 100 real ms." in words
-    assert "fsdp keeps 25% of the memory of ddp, and sends 1.5 times as many bytes" in words
+    assert "With ddp, a worker keeps 4 GB. A step has a payload of 2 GB, and takes 100 real ms." in words
+    assert "fsdp keeps 25% of the memory of ddp, and sends 1.5 times as much payload" in words
 
 
 def test_sharding_calls_only_the_large_model_by_its_name():
