@@ -56,7 +56,7 @@ def _draw_speedups(rows: Sequence[Row]) -> go.Figure:
     if law is not None and law.contention >= LEAST_SERIAL:
         ends = [counts[0], BEYOND * counts[-1]]
         ticks = [*counts, ends[1]]
-        curve = np.geomspace(*ends, 60)
+        curve = np.geomspace(ends[0], ends[1], 60)
         name = f"Amdahl's law, {law.contention:.1%} serial"
         drawn.append(Line(curve, [law.speedup(count) for count in curve], name, ORANGE))
         limit = law.rate / law.contention
