@@ -15,7 +15,8 @@ from pages import ROOT
 from experiments.lectures import amdahl, bubbles, hogwild, sharding
 from experiments.lectures.__main__ import NAMES, listed, main, title
 from experiments.lectures.amdahl import LECTURE
-from experiments.lectures.lecture import REAL_TIMES, by
+from experiments.lectures.lecture import REAL_TIMES, Lecture, by
+from experiments.lectures.lecture import rows as read_rows
 from experiments.manual.examples import examples
 from harness.compare.plots.timelines import FILE
 from harness.errors import UserError
@@ -362,6 +363,10 @@ def test_a_lecture_ends_with_its_sentence_and_its_picture(typed, capfd, tmp_path
     assert re.search(r"\n.+\.\npicture: \S+picture\.html", printed)
     (page,) = tmp_path.rglob("picture.html")
     assert "Plotly.newPlot" in page.read_text() and f"twinclock lecture {typed.split()[0]}" in page.read_text()
+    if typed == SHORT:  # a user's lecture without a picture or a lesson gets those of the report
+        plain = Lecture(LECTURE.machine, LECTURE.sweep)
+        rows = read_rows(page.parent)
+        assert plain.draw(rows).data and "4 workers" in plain.words(rows)
     for example in examples((ROOT / "README.md").read_text()):
         if example.commands == f"twinclock lecture {typed}":
             # Another processor rounds otherwise, which may move a crossing by one probe, or 10%.
