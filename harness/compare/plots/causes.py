@@ -17,9 +17,10 @@ from harness.compare.plots.selection import Selection
 from harness.compare.plots.style import BYTES, Axis, seconds, unit
 from harness.compare.ranking.rows import Table
 
-MOST = 16  # the most bars or distributions of a figure; more are unreadable
+MOST = 16  # the most bars of a figure; more are unreadable
 POINTS = 250  # the most points of a distribution's curve
 STALENESS = "async/staleness_hist"
+SHOWN = 16  # the most distributions of a figure
 DOING = dict(
     zip(SHARES, ("computing", "communicating", "waiting for others", "other", "waiting for data"), strict=True)
 )
@@ -109,7 +110,7 @@ def update_times(table: Table) -> go.Figure | None:
         if times_s:
             medians_s.append(times_s[len(times_s) // 2])
     chosen.keep(lambda look: len(times_by_look[id(look)]) > 1, "fewer than two times were recorded")
-    chosen.limit(MOST, "lines")
+    chosen.limit(SHOWN, "lines")
     if not chosen.kept:
         return None
     name, size = unit(medians_s)
@@ -154,7 +155,7 @@ def _read_update_times(cell: Cell) -> list[float]:
 
 def _select_stale_cells(table: Table) -> Selection:
     chosen = Selection(table).keep(lambda look: any(look.cell.values(STALENESS)), "no staleness was recorded")
-    return chosen.keep(lambda look: look.cell.num_workers > 1, "one worker has no staleness").limit(MOST, "lines")
+    return chosen.keep(lambda look: look.cell.num_workers > 1, "one worker has no staleness").limit(SHOWN, "lines")
 
 
 def _read_staleness(cell: Cell) -> tuple[np.ndarray, np.ndarray]:

@@ -54,7 +54,7 @@ pre { white-space: pre-wrap; overflow-wrap: anywhere; font-size: 13px }
 dd { margin: 0; white-space: pre-line } dd, li, h2, figcaption { overflow-wrap: anywhere }
 summary { cursor: pointer } body > details { margin: 12px 0 }
 @media (max-width: 600px) { dl { display: block } }
-.figures { display: grid; grid-template-columns: repeat(auto-fill, minmax(min(100%, 390px), 1fr)); gap: 8px 32px }
+.figures { display: grid; grid-template-columns: repeat(auto-fill, minmax(min(100%, 440px), 1fr)); gap: 8px 32px }
 figure { margin: 0; min-width: 0; break-inside: avoid } figure.wide { grid-column: 1 / -1 }
 figcaption, .legend { color: #555; font-size: 13px }
 @media print {
