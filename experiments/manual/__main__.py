@@ -40,8 +40,12 @@ HEADINGS = {  # by the name of a picture: how the heading of its figure begins i
     "time_shares": "Where the time goes",
     "client_drift": "Loss over epochs",
 }
-OVER_WORKERS = ("both_clocks", "scaling")  # these pictures have two panels: the speedup and the throughput
-PICTURES = (*OVER_WORKERS, *HEADINGS)  # the manual's other pictures come from experiments, or are drawings
+BESIDE_SPEEDUP = {  # by the name of a picture with two panels: the figure that stands beside the speedup
+    "both_clocks": "statistical_efficiency_over_workers",
+    "scaling": "throughput_over_workers",
+}
+FIRST_PICTURE = "docs/pictures/both_clocks.svg"  # The README shows it far above its sweep.
+PICTURES = (*BESIDE_SPEEDUP, *HEADINGS)  # the manual's other pictures come from experiments, or are drawings
 
 
 def output_of(example: Example, folder: Path) -> str:
@@ -73,9 +77,9 @@ def figure_of(report: Path, heading: str) -> go.Figure:
 
 def draw_picture(name: str, report: Path) -> go.Figure:
     """Return the figure of a report for a picture of the manual."""
-    if name in OVER_WORKERS:
+    if name in BESIDE_SPEEDUP:
         figures = twinclock.compare(report.parent).figures
-        return in_two_columns(figures["speedup_over_workers"], figures["throughput_over_workers"])
+        return in_two_columns(figures["speedup_over_workers"], figures[BESIDE_SPEEDUP[name]])
     return figure_of(report, HEADINGS[name])
 
 
@@ -107,7 +111,10 @@ def refresh(page: Path, kinds: list[str]) -> None:
             page.write_text(text, encoding="utf-8")
             if example.is_lecture:
                 copy_lecture_picture(folder, [page.parent / name for name in example.pictures])
-            for picture in (page.parent / each for each in example.pictures if Path(each).stem in PICTURES):
+            pictures = [page.parent / name for name in example.pictures if Path(name).stem in PICTURES]
+            if page.name == "README.md" and "sim_here" in example.commands:
+                pictures.append(ROOT / FIRST_PICTURE)
+            for picture in pictures:
                 report = max(folder.rglob("report.html"), key=lambda path: path.stat().st_mtime)
                 save(draw_picture(picture.stem, report), picture)
 

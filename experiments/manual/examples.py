@@ -8,10 +8,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 EXAMPLE = re.compile(
-    r"^```sh\n((?:twinclock|python run.py) [^`]*)\n```\n```text\n([^`]*)```\n((?:!\[.*\)\n|\n)*)", re.M
+    r"^```sh\n((?:twinclock|python run.py|make run) [^`]*)\n```\n```text\n([^`]*)```\n((?:!\[.*\)\n|\n)*)", re.M
 )
 FILE = re.compile(r"^`(my_study/\S+)`\n```\w+\n(.*?)```", re.M | re.S)
 LABEL = re.compile(r"  (\S+(?: \S+)*?)  ")  # of a line of a summary
+MAKEFILE = Path(__file__).parents[2] / "Makefile"
+CUT = ", ..."  # A page ends a line of speedup with this in place of the baseline's long name.
 
 
 class Example(NamedTuple):
@@ -43,6 +45,11 @@ class Example(NamedTuple):
     def arguments(self, folder: Path) -> Iterator[list[str]]:
         """Yield the arguments that a shell in this folder would pass to `twinclock`, for each command in turn."""
         for line in self.commands.replace("\\\n", "").splitlines():
+            if line.startswith("make test"):
+                continue
+            if line.startswith("make run"):
+                (settings,) = re.findall(r"^ARGS \?= (.+)", MAKEFILE.read_text(encoding="utf-8"), re.M)
+                line = f"twinclock run {settings}"
             words = shlex.split(line.replace("python run.py", "twinclock run"), comments=True)[1:]
             yield [each for word in words for each in sorted(glob.glob(word, root_dir=folder)) or [word]]
 
@@ -55,6 +62,8 @@ class Example(NamedTuple):
         Raises:
             ValueError: if the output lacks a paragraph of the page.
         """
+        if CUT in self.shown:
+            output = re.sub(r", against .*", CUT, output)
         return "\n\n".join(_paragraph(each.splitlines(), output) for each in self.shown.split("\n\n")) + "\n"
 
 

@@ -26,7 +26,7 @@ def assert_as_shown(printed, example):
 
     The noisy loss of mnist1d may then cross it as far away as with another seed, so only the throughput counts there.
     """
-    if is_grid(example):
+    if is_grid(example) or "problem=mine" in example.commands:
         assert re.search(r"^1 local_sgd", printed, re.M), printed
     elif STUDY in example.commands or example.shown.startswith("ranking of mnist1d"):
         found, shown = (sorted(numbers(THROUGHPUT, each)) for each in (printed, example.shown))
@@ -111,6 +111,11 @@ def test_an_excerpt_has_the_labels_and_as_many_rows_as_the_page():
     assert example.excerpt(output) == "name\n  target   new\n\n# head\n1 new\n"
     with pytest.raises(ValueError, match="begins with name"):
         example.excerpt("name: 10 samples\n")
+
+
+def test_an_excerpt_leaves_out_the_baselines_name_if_the_page_does():
+    example = Example("twinclock run", "name\n  speedup  1x, ...\n", [])
+    assert example.excerpt("name\n  speedup  2x, against sgd (real)\n") == "name\n  speedup  2x, ...\n"
 
 
 def test_the_results_for_choosing_an_algorithm_are_those_of_their_experiments():
