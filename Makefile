@@ -2,7 +2,7 @@
 PYTHON ?= python3
 # The Pythons for which the packages of constraints.txt have wheels.
 PYTHONS := 3.11 3.12 3.13 3.14
-ARGS ?= algorithm=hogwild hardware=numa2 problem=word2vec
+ARGS ?= experiment=mnist1d algorithm=hogwild hardware=numa2
 # The build of torch in a new .venv: auto for the one that fits the NVIDIA driver and the GPUs, cpu, cuda, or cu126 etc.
 TORCH = auto
 # The second torch of `make test-slow`.

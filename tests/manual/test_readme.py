@@ -8,17 +8,21 @@ import pytest
 from commands import command
 from pages import arguments, page, shown, write_study
 
+from experiments.manual.examples import examples
+
 README = page("README.md")
 SELDOM = "budget.observations=4"  # to evaluate a model takes longer than to train it
 LITTLE = [SELDOM, "budget.epochs=0.2", "tracking=files", "baseline=none"]  # other tests have a baseline
 
 
 def test_make_run_prints_a_speedup(tmp_path):
-    (arguments_of_make,) = re.findall(r"^ARGS \?= (.+)", page("Makefile"), re.M)
+    example = examples(README)[0]
+    assert example.commands.startswith("make run")
+    ((_, *settings),) = example.arguments(tmp_path)
     brief = ["hardware.num_workers=2", "budget.epochs=0.1", "target.loss=null", "budget.until_target=false", SELDOM]
-    outcome = command(*arguments_of_make.split(), *brief, runs_dir=tmp_path)
+    outcome = command(*settings, *brief, runs_dir=tmp_path)
     assert outcome.returncode == 0, outcome.stderr
-    assert re.search(r"^real-hogwild.*\n  speedup ", outcome.stdout, re.M), outcome.stdout
+    assert example.excerpt(outcome.stdout).splitlines()[1].startswith("  speedup"), outcome.stdout
 
 
 NOT_HERE = (  # these need files, a certain processor or many minutes
