@@ -24,6 +24,7 @@ from harness.compare.ranking.rows import Table
 from harness.compare.reports import report
 from harness.compare.reports.export import Captioned, write_drawn
 from harness.compare.text.answer import headlines
+from harness.compare.text.sentences import join_words
 
 READING = {  # what each figure always shows; `_describe_lines` explains the rest
     "speedup_over_workers": "The speedup is the tuned baseline's time to the target divided by that of the runs with "
@@ -51,7 +52,8 @@ def page(answers: Sequence[Answered]) -> str:
         for contest, scalings in own:
             body += _details(contest, scalings, f", {contest.setup.hardware.kind}" if len(own) > 1 else "")
         body += report.fold_figures(_own_figures(own), drawn)
-    return report.page("Tuning", body, drawn)
+    problems = dict.fromkeys(contest.setup.choices["problem"] for contest, _ in answers)
+    return report.page(f"Tuning on {join_words(list(problems))}", body, drawn)
 
 
 def write_figures(answers: Sequence[Answered], folder: Path) -> None:

@@ -8,8 +8,7 @@ but only follow the factors:
 - the budget;
 - a number of hosts that grows with the workers.
 
-Such a setting becomes a factor after all if nothing else tells two cells apart. A computed value is then known by
-its rule, such as `${per_worker:64}` or "default", so that one line of a figure joins all values that the rule gives.
+Such a setting becomes a factor after all if nothing else tells two cells apart.
 """
 
 from __future__ import annotations
@@ -19,10 +18,10 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from harness.compare.grouping.cells import Cell
-from harness.compare.reading.frames import CLOCK, RUN, SEED, group_rows, make_frame, tabulate_settings
+from harness.compare.reading.frames import CLOCK, RUN, SEED, group_rows, tabulate_settings
 from harness.compare.reading.labels import drop_unit, format_value, labelled, shorten_setting, split_settings
 from harness.compare.reading.roles import get_default_role
-from harness.compare.reading.run import CHANGES, METHOD, REPETITION, Run
+from harness.compare.reading.run import CHANGES, METHOD, REPETITION
 from harness.compare.reading.settings import COLUMNS, HOSTS, UNSET, VERSIONS, WORKERS, list_swept_settings
 
 if TYPE_CHECKING:
@@ -50,16 +49,9 @@ class Design:
 
     @cached_property
     def frame(self) -> pd.DataFrame:
-        """A row of settings for each cell, in which a rule that gives one algorithm several values stands for them."""
-        frame = self._recorded
-        runs = [cell.first_run for cell in self._cells]
-        computed = {setting for run in runs for setting in run.rules}
-        for setting in frame.columns:
-            if setting in computed and setting != WORKERS:
-                named = frame.assign(**{setting: _name_rules(setting, runs, frame[setting].tolist())})
-                if not named.duplicated().any():  # two releases, for example, may have different defaults
-                    frame = named
-        return frame
+        """The table of runs with one row for each cell, without results and repetitions."""
+        frame = tabulate_settings([cell.first_run for cell in self._cells]).drop(columns=[RUN, SEED])
+        return frame[[name for name in frame.columns if self._get_role(name) != REPETITION]]
 
     @cached_property
     def factors(self) -> list[str]:
@@ -87,10 +79,6 @@ class Design:
         """Return a cell's value of a column of `frame`; None if the cell lacks the setting."""
         return self._columns[setting][self._places[id(cell)]]
 
-    def get_recorded_value(self, cell: Cell, setting: str) -> Any:
-        """Return the value with which a cell ran, also where `frame` has the rule that gave it."""
-        return self._recorded[setting].iloc[self._places[id(cell)]]
-
     def get_values(self, cell: Cell, settings: Iterable[str]) -> dict[str, Any]:
         """Return a cell's values of some columns of `frame`."""
         return {setting: self.get_value(cell, setting) for setting in settings}
@@ -101,8 +89,12 @@ class Design:
 
     def is_swept(self, setting: str) -> bool:
         """Return whether a sweep has given a setting several values among these cells."""
-        is_typed = any(setting in names for names in self._swept_by_sweep.values())
-        return is_typed and setting not in COLUMNS and len(set(self._columns[setting]) - {None}) > 1
+        is_listed = self.is_listed_in_sweep(setting)
+        return is_listed and setting not in COLUMNS and len(set(self._columns[setting]) - {None}) > 1
+
+    def is_listed_in_sweep(self, setting: str) -> bool:
+        """Return whether the command of a sweep has listed values of a setting."""
+        return any(setting in names for names in self._swept_by_sweep.values())
 
     def is_numeric(self, factor: str) -> bool:
         """Return whether several values of a factor are numbers, so that it can be the axis of a figure."""
@@ -194,12 +186,6 @@ class Design:
         return drop_unit(factor if len(namesakes) > 1 else shorten_setting(factor))
 
     @cached_property
-    def _recorded(self) -> pd.DataFrame:
-        """The table of runs with one row for each cell, without results and repetitions."""
-        frame = tabulate_settings([cell.first_run for cell in self._cells]).drop(columns=[RUN, SEED])
-        return frame[[name for name in frame.columns if self._get_role(name) != REPETITION]]
-
-    @cached_property
     def _columns(self) -> dict[str, list]:
         return {name: column.tolist() for name, column in self.frame.items()}
 
@@ -282,18 +268,6 @@ class Design:
                 if len({column[place] for place in places}) > 1:
                     return setting
         return ""
-
-
-def _name_rules(setting: str, runs: Sequence[Run], values: Sequence[Any]) -> pd.Series:
-    """Return the runs' values of a setting, or the rule of each where that gives an algorithm several values."""
-    keys = [(run.option, run.rules.get(setting)) for run in runs]
-    values_by_key: dict[tuple, set] = {}
-    for key, value in zip(keys, values, strict=True):
-        values_by_key.setdefault(key, set()).add(value)
-    named = []
-    for (option, rule), value in zip(keys, values, strict=True):
-        named.append(rule if rule and len(values_by_key[option, rule]) > 1 else value)
-    return make_frame({setting: named}, dtype=object)[setting]
 
 
 def count_workers(num_workers: int) -> str:

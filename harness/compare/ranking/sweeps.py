@@ -167,8 +167,9 @@ class Sweep:
 
 
 def find_sweeps(table: Table) -> list[Sweep]:
-    """Return a table along each number that it varies, the one with the most values first, and then along the workers.
+    """Return a table along each number that it varies, and then along the workers.
 
+    Settings that the user has swept come before those that may only follow from them. Then more values come first.
     A setting of the problem or of the target gives each value a table. The first of these tables stands for all.
     """
     sweeps = [Sweep(factor, table.rows, table.design) for factor in _list_numeric_factors(table)]
@@ -178,6 +179,7 @@ def find_sweeps(table: Table) -> list[Sweep]:
                 sweeps.append(Sweep(factor, table.family.rows, table.family.design))
     varied = [sweep for sweep in sweeps if sweep.is_varied]
     varied.sort(key=lambda sweep: (-len(sweep.values), sweep.setting != WORKERS))
+    varied.sort(key=lambda sweep: not sweep.design.is_listed_in_sweep(sweep.setting))
     if all(sweep.setting != WORKERS for sweep in varied):
         varied.append(Sweep(WORKERS, table.rows, table.design))
     return varied

@@ -1,7 +1,6 @@
 """One run, as a comparison sees it: its settings, its labels, its summary and its evaluations."""
 
 import math
-import re
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -20,7 +19,6 @@ from harness.terminal.caveats import is_disturbed
 
 ROLES = METHOD, CONDITION, REPETITION = "method", "condition", "repetition"  # `roles.py` explains them
 CHANGES = "changes"  # the setting that tells what was changed when a run was resumed
-_INTERPOLATED = re.compile(r"""^- ['+]*([\w.]+)=['"]*(.*\$\{.*?)['"]*$""", re.MULTILINE)  # a line of overrides.yaml
 
 
 @dataclass(frozen=True)
@@ -88,15 +86,6 @@ class Run:
         values |= list_settings({**self.manifest, "suited": hidden})
         values[CHANGES] = "; ".join(sorted(self.manifest.get("changes", ())))
         return values
-
-    @cached_property
-    def rules(self) -> dict[str, str]:
-        """The rule of each setting whose value was computed: the interpolation that the user typed, or "default"."""
-        rules = {name: "default" for name in self.manifest.get("suited", ()) if name.startswith("algorithm.")}
-        with suppress(OSError, UnicodeError):
-            overrides = (self.directory / ".hydra" / "overrides.yaml").read_text(encoding="utf-8")
-            rules.update(_INTERPOLATED.findall(overrides.replace("\\", "")))  # a sweep escapes the braces
-        return rules
 
     @cached_property
     def problem_variant(self) -> dict[str, Any]:

@@ -152,7 +152,7 @@ def _list_factors(table: Table, row: Row) -> Record:
             continue
         for factor in design.factors:
             for line in row.lines:
-                value = design.get_recorded_value(line.cell, factor)
+                value = design.get_value(line.cell, factor)
                 if value is not None and factor not in (*ALWAYS_SHOWN, "target"):
                     values[factor] = value
     return values

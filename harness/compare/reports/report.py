@@ -144,7 +144,11 @@ def _name_study(ranked: Sequence[Table]) -> str:
     if len({cell.option for cell in cells}) == 1:
         subject = f"{cells[0].option} on {subject}"
     design = ranked[0].overall_design or ranked[0].design
-    varied = [design.name_factor(factor) for factor in design.factors if factor not in ("problem", "hardware")]
+    varied = []
+    for factor in design.factors:
+        if factor not in ("problem", "hardware"):
+            varied.append("target" if factor.startswith("target") else design.name_factor(factor))
+    varied = list(dict.fromkeys(varied))
     if len(varied) > NAMED_FACTORS:
         varied[NAMED_FACTORS - 1 :] = [counted(len(varied) - NAMED_FACTORS + 1, "other setting")]
     if len({cell.machine for cell in cells}) > 1:
@@ -229,12 +233,14 @@ def _section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures: lis
 
 
 def _choose_open_figures(table: Table, plots: Sequence[Plot]) -> list[str]:
-    """Return the names of the figures that are not folded away. Without a speedup, the throughput takes its place."""
+    """Return the names of the figures that are not folded away. They include the metrics of `--metric`."""
     panels = {plot.quantity: plot.name for plot in plots if plot.is_panel and plot.setting}
     wanted = [panels.get("speedup") or panels.get("throughput"), panels.get("statistical_efficiency")]
     wanted += ["loss_over_epochs", "loss_over_time"]
     if list_true_twins(table):
         wanted.append("predicted_and_measured")
+    for key in table.metrics:
+        wanted += [plot.name for plot in plots if plot.key == key][:1]
     names = {plot.name for plot in plots}
     return [name for name in wanted if name in names]
 

@@ -82,8 +82,16 @@ def repeat_with_twin(real_runs: Sequence[Run], twin: str) -> str:
         is_simulated = group == "hardware" and not (names and names[0] in first.config["hardware"])
         if not is_simulated and _parse_key(argument) not in OF_ONE_SWEEP:
             arguments.append(saved.move_paths(argument))
-    arguments.append(hardware)
-    return choose_wording(_format_command(arguments, saved.places.found(saved.places.working)), "sweep", [hardware])
+    changes = [hardware, *_list_twin_placement(real_runs)]
+    folder = saved.places.found(saved.places.working)
+    return choose_wording(_format_command([*arguments, *changes], folder), "sweep", changes)
+
+
+def _list_twin_placement(real_runs: Sequence[Run]) -> list[str]:
+    """Return the overrides that give a twin the sockets and policies on which all these real runs agree."""
+    commands = [shlex.split(run.summary.get("run/twin_command", "")) for run in real_runs]
+    overrides = [word for word in commands[0] if word.startswith("hardware.memory.")]
+    return [override for override in overrides if all(override in command for command in commands)]
 
 
 def _format_command(arguments: Sequence[str], folder: Path) -> str:

@@ -210,11 +210,8 @@ def test_a_worker_that_waits_for_a_stuck_workers_lock_still_ends():
 
 @pytest.mark.usefixtures("stuck")
 def test_an_interrupt_ends_the_run_although_a_worker_is_stuck():
-    heard = []
-
     def interrupt(samples):
-        heard.append(samples)
-        if len(heard) > 1:  # the first time is before they begin
+        if WildStuck.looping.is_set():  # before that, the worker could still stop
             os.kill(os.getpid(), signal.SIGINT)
 
     failure = machine(2).execute(program(WildStuck), interrupt).failure

@@ -118,3 +118,9 @@ def test_the_title_names_the_study_and_four_figures_are_open_beside_that_of_the_
 def test_the_html_report_stays_below_its_size_limit(tmp_path, seeds, rows, megabytes):
     study = write_study(tmp_path / "runs", ("all_reduce",), workers=(1, 2, 4, 8, 16), seeds=range(seeds), rows=rows)
     assert report(study, tmp_path / "report.html").stat().st_size < megabytes * 1e6
+
+
+def test_a_metric_that_the_user_asks_for_has_one_open_figure(tmp_path):
+    study = write_study(tmp_path / "runs", ("all_reduce", "hogwild"), workers=(2, 4), seeds=(0,), rows=3)
+    text = html(*read_runs([study]), metrics=["train/loss"])
+    assert list_open_headings(text)[5:] == ["train/loss over epochs"]

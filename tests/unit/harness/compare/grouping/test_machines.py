@@ -65,14 +65,15 @@ def test_a_sweep_beside_another_machine_ends_with_its_command_for_the_true_twin(
     tmp_path, capsys, monkeypatch, simulated_workers
 ):
     monkeypatch.chdir(tmp_path)
-    write_trained(tmp_path / "real", "a", curve(2), kind="real", workers=2)
+    twin = {"run__twin_command": "twinclock run hardware=sim_here hardware.num_workers=2 hardware.memory.sockets=2"}
+    write_trained(tmp_path / "real", "a", curve(2), kind="real", workers=2, **twin)
     write_trained(tmp_path / "simulated", "a", curve(2), config=DATA_SHEET, workers=simulated_workers)
     typed = ["-m", "hardware=numa2,sim_numa2", "hardware.network.latency_s=1", "seed=0", "hydra.sweep.dir=here"]
     (tmp_path / "sweep.json").write_text(json.dumps({"arguments": typed}))
     show_briefly(*read_runs([tmp_path]), Console())
     (line,) = [line for line in capsys.readouterr().out.splitlines() if line.startswith("another machine: ")]
     assert "sim_numa2 is a model of another machine" in line
-    assert line.endswith("twinclock run -m seed=0 hardware=numa2,sim_here")
+    assert line.endswith("twinclock run -m seed=0 hardware=numa2,sim_here hardware.memory.sockets=2")
 
 
 def test_beside_another_machine_only_the_true_twin_counts_in_the_error(tmp_path):

@@ -89,29 +89,24 @@ def test_over_workers_the_ideal_line_and_amdahls_law_are_drawn_and_the_law_is_qu
     )
 
 
-@pytest.mark.parametrize("is_one_sweep", [True, False])
-def test_an_interpolated_setting_is_no_axis_and_a_line_joins_its_values(study, is_one_sweep):
-    for total in (64, 128):
-        for workers in (2, 4, 8):
-            folder = study.add("ddp", total / 64 / workers, workers=workers, typed={"batch_size": total // workers})
-            (folder / ".hydra").mkdir()
-            batch = rf"$\{{per_worker\:{total}\}}" if is_one_sweep else f"${{per_worker:{total}}}"
-            (folder / ".hydra/overrides.yaml").write_text(f"- algorithm.batch_size={batch}\n")
-            if not is_one_sweep:
-                Record(folder).amend({"group": None, "varied": {}})
-    title, lines = study.draw_first()
-    assert title == "Speedup over workers"
-    assert lines["ddp(batch_size=${per_worker:64})"] == pytest.approx({2: 2, 4: 4, 8: 8}, rel=1e-3)
-    assert set(study.compare().to_dataframe()["algorithm.batch_size"]) == {8, 16, 32, 64}
-
-
-def test_a_default_that_grows_with_the_workers_is_no_axis_beside_a_typed_value(study):
+@pytest.mark.parametrize(("setting", "total"), [("batch_size", 64), ("learning_rate", 0.8)])
+def test_the_axis_is_the_swept_workers_although_a_setting_that_follows_them_has_more_values(study, setting, total):
     for workers in (2, 4, 8):
-        folder = study.add("ddp", 1 / workers, workers=workers, follows={"learning_rate": 0.1 * workers})
-        Record(folder).amend({"suited": ["algorithm.learning_rate"]})
-    Record(study.add("ddp", 1, workers=2, typed={"learning_rate": 0.01})).amend({"group": None, "varied": {}})
-    title, lines = study.draw_first()
-    assert title == "Speedup over workers" and list(lines["ddp(learning_rate=default)"]) == [2, 4, 8]
+        study.add("ddp", 1 / workers, workers=workers, follows={setting: total / workers})
+        study.add("ddp", 2 / workers, workers=workers, follows={setting: total})
+    title, _ = study.draw_first()
+    assert title == "Speedup over workers"
+    assert f"speedup_over_algorithm_{setting}" in study.compare().figures
+
+
+def test_the_axis_is_the_workers_if_a_setting_of_the_problem_follows_them(tmp_path):
+    baseline = write_baseline(tmp_path, "sgd", curve(2, rows=20))
+    for workers in (2, 4, 8):
+        config = {"problem": {"minibatch_size": 64 // workers}}
+        rows = curve(2, epoch_s=1 / workers, rows=20)
+        folder = write_trained(tmp_path / str(workers), "ddp", rows, baseline, config=config, workers=workers)
+        Record(folder).amend({"group": "sweep", "varied": {"hardware.num_workers": workers}})
+    assert "<h3>Speedup over workers</h3>" in twinclock.compare(tmp_path).to_html().partition("more figures")[0]
 
 
 def test_seven_algorithms_on_two_clocks_fit_into_every_figure_of_curves(tmp_path):
