@@ -31,7 +31,7 @@ def _describe_method(name: str, settings: list[str]) -> list[str]:
     """Return the paragraphs below a lecture's picture: its background, and the command that made it."""
     command = f"This command made the runs: twinclock lecture {shlex.join([name, *settings])}"
     if settings:
-        command += "\nThe text above describes the lecture without these settings."
+        command += "\nThe lesson and the picture have these settings, but this method describes the default ones."
     return [*_read_paragraphs(name)[1:], command]
 
 

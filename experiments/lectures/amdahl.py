@@ -58,8 +58,10 @@ def _draw_speedups(rows: Sequence[Row]) -> go.Figure:
         ticks = [*counts, ends[1]]
         curve = np.geomspace(ends[0], ends[1], 60)
         name = f"Amdahl's law, {law.contention:.1%} serial"
-        drawn.append(Line(curve, [law.speedup(count) for count in curve], name, ORANGE))
-        limit = law.rate / law.contention
+        # The speedups refer to the law's one worker, since the fewest that ran may be more.
+        measured = {workers: speedup / law.rate for workers, speedup in measured.items()}
+        drawn.append(Line(curve, [law.speedup(count) / law.rate for count in curve], name, ORANGE))
+        limit = 1 / law.contention
         drawn.append(Line(ends, [limit, limit], f"limit: {written(limit)}x", RED, "dash", width=1, is_guide=True))
     drawn.append(Line(counts, [*measured.values()], "runs", BLUE, "", "filled"))
     x = Axis("workers that divide a batch", log=True, ticks=ticks)

@@ -9,6 +9,7 @@ Eight workers train a small perceptron for one epoch, which shows their speed, b
 
 from collections.abc import Sequence
 from itertools import cycle
+from typing import Any
 
 import plotly.graph_objects as go
 
@@ -31,7 +32,13 @@ def _list_latencies(rows: Sequence[Row]) -> list[float]:
 
 def _measure_steps_s(rows: Sequence[Row]) -> dict[str, float]:
     """Return the seconds of a step by algorithm."""
-    return {algorithm: 1 / rate for algorithm, rate in by(rows, "algorithm", UPDATES).items()}
+    return _average_steps_s(rows, "algorithm")
+
+
+def _average_steps_s(rows: Sequence[Row], setting: str) -> dict[Any, float]:
+    """Return the mean seconds of a step by the values of a setting."""
+    timed = [{**row, "step_s": 1 / row[UPDATES]} for row in rows if row.get(UPDATES)]
+    return by(timed, setting, "step_s")
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
@@ -46,8 +53,9 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     shares = []
     for algorithm, colour in zip(_measure_steps_s(rows), cycle(COLOURS)):
         runs = where(rows, "algorithm", algorithm)
-        rates = dict(sorted(by(runs, LATENCY, UPDATES).items()))
-        steps.append(Line([*rates], [1e3 / rate for rate in rates.values()], algorithm, colour, marks="filled"))
+        steps_s = dict(sorted(_average_steps_s(runs, LATENCY).items()))
+        heights_ms = [1e3 * step_s for step_s in steps_s.values()]
+        steps.append(Line(list(steps_s), heights_ms, algorithm, colour, marks="filled"))
         fracs = dict(sorted(by(runs, LATENCY, "perf/comm_frac").items()))
         shares.append(Line([*fracs], [100 * frac for frac in fracs.values()], algorithm, colour, marks="filled"))
     x = Axis("latency of a link", log=True, ticks={latency_s: seconds(latency_s) for latency_s in latencies})
@@ -62,13 +70,12 @@ def lesson(rows: Sequence[Row]) -> str:
     if len(_measure_steps_s(rows)) < 2:
         return "Compare several values of algorithm."
     latencies = _list_latencies(rows)
-    if not latencies:
+    if len(latencies) < 2:  # a network may have other latencies than this setting, such as those between sites
         return _compare_steps("On this hardware", rows)
     sentences = []
-    for latency_s in sorted({latencies[0], latencies[-1]}):
+    for latency_s in (latencies[0], latencies[-1]):
         sentences.append(_compare_steps(f"With a latency of {seconds(latency_s)}", where(rows, LATENCY, latency_s)))
-    if len(latencies) > 1:
-        sentences.extend(_count_latencies(rows, latencies[-2], latencies[-1]))
+    sentences.extend(_count_latencies(rows, latencies[-2], latencies[-1]))
     return "\n".join(sentences)
 
 

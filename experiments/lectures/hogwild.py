@@ -11,6 +11,8 @@ another worker has changed one of its weights since it read them.
 The learning rates and the global batches are tuned: twice or half of one reaches the target at most 10% sooner.
 Minibatch SGD keeps its global batch for all numbers of workers. It runs in PyTorch, and Hogwild in a compiled loop, so
 their times differ even with one worker.
+
+Your settings of the problem or the target are for the regression, unless you also type problem=word2vec.
 """
 
 import math
@@ -206,12 +208,13 @@ LECTURE = Lecture(
         "seed=0,1,2",  # a run takes less than a second, so one timing is not enough
     ),
     sweep=("budget.until_target=true", "budget.observations=4"),
-    parts={
+    parts={  # Hogwild's parts come first, since a setting that only Hogwild has ends the lecture at the next part.
         "word2vec/hogwild": (*WORD_VECTORS, *SHARED_MODEL, f"{RATE}=0.1"),
-        "word2vec/minibatch": (*WORD_VECTORS, *list_minibatch_settings(8192, learning_rate=512)),
         "logistic_regression/hogwild": (*REGRESSION, *SHARED_MODEL, f"{RATE}=2"),
+        "word2vec/minibatch": (*WORD_VECTORS, *list_minibatch_settings(8192, learning_rate=512)),
         "logistic_regression/minibatch": (*REGRESSION, *list_minibatch_settings(2048, learning_rate=2048)),
     },
+    general_parts=("logistic_regression/hogwild", "logistic_regression/minibatch"),
     draw=draw,
     lesson=lesson,
 )

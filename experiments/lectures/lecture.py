@@ -13,7 +13,6 @@ from typing import Any
 
 import plotly.graph_objects as go
 from hydra.core.override_parser.overrides_parser import OverridesParser
-from hydra.errors import HydraException
 
 from harness.compare.plots.catalogue import draw_plots, list_plots, overview
 from harness.compare.ranking.lines import TARGET
@@ -23,7 +22,6 @@ from harness.compare.reading.runs import read_runs
 from harness.compare.text.answer import headlines
 from harness.environment.system import allowed_cpus
 from harness.errors import UserError
-from harness.settings.composing import composed
 from harness.terminal.numbers import TIME_UNITS, choose_unit, written
 
 RUN = Path(__file__).parents[2] / "run.py"
@@ -63,8 +61,9 @@ class Lecture:
         draw: draws the rows of all runs, if the lecture needs another picture, such as one with a paper's formula.
         lesson: returns a sentence about what the picture shows.
         parts: settings that belong together, such as data and their target, by the name of a folder. The sweep runs
-            once with each part whose problem has the user's settings.
+            once with each part.
         on_real_hardware: further settings for the case that the user chooses hardware that is not simulated.
+        general_parts: the parts that run if the user changes the problem or the target; by default, all.
     """
 
     machine: Sequence[str]
@@ -73,6 +72,7 @@ class Lecture:
     lesson: Callable[[Sequence[Row]], str] = conclude_sweep
     parts: Mapping[str, Sequence[str]] = field(default_factory=dict)
     on_real_hardware: Sequence[str] = ()
+    general_parts: Sequence[str] = ()
 
     def arguments(self, settings: Sequence[str]) -> list[str]:
         """Return the command line of the sweep, with the user's settings last, since the last value counts."""
@@ -99,12 +99,12 @@ class Lecture:
         return 0
 
     def choose_parts(self, settings: Sequence[str]) -> list[str]:
-        """Return the parts whose problem has all settings. If none has, return all, so that a sweep names the error."""
-        chosen = []
-        for name, part in self.parts.items():
-            if _has_problem_settings(self.arguments([*part, *settings])):
-                chosen.append(name)
-        return chosen or [*self.parts]
+        """Return the parts that the user's settings are meant for."""
+        if not any(re.match(r"[+~]*(problem|target)\b", setting) for setting in settings):
+            return list(self.parts)
+        problems = {setting for setting in settings if setting.startswith("problem=")}
+        named = [name for name, part in self.parts.items() if problems.intersection(part)]
+        return named or list(self.general_parts or self.parts)
 
     def _run_sweep(self, folder: Path, settings: Sequence[str]) -> int:
         command = [sys.executable, str(RUN), "-m", f"hydra.sweep.dir={folder}", *self.arguments(settings)]
@@ -140,20 +140,6 @@ class Lecture:
             if differs and name.rpartition(".")[2] not in compared:
                 averaged.append(name)
         return averaged
-
-
-def _has_problem_settings(arguments: Sequence[str]) -> bool:
-    """Return whether the problem of a command has all settings that the command gives it."""
-    choices = [argument for argument in arguments if argument.startswith("problem=")]
-    try:
-        problem = composed(choices[-1:]).problem
-    except HydraException:  # these are several problems, or one that only the sweep can find
-        return True
-    for argument in arguments:
-        setting = re.match(r"problem\.(\w+)", argument)
-        if setting and setting[1] not in problem:
-            return False
-    return True
 
 
 def new_folder(name: str) -> Path:

@@ -1,13 +1,15 @@
 """Sharding: workers that divide a model among them keep less of it, and send more.
 
 DDP copies everything to every worker, ZeRO-1 divides the optimiser's state, and FSDP also parameters and gradients
-(Rajbhandari et al., SC 2020). A step of Llama 3 8B with AdamW is predicted for eight H200s, since DDP does not fit into
-an H100. Real hardware trains a small transformer instead.
+(Rajbhandari et al., SC 2020). A step of Llama 3 8B with AdamW is predicted for eight H200s. DDP does not fit into an
+H100, since it needs more memory at its peak than it keeps. If you set anything but the algorithm or the number of
+workers, the model might not fit either, so the lecture trains a copy that is shrunk to four narrow layers.
 
 The payload is what the workers pass to collectives, so it counts a shard once, however many workers receive it. The
-bytes on the wire differ. A worker that keeps a shard also updates only that shard, which saves time.
+paper counts the bytes on the wire instead, of which FSDP sends 1.5 times as many as DDP.
 """
 
+import re
 from collections.abc import Sequence
 
 import plotly.graph_objects as go
@@ -22,6 +24,22 @@ PARTS = {"parameter": "parameters", "gradient": "gradients", "optimizer": "optim
 SENT = "comm/bytes_per_update"
 UPDATES = "perf/updates_per_s"
 MIB = 2**20
+SHRUNK = (
+    "problem.fake=false",
+    "problem.dtype=float32",
+    "problem.layers=4",
+    "problem.width=128",
+    "problem.hidden=384",
+    "problem.heads=4",
+    "problem.key_value_heads=4",
+    "problem.context=64",
+    "problem.vocabulary=512",
+    "problem.samples=32",
+    "algorithm.batch_size=2",
+    "budget.epochs=1",
+    "budget.observations=1",
+    "target.loss=null",
+)
 
 
 def kept(rows: Sequence[Row]) -> dict[str, dict[str, float]]:
@@ -86,7 +104,15 @@ def lesson(rows: Sequence[Row]) -> str:
     return "\n".join(sentences)
 
 
-LECTURE = Lecture(
+class _ShrinkingLecture(Lecture):
+    def arguments(self, settings: Sequence[str]) -> list[str]:
+        """Return the command line, with the shrunk model if the user's settings may be too much for the large one."""
+        if all(re.match(r"(algorithm|hardware\.num_workers)=", setting) for setting in settings):
+            return super().arguments(settings)
+        return super().arguments([*SHRUNK, *settings])
+
+
+LECTURE = _ShrinkingLecture(
     machine=("hardware=sim_dgx", "hardware/compute=h200", "hardware.num_workers=8"),
     sweep=(
         "algorithm=ddp,zero1,fsdp",
@@ -94,19 +120,7 @@ LECTURE = Lecture(
         "problem=transformer_8b",
         "problem.context=2048",
     ),
-    on_real_hardware=(
-        "problem=transformer",
-        "problem.layers=4",
-        "problem.width=128",
-        "problem.hidden=384",
-        "problem.context=64",
-        "problem.synthetic_characters=8192",
-        "algorithm.batch_size=2",
-        "hardware.num_workers=2",
-        "budget.epochs=1",
-        "budget.observations=1",
-        "target.loss=null",
-    ),
+    on_real_hardware=("hardware.num_workers=2",),
     draw=draw,
     lesson=lesson,
 )

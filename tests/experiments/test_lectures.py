@@ -147,11 +147,26 @@ def test_sharding_states_memory_bytes_and_time():
     assert "fsdp keeps 25% of the memory of ddp, and sends 1.5 times as much payload" in words
 
 
-def test_sharding_calls_only_the_large_model_by_its_name():
-    def choose_problem(*typed):
-        return [setting for setting in sharding.LECTURE.arguments(typed) if setting.startswith("problem=")][-1]
+@pytest.mark.parametrize(
+    ("typed", "is_shrunk"),
+    [
+        ([], False),
+        (["hardware.num_workers=2", "algorithm=ddp,fsdp"], False),
+        (["hardware=sim_dgx"], True),
+        (["algorithm.batch_size=8"], True),
+        (["hardware=cpu", "problem.vocabulary=256"], True),
+    ],
+)
+def test_sharding_shrinks_its_model_for_settings_with_which_it_might_not_fit(typed, is_shrunk):
+    arguments = sharding.LECTURE.arguments(typed)
+    assert ("problem.layers=4" in arguments) == is_shrunk
+    assert arguments[len(arguments) - len(typed) :] == typed
 
-    assert choose_problem() == "problem=transformer_8b" and choose_problem("hardware=cpu") == "problem=transformer"
+
+def test_the_picture_of_amdahls_law_has_the_limit_of_the_lesson_if_one_worker_did_not_run():
+    runs = [{"run/num_workers": count, "perf/samples_per_s": 1 / (0.1 + 0.9 / count)} for count in (8, 16, 32)]
+    assert "more than 10 times as fast as one" in said("amdahl", *runs)
+    assert "limit: 10x" in amdahl.draw([ONE | run for run in runs]).to_json()
 
 
 @pytest.mark.parametrize(("name", "advice"), [("batch_size", "budget.steps"), ("goodput", "checkpoint.every_s")])
@@ -244,9 +259,10 @@ def test_hogwild_says_how_well_the_most_workers_have_learned():
         ("seed=0,1", {"word2vec", "logistic_regression"}),
         ("problem.synthetic_samples=1000,2000", {"logistic_regression"}),
         ("problem=svm", {"logistic_regression"}),
-        ("problem.vector_size=16", {"word2vec"}),
-        ("problem.no_such=1", {"word2vec", "logistic_regression"}),
-        ("problem=no_such", {"word2vec", "logistic_regression"}),
+        ("problem.path=mine.svm", {"logistic_regression"}),
+        ("problem=logistic_regression,svm", {"logistic_regression"}),
+        ("target.loss=0.4", {"logistic_regression"}),
+        ("problem=word2vec", {"word2vec"}),
     ],
 )
 def test_a_setting_of_one_problem_runs_only_the_parts_with_that_problem(typed, problems):
