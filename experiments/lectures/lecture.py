@@ -129,6 +129,8 @@ class Lecture:
         Only the last word of a name counts, since real and simulated hardware keep a setting in different places.
         """
         compared = {"seed"}
+        if self.general_parts:  # such a lecture has several problems, and keeps them apart
+            compared.add("problem")
         for override in OverridesParser.create().parse_overrides(
             [*self.machine, *self.sweep, *chain(*self.parts.values())]
         ):

@@ -88,6 +88,9 @@ def lesson(rows: Sequence[Row]) -> str:
     sent = by(rows, "algorithm", SENT)
     steps_s = _measure_steps_s(rows)
     sentences = []
+    if rows[0].get("problem.fake") is False:
+        size = f"{rows[0]['problem.layers']} layers of width {rows[0]['problem.width']}"
+        sentences.append(f"For these settings, the model is shrunk to {size}.")
     for algorithm, amount in memory.items():
         sentences.append(
             f"With {algorithm}, a worker keeps {format_quantity(amount, BYTES)}. A step has a payload of "
