@@ -5,6 +5,7 @@ only one direction at a time. Real TCP connections get unequal shares, so worker
 workers with large messages may take a hundred pushes for that.
 """
 
+import math
 from collections import defaultdict
 from functools import cache
 
@@ -39,11 +40,12 @@ class PushQueue:
             origin_s: the virtual time from which the changes of links count.
         """
         link = self._find_link(source, server)
-        bytes_per_s = 0.0 if link is None else self._find_rate(link, ready_s - origin_s)
-        if link is None or bytes_per_s <= 0:
+        if link is None:
             return 0.0
         turn_s = max(ready_s, self._next_turn_s[link])
-        self._next_turn_s[link] = turn_s + SPACING * size_bytes / bytes_per_s
+        next_turn_s = self._find_end_s(link, SPACING * size_bytes, turn_s, origin_s)
+        if next_turn_s < math.inf:  # nobody has to queue for a link that stays down
+            self._next_turn_s[link] = next_turn_s
         return turn_s - ready_s
 
     def _find_bottleneck(self, source: int, server: int) -> int | None:
@@ -52,11 +54,20 @@ class PushQueue:
         links = route[route >= 0].tolist()
         return min(reversed(links[1:] or links), key=lambda link: self._wires.bandwidth_bytes_per_s[link], default=None)
 
-    def _find_rate(self, link: int, run_s: float) -> float:
-        """Return the bytes per second that a link's changes and its background traffic leave at a run time."""
+    def _find_end_s(self, link: int, size_bytes: float, start_s: float, origin_s: float) -> float:
+        """Return the virtual time at which a link has carried some bytes, as its rate changes; infinity for never."""
         name = self._wires.names[link]
-        factor = 1.0
-        for from_s, changed in sorted(self._network.changes.get(name, {}).items()):
-            if from_s <= run_s:
-                factor = changed
-        return factor * float(self._wires.bandwidth_bytes_per_s[link]) - self._network.background.get(name, 0.0)
+        bandwidth = float(self._wires.bandwidth_bytes_per_s[link])
+        background = self._network.background.get(name, 0.0)
+        now_s = start_s
+        bytes_per_s = bandwidth - background
+        for from_s, factor in sorted(self._network.changes.get(name, {}).items()):
+            change_s = origin_s + from_s
+            if change_s > now_s:
+                carried_bytes = bytes_per_s * (change_s - now_s) if bytes_per_s > 0 else 0.0
+                if carried_bytes >= size_bytes:
+                    break
+                size_bytes -= carried_bytes
+                now_s = change_s
+            bytes_per_s = factor * bandwidth - background
+        return now_s + size_bytes / bytes_per_s if bytes_per_s > 0 else math.inf

@@ -15,10 +15,12 @@ from harness.core.program.program import Program
 SPEED_SPREAD = 0.015  # the fastest and the slowest worker differ from the mean speed by this fraction
 
 
-def spread_speeds(program: Program, num_ranks: int, stragglers: Mapping[int, float]) -> dict[int, float]:
+def spread_speeds(
+    program: Program, num_ranks: int, stragglers: Mapping[int, float], slowdowns: Mapping[int, Mapping[float, float]]
+) -> dict[int, float]:
     """Return the relative speed of each rank that would otherwise update a shared model in lockstep with others.
 
-    Stragglers get the lowest speeds, since a higher one might cancel their factor.
+    Stragglers and ranks with slowdowns get the lowest speeds, since a higher one might cancel their factor.
     """
     algorithm = program.algorithm
     num_workers = program.workers(num_ranks)
@@ -26,7 +28,11 @@ def spread_speeds(program: Program, num_ranks: int, stragglers: Mapping[int, flo
         return {}
     if algorithm.releases_gil(program.problem):
         return {}
-    ranks = sorted(range(num_workers), key=lambda rank: stragglers.get(rank, 1.0))
+    factors = {}
+    for rank in range(num_workers):
+        slowdown = max(slowdowns.get(rank, {}).values(), default=1.0)
+        factors[rank] = stragglers.get(rank, 1.0) * slowdown
+    ranks = sorted(factors, key=lambda rank: factors[rank])
     speeds = np.linspace(1 + SPEED_SPREAD, 1 - SPEED_SPREAD, num_workers).tolist()
     return dict(zip(ranks, speeds, strict=True))
 

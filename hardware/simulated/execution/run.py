@@ -105,7 +105,7 @@ def _configure_machine(hardware: Description, program: Program, machine: Machine
     machine.compute_factor = hardware.compute_factor
     if hardware.has_gpus and isinstance(hardware.network, WithServers):
         machine.servers_on_cores = hardware.network.servers
-    machine.speeds = lockstep.spread_speeds(program, machine.num_ranks, hardware.stragglers)
+    machine.speeds = lockstep.spread_speeds(program, machine.num_ranks, hardware.stragglers, hardware.slowdowns)
     machine.fabric.queue_pushes(lockstep.find_asynchronous_servers(program, machine.num_ranks))
     machine.fabric.has_timeouts = program.timetable is None
     machine.engine.before_turn = program.rank_streams().switch

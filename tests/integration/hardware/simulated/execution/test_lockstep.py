@@ -24,8 +24,9 @@ def test_a_gradient_misses_about_one_update_of_each_other_worker(algorithm, work
     assert 0.8 <= done.metrics["async/staleness_mean"] / (workers - 1) <= 1
 
 
-def test_a_straggler_does_not_cancel_the_difference_in_speed():
-    done = run("algorithm=hogwild hardware=sim_cpu hardware.num_workers=2 budget.steps=120 +hardware.stragglers.0=1.03")
+@pytest.mark.parametrize("slow", ["+hardware.stragglers.0=1.03", "+hardware.slowdowns={0:{0.0:1.03}}"])
+def test_a_straggler_does_not_cancel_the_difference_in_speed(slow):
+    done = run(f"algorithm=hogwild hardware=sim_cpu hardware.num_workers=2 budget.steps=120 {slow}")
     assert done.metrics["async/staleness_mean"] >= 0.8
 
 
@@ -42,6 +43,13 @@ def test_turns_follow_the_changes_of_a_link():
     changes = ",".join(f"host{host}.{end}:{{0.0:10.0}}" for host in range(3) for end in ("up", "down"))
     changed = run(f"{words} hardware.network.bandwidth_bytes_per_s=1e5 +hardware.network.changes={{{changes}}}")
     assert changed.run_s == pytest.approx(run(f"{words} hardware.network.bandwidth_bytes_per_s=1e6").run_s)
+
+
+@pytest.mark.parametrize("factor", [0.0, 1e-5, 0.001, 0.1])
+def test_a_dip_of_the_servers_link_costs_about_its_duration(factor):
+    words = f"algorithm=parameter_server {SLOW_LINK} hardware.num_workers=4 budget.steps=48"
+    dipped = run(f"{words} +hardware.network.changes={{host4.down:{{0.1:{factor},0.3:1.0}}}}")
+    assert 0.1 < dipped.run_s - run(words).run_s < 0.3
 
 
 @pytest.mark.parametrize(
@@ -84,7 +92,7 @@ def test_a_push_on_a_slow_link_reserves_no_more_of_the_servers_link_than_others(
 )
 def test_only_workers_that_do_not_wait_for_each_other_are_set_apart(words, has_speeds, is_queued):
     program = make_program(setup(*QUIET.split(), "hardware=sim_numa2", "hardware.num_workers=4", *words.split()))
-    speeds = lockstep.spread_speeds(program, 4 + program.algorithm.servers(), {})
+    speeds = lockstep.spread_speeds(program, 4 + program.algorithm.servers(), {}, {})
     assert len(set(speeds.values())) == 4 * has_speeds
     assert sum(speeds.values()) == pytest.approx(len(speeds))
     assert [*lockstep.find_asynchronous_servers(program, 5)] == [4] * is_queued
