@@ -13,7 +13,7 @@ from harness.errors import UserError
 from harness.records.metrics import Summary
 from harness.settings.invocation import Invocation
 from harness.settings.varied import parsed, settings_of
-from harness.target import BLEW_UP
+from harness.target import BLEW_UP, is_rising
 
 DEFAULT = "target/time_s"
 NEEDS_TARGET = (  # keys that exist only if the run and its baseline reached the target
@@ -37,11 +37,14 @@ def check_direction(config: DictConfig, direction: object) -> None:
     """Raise a UserError if a sweeper with this direction would search for the worst value of the objective."""
     key = str(config.get("objective", DEFAULT))
     best = ""
-    if key == config.target.get("metric") and config.target.get("mode") in ("min", "max"):
-        best = f"{config.target.mode}imize"
     for name, pattern in _BEST_AT.items():
         if re.fullmatch(pattern, key):
             best = name
+    if key == config.target.get("metric"):  # the target and the search must agree on what is better
+        if config.target.get("mode") in ("min", "max"):
+            best = f"{config.target.mode}imize"
+        elif is_rising(key):
+            best = "maximize"
     if direction is not None and best not in str(direction):
         setting = f"hydra.sweeper.direction={getattr(direction, 'name', direction)}"
         fix = f"use hydra.sweeper.direction={best}"

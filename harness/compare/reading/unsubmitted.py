@@ -14,7 +14,7 @@ def count_unsubmitted(directory: Path) -> int:
     """Return how many jobs of a sweep were never submitted; 0 unless the folder is that of a sweep on Slurm."""
     with suppress(OSError, ValueError, LookupError, TypeError):
         sweep = json.loads((directory / SWEEP_FILE).read_text(encoding="utf-8"))
-        jobs = [job for job in read_lines(directory / JOURNAL).entries if (directory / job["folder"]).is_dir()]
+        jobs = read_lines(directory / JOURNAL).entries
         if "hydra/launcher=submitit_slurm" in sweep["arguments"] or any("job_id" in job for job in jobs):
             return max(0, len(sweep["jobs"]) - len({job["number"] for job in jobs}))
     return 0

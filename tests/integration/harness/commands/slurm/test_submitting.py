@@ -77,6 +77,8 @@ def test_a_full_queue_takes_a_part_of_a_sweep_and_the_printed_command_adds_the_r
     Path("room").write_text("2")
     submit_sweep("-m", "resume=sweep")
     assert "0 of 5 jobs finished, 5 queued\n" in module("harness.commands.show", "sweep").stdout
+    next(Path("sweep").glob("1-*")).rename("sweep/best")
+    assert "not submitted" not in module("harness.commands.show", "sweep").stdout
 
 
 @pytest.mark.parametrize("way", ["flag", "variable"])

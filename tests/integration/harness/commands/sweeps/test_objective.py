@@ -31,6 +31,7 @@ def in_empty_folder(tmp_path, monkeypatch):
         ("objective=perf/samples_per_s hydra.sweeper.direction=[minimize]", "maximize"),
         ("objective=eval/f1", "maximize"),
         ("experiment=mnist1d objective=eval/score target.metric=eval/score target.mode=max", "maximize"),
+        ("experiment=mnist1d objective=eval/mcc target.metric=eval/mcc", "maximize"),
         ("objective=eval/loss hydra.sweeper.direction=maximize", "minimize"),
     ],
 )
@@ -47,6 +48,7 @@ def test_a_direction_that_contradicts_the_objective_is_refused(words, needed):
         "objective=eval/score hydra.sweeper.direction=maximize",
         "objective=eval/recall_gap",
         "experiment=mnist1d objective=eval/recall_gap target.metric=eval/recall_gap target.mode=min",
+        "experiment=mnist1d objective=eval/precision target.metric=eval/precision target.mode=min",
     ],
 )
 def test_the_user_decides_the_direction_of_other_metrics(words):
