@@ -24,6 +24,7 @@ PARTS = {"parameter": "parameters", "gradient": "gradients", "optimizer": "optim
 SENT = "comm/bytes_per_update"
 UPDATES = "perf/updates_per_s"
 MIB = 2**20
+LAYERS = 32  # of Llama 3 8B
 SHRUNK = (
     "problem.fake=false",
     "problem.dtype=float32",
@@ -88,7 +89,7 @@ def lesson(rows: Sequence[Row]) -> str:
     sent = by(rows, "algorithm", SENT)
     steps_s = _measure_steps_s(rows)
     sentences = []
-    if rows[0].get("problem.fake") is False:
+    if rows[0].get("problem.layers", LAYERS) < LAYERS:
         size = f"{rows[0]['problem.layers']} layers of width {rows[0]['problem.width']}"
         sentences.append(f"For these settings, the model is shrunk to {size}.")
     for algorithm, amount in memory.items():

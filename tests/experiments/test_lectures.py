@@ -145,7 +145,7 @@ def test_sharding_states_memory_bytes_and_time():
     words = said("sharding", copied, sharded)
     assert "With ddp, a worker keeps 4 GB. A step has a payload of 2 GB, and takes 100 real ms." in words
     assert "fsdp keeps 25% of the memory of ddp, and sends 1.5 times as much payload" in words
-    shrunk = {"problem.fake": False, "problem.layers": 4, "problem.width": 128}
+    shrunk = {"problem.layers": 4, "problem.width": 128}
     assert "shrunk" not in words
     assert "shrunk to 4 layers of width 128" in said("sharding", copied | shrunk, sharded | shrunk)
 
