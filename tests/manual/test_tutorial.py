@@ -13,7 +13,8 @@ NUMBER = re.compile(r"(?<![\w.=])[-+]?\d[\d,]*(?:\.\d+)?")
 TIME = re.compile(r"([\d.]+) virtual ms")
 THROUGHPUT = re.compile(r" = ([\d.]+) ?x")
 STUDY = "experiment=mnist1d"
-EASY = {"algorithms": 2.0, "compare": 2.25, "tune": 2.25}  # by guide: a target that mnist1d reaches early
+# By guide: a target that mnist1d reaches early.
+EASY = {"algorithms": 2.0, "compare": 2.25, "tune": 2.25, "wandb": 2.25}
 CLOCK_LINE = re.compile(r"^  (?:hardware|network|time|sent|memory|goodput)  .*", re.M)  # the weights do not affect them
 
 
