@@ -26,7 +26,7 @@ def test_make_run_prints_a_speedup(tmp_path):
 
 
 NOT_HERE = (  # these need files, a certain processor or many minutes
-    "my_study|experiment=scaling|finetune|calibrated|download|hardware.pin_policy|transformer_70b"
+    "my_study|my_cluster|experiment=scaling|finetune|calibrated|download|hardware.pin_policy|transformer_70b"
 )
 SELDOM_RUN = "-m |transformer_"  # other tests do the like
 
