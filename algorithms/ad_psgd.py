@@ -140,7 +140,7 @@ class Averager:
     def ask(self, known: torch.Tensor) -> None:
         """Send the weights to a random neighbour and start receiving its weights, if this worker is active."""
         self._works = []
-        are_present = [*map(self._worker.presence.is_present, self._asked)]
+        are_present = list(map(self._worker.presence.is_present, self._asked))
         if any(are_present):
             with unset_fake_temporarily():  # fake tensors cannot draw a neighbour
                 chances = self._chances if all(are_present) else self._chances * torch.tensor(are_present)
@@ -158,7 +158,7 @@ class Averager:
         except PeersDied as error:
             self._works = []
             living = [peer not in error.dead for peer in self._asked]
-            self._asked = [*compress(self._asked, living)]
+            self._asked = list(compress(self._asked, living))
             with unset_fake_temporarily():
                 self._chances = self._chances[living]
 

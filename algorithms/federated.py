@@ -254,6 +254,8 @@ class Server(Stateful):
         ranks = assign_tasks(costs, num_workers, first_rank=tasks[0].number)
         if not self._worker.memory.shares_values:  # on such hardware a client's state cannot follow it
             ranks = {index: task.client % self._worker.num_workers for index, task in enumerate(tasks)}
-        received = collect_answers(self.message(), [tasks[index] for index in ranks], [*ranks.values()], answer_bytes)
+        received = collect_answers(
+            self.message(), [tasks[index] for index in ranks], list(ranks.values()), answer_bytes
+        )
         by_index = dict(zip(ranks, received, strict=True))
         return [by_index[index] for index in range(len(tasks))]

@@ -46,7 +46,7 @@ def flatten_(
     if gradient is None:
         gradient = new_gradient(weights) if guard else torch.zeros_like(weights)
     _layouts[gradient] = layout = layout_of(model, len(weights)) if layout is None else layout
-    parameters = [*trainable(model).values()]
+    parameters = list(trainable(model).values())
     release_parameters_(parameters)
     for slot, parameter in zip(layout, parameters, strict=True):
         parameter.data = weights[slot.start : slot.stop].view_as(parameter)

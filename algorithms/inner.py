@@ -64,7 +64,7 @@ class Group(Inner, SplitSettings):
 
     @override
     def axes(self, algorithm: GradientAlgorithm, size: int) -> list[Axis]:
-        return [*self.describe_split(size).axes]
+        return list(self.describe_split(size).axes)
 
     @override
     def preflight(self, algorithm: GradientAlgorithm, problem: Problem, size: int, epochs: float) -> Preflight:

@@ -142,7 +142,7 @@ class LocalSGD(OuterAlgorithm):
             return None
         first = replica.index - replica.index % self.group_size
         members = range(first, min(first + self.group_size, replica.count))
-        return dist.new_group([*map(replica.peer, members)], use_local_synchronization=True)
+        return dist.new_group(list(map(replica.peer, members)), use_local_synchronization=True)
 
     @override
     def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:

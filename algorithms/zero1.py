@@ -85,7 +85,7 @@ class _Zero1Replica(DataParallelReplica):
             bound = algorithm.optimizer.bind({name: p for name, p in parameters.items() if p in own}, learning_rate)
             return SimpleNamespace(param_groups=[{}], step=bound.step, bound=bound)
 
-        self._sharded: Any = ZeroRedundancyOptimizer([*parameters.values()], bind_optimizer)  # type: ignore[arg-type]
+        self._sharded: Any = ZeroRedundancyOptimizer(list(parameters.values()), bind_optimizer)  # type: ignore[arg-type]
 
     @override
     def track_model(self) -> None:

@@ -198,7 +198,7 @@ def choose_best(rows: Sequence[Row], label: str, key: str) -> list[Row]:
     means = {row[label]: mean(rows, key, **{label: row[label]}) for row in rows}
     reached = [value for value in means if math.isfinite(means[value])]
     if not reached:
-        raise UserError(f"no {label} of {[*means]} reaches the target with every seed: raise target.loss")
+        raise UserError(f"no {label} of {list(means)} reaches the target with every seed: raise target.loss")
     return where(rows, **{label: min(reached, key=means.__getitem__)})
 
 

@@ -39,7 +39,7 @@ def count_shard_bytes(program: Program) -> int:
 def join_shard_holders(program: Program, rank: int, num_ranks: int) -> dist.ProcessGroup | None:
     """Return the process group of the workers that hold this worker's shard; None if it is the default group."""
     size = program.preflight.replica_size
-    holders = [*range(rank % size, program.workers(num_ranks), size)]
+    holders = list(range(rank % size, program.workers(num_ranks), size))
     return None if len(holders) == dist.get_world_size() else dist.new_group(holders, use_local_synchronization=True)
 
 

@@ -102,7 +102,7 @@ class Execution:
 
     def add_measures(self, measures: Sequence[Measures]) -> None:
         """Add the statistics of all ranks' measurements; contradictory measurements make the run fail."""
-        self.measures = [*measures]
+        self.measures = list(measures)
         try:
             self.metrics |= distributions(measures)
         except UserError as error:

@@ -79,7 +79,7 @@ def are_connected(groups: Iterable[np.ndarray], num_workers: int, num_ranks: int
     (False, True)
     """
     # for each rank, the lowest rank known to be linked to it
-    arrays = [*groups]
+    arrays = list(groups)
     lowest = np.arange(num_ranks)
     while lowest[:num_workers].any():
         before = lowest.copy()

@@ -109,7 +109,7 @@ def write(path: Path, clock: str, workers: Mapping[int, WorkerTimeline]) -> Writ
         clock: "wall" or "virtual".
         workers: the activities of each worker, by rank.
     """
-    until_s = min([_full_s([*workers.values()]), *(worker.known_until_s for worker in workers.values())])
+    until_s = min([_full_s(list(workers.values())), *(worker.known_until_s for worker in workers.values())])
     slices = [each for rank, worker in workers.items() for each in _slices(rank, worker, until_s)]
     # sort a parent slice before its children
     slices.sort(key=lambda each: (each["ts"], each["name"] != "send", -each["dur"]))

@@ -58,7 +58,7 @@ def find_crossing(samples: Sequence[float], gaps: Sequence[float]) -> Crossing |
     """
     if gaps and gaps[0] <= 0:
         return Crossing(0.0, 0.0, is_decided=True)
-    counts = [*accumulate(samples, max)]  # the counts of asynchronous workers are estimates, and may fall
+    counts = list(accumulate(samples, max))  # the counts of asynchronous workers are estimates, and may fall
     crossing = None
     for last in range(1, len(gaps)):
         if crossing is None:

@@ -211,7 +211,7 @@ class Target(Component):
 
 def in_order(rows: Sequence[_AnyRow], probes: Sequence[_AnyRow]) -> list[_AnyRow]:
     """Return the rows of a history and its probes together, in the order of their samples."""
-    return sorted([*rows, *probes], key=lambda row: row["progress/sample"]) if probes else [*rows]
+    return sorted([*rows, *probes], key=lambda row: row["progress/sample"]) if probes else list(rows)
 
 
 def has_blown_up(summary: _Row, rows: Sequence[_Row]) -> bool:

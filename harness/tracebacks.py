@@ -34,7 +34,7 @@ def own_place(error: BaseException) -> CodePlace:
 def shortened(error: BaseException) -> str:
     """Return an error's traceback from the first line of the user's own code on; the whole one if it has none."""
     report = traceback.TracebackException.from_exception(error)
-    own = [*dropwhile(lambda frame: not _is_own(frame.filename), report.stack)]
+    own = list(dropwhile(lambda frame: not _is_own(frame.filename), report.stack))
     # a SyntaxError names its line itself
     if own or (isinstance(error, SyntaxError) and _is_own(error.filename or "<")):
         kept = [frame for frame in own if not frame.filename.endswith(_PASSING_ON)]

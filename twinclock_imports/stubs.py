@@ -23,7 +23,7 @@ def write_stubs(root: Path, folder: Path) -> None:
     pending = {folder / "__init__.pyi": tree}
     while pending:
         stub, tree = pending.popitem()
-        needed = [*_redirect_imports(tree, root)]
+        needed = list(_redirect_imports(tree, root))
         stub.parent.mkdir(parents=True, exist_ok=True)
         stub.write_text(ast.unparse(tree) + "\n", encoding="utf-8")
         for source in needed:

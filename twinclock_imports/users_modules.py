@@ -33,7 +33,7 @@ def users_package(package: str) -> ModuleSpec | None:
     spec = PathFinder.find_spec(package, folders)
     if spec and spec.origin is None:  # a namespace package would look for its folders again, on all of `sys.path`
         found = (os.path.abspath(os.path.join(each, package)) for each in folders)
-        spec.submodule_search_locations = [*dict.fromkeys(filter(os.path.isdir, found))]
+        spec.submodule_search_locations = list(dict.fromkeys(filter(os.path.isdir, found)))
     return spec
 
 

@@ -85,7 +85,7 @@ def lines() -> Figures:
             files[path.stem] = _file_of(option._target_)
     algorithms = {name: code_lines(file) for name, file in files.items()}
     folder = ROOT / "algorithms"
-    shared = sorted({*folder.rglob("*.py")} - {*files.values()})
+    shared = sorted(set(folder.rglob("*.py")) - set(files.values()))
     parts = {str(file.relative_to(folder).with_suffix("")): count for file in shared if (count := code_lines(file))}
     return {"algorithms": algorithms, "parts": parts, "most": max(algorithms.values())}
 

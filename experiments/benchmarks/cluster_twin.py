@@ -89,9 +89,9 @@ def measure_rate(bytes_per_s: float, overrides: Sequence[str], repeats: int, fol
             repeated_s[name].append(time_epochs(folder, [*settings.split(), *overrides, *real]))
     twins = [time_epochs(folder, [*settings.split(), *overrides, "hardware=lab"]) for settings in ALGORITHMS.values()]
     twin_s = np.array(twins)  # (algorithms, hosts)
-    real_s = np.median([*repeated_s.values()], axis=1)  # (algorithms, hosts)
+    real_s = np.median(list(repeated_s.values()), axis=1)  # (algorithms, hosts)
     errors = (twin_s / real_s - 1).round(3)
-    names = [*ALGORITHMS]
+    names = list(ALGORITHMS)
     network = yaml.safe_load((folder / "study/hardware/lab.yaml").read_text())["network"]
     return {
         "bandwidth_error": round(network["bandwidth_bytes_per_s"] / bytes_per_s - 1, 3),

@@ -67,7 +67,7 @@ def build_device(name: str, times_s: Mapping[str, float]) -> Roofline:
 def build_passes(case: Case) -> Callable[[], object]:
     """Return a function that runs a layer forward and backward."""
     layer, arguments = case
-    parameters = [*layer.parameters()] if isinstance(layer, nn.Module) else []
+    parameters = list(layer.parameters()) if isinstance(layer, nn.Module) else []
     leaves = [each for each in dict.fromkeys([*arguments, *parameters]) if each.requires_grad]
 
     def run_forward() -> torch.Tensor:

@@ -70,4 +70,4 @@ def main(pairs: int, names: Sequence[str]) -> None:
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]) if sys.argv[1:] else 7, sys.argv[2:] or [*CASES])
+    main(int(sys.argv[1]) if sys.argv[1:] else 7, sys.argv[2:] or list(CASES))

@@ -92,7 +92,7 @@ def main() -> None:
     found: dict[str, Any] = {"benchmark": "low_communication"}
     found["step_s"] = predicted("predicted/inner_step_s", *TABLE, *METHODS["DiLoCo"][0])
     for name, (settings, published) in METHODS.items():
-        ours = [*needed(partial(waiting, settings), published[0] / 2)]
+        ours = list(needed(partial(waiting, settings), published[0] / 2))
         found[name] = {"gigabits_per_s": ours, "over_published": [a / b for a, b in zip(ours, published, strict=True)]}
     exchange_s = predicted("predicted/exchange_s", *OPEN_DILOCO)
     found["OpenDiLoCo"] = {"exchange_s": exchange_s, "error": exchange_s / MEASURED_S - 1}

@@ -56,7 +56,7 @@ CPU = torch.device("cpu")
 def time_bare_step(problem: Problem, batch_size: int) -> float:
     """Return the processor seconds of a step of SGD that is written by hand."""
     model = problem.build_model(CPU, 0)
-    parameters = [*model.parameters()]
+    parameters = list(model.parameters())
     batches = torch.randint(problem.num_samples, (20, batch_size)).unbind()
     steps = 0
     begin_s = time.process_time()
@@ -119,8 +119,8 @@ def train_in_pfl(parts: dict[str, Any], steps: int) -> None:
     module.loss = lambda inputs, labels: problem.objective(module(inputs), labels.long())
     module.metrics = lambda inputs, labels: {}
     shards = torch.arange(problem.num_samples).tensor_split(CLIENTS)
-    clients = {number: [*map(np.asarray, problem.gather(shard))] for number, shard in enumerate(shards)}
-    data = FederatedDataset.from_slices(clients, get_user_sampler("random", [*clients]))
+    clients = {number: list(map(np.asarray, problem.gather(shard))) for number, shard in enumerate(shards)}
+    data = FederatedDataset.from_slices(clients, get_user_sampler("random", list(clients)))
     model = PyTorchModel(module, torch.optim.SGD, torch.optim.SGD(module.parameters(), lr=1.0))
     rounds = NNAlgorithmParams(steps // ROUND_STEPS, sys.maxsize, COHORT, None)
     local = NNTrainHyperParams(

@@ -75,7 +75,7 @@ def measure(given: argparse.Namespace) -> dict[str, float]:
         subprocess.run(command, stdout=sys.stderr, env={"OMP_NUM_THREADS": "1", **os.environ}, check=True)
         steps_s = json.loads(Path(folder, "steps").read_text())
     blocks_s = [statistics.median(steps_s[at + 1 : at + BLOCK]) for at in range(0, len(steps_s) - BLOCK + 1, BLOCK)]
-    pairs = [*zip(blocks_s[2::2], blocks_s[3::2], strict=False)]  # the first pair warms up
+    pairs = list(zip(blocks_s[2::2], blocks_s[3::2], strict=False))  # the first pair warms up
     if len(pairs) < 2:
         sys.exit(f"the script took {len(steps_s)} optimizer steps, and at least {6 * BLOCK} are needed")
     low, middle, high = statistics.quantiles([metered / plain for metered, plain in pairs], n=4)

@@ -95,7 +95,7 @@ def _check(row: Row) -> None:
     for words, reason in _NOT_MODELLED.items():
         if words in row.get("notes", ""):
             raise Unsupported(reason)
-    for column, known in {"source": [*_PRESETS], "gpu": [*_HARDWARE], "precision": [*_FLOAT8]}.items():
+    for column, known in {"source": list(_PRESETS), "gpu": list(_HARDWARE), "precision": list(_FLOAT8)}.items():
         if row[column].lower() not in map(str.lower, known):
             raise Unsupported(f"{column} {row[column]}")
 

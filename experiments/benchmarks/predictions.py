@@ -69,7 +69,7 @@ def predicted(setup: Setup) -> dict[str, object]:
 def main() -> None:
     """Print one JSON line."""
     settings = [each for each in sys.argv[1:] if "=" in each]
-    names = [each for each in sys.argv[1:] if each not in settings] or [*CASES]
+    names = [each for each in sys.argv[1:] if each not in settings] or list(CASES)
     for module in ("torch._dynamo", "torch.distributed.pipelining"):  # torch would import them during the first case
         import_module(module)
     results = {name: predicted(setup_of((*CASES[name], *settings))) for name in names}

@@ -32,7 +32,7 @@ class LlamaWithoutNormKernel(Llama):
     @override
     def build_model(self, device: torch.device, seed: int) -> nn.Sequential:
         model = super().build_model(device, seed)
-        for name, module in [*model.named_modules()]:
+        for name, module in list(model.named_modules()):
             if isinstance(module, nn.RMSNorm):
                 model.set_submodule(name, FormulaNorm(module.weight))
         return model

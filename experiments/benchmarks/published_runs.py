@@ -124,7 +124,9 @@ def _mesh(row: Row, framework: str) -> list[str]:
     own += [f"sequence_parallel={tensor > 1 and row.get('sequence_parallel', '0').lower() in _TRUE}"]
     own += [f"fused={row['fused']}"] if "fused" in row and framework != "eager" else []
     own += [f"distributed_optimizer={int(row['zero']) > 0}"] if "zero" in row else []
-    own += ([*_EAGER] if framework == "eager" else []) + ([f"pipeline_schedule.stages={stages}"] if stages > 1 else [])
+    own += (list(_EAGER) if framework == "eager" else []) + (
+        [f"pipeline_schedule.stages={stages}"] if stages > 1 else []
+    )
     chosen = [f"algorithm={framework if framework in _PRESETS else 'megatron'}"]
     chosen += ["algorithm/pipeline_schedule=interleaved"] if stages > 1 else []
     return chosen + [f"algorithm.{each}" for each in own]

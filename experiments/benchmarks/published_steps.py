@@ -109,7 +109,7 @@ def compared(row: Row, settings: list[str]) -> Compared:
 
 def compared_with(row: Row, settings: list[str]) -> Compared:
     """Compare what a row has measured with the prediction of a whole command line."""
-    setup: Any = setup_of((*settings,))
+    setup: Any = setup_of(tuple(settings))
     execution = setup.machine.execute(make_program(setup), lambda samples: None)
     if "predicted/step_s" not in execution.metrics:
         raise execution.failure
@@ -189,7 +189,7 @@ def main(
     parser.add_argument("--every", type=int, default=1, help="take every N-th of these rows")
     parser.add_argument("--given-step", action="store_true", help="scale by the middle row; all need the same GPU")
     options = parser.parse_intermixed_args()
-    rows = [*enumerate((dict(options.set) | row for row in read(options.table)), start=1)]
+    rows = list(enumerate((dict(options.set) | row for row in read(options.table)), start=1))
     rows = [(number, row) for number, row in rows if dict(options.only).items() <= row.items()]
     rows = rows if options.within is None else near_the_best(rows, options.within)
     rows = rows[:: max(1, options.every)]

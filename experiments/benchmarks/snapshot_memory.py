@@ -131,4 +131,4 @@ def main(millions: list[float]) -> None:
 
 
 if __name__ == "__main__":
-    main([*map(float, sys.argv[1:])] or [10, 100])
+    main(list(map(float, sys.argv[1:])) or [10, 100])

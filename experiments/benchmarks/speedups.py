@@ -128,7 +128,7 @@ def main() -> None:
     parts: dict[str, Callable[[int], object]] = {name: partial(compare_algorithms, name) for name in ALGORITHMS}
     parts |= {"gensim": compare_with_gensim, "ethernet": compare_workers}
     num_seeds = next((int(each.removeprefix("seeds=")) for each in sys.argv[1:] if each.startswith("seeds=")), 3)
-    names = [each for each in sys.argv[1:] if not each.startswith("seeds=")] or [*parts]
+    names = [each for each in sys.argv[1:] if not each.startswith("seeds=")] or list(parts)
     print(json.dumps({"benchmark": "speedups", **{name: parts[name](num_seeds) for name in names}}))
 
 

@@ -53,7 +53,7 @@ def row_of(name: str, batch: int, *more: str) -> Row:
 
 def best_of(row: Row, near: Tuned | None = None) -> Tuned:
     """Tune a row."""
-    return driven(tuned(row.question, near), lambda trials: [*map(run_trial, trials)])
+    return driven(tuned(row.question, near), lambda trials: list(map(run_trial, trials)))
 
 
 @cache

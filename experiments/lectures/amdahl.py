@@ -35,8 +35,8 @@ def speedups(rows: Sequence[Row]) -> dict[int, float]:
 def fitted(rows: Sequence[Row]) -> Law | None:
     """Return Amdahl's law for the speedups; None if there are too few, or if they do not follow it."""
     measured = speedups(rows)
-    law = amdahl([*measured], [*measured.values()])
-    if law is None or law.contention >= 1 or not law.is_close([*measured], [*measured.values()], TOLERANCE):
+    law = amdahl(list(measured), list(measured.values()))
+    if law is None or law.contention >= 1 or not law.is_close(list(measured), list(measured.values()), TOLERANCE):
         return None
     return law
 
@@ -49,7 +49,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
 def _draw_speedups(rows: Sequence[Row]) -> go.Figure:
     """Return the runs as dots on the law's curve, which goes on towards its limit."""
     measured = speedups(rows)
-    counts = [*measured]
+    counts = list(measured)
     drawn = [Line(counts, counts, "ideal", GREY, "dot", width=1, is_guide=True)]
     ticks = counts
     law = fitted(rows)
@@ -63,7 +63,7 @@ def _draw_speedups(rows: Sequence[Row]) -> go.Figure:
         drawn.append(Line(curve, [law.speedup(count) / law.rate for count in curve], name, ORANGE))
         limit = 1 / law.contention
         drawn.append(Line(ends, [limit, limit], f"limit: {written(limit)}x", RED, "dash", width=1, is_guide=True))
-    drawn.append(Line(counts, [*measured.values()], "runs", BLUE, "", "filled"))
+    drawn.append(Line(counts, list(measured.values()), "runs", BLUE, "", "filled"))
     x = Axis("workers that divide a batch", log=True, ticks=ticks)
     return lines(drawn, x, Axis(f"speedup in {name_clock(rows)} time", log=True, suffix="x"), "Speedup")
 

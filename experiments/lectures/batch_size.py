@@ -55,15 +55,15 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     """Return the steps to the target with their fit, the epochs and the time, each over the batch size."""
     steps = _means(rows, STEPS)
     epochs, times_s = best(rows)
-    drawn = [Line([*steps], [*steps.values()], "runs, mean over seeds", BLUE, "", "filled")]
+    drawn = [Line(list(steps), list(steps.values()), "runs, mean over seeds", BLUE, "", "filled")]
     if (fit := _fit(rows)) and _is_known(fit):
         sizes = np.geomspace(min(*steps, fit.batch), max(*steps, fit.batch), 40)
         drawn.append(Line(sizes, [fit.steps(size) for size in sizes], "fit", GREY, "dot"))
         drawn.append(Line([fit.batch], [fit.steps(fit.batch)], "critical batch size", ORANGE, "", "ring"))
-    x = Axis("samples in a batch", log=True, ticks=[*steps])
+    x = Axis("samples in a batch", log=True, ticks=list(steps))
 
     def panel(values: dict[int, float], unit: str, title: str) -> go.Figure:
-        line = Line([*values], [*values.values()], marks="filled")
+        line = Line(list(values), list(values.values()), marks="filled")
         return lines([line], x, Axis(f"{unit} to the target", log=True), title)
 
     return side_by_side(

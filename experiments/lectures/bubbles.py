@@ -73,12 +73,12 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     throughputs = _by_count(rows, THROUGHPUT)
     idle = _by_count(rows, IDLE)
     bubble = _by_count(rows, BUBBLE)
-    x = Axis("micro-batches in a batch", log=True, ticks=[*throughputs])
+    x = Axis("micro-batches in a batch", log=True, ticks=list(throughputs))
     waits = [
-        Line([*bubble], [100 * frac for frac in bubble.values()], "formula for equal stages", GREY, "dot"),
-        Line([*idle], [100 * frac for frac in idle.values()], "runs", BLUE, marks="filled"),
+        Line(list(bubble), [100 * frac for frac in bubble.values()], "formula for equal stages", GREY, "dot"),
+        Line(list(idle), [100 * frac for frac in idle.values()], "runs", BLUE, marks="filled"),
     ]
-    throughput = Line([*throughputs], [*throughputs.values()], marks="filled")
+    throughput = Line(list(throughputs), list(throughputs.values()), marks="filled")
     panels = [
         lines(waits, x, Axis("share of the time", limits=(0, 100), suffix="%"), "Idle time"),
         lines([throughput], x, Axis(f"samples a {name_clock(rows)} second", limits=(0, None)), "Throughput"),

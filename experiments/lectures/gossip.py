@@ -57,7 +57,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         heights_ms = [1e3 * step_s for step_s in steps_s.values()]
         steps.append(Line(list(steps_s), heights_ms, algorithm, colour, marks="filled"))
         fracs = dict(sorted(by(runs, LATENCY, "perf/comm_frac").items()))
-        shares.append(Line([*fracs], [100 * frac for frac in fracs.values()], algorithm, colour, marks="filled"))
+        shares.append(Line(list(fracs), [100 * frac for frac in fracs.values()], algorithm, colour, marks="filled"))
     x = Axis("latency of a link", log=True, ticks={latency_s: seconds(latency_s) for latency_s in latencies})
     return in_two_columns(
         lines(steps, x, Axis(milliseconds, log=True), title),
@@ -85,7 +85,7 @@ def _compare_steps(place: str, rows: Sequence[Row]) -> str:
     fast = min(steps_s, key=steps_s.__getitem__)
     slow = max(steps_s, key=steps_s.__getitem__)
     if steps_s[slow] < TIE * steps_s[fast]:
-        return f"{place}, {join_words([*steps_s])} tie: a step takes about {format_time(steps_s[fast], rows)}."
+        return f"{place}, {join_words(list(steps_s))} tie: a step takes about {format_time(steps_s[fast], rows)}."
     return (
         f"{place}, {fast} is {format_factor(steps_s[slow] / steps_s[fast])} as fast as {slow}: a step takes "
         f"{format_time(steps_s[fast], rows)} against {format_time(steps_s[slow], rows)}."

@@ -129,7 +129,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
 
 def _find_limits(data_sets: dict[str, dict[str, Scaling]], ideal: Line) -> tuple[float, float]:
     """Return limits that hold all speedups, so that the panels of all data sets have the same scale."""
-    speedups = [*ideal.y]
+    speedups = list(ideal.y)
     for scalings in data_sets.values():
         for scaling in scalings.values():
             speedups.extend(scaling.speedup.values())
@@ -139,7 +139,12 @@ def _find_limits(data_sets: dict[str, dict[str, Scaling]], ideal: Line) -> tuple
 def _make_line(values: dict[int, float], method: str, colour: str, symbol: str) -> Line:
     """Return a method's line. Only Hogwild has filled marks, so that they show through the marks of an equal line."""
     return Line(
-        [*values], [*values.values()], method, colour, marks="filled" if method == HOGWILD else "hollow", symbol=symbol
+        list(values),
+        list(values.values()),
+        method,
+        colour,
+        marks="filled" if method == HOGWILD else "hollow",
+        symbol=symbol,
     )
 
 

@@ -71,7 +71,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         totals[algorithm] = written(sum(memory[algorithm].values()))
     title = f"Memory of each of {rows[0][WORKERS]} workers"
     sent = by(rows, "algorithm", SENT)
-    sent_name, sent_size = unit([*sent.values()], BYTES)
+    sent_name, sent_size = unit(list(sent.values()), BYTES)
     sent_bars = {algorithm: [amount / sent_size] for algorithm, amount in sent.items()}
     steps_ms = {algorithm: [1e3 * step_s] for algorithm, step_s in _measure_steps_s(rows).items()}
     return side_by_side(

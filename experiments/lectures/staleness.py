@@ -48,12 +48,16 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     found, curves = best(rows), []
     for (workers, own), colour in zip(found.items(), cycle(COLOURS)):
         epochs = dict(sorted(by(where(rows, WORKERS, workers), RATE, EPOCHS).items()))
-        curves.append(Line([*epochs], [*epochs.values()], f"staleness {own.staleness:.0f}", colour, marks="filled"))
-    tuned = [*found.values()]
+        curves.append(
+            Line(list(epochs), list(epochs.values()), f"staleness {own.staleness:.0f}", colour, marks="filled")
+        )
+    tuned = list(found.values())
     throughput = [each.samples_per_s / tuned[0].samples_per_s for each in tuned]
     speedups = [
-        Line([*found], throughput, "samples per second", GREY, marks="filled"),
-        Line([*found], [tuned[0].time_s / each.time_s for each in tuned], "time to the target", BLUE, marks="filled"),
+        Line(list(found), throughput, "samples per second", GREY, marks="filled"),
+        Line(
+            list(found), [tuned[0].time_s / each.time_s for each in tuned], "time to the target", BLUE, marks="filled"
+        ),
     ]
     return side_by_side(
         lines(
@@ -65,7 +69,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         ),
         lines(
             speedups,
-            Axis("workers", log=True, ticks=[*found]),
+            Axis("workers", log=True, ticks=list(found)),
             Axis(f"speedup in {name_clock(rows)} time", log=True, suffix="x"),
             "Speedup with the best learning rate",
         ),

@@ -30,13 +30,13 @@ LEAST_GAIN = 1.02  # a smaller factor over the ideal speedup does not count as s
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return the speedup with the ideal one, and the throughput of a worker, which rises if the caches help."""
     measured = speedups(rows)
-    counts = [*measured]
+    counts = list(measured)
     throughputs = by(rows, WORKERS, THROUGHPUT)
     millions = [throughputs[workers] / workers / 1e6 for workers in counts]
     x = Axis("workers that divide the data", log=True, ticks=counts)
     speedup = [
         Line(counts, counts, "linear speedup", GREY, "dot"),
-        Line(counts, [*measured.values()], "runs", BLUE, marks="filled"),
+        Line(counts, list(measured.values()), "runs", BLUE, marks="filled"),
     ]
     per_worker = [
         Line(counts, [millions[0]] * len(counts), "linear speedup", GREY, "dot"),

@@ -47,7 +47,7 @@ def lesson(rows: Sequence[Row]) -> str:
     if len(pace) < 2:
         return f"Compare several values of {LEVEL}, or of {PEAK} on simulated cores."
     sentences = [f"With vectors of {narrow}, training processes {format_throughput(pace[narrow], rows)}."]
-    for width in [*pace][1:]:
+    for width in list(pace)[1:]:
         sentences.append(f"With vectors of {width}, it is {format_factor(pace[width] / pace[narrow])} as fast.")
     return "\n".join(sentences)
 

@@ -121,13 +121,13 @@ def refresh(page: Path, kinds: list[str]) -> None:
 
 def main(kinds: list[str]) -> int:
     """Run the command with these kinds of examples and names of pages; return the exit status."""
-    if not kinds or {"-h", "--help"} & {*kinds}:
+    if not kinds or {"-h", "--help"} & set(kinds):
         print(__doc__)
         return 0
     known = [*KINDS, *(page.name for page in PAGES)]
     for word in kinds:
         require(word in known, "a kind of examples or a page", f"must be one of {', '.join(known)}", word)
-    chosen_kinds = [kind for kind in KINDS if kind in kinds] or [*KINDS]
+    chosen_kinds = [kind for kind in KINDS if kind in kinds] or list(KINDS)
     for page in [page for page in PAGES if page.name in kinds] or PAGES:
         refresh(page, chosen_kinds)
     return 0

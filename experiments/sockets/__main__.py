@@ -69,7 +69,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         drawn = [Line(WORKERS, WORKERS, "ideal", GREY, "dot")]
         for sharing, curve in curves.items():
             counts = [int(count) for count in curve]
-            drawn.append(Line(counts, [*curve.values()], SHARINGS[sharing], colours[sharing], marks="filled"))
+            drawn.append(Line(counts, list(curve.values()), SHARINGS[sharing], colours[sharing], marks="filled"))
         panels.append(lines(drawn, workers, gain, f"Speedup: {title}"))
     return side_by_side(*panels)
 

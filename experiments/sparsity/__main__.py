@@ -83,7 +83,7 @@ def measure_speedups(real: dict[str, Setup], twins: dict[str, Setup], repeats: i
         for sharing in SHARINGS:
             labels = {"popularity": point[0], "sparsity": point[1], "sharing": sharing}
             rows[point, sharing] = labels | {"simulated": round(epoch_s["sgd"] / epoch_s[sharing], 3), "real": []}
-    for point, problem in [*problems.items()] * repeats:
+    for point, problem in list(problems.items()) * repeats:
         epoch_s = {name: time_epoch_s(setup, problem, epochs[point, name]) for name, setup in real.items()}
         for sharing in SHARINGS:
             rows[point, sharing]["real"].append(round(epoch_s["sgd"] / epoch_s[sharing], 3))

@@ -201,7 +201,7 @@ class RealMachine(Hardware):
         return Crew(
             cpus=[seat.cpus for seat in self._seats] if self._pins else [anywhere] * workers,
             nodes=[place[seat.socket] for seat in self._seats] if self._pins else [0] * workers,
-            beneath=[*map(self.topology.nodes_beneath, sockets)] if self._pins else [tuple(numa_nodes)],
+            beneath=list(map(self.topology.nodes_beneath, sockets)) if self._pins else [tuple(numa_nodes)],
             virtual=self.topology.virtual,
             numa_nodes=numa_nodes,
             memory_policy=self.memory_policy,

@@ -49,7 +49,7 @@ def note_finished(stamp: str) -> None:
 @atexit.register
 def stop() -> None:
     """End the fork server, unless a run is using it."""
-    for stamp in [*_idle]:
+    for stamp in list(_idle):
         if server := _idle.pop(stamp, None):
             server.end()
 

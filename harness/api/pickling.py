@@ -24,7 +24,7 @@ class Pickler(cloudpickle.Pickler):
         if not (isinstance(obj, nn.Module) and "parametrizations" in vars(obj).get("_modules", ())):
             return super().reducer_override(obj)
         original: Any = parametrize.type_before_parametrizations(obj)
-        return parametrized, (original, [*vars(obj)["_modules"]["parametrizations"]]), original.__getstate__(obj)
+        return parametrized, (original, list(vars(obj)["_modules"]["parametrizations"])), original.__getstate__(obj)
 
 
 def parametrized(original: type[nn.Module], names: list[str]) -> nn.Module:
@@ -55,5 +55,5 @@ def protect_classes() -> Iterator[None]:
         with patch(internals, "_class_setstate", set_state):
             yield
     finally:
-        for key in {*by_id} - {*existing}:
+        for key in set(by_id) - set(existing):
             internals._DYNAMIC_CLASS_TRACKER_BY_CLASS.pop(by_id.pop(key), None)

@@ -115,7 +115,7 @@ def make_arguments(
 def with_objects(settings: Sequence[str], given: Mapping[str, Any], runs_dir: str | None = None) -> list[str]:
     """Return the settings, preceded by those of `problem=custom` if a model or a dataset is given as an object."""
     if not (objects := {name: each for name, each in given.items() if each is not None}):
-        return [*settings]
+        return list(settings)
     from harness.api.objects import as_settings  # noqa: PLC0415 - imports torch
 
     rule = "must be left out with model= and dataset=, which are the problem"
@@ -128,7 +128,7 @@ def with_algorithm(
 ) -> list[str]:
     """Return the settings with --config-dir, and with the option of an algorithm that is given as an object."""
     if algorithm is None:
-        return [*settings] if config_dir is None else [*settings, f"--config-dir={config_dir}"]
+        return list(settings) if config_dir is None else [*settings, f"--config-dir={config_dir}"]
     from harness.api.algorithm_option import find_class, write_option  # noqa: PLC0415 - imports torch
 
     name = find_class(algorithm).__name__

@@ -95,7 +95,7 @@ class Exchanges:
 
     def _begin_swap(self) -> list[dist.Work | None]:
         """Start a send and a receive as one batch, as gossip and pipelines do."""
-        return [*begin_messages({self._peer: self._own}, {self._peer: self._other})]
+        return list(begin_messages({self._peer: self._own}, {self._peer: self._other}))
 
 
 def loop(kind: Callable[[Exchanges], None], size_bytes: int, num_steps: int, stepping: Loop, bench: Bench) -> Turn:

@@ -40,7 +40,7 @@ class Fit:
     @property
     def usual_error(self) -> float:
         """The median of the absolute errors."""
-        return float(np.median(np.abs([*self.errors.values()])))
+        return float(np.median(np.abs(list(self.errors.values()))))
 
     @property
     def worst(self) -> str:
@@ -74,9 +74,9 @@ def fit(
         start: a typical value of every constant, > 0.
         most: upper bounds for some of the constants.
     """
-    names = [*start]
-    cases = [*model(start)]
-    scale = np.array([*start.values()])
+    names = list(start)
+    cases = list(model(start))
+    scale = np.array(list(start.values()))
     measured = np.array([[each[case] for case in cases] for each in rounds])  # (rounds, cases)
     limits = np.array([(most or {}).get(name, np.inf) for name in names]) / scale
 
@@ -87,7 +87,7 @@ def fit(
         predicted = model(constants(at))
         return np.log(np.maximum([predicted[case] for case in cases], np.finfo(float).tiny)) - wanted
 
-    repeated = [*measured] if len(rounds) >= SPREAD_ROUNDS else []
+    repeated = list(measured) if len(rounds) >= SPREAD_ROUNDS else []
     found, *of_rounds = (
         least_squares(errors, np.ones(len(names)), bounds=(0.0, limits), args=(wanted,))
         for wanted in np.log([usual(measured), *repeated])

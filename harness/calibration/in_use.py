@@ -40,7 +40,7 @@ def is_calibrated(hardware: DictConfig) -> bool:
 
 def is_twin(calibration: Mapping[str, Any]) -> bool:
     """Return whether hardware has this machine's cores at their own speed, given its `describe_calibration`."""
-    settings = {*calibration.get("settings", ())}
+    settings = set(calibration.get("settings", ()))
     if not settings & {"hardware.cores", "hardware.memory.line_bytes"}:
         return False
     here = OmegaConf.load(CONF / "hardware/compute/here.yaml")
@@ -80,7 +80,7 @@ def prepare_calibration(needed: Set[str], progress: Progress) -> bool:
     Raises:
         UserError: if a calibration that must not change lacks a part.
     """
-    lacking = needed - {*stored_calibration.value("measured.parts", parts.WITH_GLOO)}
+    lacking = needed - set(stored_calibration.value("measured.parts", parts.WITH_GLOO))
     if stored_calibration.is_fixed():
         if lacking:
             file = stored_calibration.path_in_use()
@@ -178,7 +178,7 @@ def _find_references(hardware: DictConfig) -> list[str]:
         elif REFERENCE in str(node):
             yield key
 
-    return [*walk(OmegaConf.to_container(hardware, resolve=False), "")]
+    return list(walk(OmegaConf.to_container(hardware, resolve=False), ""))
 
 
 def _look_up(settings: Mapping[str, Any], key: str) -> Any:

@@ -27,7 +27,7 @@ from harness.core.worker import Worker
 from harness.problems.base import Problem
 
 SMALL_BYTES = 256
-LARGE_SIZES_BYTES = (*(2**power for power in range(12, 25)),)
+LARGE_SIZES_BYTES = tuple(2**power for power in range(12, 25))
 LARGE_S = 0.02  # a large message adds at least this time to that of a small one, or else thrice that time
 MEASURING_S = 30.0  # no further round begins after this time
 UNTIMED_TURNS = 3

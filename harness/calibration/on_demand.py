@@ -77,4 +77,4 @@ def _make_blank() -> Stored:
     assumed = {name: getattr(usual, name) for name in files.MEMORY} | PLACEHOLDERS
     found = {name: Constant(name, value, ASSUMED) for name, value in assumed.items()}
     found |= {each.name: each for each in (*memory.read_sizes(machine.topology), *seats(machine))}
-    return Stored([*found.values()], frozenset())
+    return Stored(list(found.values()), frozenset())

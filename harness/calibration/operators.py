@@ -73,7 +73,7 @@ class _Cost:
         moving = replace(compute, flops_per_s=dict.fromkeys(compute.flops_per_s, FAST))
         computing = replace(compute, memory_bytes_per_s=FAST, cached_bytes_per_s={})
         counting = replace(moving, memory_bytes_per_s=1.0, cached_bytes_per_s={})
-        self._work = {case: [*map(call.seconds, (moving, computing, counting))] for case, call in calls.items()}
+        self._work = {case: list(map(call.seconds, (moving, computing, counting))) for case, call in calls.items()}
         guess = {"launch_s": min(rounds[0][case] for case in calls)}
         if max(size_bytes for _, _, size_bytes in self._work.values()) >= LARGE_BYTES:
             guess["byte_s"] = 1e-10

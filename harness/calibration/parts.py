@@ -37,9 +37,9 @@ EXTRAS = {
     "DDP": {DDP},
     "FSDP": {FSDP},
     "InnerFSDP": {FSDP},
-    "InnerParallel3D": {*LIBRARIES},
+    "InnerParallel3D": set(LIBRARIES),
     "ModelParallel": {PIPELINES},
-    "Parallel3D": {*LIBRARIES},
+    "Parallel3D": set(LIBRARIES),
     "Pipeline": {PIPELINES},
 }
 
@@ -62,7 +62,7 @@ def replace_gloo(needed: set[str], transport: str) -> set[str]:
 def _find_parts_with_gloo(algorithm: Algorithm, problem: Problem, hardware: Hardware, ranks: int) -> set[str]:
     components = [each for each in (algorithm, algorithm.known_settings.inner) if each is not None]
     if not all(is_ours(type(each).__module__) for each in components):
-        return {*WITH_GLOO}
+        return set(WITH_GLOO)
     needed = {CORES}.union(*(EXTRAS.get(type(each).__name__, ()) for each in components))
     has_kernel = type(problem).kernel is not Problem.kernel
     if has_kernel:  # the baseline is a native kernel, whatever the algorithm

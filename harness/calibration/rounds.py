@@ -137,7 +137,7 @@ class Rounds:
             waits: dict[str, Any] = {name: found[name].value for name in files.MACHINE}
             twin = replace(self._twin(found), memory=_memory(found), **waits)
             found |= self._fitted("shared models", sharing.fitted, twin, self._is_quick)
-        return [*found.values()]
+        return list(found.values())
 
     def _twin(self, found: Mapping[str, Constant]) -> Simulated:
         """Return a machine of two workers with the costs of computing and of messages that are known so far."""
@@ -152,7 +152,7 @@ class Rounds:
         times = self._measured("operators", time_operators) if parts.STEPS in chosen and is_whole else {}
         between()
         exchanging = {(transport, crew) for transport, crews in self._crews.items() for crew in crews}
-        stepping = {(self._transport, 2)} if chosen & {*steps.PHASES} else set()
+        stepping = {(self._transport, 2)} if chosen & set(steps.PHASES) else set()
         for transport, crew in sorted(exchanging | stepping):
             libraries = chosen if (transport, crew) in stepping else set()
             measure = partial(_time_loops, transport, crew, libraries, with_messages=transport in self._crews)

@@ -75,11 +75,11 @@ class SliceTimer(SGD):
         end_s = worker.clock.now() + self.turn_s * len(self.turns)
         cores_in_turn = min(MOST_CORES, worker.num_workers)
         for cycle in count(1):
-            for index, num_laps in enumerate([*plan]):
+            for index, num_laps in enumerate(list(plan)):
                 worker.barrier()
                 has_turn = self.turns[index].cores > 1 or worker.rank == (cycle - 1) % cores_in_turn
                 if index in loops and has_turn:
-                    laps = drop_warm_up([*islice(loops[index], num_laps)])
+                    laps = drop_warm_up(list(islice(loops[index], num_laps)))
                     slices[index].append(average_laps(laps))
                     plan[index] = max(1, round(SLICE_S * len(laps) / sum(lap.seconds for lap in laps)))
             if worker.rank == 0:  # the others have read the last plan before the barrier of a slice

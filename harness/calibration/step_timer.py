@@ -55,7 +55,7 @@ class StepTimer(SGD):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        mean = average_laps(drop_warm_up([*self.start_loop(worker, problem)]))
+        mean = average_laps(drop_warm_up(list(self.start_loop(worker, problem))))
         worker.measure(LOADING, mean.loading_s)
         worker.measure(COMPUTING, mean.computing_s)
 

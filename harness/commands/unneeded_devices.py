@@ -39,7 +39,7 @@ def hide_devices_from_runs(overrides: Sequence[str], compose: Callable[[list[str
     """
     try:
         for combination in itertools.product(*_list_deciding_values(overrides)):
-            if needs_devices(compose([*combination])):
+            if needs_devices(compose(list(combination))):
                 return
     except (*MISTAKES, ValueError):  # the command reports the mistake, or drops the setting for this combination
         return

@@ -233,7 +233,7 @@ def _write_report(tracked: Sequence[Tracked]) -> "ShownReport | None":
         report_id, _ = write_comparison(tracked[0].settings, comparison)
     linear = {setting for part in parts for setting in part.swept if setting not in part.logarithmic}
     problems = [(part.problem, part.headlines, part.figure_keys) for part in parts]
-    return ShownReport(report_id, TABLE, problems, swept, {*swept} - linear)
+    return ShownReport(report_id, TABLE, problems, swept, set(swept) - linear)
 
 
 def _has_number(config: Mapping[str, Any], setting: str) -> bool:

@@ -140,7 +140,7 @@ def _are_codes(name: str, numbers: np.ndarray, others: np.ndarray) -> bool:
 
 
 def _check_currency(table: "Columns", name: str, distinct: list[str]) -> None:
-    if len(signs := {*"$€£¥"} & {*"".join(distinct)}) > 1:
+    if len(signs := set("$€£¥") & set("".join(distinct))) > 1:
         rows = sorted(np.argmax(np.strings.find(table.cells[name], sign) >= 0) for sign in signs)
         first, other = table.cells[name][rows[:2]]
         fix = "convert them to one currency, or list the column in problem.ignore"
@@ -151,7 +151,7 @@ def numbered_texts(cells: np.ndarray) -> tuple[list[str], np.ndarray]:
     """Return the distinct texts, sorted, and the index of each cell among them."""
     texts = cells.tolist()
     index = {text: i for i, text in enumerate(sorted(set(texts)))}
-    return [*index], np.array([index[text] for text in texts], np.int64)
+    return list(index), np.array([index[text] for text in texts], np.int64)
 
 
 def _chosen(table: "Columns", name: str, readings: dict[str, np.ndarray], proven: set[str]) -> np.ndarray:

@@ -85,7 +85,7 @@ def read_columns(path: Path, label: str, header: bool | None = None) -> Columns:
     if (frame := read_parquet(path)) is not None:
         return _of_frame(path, frame, "row")
     with closing(read_lines(path)) as lines:
-        head = [*islice(lines, HEAD)]
+        head = list(islice(lines, HEAD))
         if is_json(path, head):
             return _of_frame(path, *read_json(path, head, chain(head, lines)))
         start = find_start(path, head, label, header)
@@ -93,7 +93,7 @@ def read_columns(path: Path, label: str, header: bool | None = None) -> Columns:
 
 
 def _of_csv(path: Path, lines: Iterator[str], start: Start, has_title: bool) -> Columns:
-    header = start.cells if start.is_header else [*map(str, range(len(start.cells)))]
+    header = start.cells if start.is_header else list(map(str, range(len(start.cells))))
     named = _named(path, header)
     cells, ends = read_cells(path, lines, start, width=max(named.values()) + 1)
     width = cells.shape[1]

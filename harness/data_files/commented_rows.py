@@ -63,8 +63,8 @@ def read_commented_rows(path: str, field: str) -> CommentedRows:
         UserError: if the file cannot be read, or a quote is not closed.
     """
     lines = _read_named_file(path, field)
-    contents = [*map(_remove_comment, lines)]
-    separator = _choose_separator([*islice(filter(str.strip, contents), HEAD)])
+    contents = list(map(_remove_comment, lines))
+    separator = _choose_separator(list(islice(filter(str.strip, contents), HEAD)))
     delimiter = "\t" if separator == BLANKS else separator
     remaining = map(tabbed, contents) if separator == BLANKS else iter(contents)
     rows = []
@@ -99,7 +99,7 @@ def _read_named_file(path: str, field: str) -> list[str]:
     if not file.exists() or file.is_dir():
         raise UserError(f"{field}={path} is no file: name a text file", field)
     try:
-        return [*read_lines(file)]
+        return list(read_lines(file))
     except UserError as error:
         raise UserError(f"{field}={error}", field) from error
 
@@ -133,7 +133,7 @@ def _remove_comment(line: str) -> str:
 
 
 def _clean_cells(cells: list[str]) -> list[str]:
-    cells = [*map(cleaned, cells)]
+    cells = list(map(cleaned, cells))
     for position, cell in enumerate(cells):
         if len(cell) > 1 and cell[0] == cell[-1] == "'":
             cells[position] = cell[1:-1]

@@ -34,7 +34,7 @@ def read_cells(path: Path, lines: Iterator[str], start: Start, width: int) -> tu
     options |= {"skipinitialspace": True, "skip_blank_lines": False}
     chunks = []
     ends = []
-    while chunk := [*islice(rows, max(_CHUNK_ROWS, _CHUNK_CELLS // width))]:
+    while chunk := list(islice(rows, max(_CHUNK_ROWS, _CHUNK_CELLS // width))):
         text = "".join(row for _, row in chunk).encode()
         values = pd.read_csv(io.BytesIO(text), sep=separator, **options).to_numpy()
         # for ASCII, stripping equals `texts` and is faster

@@ -50,7 +50,7 @@ def read_parquet(path: Path) -> "pd.DataFrame | None":
 
 def is_json(path: Path, head: Sequence[str]) -> bool:
     """Return whether a file with these first lines is JSON Lines, or a JSON array of objects."""
-    is_named = bool({".json", ".jsonl", ".ndjson"} & {*map(str.lower, path.suffixes)})
+    is_named = bool({".json", ".jsonl", ".ndjson"} & set(map(str.lower, path.suffixes)))
     return bool(re.search(r"(?m)^\s*[\[{]" if is_named else r'^\s*(\[\s*)?\{\s*"', "".join(head[:10])))
 
 
@@ -77,9 +77,9 @@ def read_json(path: Path, head: Sequence[str], lines: Iterable[str]) -> tuple["p
         if len(rows) % _CHECKED_EVERY == 0:
             check_room(path, _CELL_BYTES * len(rows) * len(names))
     # With dtype object, integers stay integers next to missing values.
-    flat = pd.DataFrame([*rows.values()], dtype=object)
+    flat = pd.DataFrame(list(rows.values()), dtype=object)
     is_nested = any(isinstance(cell, dict) for row in rows.values() for cell in row.values())
-    return (pd.json_normalize([*rows.values()]) if is_nested else flat).set_axis([*rows]), counted
+    return (pd.json_normalize(list(rows.values())) if is_nested else flat).set_axis(list(rows)), counted
 
 
 def _parsed(path: Path, text: str, first_line: int) -> Any:

@@ -111,13 +111,13 @@ def find_start(path: Path, head: Sequence[str], label: str, header: bool | None)
 
 def _rows(head: Sequence[str], separator: str) -> list[Start]:
     """Return the rows that have several cells with this separator."""
-    lines, delimiter = ([*map(tabbed, head)], "\t") if separator == BLANKS else (head, separator)
+    lines, delimiter = (list(map(tabbed, head)), "\t") if separator == BLANKS else (head, separator)
     rows = []
     skipped = 0
     while skipped < len(lines):
         reader = csv.reader(lines[skipped:], delimiter=delimiter, skipinitialspace=True)
         with suppress(csv.Error):
-            if len(cells := [*map(cleaned, next(reader))]) > 1 and any(cells):
+            if len(cells := list(map(cleaned, next(reader)))) > 1 and any(cells):
                 rows.append(Start(separator, skipped, cells))
         skipped += reader.line_num if rows and rows[-1].skipped == skipped else 1
     return rows
@@ -128,7 +128,7 @@ def _likeliest_table(rows: dict[str, list[Start]]) -> list[Start]:
     tables = []
     for some in filter(None, rows.values()):
         width = max(Counter(len(row.cells) for row in some).items(), key=lambda each: each[::-1])[0]
-        tables.append([*dropwhile(lambda row: _filled(row) == 1, (row for row in some if len(row.cells) == width))])
+        tables.append(list(dropwhile(lambda row: _filled(row) == 1, (row for row in some if len(row.cells) == width))))
 
     def merit(table: list[Start]) -> tuple[bool, float, int]:
         separator = table[0].separator
@@ -167,7 +167,7 @@ def _names_columns(row: Start, below: list[Start], label: str, is_first: bool) -
         return True
     is_value = is_number or folded(label) in map(folded, found.repeated)
     if not found.numbers:
-        is_sample = found.repeated >= {*_ends(row.cells)} - {""} or (found.repeated and not is_first)
+        is_sample = found.repeated >= set(_ends(row.cells)) - {""} or (found.repeated and not is_first)
         return None if is_sample else not is_value
     is_series = _is_series(found.numbers) and not any(_is_series(_evidence(each, []).numbers) for each in below[:1])
     # a series of numbers, such as years or wavelengths, names columns
@@ -188,9 +188,9 @@ def _is_header(row: Start, below: list[Start]) -> bool | None:
     found = _evidence(row, below)
     if found.names:
         return found.names > len(found.numbers) or None
-    if row.cells == [*map(str, range(len(row.cells)))]:  # pandas' default column names
+    if row.cells == list(map(str, range(len(row.cells)))):  # pandas' default column names
         return None
-    return False if found.numbers or 2 * len(found.repeated) > len({*_ends(row.cells)}) else None
+    return False if found.numbers or 2 * len(found.repeated) > len(set(_ends(row.cells))) else None
 
 
 def _check_position(path: Path, row: Start, label: str, header: bool | None) -> None:

@@ -109,7 +109,7 @@ def _save(entry: Path, arrays: Arrays, size: int, most_bytes: int) -> None:
     try:
         for name, array in arrays.items():
             np.save(partial / f"{name}.npy", array)
-        (partial / _CHECKSUM).write_bytes(_compute_checksum([*partial.iterdir()]))
+        (partial / _CHECKSUM).write_bytes(_compute_checksum(list(partial.iterdir())))
         partial.rename(entry)
     finally:
         shutil.rmtree(partial, ignore_errors=True)

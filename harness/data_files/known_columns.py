@@ -96,13 +96,13 @@ def read_known_columns(path: str, field: str, patterns: Sequence[str], has_count
     header = header or _find_commented_header(comments, rows[start : start + 1], patterns)
     rows = [row for row in rows[start:] if header is None or row.cells != header.cells]  # joined files repeat it
     names = header.cells if header else []
-    positions = [*range(width)]
+    positions = list(range(width))
     is_named = False
     if header is not None:
         positions, is_named = _choose_columns(header, patterns, f"{field}={path}")
         longer = next((row for row in rows if len(row.cells) > len(names)), None)
         is_named = is_named and longer is None
-        if longer and positions != [*range(width)]:
+        if longer and positions != list(range(width)):
             sizes = f"has {len(longer.cells)} cells, and the header has {len(names)}"
             raise UserError(f"line {longer.line} of {field}={path} {sizes}: name every column", field)
     left_out = {*positions, *(position for position, name in enumerate(names) if _has_row_numbers(name))}
@@ -265,7 +265,7 @@ def _has_row_numbers(name: str) -> bool:
 
 
 def _order_cells(row: Row, positions: list[int], left_out: set[int]) -> Row:
-    if len(row.cells) == len(positions) and positions == [*range(len(positions))]:
+    if len(row.cells) == len(positions) and positions == list(range(len(positions))):
         return row
     known = [row.cells[position] if position < len(row.cells) else "" for position in positions]
     others = [cell for position, cell in enumerate(row.cells) if cell and position not in left_out]

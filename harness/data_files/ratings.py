@@ -22,7 +22,7 @@ from harness.errors import UserError
 
 _COLUMNS = {"users": np.int64, "items": np.int64, "values": np.float64}
 _KIND = "ratings, notes and names"  # the name of the format in the cache
-_ROW = np.dtype([*_COLUMNS.items()])
+_ROW = np.dtype(list(_COLUMNS.items()))
 _THOUSANDS = re.compile(r"\d,\d{3}(?!\d)")
 _DECIMALS = re.compile(r"\d,(\d{1,2}|\d{4,})(?!\d)")
 

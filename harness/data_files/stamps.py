@@ -65,7 +65,7 @@ def file_stamp(path: str) -> str:
 def listing_stamp(folder: str) -> str:
     """Return a stamp of the names in a folder and of the files directly in it."""
     try:
-        names = sorted({*os.listdir(folder)} - _SKIPPED)
+        names = sorted(set(os.listdir(folder)) - _SKIPPED)
     except OSError:
         return ""
     return joined(f"{name} {file_stamp(os.path.join(folder, name))}" for name in names)
@@ -73,7 +73,7 @@ def listing_stamp(folder: str) -> str:
 
 def tree_stamp(pattern: str, skipped: str) -> str:
     """Return a stamp of all files at or below a path or pattern, except in one folder; `UNKNOWN` for too many."""
-    files = [*islice(_list_tree(pattern, skipped), MOST_FILES + 1)]
+    files = list(islice(_list_tree(pattern, skipped), MOST_FILES + 1))
     return UNKNOWN if len(files) > MOST_FILES else joined(f"{file} {file_stamp(file)}" for file in sorted(files))
 
 
@@ -97,9 +97,9 @@ def add_digest(times: str, entry: str, skipped: str = os.devnull) -> str:
         return times
     try:
         if kind == "list":
-            files = [os.path.join(path, name) for name in {*os.listdir(path)} - _SKIPPED]
+            files = [os.path.join(path, name) for name in set(os.listdir(path)) - _SKIPPED]
         else:
-            files = [*_list_tree(path, skipped)]
+            files = list(_list_tree(path, skipped))
         return f"{times}{_DIGEST}{_digest_files(files, path)}"
     except OSError:
         return times
@@ -200,5 +200,5 @@ def _files(root: str, skipped: str) -> Iterator[str]:
     for folder, folders, names in os.walk(root, followlinks=True):
         is_new = (real := os.path.realpath(folder)) not in visited and "pyvenv.cfg" not in names
         visited.add(real)
-        folders[:] = sorted({*folders} - _SKIPPED) if is_new else []
+        folders[:] = sorted(set(folders) - _SKIPPED) if is_new else []
         yield from (os.path.join(folder, name) for name in names if is_new)

@@ -88,7 +88,7 @@ def _respell_words(numbers: np.ndarray, spellings: list[str]) -> Words:
         return Words(numbers, spellings)
     no_word = END - 1
     renumbered = np.array([*(places.get(word, no_word) for word in spellings), END], np.int32)[numbers]
-    return Words(renumbered[renumbered != no_word], [*places])
+    return Words(renumbered[renumbered != no_word], list(places))
 
 
 def _end_at_spaces(pieces: Iterable[str]) -> Iterator[str]:

@@ -66,7 +66,7 @@ class _OpenFiles:
             self._file.parent.mkdir(parents=True, exist_ok=True)
         descriptor = os.open(self._file, os.O_WRONLY | os.O_CREAT, 0o600)
         try:
-            os.write(descriptor, f"{json.dumps([*paths])}\n".encode())  # only the first line counts
+            os.write(descriptor, f"{json.dumps(list(paths))}\n".encode())  # only the first line counts
         finally:
             os.close(descriptor)
 
@@ -107,7 +107,7 @@ def note_failure(error: BaseException) -> set[str]:
     causes = [error]
     for cause in causes if _last_opened else ():
         failed = [(frame.f_code, line) for frame, line in traceback.walk_tb(cause.__traceback__)]
-        for calls, (path, stamp) in [*_last_opened.items()]:
+        for calls, (path, stamp) in list(_last_opened.items()):
             if _is_interrupted(path, calls, failed) and file_stamp(path) != stamp:  # `open` itself may have failed
                 paths.add(path)
         if cause.__cause__ is not None and cause.__cause__ not in causes:
@@ -186,7 +186,7 @@ def _is_interrupted(path: str, opened: Calls, failed: list[tuple[CodeType, int]]
 def _closes_on_error(code: CodeType, opened_line: int, failed_line: int) -> bool:
     """Return whether a line lies in a `with` or a `try` whose end closes the file that another line has opened."""
     try:
-        nodes = [*ast.walk(ast.parse("".join(linecache.getlines(code.co_filename))))]
+        nodes = list(ast.walk(ast.parse("".join(linecache.getlines(code.co_filename)))))
     except SyntaxError:
         return False
     names = [node.targets[0] for node in nodes if isinstance(node, ast.Assign) and node.lineno == opened_line]

@@ -46,7 +46,7 @@ def run_new_exit_handlers() -> Iterator[None]:
     """
     atexit._clear()  # the inherited handlers belong to the parent
     finalize: Any = weakref.finalize
-    for inherited in [*finalize._registry]:
+    for inherited in list(finalize._registry):
         inherited.atexit = False
     finalize._registered_with_atexit = False
     end_quickly()

@@ -89,7 +89,7 @@ class ProcessPool(Generic[Job, Result]):
 
     def __exit__(self, *_: object) -> None:
         with self._stack:
-            self._end_processes([*self._processes])
+            self._end_processes(list(self._processes))
 
     def run_in_order(self, jobs: Iterable[Job]) -> Iterator[Result]:
         """Queue jobs behind those of earlier calls, and return an iterator over their results, in the jobs' order.

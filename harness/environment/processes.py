@@ -45,7 +45,7 @@ def describe_exit(code: int) -> str:
     """
     if code >= 0:
         return f"exited with code {code}"
-    name = f" ({signal.Signals(-code).name})" if -code in [*signal.Signals] else ""
+    name = f" ({signal.Signals(-code).name})" if -code in list(signal.Signals) else ""
     return f"was killed by signal {-code}{name}"
 
 

@@ -30,9 +30,9 @@ def generators_in_use(owner: object, use: Callable[[], object]) -> list[Any]:
     """Return all generators that an object refers to, if `use` draws from any of them; else []."""
     if not (generators := _reachable(owner)):
         return []
-    before = [*map(_state, generators)]
+    before = list(map(_state, generators))
     use()
-    return generators if [*map(_state, generators)] != before else []
+    return generators if list(map(_state, generators)) != before else []
 
 
 def reseed_(generators: Sequence[Any]) -> None:

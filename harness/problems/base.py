@@ -468,7 +468,7 @@ class Problem(Component, ABC):
     def list_training_users(self) -> list[str]:
         """Return the id of each distinct value of `user_of_sample`, in the order of `numpy.unique`."""
         assert self.user_of_sample is not None
-        return [*map(format_user, np.unique(self.user_of_sample).tolist())]
+        return list(map(format_user, np.unique(self.user_of_sample).tolist()))
 
     def list_all_users(self) -> list[str]:
         """Return the ids of the training users, and of those whose samples the problem itself has held out."""

@@ -114,7 +114,7 @@ class _Attributes:
 
     def take_reading(self) -> None:
         """Note each attribute that is a number, and a text that stands for each other one."""
-        elsewhere = {*map(id, self._owners.values())}
+        elsewhere = set(map(id, self._owners.values()))
         reading = {}
         for path, owner in self._owners.items():
             for name, table in locate_attributes(owner, self._tensors_too).items():

@@ -95,7 +95,7 @@ def dry_run_model(problem: "Problem", needs_values: bool = False, seed: int = 0)
 @cached_on_problem
 def choose_dry_run_mode(problem: "Problem") -> DryRunMode:
     """Return the cheapest way in which the model completes a pass. If none works, a later dry run raises the error."""
-    devices = [*dict.fromkeys(["cpu", problem._run_device])]
+    devices = list(dict.fromkeys(["cpu", problem._run_device]))
     fake = [DryRunMode(each, is_fake=True) for each in devices]
     sharing = [DryRunMode(each, shares_activations=True) for each in devices[1:]]
     *cheap, last = [*fake, *sharing, DryRunMode(devices[-1])] if problem.is_large else map(DryRunMode, devices)

@@ -118,7 +118,7 @@ class NativeLoss(Problem):
         native = self.describe_pass()
         if type(model) is not native.model_class or _is_call_changed(model):
             return []
-        weights: list[Any] = [*model._parameters.values()]
+        weights: list[Any] = list(model._parameters.values())
         dtype = getattr(torch, self.dtype)
         is_plain = all(_is_plain_parameter(each, dtype) for each in weights)
         return weights if is_plain and [each.shape for each in weights] == native.shapes else []

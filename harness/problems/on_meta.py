@@ -103,15 +103,15 @@ def _facts(problem: "Problem", recording: Recording | None) -> ModelFacts:
     else:
         with recording.active():
             model = problem.build_model(CPU, 0)
-    parameters = [*model.parameters()] if isinstance(model, nn.Module) else []
-    sizes = [*map(bytes_of, parameters)]
+    parameters = list(model.parameters()) if isinstance(model, nn.Module) else []
+    sizes = list(map(bytes_of, parameters))
     trained = sum(bytes_of(each) for each in parameters if each.requires_grad)
     held = [bytes_of(each) for each in parameters if not (recording and recording.view_of(each))]
     facts = ModelFacts(sum(sizes), trained, max(sizes, default=0))
     is_large = facts.total_bytes >= problem._large_bytes
     is_held = is_large and 4 * sum(size for size in held if size >= hollow_from(problem)) > facts.total_bytes
     shared = facts._replace(key=secrets.token_hex(16) if is_large and can_be_shared(model) else "")
-    alive = [*map(weakref.ref, parameters)]
+    alive = list(map(weakref.ref, parameters))
     del model, parameters
     for generation in (1, 2):  # the model is young, and a search of all objects takes a second
         if any(reference() is not None for reference in alive):

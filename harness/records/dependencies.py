@@ -152,7 +152,7 @@ class Dependencies:
         return has_changed(first, now) and has_changed(first, stamp_again(current, first, self._runs_dir))
 
     def _list_named_paths(self) -> set[str]:
-        return set(existing(texts_in([*map(asdict, self._components)]), [Path()]))
+        return set(existing(texts_in(list(map(asdict, self._components))), [Path()]))
 
     def _collect(self) -> None:
         mentioned = {f"tree:{path}" for path in self._list_named_paths()}
@@ -161,7 +161,7 @@ class Dependencies:
             sources = [entry[5:] for entry in first if entry.endswith(".py") and _is_loose(entry[5:])]
             first = dict(_loaded_code()) | first
             self._first |= {entry: stamp for entry, stamp in first.items() if self._counts(entry)}
-            mentioned |= {*_mentioned(self._components, sources)}
+            mentioned |= set(_mentioned(self._components, sources))
         new = mentioned - self._first.keys() - self._input_trees
         self._first |= {
             entry: add_digest(self._stamp(entry), entry, self._runs_dir) for entry in new if self._counts(entry)
@@ -308,7 +308,7 @@ def _is_loose(file: str) -> bool:
 
 
 def _module_files() -> Iterator[tuple[str, str]]:
-    for name, module in [*sys.modules.items()]:
+    for name, module in list(sys.modules.items()):
         if isinstance(file := getattr(module, "__dict__", {}).get("__file__"), str):
             yield name, file
 
@@ -324,16 +324,16 @@ def _loaded_code() -> Iterator[tuple[str, str]]:
 def _mentioned(components: Sequence[Any], sources: list[str]) -> Iterator[str]:
     """Yield an entry for each path and environment variable that the components or the user's code mention."""
     named = set(_list_users_modules(components))
-    settings = texts_in([*map(asdict, components)]) - {".", ".."}
-    paths = {*existing(texts_in(components) - {".", ".."}, [Path()])}
+    settings = texts_in(list(map(asdict, components))) - {".", ".."}
+    paths = set(existing(texts_in(components) - {".", ".."}, [Path()]))
     for file in {*sources, *(file for name, file in _module_files() if name in named)}:
         texts = texts_in_source(file)
         variables = {text for text in texts if text in os.environ or re.fullmatch(r"[A-Z][A-Z\d_]+", text)}
         yield from (f"variable:{name}" for name in variables)
         values = {os.environ.get(name, "") for name in variables - {"HOME", "PWD", "TMPDIR"}}
-        paths |= {
-            *existing(texts | values | settings, [Path(), Path(os.path.expanduser("~")), *Path(file).parents[:2]])
-        }
+        paths |= set(
+            existing(texts | values | settings, [Path(), Path(os.path.expanduser("~")), *Path(file).parents[:2]])
+        )
     yield from (f"tree:{path}" for path in paths)
 
 

@@ -41,7 +41,7 @@ def judge_crossing(record: Record, summary: Mapping[str, Any]) -> Mapping[str, A
 
 def judge_evaluations(evaluations: Sequence[Row], summary: Mapping[str, Any]) -> Mapping[str, Any]:
     """Do the same for a run's own copy of a baseline, which has rows and probes together. Only rows have a rate."""
-    rows = [*evaluations[:1]]
+    rows = list(evaluations[:1])
     probes = []
     for row in evaluations[1:]:
         if "perf/samples_per_s" in row:

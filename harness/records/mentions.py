@@ -42,7 +42,7 @@ def texts_in(root: object) -> set[str]:
 def texts_in_source(file: str) -> set[str]:
     """Return the string literals of a Python file that have a letter or digit, with * for the fields of f-strings."""
     try:
-        nodes = [*ast.walk(ast.parse(Path(file).read_bytes()))]
+        nodes = list(ast.walk(ast.parse(Path(file).read_bytes())))
     except (OSError, SyntaxError, ValueError):
         return set()
     found = {node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)}

@@ -91,7 +91,7 @@ class SteadyRates:
     """
 
     def __init__(self, marks: Sequence[tuple[float, int, int]]) -> None:
-        self._marks = [*marks]
+        self._marks = list(marks)
 
     def until(self, seen: Observation) -> Row:
         """Return the rates for the row of the next observation."""

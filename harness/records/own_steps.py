@@ -107,5 +107,5 @@ def add_shared_steps(steps: Sequence[OwnStep]) -> None:
         return
     file = Path(os.environ[VARIABLE])
     partial = file.with_suffix(".partial")
-    partial.write_text(json.dumps([*map(asdict, (*read_shared_steps(), *steps))], indent=1) + "\n", encoding="utf-8")
+    partial.write_text(json.dumps(list(map(asdict, (*read_shared_steps(), *steps))), indent=1) + "\n", encoding="utf-8")
     partial.replace(file)

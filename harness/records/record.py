@@ -214,7 +214,7 @@ def _scrubbed(entry: Any) -> Any:
     """Return a sentence, a caveat or a list of these without the values of environment variables."""
     if isinstance(entry, dict):
         return entry | {key: scrubbed(entry[key]) for key in ("sentence", "fix")}
-    return scrubbed(entry) if isinstance(entry, str) else [*map(_scrubbed, entry)]
+    return scrubbed(entry) if isinstance(entry, str) else list(map(_scrubbed, entry))
 
 
 def has_run(directory: Path) -> bool:

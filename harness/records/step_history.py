@@ -19,7 +19,7 @@ def read_step_times() -> dict[str, list[float]]:
     """Return the seconds of the last measurements by the step's key. A missing or damaged file has none."""
     with suppress(OSError, ValueError, TypeError, AttributeError):
         history = json.loads(_find_file().read_text(encoding="utf-8"))
-        return {key: [*map(float, times_s)] for key, times_s in history.items()}
+        return {key: list(map(float, times_s)) for key, times_s in history.items()}
     return {}
 
 
@@ -28,7 +28,7 @@ def add_step_times(steps_s: Mapping[str, float]) -> None:
     history = read_step_times()
     for key, step_s in steps_s.items():
         history[key] = [*history.pop(key, []), step_s][-KEPT_TIMES:]
-    latest = dict([*history.items()][-KEPT_STEPS:])
+    latest = dict(list(history.items())[-KEPT_STEPS:])
     with suppress(OSError):  # a full disk must not end a run that has its measurement
         _find_file().write_text(json.dumps(latest) + "\n", encoding="utf-8")
 

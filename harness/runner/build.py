@@ -65,5 +65,5 @@ def _find_scaling(setup: Setup) -> Scaling:
     stored = read_stored_scaling(measured, setup.invocation)
     if stored is not None and stored.device in ("", name_device(setup)):
         return stored
-    scaling = read_collectives(measured, len({*setup.hardware.hosts}))
+    scaling = read_collectives(measured, len(set(setup.hardware.hosts)))
     return add_step(setup, scaling) if measured.has_step else scaling

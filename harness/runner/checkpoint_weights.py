@@ -37,7 +37,7 @@ def copy_weights(path: Path, problem: Problem, runs_dir: Path) -> Path | None:
     checkpoint = checkpoint_at(path)
     if checkpoint is None:
         return None
-    file = copies / digest([checkpoint.name, [*map(stamp, checkpoint.glob("rank0.pt"))]]) / FILE
+    file = copies / digest([checkpoint.name, list(map(stamp, checkpoint.glob("rank0.pt")))]) / FILE
     if file.exists():
         return file
     export_format_1(checkpoint, file, problem) if is_of_format_1(checkpoint) else export(checkpoint, file)

@@ -41,7 +41,7 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
     if num_hosts is not None and num_hosts > 1:
         machine["hosts"] = num_hosts
     timed = [] if setup.timed_as is None else [f"timed_as={choices['timed_as']}"]
-    details = own, machine, [*dict.fromkeys([*more, *timed])]
+    details = own, machine, list(dict.fromkeys([*more, *timed]))
     recorded = recorded_config(_drop_inert_settings(with_destination(config), setup), setup.from_environment)
     return RunInfo(
         id=new_run_id(),
@@ -57,7 +57,7 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
         tags=[choices["algorithm"], choices["hardware"], choices["problem"], *timed],
         config=recorded,
         varied=varied,
-        suited=[*setup.suited],
+        suited=list(setup.suited),
         defaults=describe_defaults(setup, recorded),
         num_hosts=num_hosts,
     )

@@ -31,10 +31,10 @@ def collect_dependencies(setup: Setup) -> Dependencies:
     components: dict[str, Any] = parts | {"faults": setup.settings.faults}
     if setup.timed_as is not None:
         components["timed_as"] = setup.timed_as
-    inputs = [*_list_files_of_settings(setup)]
+    inputs = list(_list_files_of_settings(setup))
     for group, component in components.items():
         inputs += _list_files_of_component(component, group)
-    return Dependencies([*components.values()], Path(setup.settings.runs_dir), inputs)
+    return Dependencies(list(components.values()), Path(setup.settings.runs_dir), inputs)
 
 
 def name_files(files: Iterable[ChangedFile]) -> str:

@@ -125,4 +125,4 @@ def read_collectives(measured: Measurements, num_hosts: int) -> Scaling:
         note += ", but not between hosts, where none was measured"
     elif most_hosts < num_hosts:
         note += f", with the rates of {most_hosts} hosts assumed for {num_hosts}"
-    return Scaling(asdict(measured), None, [*map(asdict, found)], note)
+    return Scaling(asdict(measured), None, list(map(asdict, found)), note)

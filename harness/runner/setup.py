@@ -207,7 +207,7 @@ class Setup:
         if isinstance(algorithm, GradientAlgorithm):
             settings += [algorithm.max_grad_norm, algorithm.autocast]
         return Work(
-            problem=digest([*map(describe_component, reading)]),
+            problem=digest(list(map(describe_component, reading))),
             is_native=algorithm.releases_gil(self.problem),
             cores=min(self.num_workers, count_usable_cores(math.ceil)),
             batch_size=algorithm.count_batch_samples(self.problem),

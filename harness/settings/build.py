@@ -92,7 +92,7 @@ def instantiate(cls: type, values: Mapping[str, Any], field: str) -> Any:
     for key, value in values.items():
         if key not in names:
             path = _join(field, key)
-            raise UnknownSetting(_no_field(cls, key, field) or unknown_key(path, key, [*names]), path)
+            raise UnknownSetting(_no_field(cls, key, field) or unknown_key(path, key, list(names)), path)
         if value != "???":
             name = names[key]
             given[name] = converted(value, hints[name], _join(field, key))

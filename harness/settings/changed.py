@@ -53,7 +53,7 @@ def _changed_part(sources: Any, key: str, part: dict[str, Any], usual: dict[str,
     The option comes from the group algorithm/`key`. If there is no such group, as for the `server` of
     `optimizer@server`, all groups are searched.
     """
-    files = [*option_files(sources, f"algorithm/{key}")] or [*option_files(sources, "algorithm/*")]
+    files = list(option_files(sources, f"algorithm/{key}")) or list(option_files(sources, "algorithm/*"))
     options = {file.stem: plain(file) for file in sorted(files)}
     for name, option in options.items():
         if option.get("_target_") == part.get("name") and (settings := torch_part(key, option)[1]):

@@ -30,7 +30,7 @@ def settings(text: str) -> list[Setting]:
     [Setting(name='rate', value='0.1', comment='of a step'), Setting(name='mesh.pipeline', value='2', comment='stages')]
     """
     root = yaml.compose(text, LOADER)
-    return [*_members(root, "", text.splitlines())] if isinstance(root, yaml.MappingNode) else []
+    return list(_members(root, "", text.splitlines())) if isinstance(root, yaml.MappingNode) else []
 
 
 def _members(node: yaml.MappingNode, prefix: str, lines: list[str]) -> Iterator[Setting]:

@@ -132,7 +132,7 @@ def unless_read(texts: Any) -> list[str]:
 
 def as_written(texts: Any) -> list[str]:
     """Return a list from the configuration with its interpolations unresolved."""
-    return [*map(str, OmegaConf.to_container(texts) or ())]
+    return list(map(str, OmegaConf.to_container(texts) or ()))
 
 
 def is_hidden(recorded: Any) -> bool:

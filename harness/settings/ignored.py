@@ -26,7 +26,7 @@ def describe_ignored_settings(invocation: Invocation, refuses: bool) -> list[str
         return []
     files = list_merged_files(invocation)
     used = _find_used_names(files, [*invocation.overrides, *invocation.hydra.overrides.hydra])
-    notes = [*_describe_misnamed_files(invocation)]
+    notes = list(_describe_misnamed_files(invocation))
     for number, file in enumerate(files):
         if file.is_ours:
             continue

@@ -89,7 +89,7 @@ def _of_its_kind(key: str, given: str, overrides: Sequence[str]) -> str:
         return "give a value of the kind that its file has"
     own = {str(name): value for name, value in usual.items() if name != "_target_"}
     values = re.findall(r"[^\[\](),\s]+", given)
-    told = values if min(2, len(own)) <= len(values) <= len(own) else [*map(_as_typed, own.values())]
+    told = values if min(2, len(own)) <= len(values) <= len(own) else list(map(_as_typed, own.values()))
     return f"write '{key}={{{', '.join(f'{name}: {value}' for name, value in zip(own, told, strict=False))}}}'"
 
 
@@ -142,5 +142,5 @@ def _unknown_name(key: str, config: DictConfig) -> str:
     for group in top:
         if OmegaConf.is_dict(config[group]):
             paths = {str(name): f"{group}.{name}" for name in config[group]} | paths
-    close = nearest(key, [*paths])
+    close = nearest(key, list(paths))
     return f"{key} is not a setting: " + (f"did you mean {paths[close]}?" if close else f"use one of {', '.join(top)}")

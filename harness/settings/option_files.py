@@ -84,7 +84,7 @@ def find_file(group: str, name: str) -> Path:
     folder, _, name = name.removesuffix("@_here_").rpartition("/")
     files = list_files(f"{group}/{folder}".rstrip("/"))
     if name not in files:
-        raise MissingConfigException(f"{group}={name} is unknown", f"{group}/{name}", [*files])
+        raise MissingConfigException(f"{group}={name} is unknown", f"{group}/{name}", list(files))
     return files[name]
 
 

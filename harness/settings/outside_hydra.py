@@ -83,7 +83,7 @@ def _nearest_option(node: DictConfig, group: str) -> str:
     given = _plain(node)
     target = str(given.get("_target_"))
     if kin := [name for name, option in options.items() if is_same_class(option.get("_target_", ""), target)]:
-        return min(kin, key=lambda name: len([*differences(options[name], given)]))
+        return min(kin, key=lambda name: len(list(differences(options[name], given))))
     fix = "use twinclock.run(..., config_dir=FOLDER)"
     raise UserError(f"{group}._target_={given.get('_target_')} is not that of an option in conf/: {fix}")
 

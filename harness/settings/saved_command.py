@@ -45,7 +45,7 @@ class SavedCommand:
         """Return the command in a JSON file of a folder; None if it has none."""
         try:
             content = json.loads((directory / file).read_text(encoding="utf-8"))
-            return cls([*map(str, content["arguments"])], Places.of(directory, content))
+            return cls(list(map(str, content["arguments"])), Places.of(directory, content))
         except (OSError, ValueError, LookupError, TypeError):
             return None
 
@@ -63,12 +63,12 @@ class SavedCommand:
             UserError: if the saved arguments name code inside the record's own folder, or have an unknown flag.
         """
         field = f"resume={shown(self.places.now)}"
-        given = [*_with_folders(given, os.path.abspath)]
+        given = list(_with_folders(given, os.path.abspath))
         saved = [self.move_paths(each) for each in _with_folders(self.arguments, self.places.found)]
         for flags in (CONFIG_DIR, CONFIG_PATH):
             if any(each in flags for each in given):
                 saved = [
-                    each for before, each in zip(["", *saved], saved, strict=False) if not {before, each} & {*flags}
+                    each for before, each in zip(["", *saved], saved, strict=False) if not {before, each} & set(flags)
                 ]
         for flag in (each.partition("=")[0] for each in saved if each.startswith("-")):
             if flag not in (*HARMLESS, *CONFIG_DIR, *CONFIG_PATH):
@@ -160,7 +160,7 @@ def _modules(arguments: Sequence[str]) -> Iterator[Path]:
 
 
 def _notes(saved: Sequence[str], given: Sequence[str], working: Path) -> Iterator[str]:
-    places = [*_code_folders([*saved, *given], working)]
+    places = list(_code_folders([*saved, *given], working))
     places += [path if path.is_dir() else path.parent for path in _objects(saved, working)]
     if places:
         yield f"imports code from {', '.join(dict.fromkeys(map(os.path.abspath, places)))}"

@@ -98,7 +98,7 @@ def _describe_file(name: str, package: str, file: ConfigResult) -> MergedFile:
         package=package,
         values=dict(list_values(content, package)),
         top_names=[package.partition(".")[0] or str(key) for key in content],
-        groups=[*_list_groups(file.defaults_list or (), package)],
+        groups=list(_list_groups(file.defaults_list or (), package)),
         is_ours=Path(folder).resolve() == CONF.resolve(),
     )
 

@@ -42,7 +42,7 @@ def active_adapter(model: nn.Module) -> str | None:
     layers: list[Any] = [each for each in model.modules() if is_a(each, "BaseTunerLayer")]
     if any(each.merged or each.disable_adapters for each in layers):
         return None
-    names = {name for each in layers for name in each.active_adapters} or {*configs_of(model)}
+    names = {name for each in layers for name in each.active_adapters} or set(configs_of(model))
     return names.pop() if len(names) == 1 and names <= configs_of(model).keys() else None
 
 
@@ -121,7 +121,7 @@ def merged_copy(model: nn.Module) -> nn.Module | None:
 def merge_adapters_(module: nn.Module) -> None:
     """Replace each adapted layer in a module by an equivalent plain layer, whose weights are no longer tied."""
     layer: Any
-    for name, layer in [*module.named_children()]:
+    for name, layer in list(module.named_children()):
         if not is_a(layer, "BaseTunerLayer", "AuxiliaryTrainingWrapper"):
             merge_adapters_(layer)
             continue
@@ -140,4 +140,4 @@ def _readable(key: str) -> str:
 
 
 def _own_parameters(module: nn.Module) -> list[tuple[str, nn.Parameter]]:
-    return [*module.named_parameters(recurse=False, remove_duplicate=False)]
+    return list(module.named_parameters(recurse=False, remove_duplicate=False))

@@ -45,7 +45,7 @@ class ModelContents:
             plain_name(key): first.get(id(each), plain_name(key)) for key, each in state.items() if is_dense(each)
         }
         self._modules = weakref.WeakValueDictionary(dict(model.named_modules()))
-        kept = {*self.names.values()} - {plain_name(slot.name) for slot in self.layout}
+        kept = set(self.names.values()) - {plain_name(slot.name) for slot in self.layout}
         self._untrained = {  # a tied tensor may be held under any of its names
             name: (first[id(each)], each.shape)
             for name, each in [
@@ -83,9 +83,10 @@ def _pieces(tensor: Any, shape: torch.Size, shard: Any) -> list[Piece]:
         count = -(-len(rows) // mesh.size(-1))
         indices[dim] = _ranges(rows[mesh.get_local_rank(mesh.ndim - 1) * count :][:count])
         tensor = tensor.to_local()
-    if [*tensor.shape] != [
-        sum(map(len, each)) for each in indices
-    ] or tensor.nbytes > tensor.untyped_storage().nbytes() == 0:
+    if (
+        list(tensor.shape) != [sum(map(len, each)) for each in indices]
+        or tensor.nbytes > tensor.untyped_storage().nbytes() == 0
+    ):
         return []
     return pieces_of(tensor, indices) if shape.numel() else [Piece((0,) * len(shape), tensor)]
 

@@ -45,7 +45,7 @@ class EvaluationPoint:
     def keep(self) -> None:
         """Keep the present optimizers alive: the last snapshot may be taken after `train` has returned."""
         if self._optimizers:
-            self._kept = [*self._optimizers]
+            self._kept = list(self._optimizers)
 
     @contextmanager
     def entered(self) -> Iterator[None]:

@@ -160,7 +160,7 @@ def _hash_settings(value: Any) -> str:
     if is_dataclass(type(value)):
         described = [described, *(_hash_settings(getattr(value, field.name, None)) for field in fields(value))]
     elif isinstance(value, Mapping | list | tuple):
-        described = [*map(_hash_settings, value.items() if isinstance(value, Mapping) else value)]
+        described = list(map(_hash_settings, value.items() if isinstance(value, Mapping) else value))
     return hashlib.sha256(repr(described).encode()).hexdigest()
 
 

@@ -135,8 +135,8 @@ def _apply_added_parametrizations_(base: Any) -> None:
             expected = type(base)(base.config).state_dict().keys()
     except TypeError:  # the constructor needs further arguments
         return
-    for path, module in [*base.named_modules()]:
-        names = [*module.parametrizations] if parametrize.is_parametrized(module) else []
+    for path, module in list(base.named_modules()):
+        names = list(module.parametrizations) if parametrize.is_parametrized(module) else []
         if names and all(f"{path}.{name}" in expected for name in names):
             module._parameters |= {name: nn.Parameter(getattr(module, name).detach()) for name in names}
             module.__class__ = parametrize.type_before_parametrizations(module)

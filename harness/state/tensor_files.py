@@ -68,7 +68,7 @@ def shards_of(path: Path) -> list[Path]:
     """Return the files that an index lists, or the path itself if it is no index."""
     try:
         names = json.loads(path.read_bytes())["weight_map"].values() if path.suffix == ".json" else [path.name]
-        return [path.parent / name for name in sorted({*names})]
+        return [path.parent / name for name in sorted(set(names))]
     except (OSError, ValueError, KeyError, TypeError, AttributeError):
         return [path]
 
@@ -100,7 +100,7 @@ def write_one_by_one(tensors: Mapping[str, torch.Tensor], path: Path) -> None:
     for name, each in tensors.items():
         if (dtype := _DTYPES.get(str(each.dtype).removeprefix("torch."))) is None:
             raise OSError(0, f"safetensors has no {each.dtype}, which {name} is")
-        header[name] = {"dtype": dtype, "shape": [*each.shape], "data_offsets": [end, end := end + each.nbytes]}
+        header[name] = {"dtype": dtype, "shape": list(each.shape), "data_offsets": [end, end := end + each.nbytes]}
     text = json.dumps(header).encode()
     text += b" " * (-len(text) % 8)
     with path.open("wb") as file:

@@ -78,7 +78,7 @@ class WatchedParameters:
         """Record the parameters of new models, which the algorithm has flattened or sharded by now."""
         for path, module in self.modules():
             if module._parameters and module not in self._seen:
-                self._seen[module] = [*self._record(path, module)]
+                self._seen[module] = list(self._record(path, module))
         for key, seen in self._guarded.items():
             if seen.kind == "frozen" and key not in self._checksums:
                 self._checksums[key] = checksum(seen.parameter)

@@ -131,7 +131,7 @@ def load_weights_(model: nn.Module, path: Path, field: str = "weights.load") -> 
         if found is not None and found.shape == buffer.shape:
             _assign_(buffer, found)
     in_base = {} if base is None else _state(base)
-    held = {*map(id, in_base.values())}
+    held = set(map(id, in_base.values()))
     added = {name: each.shape for name, each in own.items() if id(each) not in held}
     for config in adapters.configs_of(model).values():
         config.base_model_name_or_path = None  # the named base model may have other weights

@@ -29,7 +29,7 @@ def describe_unpriced_operators(summary: Mapping[str, Any]) -> str:
     >>> describe_unpriced_operators({"sim/unpriced_operators": {"unique_dim": 12}})
     'these operators have no price, and are timed only by their bytes, which may be far too fast: unique_dim'
     """
-    names = [*summary.get("sim/unpriced_operators", ())]
+    names = list(summary.get("sim/unpriced_operators", ()))
     more = f" and {len(names) - _LISTED} more" if names[_LISTED:] else ""
     rule = "these operators have no price, and are timed only by their bytes, which may be far too fast"
     return f"{rule}: {', '.join(names[:_LISTED])}{more}" if names else ""

@@ -155,7 +155,7 @@ class RateSearch:
                 each for each in self._around(best, 1, 1) if not self._is_brief and self._first(each).epochs <= limit
             ]
             is_unsafe = self._mean(best) == math.inf and best - 1 >= min(close) - 2  # a seed missed the target
-            if not (more := sorted({*more, *([best - 1] if is_unsafe else [])} - {*points})):
+            if not (more := sorted({*more, *([best - 1] if is_unsafe else [])} - set(points))):
                 return best
             points += more
 

@@ -37,7 +37,7 @@ def get_affinity(thread: int) -> set[int]:
     """Return the shown CPUs of a thread, as `os.sched_getaffinity` does."""
     real_cpus = _get_real_affinity(thread)
     given = _given_cpus.get(thread or threading.get_native_id(), SHOWN_CPUS)
-    for cpus in (given, *reversed([*_given_cpus.values()])):
+    for cpus in (given, *reversed(list(_given_cpus.values()))):
         if find_real_cpus(cpus) == real_cpus:
             return set(cpus)
     return {cpu for cpu in SHOWN_CPUS if find_real_cpus([cpu]) <= real_cpus}

@@ -40,7 +40,7 @@ class CombinedMessages(CollectiveAveraging):
     def _run(self, vector: torch.Tensor, async_op: bool) -> Iterator[dist.Work | None]:
         updates = vector.new_empty(dist.get_world_size(self._group), len(vector))
         if self._is_plain:
-            yield dist.all_gather([*updates], vector, group=self._group, async_op=async_op)
+            yield dist.all_gather(list(updates), vector, group=self._group, async_op=async_op)
         else:
             message = self._sender.encode(vector)
             messages = [torch.empty_like(message) for _ in range(len(updates))]

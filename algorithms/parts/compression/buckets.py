@@ -90,4 +90,4 @@ class InBuckets(Averaging):
             averaging.load_state_dict(saved)
 
     def _buckets(self, vector: torch.Tensor) -> list[tuple[CollectiveAveraging, torch.Tensor]]:
-        return [*zip(self._averagings, vector.split(self._sizes), strict=True)] if self._sizes else []
+        return list(zip(self._averagings, vector.split(self._sizes), strict=True)) if self._sizes else []

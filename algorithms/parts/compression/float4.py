@@ -119,7 +119,7 @@ class MeanOfSlices(CollectiveAveraging):
         yield dist.all_to_all_single(received, sent, group=self._group, async_op=async_op)
         messages = received.view(self._num_workers, -1)
         mean = self._compressor._mean(messages, like).to(vector.dtype)
-        dist.all_gather([*messages], self._mean_sender.encode(mean), group=self._group)
+        dist.all_gather(list(messages), self._mean_sender.encode(mean), group=self._group)
         for part, message in zip(vector.split(len(like)), messages, strict=False):  # the last slice may be only padding
             part.copy_(self._compressor._decode(message, like)[: len(part)])
 

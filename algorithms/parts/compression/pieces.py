@@ -214,7 +214,7 @@ class MeanOfPieces(CollectiveAveraging):
     def _run(self, vector: torch.Tensor, async_op: bool) -> Iterator[dist.Work | None]:
         message = self._sender.encode(vector)
         messages = message.new_empty(dist.get_world_size(self._group), len(message))
-        yield dist.all_gather([*messages], message, group=self._group, async_op=async_op)
+        yield dist.all_gather(list(messages), message, group=self._group, async_op=async_op)
         pieces = _views(vector, self._pieces)
         for piece, part in zip(pieces, _parts(self._compressor, messages, pieces), strict=True):
             piece.copy_(self._compressor._mean(part, piece))

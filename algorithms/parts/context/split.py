@@ -51,7 +51,7 @@ class ContextSplit:
 
     def split_(self, model: nn.Module) -> None:
         """Apply context parallelism to a model in place. Tensor parallelism must be applied first."""
-        blocks = [*map(model.get_submodule, self._plan.blocks)]
+        blocks = list(map(model.get_submodule, self._plan.blocks))
         cuts_tokens = self._plan.cuts_tokens
         inside = {each for module in ([model] if cuts_tokens else blocks) for each in module.modules()}
         self._separate_streams_(model, inside)
@@ -78,7 +78,7 @@ class ContextSplit:
         if self._cut_layers is None and not self._plan.cuts_tokens:
             model = shapes_of(self._problem)
             *blocks, last = map(model.get_submodule, self._plan.blocks)
-            layers = enumerate({*each.modules()} for each in chain_of(model))
+            layers = enumerate(set(each.modules()) for each in chain_of(model))
             self._cut_layers = {number for number, own in layers if last not in own and not own.isdisjoint(blocks)}
         return self._chunks.cut(output) if self._cut_layers is None or layer in self._cut_layers else output
 

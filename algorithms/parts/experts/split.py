@@ -54,7 +54,7 @@ class ExpertSplit:
         self._group = mesh.group("expert")
         self.replicas = mesh.group("expert_data")
         self._hops = [self._group]
-        in_host = gcd(size, *(len([*ranks]) for _, ranks in groupby(hosts)))
+        in_host = gcd(size, *(len(list(ranks)) for _, ranks in groupby(hosts)))
         if self._once and 1 < in_host < size:
             ranks = mesh.ranks("expert")
             host, place = divmod(mesh.index("expert"), in_host)
@@ -63,7 +63,7 @@ class ExpertSplit:
     def split_(self, model: nn.Module, parameters: Sequence[LocalParameter], held: nn.Module | None = None) -> None:
         """Drop other ranks' experts from the modules that this rank runs, and record the shards in `parameters`."""
         shards = {}
-        kept = {*(model if held is None else held).modules()}
+        kept = set((model if held is None else held).modules())
         for path, module in experts_in(model).items():
             if module not in kept:
                 continue
@@ -71,7 +71,7 @@ class ExpertSplit:
             shard = shards[module] = DimShard(self._group, 0, module.num_experts)
             route = Route(self._hops, self._once, Load.of(module, self._skew), sharing)
             module.forward = partial(through_split_experts, module, route)
-            for name, full in [*module.named_parameters()]:
+            for name, full in list(module.named_parameters()):
                 setattr(module, name, nn.Parameter(shard.take(full.detach()).clone(), full.requires_grad))
                 if not full.requires_grad:
                     vars(module).setdefault(SHARDS, {})[name] = shard

@@ -39,7 +39,7 @@ def chosen_layers(model: nn.Module, skipped: Sequence[str]) -> list[str]:
         skipped: name patterns of further modules to leave out, together with their submodules.
     """
     linear = {name: each for name, each in model.named_modules() if _is_linear(each) and ".lora_" not in f".{name}"}
-    names = [name for name, each in [*linear.items()][:-1] if not any(size % MULTIPLE for size in each.weight.shape)]
+    names = [name for name, each in list(linear.items())[:-1] if not any(size % MULTIPLE for size in each.weight.shape)]
     names += experts_in(model)
     return [name for name in names if not any(_is_in(name, pattern) for pattern in skipped)]
 
@@ -83,8 +83,8 @@ class Float8Layers:
         """
         if self._recipe is None:
             return
-        names = {*chosen_layers(shapes_of(self._problem), self._skipped)}
-        kept = {*(model if held is None else held).modules()}
+        names = set(chosen_layers(shapes_of(self._problem), self._skipped))
+        kept = set((model if held is None else held).modules())
         last = LastInput()
         for name, module in model.named_modules():
             if name in names and module in kept and are_experts(module):

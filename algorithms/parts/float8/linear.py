@@ -119,7 +119,7 @@ class _Call:
         of_input = None
         of_weight = None
         if self._for_weight:
-            saved = (*given.saved(),)
+            saved = tuple(given.saved())
             restorer.weights = restorer.weights + 1
             of_weight = Deferred.apply(parameter, like, partial(self._weight_gradient, restorer), saved)
             if given.overlaps:

@@ -30,7 +30,7 @@ class Operand:
     def __init__(self, recipe: Recipe, dtype: torch.dtype, matrix: Tensor | Cast, arriving: Sequence[Any] = ()) -> None:
         self._recipe = recipe
         self._dtype = dtype
-        self._arriving = [*arriving]
+        self._arriving = list(arriving)
         self._matrix = recipe.cast(matrix, dtype) if recipe.is_tensorwise and isinstance(matrix, Tensor) else matrix
         self.num_pieces = max(1, len(arriving))
         self._pieces = list[Cast]()

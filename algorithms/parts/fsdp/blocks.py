@@ -35,7 +35,7 @@ def find_blocks(model: nn.Module, problem: Problem) -> tuple[nn.Module, list[nn.
     only_called = isinstance(problem, Layered) and not problem.has_own_loss
     if only_called and type(model) is nn.Sequential and not why_no_chain(problem):
         grouped = nn.Sequential(*find_units(model))
-        return grouped, [*grouped]
+        return grouped, list(grouped)
     trace = trace_of(problem)
     names = set(_block_names(model, "", trace))
     if any(names.isdisjoint(stack) for stack in trace.branches):
@@ -50,7 +50,7 @@ def notes_of_blocks(problem: Problem) -> list[str]:
         return []
     trace = trace_of(problem)
     model = model_to_look_at(problem)
-    if find_blocks(model, problem)[1] or not trace.branches or not [*model.children()]:
+    if find_blocks(model, problem)[1] or not trace.branches or not list(model.children()):
         return []
     where = "".join(min(trace.branches, key=len)[-1:]) or "the loss or the model's `forward`"
     effect = "the model is gathered all at once, and nothing is checkpointed"

@@ -111,7 +111,7 @@ class ShardedModel(Generic[Kind]):
         if shards.flat.is_meta:
             with worker.clock.paused():
                 shards.flat = torch.zeros_like(shards.flat, device=worker.device)
-                built.set_zeros_([*trainable(model).values()])
+                built.set_zeros_(list(trainable(model).values()))
                 built.fill_(model)  # fills the frozen parameters, which are not sharded
         self.gradient = torch.zeros_like(shards.flat)
         marks = worker.sees_values and not settings.optimizer.is_plain
@@ -121,7 +121,7 @@ class ShardedModel(Generic[Kind]):
         *self.layers, self.root = [kind(*each, marks) for each in cut]
         with worker.clock.paused():
             layout = shard_layout_(self._owned, shards.sizes)
-            parameters = [*chain.from_iterable(self._owned)]
+            parameters = list(chain.from_iterable(self._owned))
             self.part = observed_part(parameters, worker)
             weights = [shards.flat[slot.start : slot.stop] for slot in layout]
             built.fill_shards_(parameters, weights)

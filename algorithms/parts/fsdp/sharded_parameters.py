@@ -120,7 +120,7 @@ class _UsedParameters:
 
     def __init__(self, parameters: Sequence[LocalParameter], root: nn.Module) -> None:
         self._names = [each.name for each in parameters]
-        self._unhooked = [*parameters]
+        self._unhooked = list(parameters)
         self._used = set[str]()
         for module in root.modules():
             if isinstance(module, FSDPModule):

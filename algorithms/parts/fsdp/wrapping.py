@@ -89,7 +89,7 @@ class Sharding:
             }
             experts = experts_in(module)
             if self.expert_mesh is not None and experts:
-                options["shard_placement_fn"] = self._placements([*experts.values()], self.expert_mesh).get
+                options["shard_placement_fn"] = self._placements(list(experts.values()), self.expert_mesh).get
             wrapped = fully_shard(module, mesh=self.mesh, ignored_params=replicated or None, **options)
             wrapped.set_force_sum_reduction_for_comms(True)  # gloo has no `ReduceOp.AVG`
             if self.paths_differ:

@@ -16,5 +16,5 @@ def name_embeddings(algorithm: Algorithm, problem: Problem) -> Algorithm:
     for field, muon in vars(algorithm).items():
         if isinstance(muon, Muon):
             names = embeddings_of(shapes_of(problem)) if problem.is_fake else problem.traits.embeddings
-            changed[field] = replace(muon, adamw_names=[*dict.fromkeys([*muon.adamw_names, *names])])
+            changed[field] = replace(muon, adamw_names=list(dict.fromkeys([*muon.adamw_names, *names])))
     return replace(algorithm, **changed) if changed else algorithm

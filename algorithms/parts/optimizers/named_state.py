@@ -185,7 +185,7 @@ class ModelAndOptimizer(NamedState):
                 yield Item((*STATE, plain_name(held.name), key), value)
 
     def _is_sharded(self, reader: Reader, key: Key, held: Held) -> bool:
-        return reader.entries[key].shape == [*held.shape] and key[3] not in _COUNTS
+        return reader.entries[key].shape == list(held.shape) and key[3] not in _COUNTS
 
     def _are_alike(self, reader: Reader, saved: Mapping[str, list[Key]]) -> bool:
         """Return whether all parameters have taken the same steps, so that one flat parameter can stand for them."""

@@ -176,7 +176,7 @@ class LocalStages(LocalModel):
         if not (self.settings.needs_blocks or self.is_compiled):
             return []
         self._cut.stages = {number: nn.Sequential(*find_units(stage)) for number, stage in self._cut.stages.items()}
-        return [BlockGroup(stage, stage, [*stage]) for stage in self._cut.stages.values()]
+        return [BlockGroup(stage, stage, list(stage)) for stage in self._cut.stages.values()]
 
     @override
     def fill_parameters_(self) -> None:

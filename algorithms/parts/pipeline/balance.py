@@ -36,7 +36,7 @@ def partition_layers(costs: Sequence[float], num_parts: int) -> list[range]:
     >>> partition_layers([1, 1, 1, 3, 1], 3)
     [range(0, 3), range(3, 4), range(4, 5)]
     """
-    return [*_cut(tuple(costs), num_parts)]
+    return list(_cut(tuple(costs), num_parts))
 
 
 @lru_cache(64)  # all ranks of a simulation call this with the same arguments

@@ -127,7 +127,7 @@ def _chain_has_the_graph(problem: Layered) -> bool:
     """Return whether the chain and the model record the same autograd operators. Fake losses cannot be compared."""
     with dry_run_model(problem) as model:
         inputs = problem.gather(first_samples(problem))[0]
-        for block in [*decoder.blocks][1:] if (decoder := decoder_of(model)) else ():
+        for block in list(decoder.blocks)[1:] if (decoder := decoder_of(model)) else ():
             block.forward = lambda hidden, *_, **__: hidden  # the chain calls blocks just as the model does
         whole = model(inputs)
         return _operators(getattr(whole, "logits", whole)) == _operators(chain_of(model, inputs.shape[1:])(inputs))

@@ -134,7 +134,7 @@ class CutModel:
             own = nn.ModuleList(self.stages.values())
             if problem.is_fake:
                 give_memory_(self.model, worker.device, own)
-            others = {*nn.ModuleList(stages).modules()} - {*own.modules()}
+            others = set(nn.ModuleList(stages).modules()) - set(own.modules())
             run_elsewhere(path for path, module in self.model.named_modules() if module in others)
 
             self.parameters = local_parameters(self.model, own)
@@ -164,7 +164,7 @@ class CutModel:
             self._meta_model.fill_(nn.ModuleList(stages))
         return HeldStages(
             stages,
-            numbers=[*self.stages],
+            numbers=list(self.stages),
             shapes=StageShapes(self._problem, self._lengths, layers, self._num_frozen, self._autocast, cut_positions),
             part=part,
             parameters=self.parameters,

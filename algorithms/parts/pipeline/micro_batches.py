@@ -97,7 +97,7 @@ class Passes:
         counts = micro_batch_sizes(self._problem, self._samples, self._accumulate * at_once)
         rounds = [counts[first : first + at_once] for first in range(0, len(counts), at_once)]
         rows = self._read(batch) if self._is_first or self._is_last else []
-        cut = [each.split([*map(sum, rounds)]) if len(rounds) > 1 else [each] for each in rows]
+        cut = [each.split(list(map(sum, rounds))) if len(rounds) > 1 else [each] for each in rows]
         self._unreached.update(self._held.numbers if rounds else ())
         if self._weighing:
             self._count_labels(self._weighing, rows, counts)
@@ -140,7 +140,7 @@ class Passes:
             if weighing and weighing.terms.in_model:
                 stage.watching = lambda chunk, weighing=weighing: weighing.layers(first + chunk)  # type: ignore[misc]
         if self._is_last and self._problem.has_chunked_loss:
-            targets = [*map(_ignore_padding, rows[1].split(self._size), counts)]
+            targets = list(map(_ignore_padding, rows[1].split(self._size), counts))
             stages[-1].expecting = partial(self._expecting, stages[-1].submod, targets)
         try:
             schedule.step(*rows[: self._is_first], target=rows[1] if self._is_last else None, return_outputs=False)

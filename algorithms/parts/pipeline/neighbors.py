@@ -60,7 +60,7 @@ class Neighbors:
         """Start sends in one batch with the deferred receive from the peer, if there is one."""
         expected = self._deferred.pop(peer, None)
         if expected is None:
-            return dist.batch_isend_irecv([*sends])
+            return dist.batch_isend_irecv(list(sends))
         works = dist.batch_isend_irecv([*sends, dist.P2POp(dist.irecv, expected.tensor, peer)])
         expected.work = works[-1]
         expected.begin = None

@@ -64,14 +64,14 @@ def _only_calls_layers(module: nn.Module) -> bool:
 
 def _has_separate_layers(model: nn.Module, name: str, trace: Trace) -> bool:
     """Return whether each layer of a container reads only its own parameters, and returns all that others use."""
-    layers = {*model.get_submodule(name).children()}
+    layers = set(model.get_submodule(name).children())
     if any(model.get_submodule(leaky) in layers for leaky in trace.leaky):
         return False
     for parameter, stacks in trace.readers.items():
         for stack in stacks:
             if name in stack[:-1]:
                 layer = model.get_submodule(stack[stack.index(name) + 1])
-                if model.get_parameter(parameter) not in {*layer.parameters()}:
+                if model.get_parameter(parameter) not in set(layer.parameters()):
                     return False
     return True
 
@@ -80,7 +80,7 @@ def _find_uncuttable(problem: Layered, model: nn.Sequential, opened: frozenset[s
     """Return the name of a container in which a unit does not pass on one tensor; None if all units do."""
     paths = [path for path, _ in list_layers(model, opened)]
     layers = outlines(problem.with_opened_layers(opened), 2)
-    ends = [*accumulate(map(len, find_units(chain_of(model, opened=opened))))]
+    ends = list(accumulate(map(len, find_units(chain_of(model, opened=opened)))))
     for end in ends[:-1]:
         if layers[end - 1].dtype is None:
             pairs = zip(paths[end - 1].split("."), paths[end].split("."), strict=False)

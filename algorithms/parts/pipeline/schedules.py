@@ -177,7 +177,7 @@ class Interleaved(InRounds):
 
     @override
     def over(self, stages: Sequence[PipelineStage], micro_batches: int, loss: Loss) -> ScheduleInterleaved1F1B:
-        return ScheduleInterleaved1F1B([*stages], micro_batches, loss, scale_grads=False)
+        return ScheduleInterleaved1F1B(list(stages), micro_batches, loss, scale_grads=False)
 
 
 @dataclass(frozen=True)
@@ -195,7 +195,7 @@ class ZeroBubble(InRounds):
 
     @override
     def over(self, stages: Sequence[PipelineStage], micro_batches: int, loss: Loss) -> ScheduleInterleavedZeroBubble:
-        return ScheduleInterleavedZeroBubble([*stages], micro_batches, loss, scale_grads=False)
+        return ScheduleInterleavedZeroBubble(list(stages), micro_batches, loss, scale_grads=False)
 
 
 @dataclass(frozen=True)
@@ -230,4 +230,4 @@ class ZeroBubbleV(PipelineSchedule):
 
     @override
     def over(self, stages: Sequence[PipelineStage], micro_batches: int, loss: Loss) -> ScheduleZBVZeroBubble:
-        return ScheduleZBVZeroBubble([*stages], micro_batches, loss, scale_grads=False)
+        return ScheduleZBVZeroBubble(list(stages), micro_batches, loss, scale_grads=False)

@@ -92,7 +92,7 @@ def find_units(model: nn.Sequential) -> list[nn.Sequential]:
     >>> [len(unit) for unit in find_units(nn.Sequential(nn.Linear(2, 2), nn.ReLU(), nn.Flatten(), nn.Linear(2, 1)))]
     [2, 2]
     """
-    layers = [*model]  # children() would leave out a module that occurs twice
+    layers = list(model)  # children() would leave out a module that occurs twice
     own = [index for index, layer in enumerate(layers) if count_parameters(layer)]
     begins = [0]
     for before, index in pairwise(own):

@@ -63,7 +63,9 @@ class SentBuffers(Stateful):
         if not self._sizes:
             return message
         vector, attached = split_bytes(message, len(message) - self.nbytes)
-        for mean, dtype, data in zip(self._blended, self._dtypes, attached.split([*self._sizes.values()]), strict=True):
+        for mean, dtype, data in zip(
+            self._blended, self._dtypes, attached.split(list(self._sizes.values())), strict=True
+        ):
             values = data.clone().view(dtype).view_as(mean).to(mean.dtype)
             if mean.is_floating_point() and weight < 1:
                 values = torch.where(mean.isfinite(), mean.lerp(values, weight), values)  # masks may hold -inf

@@ -60,7 +60,7 @@ class FlatReplica(Replica):
             guard=False,
             tables=choose_tables(worker),
         )
-        self.whole_layout = [*self._model.layout]
+        self.whole_layout = list(self._model.layout)
         with worker.clock.paused():
             pieces = [Piece(each, each.tensor.detach()) for each in local_parameters(module)]
             self.weights = Weights(pieces, self._model.weights.new_empty(0), flat=self._model.weights)

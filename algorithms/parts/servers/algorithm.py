@@ -180,7 +180,7 @@ class ServerAlgorithm(OuterAlgorithm, ABC):
         buckets = whole_parameter_shards(layout, self.push_buckets)
         has_enough = max(bucket.stop - bucket.start for bucket in buckets) >= len(shards)
         if find_optimizer(self).is_elementwise and has_enough:
-            return [*zip(*(_cut_slice(bucket, len(shards)) for bucket in buckets), strict=True)]
+            return list(zip(*(_cut_slice(bucket, len(shards)) for bucket in buckets), strict=True))
         return [[_intersect_slices(shard, bucket) for bucket in buckets] for shard in shards]
 
     def _assign_shards(self, layout: Sequence[Slot], worker: Worker) -> list[slice]:

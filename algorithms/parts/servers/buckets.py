@@ -55,7 +55,7 @@ class BucketedBackward:
         self._is_last_pass = False
         self._has_pushed = False
         parameters = trainable(self._model.module)
-        for bucket, names in reversed([*enumerate(self._names)]):  # a cut parameter sends its last bucket first
+        for bucket, names in reversed(list(enumerate(self._names))):  # a cut parameter sends its last bucket first
             for name in names:
                 parameters[name].register_post_accumulate_grad_hook(partial(self._note_gradient, bucket, name))
 
@@ -66,7 +66,7 @@ class BucketedBackward:
         self._is_last_pass = True
         self._model.backward(batch, before_last=self._hold_buckets)
         self._is_last_pass = False
-        for bucket in [*reversed(self._missing)]:
+        for bucket in list(reversed(self._missing)):
             self._release_bucket(bucket)
         self._has_pushed = True
 
@@ -92,7 +92,7 @@ class BucketedBackward:
                 "adds to it again: set algorithm.push_buckets=1, or checkpoint with use_reentrant=False"
             )
         self._missing[bucket].discard(name)
-        for each in [*reversed(self._missing)] if self._group else [bucket]:  # a group's collectives need one order
+        for each in list(reversed(self._missing)) if self._group else [bucket]:  # a group's collectives need one order
             if self._missing[each]:
                 break
             self._release_bucket(each)

@@ -118,7 +118,7 @@ class PipelinedConnection(ServerConnection):
             unused = still_marked(unused, piece, slots)
         if not self._compressor.is_exact:  # compression delays parts of earlier gradients
             key = f"unused{server}_{bucket}"
-            unused = sorted({*unused} & {*self._sent.get(key, unused)})
+            unused = sorted(set(unused) & set(self._sent.get(key, unused)))
             self._sent[key] = unused
         flags = [slot.name in unused for slot in slots] or [False]
         # A tensor on the GPU would make the host wait for the backward pass.

@@ -217,7 +217,7 @@ class Server(Stateful):
         if not ranks:
             return
         weights = self._weights.clone()
-        for rank in [*ranks]:
+        for rank in list(ranks):
             self.waiting.remove(rank)
             self._pulled[rank] = self._version
             self._workers.send(rank, weights)
@@ -324,7 +324,7 @@ class Server(Stateful):
         for work in [*(dist.isend(own, rank, tag=NORM_TAG) for rank in others), *receives]:
             assert work is not None  # None only for a rank outside the group
             work.wait()
-        return torch.cat([*squares.values()]).sum().sqrt()
+        return torch.cat(list(squares.values())).sum().sqrt()
 
     def _take_step(self, learning_rate: float, pushes: int) -> None:
         """Take a step along the gradient of the last `pushes` pushes."""

@@ -68,7 +68,7 @@ class SparseServer(Server):
     @override
     def answer(self, ranks: Sequence[int]) -> None:
         answers = {version: self._pack_changes(version) for version in {self._pulled[rank] for rank in ranks}}
-        for rank in [*ranks]:
+        for rank in list(ranks):
             self.waiting.remove(rank)
             for message in filter(len, answers[self._pulled[rank]]):
                 self._workers.send(rank, message)
@@ -106,7 +106,7 @@ class SparseServer(Server):
 
     @override
     def _take_step(self, learning_rate: float, pushes: int) -> None:
-        self._note_changes(self._sparse.read_rows(), [*self._changed])
+        self._note_changes(self._sparse.read_rows(), list(self._changed))
         super()._take_step(learning_rate, pushes)
 
     def _note_changes(self, gradients: Sequence[Rows], versions: Sequence[int]) -> None:

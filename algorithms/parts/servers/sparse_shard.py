@@ -73,7 +73,7 @@ class SparseShard:
 
     def write_weights(self, dense: torch.Tensor, rows: Sequence[Rows]) -> None:
         """Write the contents of an answer into the weights."""
-        for stretch, values in zip(self._stretches, dense.split([*map(len, self._stretches)]), strict=True):
+        for stretch, values in zip(self._stretches, dense.split(list(map(len, self._stretches))), strict=True):
             stretch.copy_(values)
         for table, new in zip(self.tables.values(), rows, strict=True):
             assert new is not None  # only a gradient can be None

@@ -141,7 +141,7 @@ class SparseGradient:
         self._target = vector
         stretches = view_dense_stretches(vector, self.layout, self.tables)
         parts = self.dense.split([len(each) for each in stretches])
-        self._dense_targets = [*zip(stretches, parts, strict=True)]
+        self._dense_targets = list(zip(stretches, parts, strict=True))
         slots = [slot for slot in self.layout if slot.name in self.tables]
         self._table_targets = [(slot.view(vector), self.tables[slot.name]) for slot in slots]
 
@@ -159,7 +159,7 @@ def close_gaps(slots: Sequence[Slot]) -> list[Slot]:
 
 def view_dense_stretches(vector: torch.Tensor, layout: Sequence[Slot], tables: Collection[str]) -> list[torch.Tensor]:
     """Return views of the parts of flat weights that lie before, between and after the tables."""
-    stretches = [[*slots] for is_table, slots in groupby(layout, lambda slot: slot.name in tables) if not is_table]
+    stretches = [list(slots) for is_table, slots in groupby(layout, lambda slot: slot.name in tables) if not is_table]
     return [vector[slots[0].start : slots[-1].stop] for slots in stretches]
 
 

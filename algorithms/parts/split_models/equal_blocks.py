@@ -30,7 +30,7 @@ def skip_equal_blocks_(model: nn.Module) -> dict[str, str]:
 
 def fill_in_(trace: Any, skipped: dict[str, str]) -> None:
     """Add the records of the skipped blocks to a trace."""
-    of_block = {earlier: _within(trace, earlier) for earlier in {*skipped.values()}}
+    of_block = {earlier: _within(trace, earlier) for earlier in set(skipped.values())}
     for name, earlier in skipped.items():
         for key, entries in of_block[earlier].items():
             recorded = getattr(trace, key)

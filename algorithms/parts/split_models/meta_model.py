@@ -52,8 +52,10 @@ class MetaModel:
 
     def fill_(self, held: nn.Module) -> None:
         """Initialise the parameters of the modules that this rank holds. Call this after they have been sharded."""
-        modules = {*held.modules()}
-        slots = [*{each.tensor: each for each in self.slots if each.module in modules and each.tensor.is_meta}.values()]
+        modules = set(held.modules())
+        slots = list(
+            {each.tensor: each for each in self.slots if each.module in modules and each.tensor.is_meta}.values()
+        )
         for each in slots:
             if not isinstance(each.tensor, DTensor):
                 replace_(each.tensor, torch.empty_like(each.tensor, device=self._device))
@@ -82,7 +84,7 @@ class MetaModel:
     def with_zeros(self) -> Iterator[None]:
         """Make the model callable within a block, by using zeros for the parameters that are still on "meta"."""
         before = {each.tensor: each.tensor.detach() for each in self.slots}
-        self.set_zeros_([*before])
+        self.set_zeros_(list(before))
         yield
         if before:
             replace_parameters_(self.model, lambda _, each: before.get(each))

@@ -46,7 +46,7 @@ class OverlappedSum:
         self._mark_unused = mark_unused
         names = set[str]()
         stop = len(gradient)
-        for parameter, slot in reversed([*zip(self._parameters, slots_of(self._parameters), strict=True)]):
+        for parameter, slot in reversed(list(zip(self._parameters, slots_of(self._parameters), strict=True))):
             parameter.tensor.register_post_accumulate_grad_hook(partial(self._note_gradient, slot.name))
             names.add(slot.name)
             if parameter is self._parameters[0] or (stop - slot.start) * parameter.tensor.itemsize >= BUCKET_BYTES:

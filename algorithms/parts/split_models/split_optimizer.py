@@ -167,7 +167,7 @@ class SplitOptimizer:
 
     def held(self) -> list[tuple[LocalParameter, torch.Tensor]]:
         """Return each parameter with its local tensor."""
-        return [*zip(self._parameters, self._weights, strict=True)]
+        return list(zip(self._parameters, self._weights, strict=True))
 
     def reload(self, names: Collection[str]) -> None:
         """Gather the named parameters again after a write to their shards, if the optimizer holds unsharded copies."""

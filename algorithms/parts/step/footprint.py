@@ -87,7 +87,7 @@ class _Allocations(DispatchMode):
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         output = func(*args, **(kwargs or {}))
         if func.namespace == "fsdp":  # FSDP's all-gather buffers are not activations, though they may stay alive
-            self.storages -= {*_storages((args, kwargs, output))}
+            self.storages -= set(_storages((args, kwargs, output)))
         elif not (func.is_view or func._schema.is_mutable):
             self.storages.update(_storages(output))
         return output

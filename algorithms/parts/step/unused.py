@@ -58,7 +58,7 @@ def still_marked(names: Collection[str], gradient: torch.Tensor, layout: Sequenc
     if not names:
         return []
     if type(gradient) is not torch.Tensor:  # a fake tensor, whose views would only cost time
-        return [*names]
+        return list(names)
     return [slot.name for slot in layout if slot.name in names and is_marked(slot.view(gradient))]
 
 

@@ -75,7 +75,7 @@ class Weighing:
             loss_of: computes a loss; used only if there is no other way to get the counts.
         """
         problem = self._problem
-        self.begin_uncounted([*map(len, micro_batches)])
+        self.begin_uncounted(list(map(len, micro_batches)))
         if len(micro_batches) < 2 or not self.terms.counted:
             return micro_batches
         with nullcontext() if self.terms.takes_rows else previewing():
@@ -113,7 +113,7 @@ class Weighing:
             zero = torch.zeros((), dtype=torch.float64, device=device)
             summed = torch.stack([zero + each for each in totals])
             dist.all_reduce(summed, group=self._group)
-            totals = [*summed]
+            totals = list(summed)
         elif self._group is not None:
             summed = torch.tensor(totals, dtype=torch.float64, device=device)
             dist.all_reduce(summed, group=self._group)

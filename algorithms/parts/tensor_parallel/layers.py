@@ -192,7 +192,7 @@ class LayerSplit:
         if not self._plan:
             return output
         decoder = decoder_names(self._unsplit)
-        names = [decoder.embedding, *decoder.blocks, decoder.head] if decoder else [*self._unsplit._modules]
+        names = [decoder.embedding, *decoder.blocks, decoder.head] if decoder else list(self._unsplit._modules)
         is_last = layer == len(names) - 1
         if is_last and not self._sharded_loss:
             return output
@@ -249,7 +249,7 @@ class LayerSplit:
         ends_inside = cut_and_join_(model, self.sequence_layers, self._group)
         if not self._sharded_loss and (self._final or ends_inside):
             join = group.join_features if self._final else group.join_positions
-            heads = [*map(model.get_submodule, self._final)] or [output_layer(model)]
+            heads = list(map(model.get_submodule, self._final)) or [output_layer(model)]
             for last in [model[-1]] if isinstance(model, nn.Sequential) else heads:
                 last.register_forward_hook(lambda _, given, output: join(output))
         if self._problem.has_chunked_loss and self._final:

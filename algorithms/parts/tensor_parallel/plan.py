@@ -97,7 +97,7 @@ def resize_heads_(model: Any, plan: Mapping[str, str], degree: int) -> None:
 @cached_on_problem
 def fused_ratios(problem: Layered, style: str) -> tuple[int, ...]:
     """Return the relative sizes of the matrices fused in a weight. Several query heads may share a key and a value."""
-    heads = [*transformers_heads(shapes_of(problem)).values()] if style == COLUMN_QKV else []
+    heads = list(transformers_heads(shapes_of(problem)).values()) if style == COLUMN_QKV else []
     return (heads[0] // heads[-1], 1, 1) if heads else (1,) * FUSED.get(style, 1)
 
 

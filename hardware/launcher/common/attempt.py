@@ -63,7 +63,7 @@ def with_spawns(parent: Attempt, spawns: Sequence[Attempt]) -> Attempt:
     if parent.failure is None and last.failure is not None:
         notes.append(f"the script went on after its last spawn had failed: {last.failure}")
     logged = last.logged or [Logged(last.end_s, len(last.steps_s), each.values) for each in parent.logged]
-    return replace(last, failure=parent.failure, notes=[*dict.fromkeys(notes)], logged=logged, earlier=earlier)
+    return replace(last, failure=parent.failure, notes=list(dict.fromkeys(notes)), logged=logged, earlier=earlier)
 
 
 def last_of_all(steps_s: Sequence[Sequence[float]]) -> list[float]:
@@ -72,7 +72,7 @@ def last_of_all(steps_s: Sequence[Sequence[float]]) -> list[float]:
     >>> last_of_all([[1.0, 2.0, 3.0], [1.5, 3.5], []])
     [1.5, 3.5, 3.5]
     """
-    return [*accumulate(map(max, zip_longest(*steps_s, fillvalue=0.0)), max)]
+    return list(accumulate(map(max, zip_longest(*steps_s, fillvalue=0.0)), max))
 
 
 def measured(steps_s: Sequence[float], end_s: float) -> tuple[float, float]:

@@ -103,7 +103,7 @@ def translated(command: Sequence[str]) -> Translated | None:
     (['--nproc-per-node', '2'], ['train.py', '--lr', '1'])
     """
     name = os.path.basename(command[0])
-    rest = [*command[1:]]
+    rest = list(command[1:])
     if name in _WITH_SUBCOMMAND and rest[:1] == ["launch"]:
         name = "accelerate-launch"
         rest = rest[1:]

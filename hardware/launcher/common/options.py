@@ -86,7 +86,7 @@ class Options:
 
     def shown(self, num_ranks: int) -> list[int]:
         """Return the ranks whose output is shown."""
-        return [*range(num_ranks)] if self.log_rank == "all" else [*map(int, self.log_rank.split(","))]
+        return list(range(num_ranks)) if self.log_rank == "all" else list(map(int, self.log_rank.split(",")))
 
     def source(self) -> Path | None:
         """Return the file that runs as `__main__`, without importing anything; None if there is none."""
@@ -103,5 +103,5 @@ class Options:
             if found.submodule_search_locations is None:
                 is_last = part in (name.rpartition(".")[2], "__main__")
                 return Path(found.origin) if is_last and found.has_location and found.origin else None
-            folders = [*found.submodule_search_locations]
+            folders = list(found.submodule_search_locations)
         return None

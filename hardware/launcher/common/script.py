@@ -186,7 +186,7 @@ def failure_of(note: Note) -> TwinclockError:
 def _details(error: Exception) -> str:
     """Return the traceback below the line that runs the script, down to where our own code begins."""
     report = traceback.TracebackException.from_exception(error)
-    frames = [*dropwhile(lambda frame: "runpy" in frame.filename or frame.filename.startswith(_ABOVE), report.stack)]
+    frames = list(dropwhile(lambda frame: "runpy" in frame.filename or frame.filename.startswith(_ABOVE), report.stack))
     frames = [frame for frame in frames if frame.filename != steps.__file__]  # it wraps the first backward passes
     ours = (i for i, frame in enumerate(frames) if frame.filename.startswith(_OURS))
     report.stack = traceback.StackSummary.from_list(frames[: next(ours, None)])

@@ -67,7 +67,7 @@ class _Reach:
     def __init__(self, owner: type) -> None:
         self.names = set[str]()
         self.has_code = False
-        self._owners: list[Any] = [*owner.__mro__]  # the modules and classes in which attributes are looked up
+        self._owners: list[Any] = list(owner.__mro__)  # the modules and classes in which attributes are looked up
         self._seen: dict[int, object] = {}
 
     def follow(self, things: Iterable[object]) -> None:

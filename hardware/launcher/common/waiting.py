@@ -86,7 +86,9 @@ class Waiting:
             self._waits()
 
     def _note_read(self, name: str, path: str) -> None:
-        is_copy = (self._last_name, name) in zip(os.environ, [*os.environ][1:], strict=False)  # it reads them in order
+        is_copy = (self._last_name, name) in zip(
+            os.environ, list(os.environ)[1:], strict=False
+        )  # it reads them in order
         if _is_of_script(path) and not is_copy:
             self.knows_rank |= name in _RANK_VARIABLES
             self.knows_node |= name in _NODE_VARIABLES and not path.startswith(INSTALLED)

@@ -179,7 +179,7 @@ class Collectives:
             try:
                 ranks = dist.get_process_group_ranks(group)
             except (KeyError, ValueError):  # torch does not list a group that the script has built itself
-                ranks = [*range(group.size())]
+                ranks = list(range(group.size()))
             self._ranks[name] = ranks, frozenset(ranks)
         return self._ranks[name]
 

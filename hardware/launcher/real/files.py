@@ -114,7 +114,7 @@ class RoleFiles:
 
     def has_released(self, stage: Stage) -> bool:
         """Return whether the other ranks may go on up to a stage of the script."""
-        return self.shared.exists() or (self.released.exists() and [*stage] <= json.loads(self.released.read_text()))
+        return self.shared.exists() or (self.released.exists() and list(stage) <= json.loads(self.released.read_text()))
 
     def name_count(self, spawn: int, count: int, is_final: bool) -> Path:
         """Return the file that exists once a spawn has this number of processes, or will get no more than that."""
@@ -143,14 +143,14 @@ def read_attempts(folder: Path, num_ranks: int, log: str) -> list[Attempt]:
             attempt.failure = _failure(events, *statuses[number])
         else:
             _complete(attempt, files, events, start_s)
-        spawns = [*_spawns(folder, number)] if RoleFiles(folder, number).spawned.exists() else []
+        spawns = list(_spawns(folder, number)) if RoleFiles(folder, number).spawned.exists() else []
         attempts.append(with_spawns(attempt, spawns))
     return attempts
 
 
 def _spawns(folder: Path, number: int) -> Iterator[Attempt]:
     """Yield an attempt for each spawn of a parent in which a rank has begun."""
-    names = [[*map(int, path.name.split(".")[1:3])] for path in folder.glob(f"{number}.*.journal")]
+    names = [list(map(int, path.name.split(".")[1:3])) for path in folder.glob(f"{number}.*.journal")]
     for spawn, last in sorted({each[0]: each[1] for each in sorted(names) if each[0]}.items()):
         files = [RankFiles(folder, number, rank, spawn) for rank in range(last + 1)]
         events = [each.events() for each in files]

@@ -275,7 +275,9 @@ class Parent:
             start(process)
             del process._bootstrap
         else:
-            arrival = spawning.OnArrival(f"{BEGIN}; from hardware.launcher.real.rank import arrive; arrive{(*seat,)}")
+            arrival = spawning.OnArrival(
+                f"{BEGIN}; from hardware.launcher.real.rank import arrive; arrive{tuple(seat)}"
+            )
             data = multiprocessing.spawn.get_preparation_data
             with patch(multiprocessing.spawn, "get_preparation_data", lambda name: data(name) | {"": arrival}):
                 start(process)

@@ -202,7 +202,7 @@ def _simulated_groups() -> Iterator[None]:
         if group is not dist.GroupMember.NON_GROUP_MEMBER:
             c10d._world.pg_map[group] = backend, c10d._world.pg_map[group][1]  # `get_backend` returns it
             if group.rules is None and _here.rank is not None and _here.store is not None:
-                made[name := f"{group.getGroupName()} of {[*ranks]}"] += 1
+                made[name := f"{group.getGroupName()} of {list(ranks)}"] += 1
                 device = current_world().device
                 group.rules = nccl.rules(
                     f"{name}, {made[name]}", str(backend), _here.rank, device, _here.store, is_bound

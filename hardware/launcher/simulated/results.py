@@ -31,7 +31,7 @@ def attempt_of(simulation: Simulation, proxies: Sequence[Proxy], host_s: float) 
         sent=[simulation.machine.fabric.sent[place.rank].steps for place in places],
         logged=next((proxy.logged for proxy in proxies if proxy.logged), []),
         timeline=partial(write, clock="virtual", workers=workers_of([place.timelines.account for place in places])),
-        notes=[*dict.fromkeys(note for each in told for note in each.get("notes", ()))],
+        notes=list(dict.fromkeys(note for each in told for note in each.get("notes", ()))),
     )
     attempt.metrics = _metrics(simulation, attempt.end_s, host_s)
     if unpriced := sum((Counter(each.get("unpriced")) for each in told), Counter[str]()):
@@ -51,7 +51,7 @@ def _reads(told: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     for each in told:
         for place, (given, count) in each.get("reads", {}).items():
             found.setdefault(place, {"place": place, "given": given, "count": count})
-    return [*found.values()]
+    return list(found.values())
 
 
 def _add_workers(attempt: Attempt, simulation: Simulation, proxies: Sequence[Proxy]) -> None:
@@ -80,6 +80,6 @@ def _metrics(simulation: Simulation, end_s: float, host_s: float) -> dict[str, A
         found["run/deaths"] = [{"rank": rank, "time_s": time_s} for rank, time_s in died]
     if end_s > 0:
         found["sim/slowdown"] = host_s / end_s
-        for name, carried in [*simulation.traffic().items()][:1]:
+        for name, carried in list(simulation.traffic().items())[:1]:
             found |= {"sim/busiest_link": name, "sim/busiest_link_frac": carried.busy_s / end_s}
     return found

@@ -159,13 +159,13 @@ def _find_imported(functions: Mapping[str, Callable]) -> list[tuple[ModuleType, 
         For each function: the module, the name there, and the name in `time`.
     """
     called = {id(function): name for name, function in functions.items()}
-    loaded = [it for it in [*sys.modules.values()] if hasattr(it, "__dict__")]  # None blocks an import
+    loaded = [it for it in list(sys.modules.values()) if hasattr(it, "__dict__")]  # None blocks an import
     modules = [it for it in loaded if has_virtual_time(getattr(it, "__file__", None) or "<")]
     kinds = set(map(type, functions.values()))  # `id` calls the audit hooks, which is slow for all values
     return [
         (module, here, called[id(value)])
         for module in modules
         if module is not time and not kinds.isdisjoint(map(type, vars(module).values()))
-        for here, value in [*vars(module).items()]
+        for here, value in list(vars(module).items())
         if type(value) in kinds and id(value) in called
     ]

@@ -163,7 +163,7 @@ class MeteredGroup(dist.ProcessGroup):
 
     def gather_single(self, output: Tensor, input: Tensor, opts: Any) -> dist.Work:
         """Gather into one tensor on the root; torch has this from 2.14 on."""
-        return self.gather([[*output.view(-1, *input.shape)]] if self.rank() == opts.rootRank else [], [input], opts)
+        return self.gather([list(output.view(-1, *input.shape))] if self.rank() == opts.rootRank else [], [input], opts)
 
     def scatter(self, outputs: list[Tensor], inputs: list[list[Tensor]], opts: Any) -> dist.Work:
         """Copy one of the root's tensors to each rank."""

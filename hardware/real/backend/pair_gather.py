@@ -57,7 +57,7 @@ def _swap_parts(backend: Any, parts: Sequence[Tensor], input: Tensor, is_async: 
             work.wait()
         if not parts[peer].is_contiguous():
             parts[peer].data.copy_(received)
-        return [*parts]
+        return list(parts)
 
     return _BackgroundWork(complete) if is_async else DoneWork(complete())
 

@@ -115,7 +115,7 @@ class Topology:
         """
         if num_sockets <= self.num_sockets:
             packages = [core.socket if core.package is None else core.package for core in self.cores]
-            sockets = [*map(sorted(set(packages)).index, packages)]
+            sockets = list(map(sorted(set(packages)).index, packages))
             if len(set(packages)) < num_sockets:
                 sockets = [core.socket * num_sockets // self.num_sockets for core in self.cores]
             used = [replace(core, socket=at) for core, at in zip(self.cores, sockets, strict=True) if at < num_sockets]

@@ -307,7 +307,7 @@ def _last_arrivals(clocks: Sequence[Recorded], name: str) -> dict[int, np.ndarra
     A rank that has dropped a collective called it in the same gap as the next one that it has kept.
     """
     numbers = {rank: each.list_numbers(name) for rank, each in enumerate(clocks) if name in each.collectives}
-    known = np.unique(np.concatenate([*numbers.values()]))
+    known = np.unique(np.concatenate(list(numbers.values())))
     arrivals = np.full(len(known), -np.inf)
     for rank, own in numbers.items():
         starts = np.append(clocks[rank].collectives[name][:, STARTED], -np.inf)

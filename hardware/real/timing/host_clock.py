@@ -60,7 +60,7 @@ class HostClock(Clock):
         """Take the first `seconds` of host time off this clock. The pauses among them are off already."""
         until_s = self.start_s + seconds
         paused_s = sum(min(end_s, until_s) - begin_s for begin_s, end_s in self.pauses if begin_s < until_s)
-        paused_s += sum(max(0.0, until_s - begin_s) for begin_s in [*self._pausing.values()])
+        paused_s += sum(max(0.0, until_s - begin_s) for begin_s in list(self._pausing.values()))
         self._setup_s = seconds - paused_s
         self.is_held = False
 
@@ -143,7 +143,7 @@ class HostClock(Clock):
         firsts = np.flatnonzero(stays | np.append(True, stays[:-1]))
         begins_s = pauses_s[firsts, 0]
         ends_s = begins_s + np.add.reduceat(pauses_s[:, 1] - pauses_s[:, 0], firsts)
-        self.pauses = [*zip(begins_s.tolist(), ends_s.tolist(), strict=True)]
+        self.pauses = list(zip(begins_s.tolist(), ends_s.tolist(), strict=True))
         self.thinner.due_rows += len(firsts) - int(stays.sum())
 
 

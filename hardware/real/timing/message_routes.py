@@ -52,7 +52,7 @@ class RouteLog:
 
     def describe(self) -> MessageRoutes:
         """Return a copy of the records."""
-        return MessageRoutes([*self._indices], np.array(self._rows, np.int64).reshape(-1, 2))
+        return MessageRoutes(list(self._indices), np.array(self._rows, np.int64).reshape(-1, 2))
 
     def _count_message(self, side: Side) -> tuple[int, int]:
         """Return the index of a side, and the number of its next message."""

@@ -92,7 +92,7 @@ def _known_until_s(recorded: Recorded, steps_s: np.ndarray, computing: np.ndarra
 
 def _exchanges(ranks: Sequence[Recorded]) -> list[list[Exchanged]]:
     """Return each rank's collectives and messages, for the timeline."""
-    parts = [[*_parts(rank, recorded)] for rank, recorded in enumerate(ranks)]
+    parts = [list(_parts(rank, recorded)) for rank, recorded in enumerate(ranks)]
     numbers: dict[Hashable, int] = {}
     last_s: dict[Hashable, float] = {}
     for key, _, came_s, _ in (part for own in parts for part in own):

@@ -46,7 +46,7 @@ class SharedGroup:
         size_bytes = count_board_bytes(self._size)
         offset = _allocate(progress, size_bytes) if self._rank == 0 else 0
         table = torch.zeros(self._size, 2, dtype=torch.int64, device="cpu")
-        gloo.allgather([[*table]], [torch.tensor([progress.bells.rank, offset], device="cpu")]).wait()
+        gloo.allgather([list(table)], [torch.tensor([progress.bells.rank, offset], device="cpu")]).wait()
         self._members, offsets = table.T.tolist()
         self._number = offsets[0]  # no other group of the run has this offset
         self._board = Board(progress.segment.map(size_bytes, offsets[0]), progress.bells, self._members)
@@ -162,7 +162,7 @@ class SharedGroup:
     ) -> Plan:
         if not self._is_one_per_rank(inputs, outputs):
             return None
-        return self._plan_reduced_part(buffers, opts, outputs[0], [*map(buffers.open, inputs[0])])
+        return self._plan_reduced_part(buffers, opts, outputs[0], list(map(buffers.open, inputs[0])))
 
     def _plan_reduce_scatter_single(self, buffers: Buffers, opts: Any, output: Tensor, input: Tensor) -> Plan:
         if not self._is_concatenation(input, output):

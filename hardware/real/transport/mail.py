@@ -45,7 +45,7 @@ class Mail:
 
     def send_backlog(self) -> None:
         """Send the waiting notes for which there is room now."""
-        for target, notes in [*self.backlog.items()]:
+        for target, notes in list(self.backlog.items()):
             while notes and self._write(target, notes[0]):
                 notes.popleft()
             if not notes:

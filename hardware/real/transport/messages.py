@@ -130,7 +130,7 @@ class Messages:
                 self._free_slot(number, slot)
             else:
                 self._accept_chunk(source, number, slot, size_bytes, (group, tag))
-        for number, message in [*self._flowing_out.items()]:
+        for number, message in list(self._flowing_out.items()):
             self._write_chunks(number, message, 0)
             if message.copied_bytes == len(message.data):
                 del self._sends[number], self._flowing_out[number]

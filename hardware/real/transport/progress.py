@@ -238,7 +238,7 @@ class Progress:
             words[NEWS] = 0
             fence()
             self.messages.advance()
-            for group in [*self._queues]:
+            for group in list(self._queues):
                 self._advance_group(group)
             if words[ASLEEP]:  # another thread's operation may have ended
                 self.bells.wake_sleepers(self.bells.rank)

@@ -32,7 +32,7 @@ class ShortSum:
             self._terms = [[rows] for rows in tables]
         else:
             self._fold = reduction.fold
-            self._terms = [[*rows] for rows in tables]
+            self._terms = [list(rows) for rows in tables]
             if board.rank < 2:
                 for terms in self._terms:
                     terms[board.rank] = self._result

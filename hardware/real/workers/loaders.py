@@ -247,9 +247,9 @@ class _LoadedPart:
 
 def _choose_cpus(place: RankPlace) -> set[int]:
     """Return the CPUs to which no worker is pinned, or all CPUs if that leaves fewer than one per worker."""
-    everywhere = allowed_cpus(os.getppid()) | {*place.crew.cpus[place.rank]}  # the parent is not pinned
+    everywhere = allowed_cpus(os.getppid()) | set(place.crew.cpus[place.rank])  # the parent is not pinned
     free = everywhere.difference(*place.crew.cpus)
-    return free if len(free) >= len({*place.crew.cpus}) else everywhere
+    return free if len(free) >= len(set(place.crew.cpus)) else everywhere
 
 
 def _become_loader(parent: int, cpus: set[int]) -> None:

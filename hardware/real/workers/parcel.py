@@ -28,7 +28,7 @@ class Parcel:
         stream = io.BytesIO()
         _Packer(stream, protocol=5, buffer_callback=self._put).dump(content)
         self._pickle = stream.getvalue()
-        self._random_modules = [*random_modules]
+        self._random_modules = list(random_modules)
 
     def open(self) -> Any:
         """Unpack the object, in any process."""

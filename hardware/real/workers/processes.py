@@ -157,7 +157,7 @@ class _Parent:
         observations = sorted(self._observations, key=lambda observation: observation.samples)
         execution = Execution(observations=observations, failure=self._choose_failure())
         if self._failures:
-            execution.add_measures(so_far([*self._measured.values()]))
+            execution.add_measures(so_far(list(self._measured.values())))
             return execution
         finished = [self._finished[rank] for rank in range(self._crew.num_workers)]
         conclude(execution, finished, self._start_s, self._shares, self._names, self._pauses.spans)

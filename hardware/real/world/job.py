@@ -67,7 +67,7 @@ class Job:
             _settings({name: getattr(program, name) for name in COMPONENTS}),
             program.problem.num_samples,
             encode({name: getattr(program, name) for name in SENT}),
-            [*_dry_runs(program.problem)],
+            list(_dry_runs(program.problem)),
             [os.path.abspath(folder) for folder in sys.path],
             clocks,
             program.attempt.folder is not None,
@@ -114,7 +114,7 @@ class Job:
     def _has_same_files(self, sites: Any) -> bool:
         """Return whether this rank runs the same source files as rank 0, whose paths identify the terms of the loss."""
         exist = all(os.path.exists(site.file) for site in sites if os.path.isabs(site.file))
-        return exist and {os.path.abspath(folder) for folder in sys.path} <= {*self.path}
+        return exist and {os.path.abspath(folder) for folder in sys.path} <= set(self.path)
 
 
 def _described(value: Any, key: str) -> dict[str, str]:

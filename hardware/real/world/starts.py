@@ -24,7 +24,7 @@ def agreed_start(store: dist.Store, rank: int, size: int, timeout_s: float) -> i
         store.add(f"heard {(start := int(store.get(key)))} {rank}", 1)
         return start
     start = store.add("starts", 1)
-    waiting = [*range(1, size)]
+    waiting = list(range(1, size))
     deadline_s = time.monotonic() + timeout_s
     while waiting and time.monotonic() < deadline_s:
         for other in waiting:  # a rank's last request may be from an earlier start, whose answer nobody awaits

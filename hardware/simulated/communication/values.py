@@ -73,7 +73,7 @@ class Call:
 
 def described(tensor: torch.Tensor) -> str:
     """Return a tensor's dtype and shape, such as "float32[2, 3]"."""
-    return f"{_name(tensor.dtype)}{[*tensor.shape]}"
+    return f"{_name(tensor.dtype)}{list(tensor.shape)}"
 
 
 @cache

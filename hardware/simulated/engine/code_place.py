@@ -32,7 +32,7 @@ def read_of_values(error: BaseException) -> str:
     """Return an explanation if `error` is torch's refusal to read the values of a fake tensor, else ""."""
     if type(error).__name__ not in ("DataDependentOutputException", "DynamicOutputShapeException"):
         return ""
-    for frame, line in reversed([*walk_tb(error.__traceback__)]):
+    for frame, line in reversed(list(walk_tb(error.__traceback__))):
         if is_the_users(path := frame.f_code.co_filename):
             reads = f"{frame.f_code.co_qualname}{CodePlace(path, line)}, needs the values of a tensor"
             fix = "use tensors whose shapes do not depend on values, or train a problem with real tensors"

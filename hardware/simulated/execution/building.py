@@ -70,7 +70,7 @@ def build_machine(hardware: Description, fabric: Fabric, paces: dict[int, Pace],
     engine = fabric.engine
     memory = hardware.memory
     num_ranks = hardware.workers_offered
-    models = None if memory is None else SharedModels(engine, memory, hardware.compute.kernel, [*paces.values()])
+    models = None if memory is None else SharedModels(engine, memory, hardware.compute.kernel, list(paces.values()))
     compute = hardware.compute.beside(num_ranks)
     machine = Machine(engine, fabric, compute, num_ranks, memory, models, hardware.meeting_s, num_servers)
     machine.compute_from_rank = {rank: kind.beside(num_ranks) for rank, kind in hardware.compute_from_rank.items()}

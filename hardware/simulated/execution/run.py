@@ -135,7 +135,9 @@ def _collect_execution(program: Program, simulation: Simulation, workers: list[W
         execution.interleavings = [place.interleaving for place in simulation.places]
     accounts = {place.rank: place.timelines.account for place in simulation.places}
     name_of = partial(program.name_of, num_ranks=machine.num_ranks)
-    execution.timeline = partial(timeline.write, accounts=[*accounts.values()], ranks=[*accounts], name_of=name_of)
+    execution.timeline = partial(
+        timeline.write, accounts=list(accounts.values()), ranks=list(accounts), name_of=name_of
+    )
     execution.facts |= _collect_facts(simulation)
     return execution
 

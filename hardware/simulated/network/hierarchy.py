@@ -56,7 +56,7 @@ def across_sites(kind: str, hosts: np.ndarray, sites: np.ndarray, payload_bytes:
     for axis in (2, 1, 0):
         size = mesh.shape[axis]
         payload_bytes /= size
-        outward.append(_rings(len(hosts), [*np.moveaxis(mesh, axis, -1).reshape(-1, size)], payload_bytes, size - 1))
+        outward.append(_rings(len(hosts), list(np.moveaxis(mesh, axis, -1).reshape(-1, size)), payload_bytes, size - 1))
     levels = {"reduce_scatter": outward, "all_gather": outward[::-1], "all_reduce": outward + outward[::-1]}
     return plans.one_by_one(len(hosts), *levels[kind])
 

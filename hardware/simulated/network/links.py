@@ -205,7 +205,7 @@ class Links:
         links = self._state.links
         key = made, self._state.counts.item(arrays.CHANGE)
         if self._last_alone is None or self._last_alone[0] != key:  # most programs repeat one collective
-            self._last_alone = key, [*_traffic_alone(made, links)]
+            self._last_alone = key, list(_traffic_alone(made, links))
         for field, over, amounts in self._last_alone[1]:
             links[field][over] += amounts
         alone.ended(np.arange(made.plan.num_ranks))

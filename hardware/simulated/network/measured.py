@@ -93,7 +93,7 @@ def select_timings(measured: Sequence[Timings], kind: str, num_hosts: int, num_r
     by_ranks: dict[int, Timings] = {}
     for each in sorted(found, key=lambda each: (each.num_ranks, (kind, *RINGS).index(each.kind))):
         by_ranks.setdefault(each.num_ranks, each)
-    return [*by_ranks.values()]
+    return list(by_ranks.values())
 
 
 def interpolate_timings(

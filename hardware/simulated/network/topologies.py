@@ -328,7 +328,7 @@ class Edges(Network):
         for edge in self.edges:
             rule = "must be lists [one end, other end, latency in s >= 0, bytes/s > 0]"
             require(is_edge(edge), "hardware.network.edges", rule, edge)
-            twins = [other for other in self.edges if {*other[:2]} == {*edge[:2]}]
+            twins = [other for other in self.edges if set(other[:2]) == set(edge[:2])]
             require(len(twins) == 1, "hardware.network.edges", "must name each pair of ends once", twins)
         names = Counter(f"{a}-{b}" for one, other, *_ in self.edges for a, b in ((one, other), (other, one)))
         name, times = max(names.items(), key=itemgetter(1), default=("", 1))
@@ -358,8 +358,8 @@ class Edges(Network):
         if self.inside_per_device:
             ports = ("out", self.inside_latency_s), ("in", 0.0)
             inside = {f"device{i}.{port}": each_s for port, each_s in ports for i in range(num_devices)}
-        names = [*inside] + [f"{a}-{b}" for a, b, _, _ in directed]
-        latency_s = [*inside.values()] + [edge[2] for edge in directed]
+        names = list(inside) + [f"{a}-{b}" for a, b, _, _ in directed]
+        latency_s = list(inside.values()) + [edge[2] for edge in directed]
         bandwidth = [self.inside_bandwidth_bytes_per_s] * len(inside) + [edge[3] for edge in directed]
         index = {(a, b): len(inside) + i for i, (a, b, _, _) in enumerate(directed)}
         paths = {f"host{host}": find_shortest_paths(f"host{host}", directed) for host in range(num_hosts)}

@@ -98,7 +98,7 @@ def find_beyond_dense(program: Program) -> list[Feature]:
 
 def classify_model(program: Program) -> str:
     """Return the kind of a program's model, if steps of that kind were measured; else ""."""
-    modules = [*model_to_look_at(program.problem).modules()]
+    modules = list(model_to_look_at(program.problem).modules())
     if any("attention" in type(each).__name__.lower() for each in modules):
         return _TRANSFORMER
     return _CONVOLUTIONAL if any(isinstance(each, nn.Conv2d) for each in modules) else ""
@@ -141,9 +141,9 @@ def known_error(
     names = {each.gpu.name if each.kernels and each.gpu else "" for each in devices}
     is_split = any(axis.size > 1 and not axis.own_batches for axis in axes)
     known: KnownError | str
-    if {*unchecked} == {Feature.REPLICAS, Feature.SLOW_LINKS} and model == _CONVOLUTIONAL and cluster.uses_tcp:
+    if set(unchecked) == {Feature.REPLICAS, Feature.SLOW_LINKS} and model == _CONVOLUTIONAL and cluster.uses_tcp:
         return {"predicted/error_basis": "unknown: of separate replicas, only a few steps of gossip were checked"}
-    is_published = {*unchecked} - {Feature.SERVERS_LIKE_BYTEPS} == {Feature.SLOW_LINKS}
+    is_published = set(unchecked) - {Feature.SERVERS_LIKE_BYTEPS} == {Feature.SLOW_LINKS}
     if unchecked and not (is_published and model == _CONVOLUTIONAL and cluster.uses_tcp):
         known = " or ".join(unchecked)
     elif len(names) > 1 or "" in names:

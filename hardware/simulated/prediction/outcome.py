@@ -31,7 +31,7 @@ def add_prediction(simulation: PredictedSimulation, network: Network, program: P
         simulation.symmetry,
         is_slow(network.wires(machine.num_ranks), simulation.traffic()),
         Cluster(
-            num_hosts=len({*machine.fabric.hosts.tolist()}),
+            num_hosts=len(set(machine.fabric.hosts.tolist())),
             uses_tcp=isinstance(machine.fabric.protocol, NcclOverTcp),
             has_step=machine.compute_factor is not None,
             has_collectives=bool(getattr(machine.fabric.protocol, "timings", ())),

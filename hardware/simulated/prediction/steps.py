@@ -108,7 +108,7 @@ class Predicted:
             return {}
         found |= times | self._fractions(windows, program) | self._rates(times["predicted/step_s"], program)
         unchecked = find_unchecked(program, times.get("predicted/period", 1), self.has_slow_links)
-        devices = [*map(self.device_of, self.steps)]
+        devices = list(map(self.device_of, self.steps))
         host_frac = found["predicted/host_frac"]
         beyond = find_beyond_dense(program)
         model = classify_model(program)
@@ -116,7 +116,7 @@ class Predicted:
 
     def _of_steps(self, program: Program) -> tuple[list[Window], dict[str, Any]]:
         """Return the window of each worker, and the times in them; no times if steps take none."""
-        steps = [*self.steps.values()]
+        steps = list(self.steps.values())
         period = period_of(steps, program, self.num_ranks, self.symmetry)
         windows = windows_of(steps, self.finish_s, period, program)
         count = min(each.steps for each in windows)

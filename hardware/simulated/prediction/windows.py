@@ -82,7 +82,7 @@ def period_of(steps: Sequence["Steps"], program: Program, num_ranks: int, symmet
 
 def _common_period(sent: Sequence[Sequence[Any]], is_synchronous: bool) -> int | None:
     if is_synchronous:
-        return find_period([*zip(*sent, strict=False)])
+        return find_period(list(zip(*sent, strict=False)))
     periods = [find_period([one.size_bytes for one in of_rank]) for of_rank in sent]  # peers may be drawn at random
     return None if None in periods else int(np.lcm.reduce([each or 1 for each in periods]))
 

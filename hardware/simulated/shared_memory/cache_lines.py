@@ -284,7 +284,7 @@ class CacheLines:
     def __init__(self, memory: SharedMemory, num_ranks: int) -> None:
         self._memory = memory
         self._capacity = memory.cache_bytes // memory.line_bytes
-        ranks = [*{memory.core(rank): rank for rank in range(num_ranks)}.values()]  # one for each core
+        ranks = list({memory.core(rank): rank for rank in range(num_ranks)}.values())  # one for each core
         num_cores = len(ranks)
         sockets = range(memory.sockets)
         fetch_s = [

@@ -90,7 +90,7 @@ class RankPlayer:
         """Call the next collective of a group."""
         operation, shapes, input_bytes, gives, targets = described
         inputs = [_make_tensor(Shape(torch.uint8, (size_bytes,))) for size_bytes in input_bytes]
-        call = values.Call(operation, [*map(_make_tensor, shapes)], inputs, gives=gives, targets=targets)
+        call = values.Call(operation, list(map(_make_tensor, shapes)), inputs, gives=gives, targets=targets)
         self._part = channel.meet(self._num_collectives[channel], rank, call, values.nothing, *rest)
         self._num_collectives[channel] += 1
 

@@ -78,7 +78,7 @@ class Player(Follower):
         period = int(self._profile.metrics.get("predicted/period", 1))
         if not (done := (self.steps_before or 0) % period):
             return rank.sizes
-        calls = {site: [*zip(rank.steps[site], sizes, strict=True)] for site, sizes in rank.sizes.items()}
+        calls = {site: list(zip(rank.steps[site], sizes, strict=True)) for site, sizes in rank.sizes.items()}
         return {
             site: [size for step, size in own if done < step <= period or not step]
             + [size for step, size in own if step]

@@ -32,7 +32,7 @@ def execute(hardware: Description, program: Program, progress: Callable[[int], N
         return Execution(failure=profile.failure)
     algorithm = program.algorithm
     attempt = program.attempt
-    large, small = ([*trainable(shapes_of(each.problem)).values()] for each in (program.timed_as, program))
+    large, small = (list(trainable(shapes_of(each.problem)).values()) for each in (program.timed_as, program))
     ratio = sum(each.nbytes for each in large) / sum(each.nbytes for each in small)
 
     def device(compute: Compute) -> Compute:
@@ -64,7 +64,7 @@ def profile_of(hardware: Description, large: Program) -> Profile:
     network = hardware.network
     even = hardware.even()
     profile = _predicted(even, large)
-    links = _links_inside(network, hardware.workers_offered, [*profile.groups]) if network != even.network else set()
+    links = _links_inside(network, hardware.workers_offered, list(profile.groups)) if network != even.network else set()
     for link in links & network.changes.keys():
         if any(network.changes[link]):
             rule = f"must change {link} only at time 0, since it carries collectives that are timed as a whole"

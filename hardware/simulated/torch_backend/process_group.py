@@ -198,7 +198,7 @@ class SimulatedGroup(NamedGroup):
 
     def gather_single(self, output: Tensor, input: Tensor, opts: Any) -> dist.Work:
         """Gather into one tensor on the root; torch has this from 2.14 on."""
-        return self.gather([[*output.view(-1, *input.shape)]] if self.rank() == opts.rootRank else [], [input], opts)
+        return self.gather([list(output.view(-1, *input.shape))] if self.rank() == opts.rootRank else [], [input], opts)
 
     def scatter(self, outputs: list[Tensor], inputs: list[list[Tensor]], opts: Any) -> dist.Work:
         """Give rank i the root's i-th tensor."""
@@ -233,7 +233,7 @@ class SimulatedGroup(NamedGroup):
 
     def permute(self, output: Tensor, input: Tensor, targets: tuple[int, ...]) -> dist.Work:
         """Give rank `targets[i]` the tensor of rank i; see harness/core/declarations/permutations.py."""
-        call = Call(f"all_to_all to ranks {[*targets]}", [input], [input], [output], targets=targets)
+        call = Call(f"all_to_all to ranks {list(targets)}", [input], [input], [output], targets=targets)
         return self._meet(call, values.permute, "all_to_all", _nbytes([input]))
 
     def _all_to_all(self, name: str, outputs: list[Tensor], inputs: list[Tensor]) -> dist.Work:
@@ -390,7 +390,7 @@ def _create(options: Any, backend_options: object) -> SimulatedGroup:
     return SimulatedGroup(channel, world.device, options.group_rank, timeout_s, world.fabric.direct_pairs)
 
 
-python_groups.unwrap_arguments(SimulatedGroup, filter(_WITH_TENSORS.match, [*vars(SimulatedGroup)]))
+python_groups.unwrap_arguments(SimulatedGroup, filter(_WITH_TENSORS.match, list(vars(SimulatedGroup))))
 python_groups.accept_short_forms(SimulatedGroup)
 python_groups.adapt_functions()
 hand_batches_to_groups()

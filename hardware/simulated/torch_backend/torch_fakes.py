@@ -55,7 +55,7 @@ def _start_with_rebuilt_buckets(initialize: Callable[..., None]) -> Callable[...
     def call(reducer: Any, parameters: list, buckets: list, limits: list, *rest: Any, **options: Any) -> None:
         if sys.maxsize in limits:
             _, are_sparse, bucket_bytes, _, _, _, first_bytes, *_ = rest
-            order = [*reversed(range(len(parameters)))]
+            order = list(reversed(range(len(parameters))))
             sizes = [first_bytes, bucket_bytes]
             buckets, limits = dist._compute_bucket_assignment_by_size(parameters[::-1], sizes, are_sparse, order)
         initialize(reducer, parameters, buckets, limits, *rest, **options)

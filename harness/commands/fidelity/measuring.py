@@ -76,7 +76,7 @@ def measure(suite: Suite, folder: Path, progress: Progress, begin_s: float) -> l
     left_s = suite.limit_s - (time.monotonic() - begin_s) - everything.FITTING_S
     open_calibration(progress)
     transport = stored_calibration.value("transport.auto")
-    prepare_calibration(parts.replace_gloo({*parts.WITH_GLOO}, transport), progress)
+    prepare_calibration(parts.replace_gloo(set(parts.WITH_GLOO), transport), progress)
     if transport != find_default_transport():
         progress.say(f"note: the calibration is of hardware.transport={transport}, so the real runs use that")
         real = [Runs(case, "cpu", folder / "real", number, transport) for number, case in enumerate(suite.cases)]

@@ -66,8 +66,10 @@ class Suite:
         Raises:
             UserError: for a setting that the suite has to set itself.
         """
-        (jobs,) = BasicSweeper.split_arguments(OverridesParser.create().parse_overrides([*map(quoted, settings)]), None)
-        return replace(self, cases=[*dict.fromkeys(case for job in jobs for case in self._cases(job))])
+        (jobs,) = BasicSweeper.split_arguments(
+            OverridesParser.create().parse_overrides(list(map(quoted, settings))), None
+        )
+        return replace(self, cases=list(dict.fromkeys(case for job in jobs for case in self._cases(job))))
 
     def _cases(self, settings: Sequence[str]) -> list[Case]:
         given = {key: value for key, _, value in (each.partition("=") for each in settings)}

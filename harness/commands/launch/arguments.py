@@ -168,7 +168,7 @@ def _numbers(flag: str, text: str, least: int = 1) -> list[int]:
     """
     if not re.fullmatch(r"-?[0-9]{1,18}(,-?[0-9]{1,18})*", text):
         raise UserError(f"{flag} must be a whole number, or a list such as 1,2,4, got {text}")
-    found = sorted({*map(int, text.split(","))})
+    found = sorted(set(map(int, text.split(","))))
     require(found[0] >= least, flag, f"must be >= {least}", found[0])
     return found
 

@@ -25,7 +25,7 @@ def step_time(steps_s: Sequence[float], last: Attempt, is_cut: bool) -> Summary:
     """
     usual: Summary = {STEP: median(steps_s)}
     first = min(STARTUP, len(last.steps_s) - 1)
-    sent = [*zip(*(of_rank[first:] for of_rank in last.sent if of_rank), strict=False)]  # by step, then by rank
+    sent = list(zip(*(of_rank[first:] for of_rank in last.sent if of_rank), strict=False))  # by step, then by rank
     times_s = [end_s - begin_s for begin_s, end_s in pairwise(last.steps_s[first - 1 :])][: len(sent)]
     if first < 1 or not times_s or len(last.sent) == 1:
         return usual

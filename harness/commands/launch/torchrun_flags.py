@@ -27,7 +27,7 @@ OF_AGENTS = (
     *("max-restarts", "monitor-interval", "shutdown-timeout", "role", "standalone", "virtual-local-rank"),
     *("rdzv-backend", "rdzv-endpoint", "rdzv-id", "master-addr", "master-port", *UNUSED),
 )
-FLAGS = (*dict.fromkeys((*HELP, *SWITCHES, *OF_AGENTS, *OF_LOG_FILES, "tee", "local-ranks-filter")),)
+FLAGS = tuple(dict.fromkeys((*HELP, *SWITCHES, *OF_AGENTS, *OF_LOG_FILES, "tee", "local-ranks-filter")))
 _SHORT = {"module": ["-m"], "redirects": ["-r"], "tee": ["-t"]}
 
 

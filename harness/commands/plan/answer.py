@@ -29,7 +29,7 @@ def title(question: Question) -> str:
     setup = question.setup
     hardware = question.hardware
     problem = setup.problem
-    weights = [*shapes_of(setup.problem).parameters()]
+    weights = list(shapes_of(setup.problem).parameters())
     total, trainable = (
         sum(each.numel() for each in weights if each.requires_grad or frozen) for frozen in (True, False)
     )
@@ -274,7 +274,7 @@ def _table(ranks: Sequence[str], entries: Sequence[dict[str, Any]]) -> list[str]
     headings = {name: ("GiB = weights + gradients", "+ optimizer + activations") for name in rows[0] if "GiB" in name}
     headings |= {"micro-batch": ("micro-", "batch"), "checkpointing": ("check-", "pointing")}
     lines = [[headings.get(name, ("", name))[line] for name in rows[0]] for line in (0, 1)]
-    lines += [[*row.values()] for row in rows]
+    lines += [list(row.values()) for row in rows]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     pads: list[Any] = [str.ljust if name in _LEFT else str.rjust for name in rows[0]]
     return [

@@ -70,14 +70,14 @@ class Model:
     @cached_property
     def sizes(self) -> tuple[int, int]:
         """The numbers of trainable and of frozen parameters."""
-        weights = [*shapes_of(self.question.setup.problem).parameters()]
+        weights = list(shapes_of(self.question.setup.problem).parameters())
         trainable = sum(each.numel() for each in weights if each.requires_grad)
         return trainable, sum(each.numel() for each in weights) - trainable
 
     @cached_property
     def num_tensors(self) -> int:
         """The number of its parameter tensors."""
-        return len([*shapes_of(self.question.setup.problem).parameters()])
+        return len(list(shapes_of(self.question.setup.problem).parameters()))
 
     @cached_property
     def bytes_each(self) -> dict[str, float]:
@@ -128,7 +128,7 @@ class Model:
     def layers(self) -> list[nn.Module]:
         """The parts of the model that no pipeline splits."""
         model = shapes_of(problem := self.question.setup.problem)
-        return [*find_units(chain_of(model))] if most_stages(problem) and not why_no_chain(problem) else [model]
+        return list(find_units(chain_of(model))) if most_stages(problem) and not why_no_chain(problem) else [model]
 
     @cached_property
     def boundary_bytes(self) -> float:
@@ -163,7 +163,7 @@ class Model:
     def ranks(self, pipeline: int, stages: int) -> list[Rank]:
         """Return the ranks of a pipeline with this many stages on each."""
         if (key := ("ranks", pipeline, stages)) not in self._known:
-            self._known[key] = [*self._ranks(pipeline, stages)]
+            self._known[key] = list(self._ranks(pipeline, stages))
         return self._known[key]
 
     def fullest_ranks(self, pipeline: int, stages: int) -> list[Rank]:

@@ -30,7 +30,9 @@ def figure_of(answer: Answer) -> go.Figure:
     figure = go.Figure()
     groups: dict[str, list[Prediction]] = {name: [] for name in _LOOKS}
     for each in answer.found.simulated:
-        groups[[*_LOOKS][2 if each not in fitting else 0 if answer.entry(each)["ties_with_best"] else 1]].append(each)
+        groups[list(_LOOKS)[2 if each not in fitting else 0 if answer.entry(each)["ties_with_best"] else 1]].append(
+            each
+        )
     for name, members in groups.items():
         color, symbol = _LOOKS[name]
         figure.add_scatter(

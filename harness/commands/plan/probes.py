@@ -62,7 +62,7 @@ class Watcher:
         """Return the memory of the last pass; None if no block took part in it."""
         if not self._goes_backward:
             return None
-        blocks = [*self._marks]
+        blocks = list(self._marks)
         loss_bytes = self._loss_bytes
         alike = defaultdict(list)
         if len(blocks) > 1 and blocks[-1].shape != blocks[-2].shape:  # it is the head

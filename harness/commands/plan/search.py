@@ -73,13 +73,13 @@ def search(question: Question, top: int, everything: bool, progress: Progress) -
     allowed = _Allowed()
     if not (left := allowed.of(question, found := Found(0))):
         raise _no_layout(question, found)
-    kinds = [*dict.fromkeys(each.checkpointing for each in left)]
+    kinds = list(dict.fromkeys(each.checkpointing for each in left))
     probes = [probe(MORE_SAMPLES, kinds[0]), *(probe(1, kind) for kind in kinds)]
     most = len(left) if everything else min(len(left), max(MOST_SIMULATED, 2 * top))
     with progress.phase("plan", len(probes) + most, of="simulations at most", rate="") as update:
         update(0)
         with predicting(question) as predict_all:
-            results = [*predict_all([(on_one_gpu, each) for each in probes])]
+            results = list(predict_all([(on_one_gpu, each) for each in probes]))
             if failures := [each for each in results if isinstance(each, str)]:
                 raise UserError(failures[0])
             larger, *others = (each for each in results if isinstance(each, Prediction))
@@ -176,7 +176,7 @@ class _Search:
         return (max if is_pipeline else min)(each.memory_bytes for each in self.question.hardware.devices)
 
     def _still_left(self, among: Sequence[Layout]) -> list[Layout]:
-        left = {*self.left}
+        left = set(self.left)
         return [each for each in among if each in left]
 
     def _any(self, among: Sequence[Layout]) -> Layout | None:
@@ -224,8 +224,8 @@ class _Search:
             if (standing := self._standing(layout)).step_s < bound_s
             or (standing.step_s <= tie_s and standing.among_ties < first.among_ties)
         }
-        found = [*standings]
-        order = preferred([*standings.values()], error_frac)
+        found = list(standings)
+        order = preferred(list(standings.values()), error_frac)
         return [found[each] for each in islice(order, _CHOICES)]
 
     def _standing(self, layout: Layout) -> Standing:

@@ -40,7 +40,7 @@ def _overrides(argument: str) -> list[str]:
     except (ValueError, SyntaxError, TypeError):
         value = text
     is_converted = value is None or isinstance(value, dict | list)
-    return [*_flatten(key, value)] if is_converted else [f"{key}={text}"]
+    return list(_flatten(key, value)) if is_converted else [f"{key}={text}"]
 
 
 def _flatten(key: str, value: Any) -> Iterator[str]:

@@ -73,7 +73,7 @@ def help_page(arguments: Sequence[str]) -> str:
     words = [word for before, word in pairwise(["", *arguments]) if before not in CONFIG_DIR]
     groups = GROUPS if "all" in words else [word for word in words if word in GROUPS]
     sections = [_group(group) for group in groups]
-    sections += [_table(_own(page)) for page in (LIMITS, LASTING, LOADING, MEASURED) if not {*page}.isdisjoint(words)]
+    sections += [_table(_own(page)) for page in (LIMITS, LASTING, LOADING, MEASURED) if not set(page).isdisjoint(words)]
     for word in words:
         group, _, names = word.lstrip("+").partition("=")
         if names and group.partition("@")[0] in GROUPS:

@@ -63,7 +63,7 @@ def _joined(arguments: Sequence[str]) -> World | None:
     if world is None or world.launcher != SRUN or is_sweep(arguments) or asks_for_help(arguments):
         return joined_world(os.environ, arguments)
     with suppress(*MISTAKES):  # the run reports these mistakes later
-        arguments = continued([*map(quoted, arguments)], says=False)
+        arguments = continued(list(map(quoted, arguments)), says=False)
         if (config := composed_as_typed(arguments)) is not None:
             arguments = [*arguments, f"hardware={config.hardware._target_}".lower()]
     os.chdir(here)
@@ -101,7 +101,7 @@ def _following(world: World) -> int:
     try:
         with suppress(*MISTAKES):  # rank 0 reports these mistakes
             # this may change the directory
-            sys.argv[1:] = continued([*map(quoted, from_agent(sys.argv[1:]))], says=False)
+            sys.argv[1:] = continued(list(map(quoted, from_agent(sys.argv[1:]))), says=False)
         import_without_collecting("harness.commands.run.following")
         from harness.commands.run.following import following  # noqa: PLC0415 - imports torch, unlike --help
 

@@ -58,13 +58,13 @@ def _fitting(saved: Sequence[str], given: Sequence[str], again: set[str]) -> lis
     """Return the saved arguments without the settings that a newly chosen option, such as an algorithm, lacks."""
     groups = tuple(f"{key.replace('/', '.')}." for key in again if "." not in key)
     doubtful = [each for each in saved if is_override(each) and _key(each).replace("/", ".").startswith(groups)]
-    lacking = [*doubtful]
+    lacking = list(doubtful)
 
     def composes() -> bool:
         return composed_as_typed([*(each for each in saved if each not in lacking), *given]) is not None
 
     if not doubtful or not composes():  # Hydra will say what is wrong
-        return [*saved]
+        return list(saved)
     # options come first, since they bring their own settings
     for each in sorted(doubtful, key=lambda each: "/" not in _key(each)):
         lacking.remove(each)

@@ -37,7 +37,7 @@ def call_in_jobs(
             while left:
                 try:
                     with defer_signals():
-                        waiting.update(zip(left, submit(settings, [*left.values()]), strict=True))
+                        waiting.update(zip(left, submit(settings, list(left.values())), strict=True))
                 except QueueFull as full:
                     if not waiting:
                         raise UserError(f"{full}: repeat the command when one of them has ended") from full
@@ -60,7 +60,7 @@ def _collect_results(waiting: dict[int, Any]) -> Iterator[tuple[int, Any]]:
         lambda: states.ask_states([job.job_id for job in waiting.values()], os.getuid()),
         lambda: all(job.paths.result_pickle.exists() for job in waiting.values()),
     ):
-        for index, job in [*waiting.items()]:
+        for index, job in list(waiting.items()):
             if known is not None and not known[job.job_id].is_alive:
                 yield index, _read_result(waiting.pop(index), known[job.job_id])
         if not waiting:

@@ -43,14 +43,14 @@ def ask_states(job_ids: Collection[str], user_id: int) -> dict[str, State]:
     states = {}
     question = ["squeue", "--noheader", "--array", "--states=all", "--format=%i|%T|%r", arrays]
     lines = _call(*question, f"--user={user_id}")
-    if not {line.partition("|")[0] for line in lines} >= {*job_ids}:  # a colleague may have resumed the sweep
+    if not {line.partition("|")[0] for line in lines} >= set(job_ids):  # a colleague may have resumed the sweep
         lines = _call(*question)
     for line in lines:
         job_id, name, reason = line.split("|", 2)
         # A cancelled job keeps the reason for which it was waiting, which would read as the cause.
         has_reason = reason != "None" and (name != "CANCELLED" or reason == "DependencyNeverSatisfied")
         states[job_id] = State(name not in _ENDS, f"{name} ({reason})" if has_reason else name)
-    if not states.keys() >= {*job_ids}:
+    if not states.keys() >= set(job_ids):
         cluster = os.environ.get("SLURM_CLUSTERS")  # sacct alone does not read it
         flags = [arrays, f"--clusters={cluster}"] if cluster else [arrays]
         with suppress(NoAnswer):

@@ -46,7 +46,7 @@ def submit(settings: Mapping[str, Any], tasks: Sequence[Callable[[], Any]], afte
     flags = dict(settings["additional_parameters"])
     wishes = [flags.pop("requeue", True), not flags.pop("no_requeue", False)]
     flags["requeue" if all(wishes) else "no_requeue"] = True  # with JobRequeue=0, a job must ask to be requeued
-    dependencies = [*filter(None, [flags.get("dependency"), *after])]
+    dependencies = list(filter(None, [flags.get("dependency"), *after]))
     is_limited = settings["array_parallelism"] < len(tasks)  # Slurm applies this limit to each array
     earlier: list[str] = []
     size = len(tasks)

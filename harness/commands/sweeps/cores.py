@@ -24,7 +24,7 @@ def may_run_side_by_side(config: DictConfig, is_our_task: bool = False, holds_de
         holds_devices: whether this process has kept the GPUs for some jobs, so that simulated ones need another.
     """
     hydra = config.hydra
-    if not str(hydra.launcher._target_).endswith(".BasicLauncher") or {*hydra.callbacks} != {"report"}:
+    if not str(hydra.launcher._target_).endswith(".BasicLauncher") or set(hydra.callbacks) != {"report"}:
         return False
     if hydra.job.chdir or not (is_our_task or _is_run_py()) or not is_linux():
         return False
@@ -38,13 +38,13 @@ def choose_cores(config: DictConfig, num_jobs: int) -> list[int]:
     cores = sorted(allowed_cpus())
     if wanted := config.hydra.sweeper.get("n_jobs"):
         return [cores[number % len(cores)] for number in range(min(wanted, num_jobs))]
-    free = sorted({*cores} - find_busy_cpus())
+    free = sorted(set(cores) - find_busy_cpus())
     return free[: min(num_jobs, count_usable_cores())]
 
 
 def choose_one_core() -> int:
     """Return the core for jobs that run in turn in another process, which is a free one if there is any."""
-    cores = {*allowed_cpus()}
+    cores = set(allowed_cpus())
     return min(cores - find_busy_cpus() or cores)
 
 

@@ -85,7 +85,7 @@ def end_runs(paths: Sequence[str], console: Terminal, is_sweep: bool = False) ->
     runs, skipped = read_runs(paths)
     reported = set()  # the reasons of failed jobs are in their lines
     for directory in map(Path, paths):
-        jobs = [*journal.read(directory).values()]
+        jobs = list(journal.read(directory).values())
         reported |= {(directory / job.folder).resolve() for job in jobs if job.status != "finished"}
         notes = [*list_notes(directory, jobs, runs), *_note_missing_baselines(directory, jobs, runs)]
         if notes:

@@ -67,7 +67,7 @@ def fit_settings(
             lacking |= dict.fromkeys(keys, fitted.refusal)
             overrides = tuple(each for each in overrides if _read_key(each) not in keys)
         found.setdefault((overrides, counts[typed]), replace(fitted, lacking=lacking))
-    return _refuse_unused_setting([*found.values()])
+    return _refuse_unused_setting(list(found.values()))
 
 
 def explain_omissions(combinations: Sequence[Fitted]) -> Iterator[str]:
@@ -119,7 +119,7 @@ def _refuse_unused_setting(combinations: list[Fitted[Built]]) -> list[Fitted[Bui
 
 def _name_owners(having: Sequence[Mapping[str, str]], others: Sequence[Mapping[str, str]]) -> str:
     """Return the values that tell the combinations with a setting from the others, such as "algorithm=ddp,fsdp"."""
-    values = {key: [*dict.fromkeys(each[key] for each in having if key in each)] for key in having[0]}
+    values = {key: list(dict.fromkeys(each[key] for each in having if key in each)) for key in having[0]}
     telling = [key for key in values if any(each[key] not in values[key] for each in others if key in each)]
     return " ".join(f"{key}={','.join(values[key])}" for key in telling) or "some of the combinations"
 

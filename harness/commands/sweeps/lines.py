@@ -43,8 +43,8 @@ def list_notes(directory: Path, jobs: Sequence[Ended], runs: Sequence[Run]) -> I
             groups.setdefault((label, blank_details(text)), {}).setdefault(job, text)
     for (label, _), texts in groups.items():
         first, text = next(iter(texts.items()))
-        example = f", quoted from job {first.number}" if len({*texts.values()}) > 1 else ""
-        yield f"{label} for {name_jobs([*texts], finished)}{example}: {text}"
+        example = f", quoted from job {first.number}" if len(set(texts.values())) > 1 else ""
+        yield f"{label} for {name_jobs(list(texts), finished)}{example}: {text}"
 
 
 def _read_notes(run: Run) -> Iterator[tuple[str, str]]:

@@ -134,7 +134,7 @@ class Matcher:
         others = [settings for settings in self._settings if settings is not None]
         if then is None or not others:
             then = typed
-            others = [*self._values]
+            others = list(self._values)
         now = min(others, key=lambda other: len(_list_differences(then, other)))
         keys = _list_differences(then, now)
         if not keys:

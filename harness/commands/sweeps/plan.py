@@ -205,9 +205,9 @@ def _recover_jobs(checks: JobChecks, saved: SavedSweep, overrides: Sequence[str]
         folders[folder.name.partition("-")[0]] = folder.name
     for number, ended in journal.read(saved.directory).items():
         folders[str(number)] = ended.folder
-    everything = [*map(tuple, combinations(overrides, checks.loader))]
+    everything = list(map(tuple, combinations(overrides, checks.loader)))
     if saved.fits_settings:  # these versions ran a repeated value once
-        everything = [*dict.fromkeys(everything)]
+        everything = list(dict.fromkeys(everything))
     fitted = fit_settings(everything, checks.check, saved.fits_settings)
     return [SavedJob(job.overrides, folders.get(str(number), "")) for number, job in enumerate(fitted)]
 
@@ -233,7 +233,7 @@ def _continue_jobs(
     taken = {job.folder: job.number for job in jobs}
     first_folders = {tuple(job.overrides): job.folder for job in reversed(jobs)}
     wanted = _list_wanted_settings(checks.sweep, jobs)
-    for index in sorted({*range(len(fitted))} - {*indices.values()}):
+    for index in sorted(set(range(len(fitted))) - set(indices.values())):
         if wanted and _drop_seed(fitted[index].overrides) not in wanted:
             continue
         new = _separate_repetition(_make_job(checks, len(jobs), fitted[index]), first_folders)
@@ -312,7 +312,7 @@ def combinations(overrides: Sequence[str], loader: ConfigLoader | None = None) -
     last = {each.get_key_element(): each for each in given}.values()  # if a setting occurs twice, the last one counts
     for each in last:
         JOBS.check(num_values(each), f"{each.input_line!s:.60}", "take fewer values")
-    values = [*map(_values, last)]
+    values = list(map(_values, last))
     JOBS.check(math.prod(map(len, values)), "the sweep", "take fewer values")
     return [list(job) for job in itertools.product(*values)]
 
@@ -358,7 +358,7 @@ def _explain_problems(sweep: DictConfig, fitted: Sequence[Fitted[Mapping[str, st
     algorithms: dict[str, dict[str, None]] = {}
     for chosen in (each.built for each in fitted if each.built):
         algorithms.setdefault(chosen["problem"], {})[chosen["algorithm"]] = None
-    if len(algorithms) < 2 or {"problem", "experiment"} & {*sweep.hydra.callbacks.report.varies}:
+    if len(algorithms) < 2 or {"problem", "experiment"} & set(sweep.hydra.callbacks.report.varies):
         return []
     problems = ", and ".join(f"{problem} for {', '.join(names)}" for problem, names in algorithms.items())
     common = next(problem for problem in algorithms if problem != USUAL_PROBLEM)
@@ -375,7 +375,7 @@ def _make_job(checks: JobChecks, number: int, fitted: Fitted, folder: str = "") 
     usual = folder_name(number, choices(sweep, fitted.overrides), settings.get("seed", sweep.seed), varied)
     folder = folder or checks.find_folder(fitted.overrides, number) or usual
     runs_alone = checks.runs_alone.get(fitted.overrides, True)
-    job = Job(number, [*fitted.overrides], folder, label(given, varies), fitted.refusal, runs_alone)
+    job = Job(number, list(fitted.overrides), folder, label(given, varies), fitted.refusal, runs_alone)
     job = replace(job, measures_cores=checks.measures_cores.get(fitted.overrides, False))
     avoids_devices = checks.avoids_devices.get(fitted.overrides, False)
     needs = checks.needs.get(fitted.overrides, Needs())

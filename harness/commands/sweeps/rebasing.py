@@ -38,7 +38,7 @@ def rebase(runs: Sequence[Run], announces: bool = False) -> Iterator[str]:
         is_joined = AWAITS_BASELINE not in run.summary and (run.directory / BASELINE_JOB_FILE).exists()
         if is_joined and not has_live_holder(run.directory):  # a live job may still be writing to W&B
             joined.append(run.directory)
-    changed = [*joined]
+    changed = list(joined)
     for run in (run for cell in cells for run in (*cell.runs, *cell.replaced)):
         if _has_new_baseline(run, recorded[run.directory]):
             try:

@@ -73,7 +73,7 @@ def sweep_restarted(arguments: Sequence[str], is_asked: bool) -> list[str]:
         directory = command.earlier_folder()
         saved = SavedSweep.read(directory) if directory else None
         if saved is None:
-            return [*arguments]
+            return list(arguments)
         if _own(saved.command.arguments) != _own(arguments):  # a later command has extended the sweep
             arguments = _replace_overrides(arguments, saved.typed)
     command.remember(saved.directory)
@@ -100,7 +100,7 @@ def sweep_continued(name: str, rest: Sequence[str]) -> list[str]:
         arguments = _replace_overrides(arguments, rest)
     pairs = zip(["", *rest], rest, strict=False)
     # Hydra's own overrides, such as a launcher
-    others = [word for before, word in pairs if of_hydra(word) or {before, word} & {*CONFIG_DIR}]
+    others = [word for before, word in pairs if of_hydra(word) or {before, word} & set(CONFIG_DIR)]
     again = {override.partition("=")[0] for override in others if is_override(override)}
     if _own(rest):  # a command with overrides says anew which jobs it wants
         again |= {f"+{ONLY_LIKE}", f"++{ONLY_LIKE}"}
@@ -178,7 +178,7 @@ def _has_same_options(saved: SavedSweep, arguments: Sequence[str]) -> bool:
     """Return whether a command line names the same folders of options as a sweep, which may have moved with them."""
     then = folders(saved.command.arguments)[1:]
     now = folders(arguments)[1:]
-    return then == now or [*map(saved.command.places.found, then)] == [Path(os.path.abspath(path)) for path in now]
+    return then == now or list(map(saved.command.places.found, then)) == [Path(os.path.abspath(path)) for path in now]
 
 
 def _has_other_variables(saved: SavedSweep) -> bool:
@@ -225,9 +225,9 @@ def _sweeps(arguments: Sequence[str]) -> list[Path]:
 def saved_arguments(directory: Path, file: str = FILE) -> list[str] | None:
     """Return the arguments that started a sweep, or a run with checkpoints; None if the file has none."""
     command = SavedCommand.read(directory, file)
-    return None if command is None else [*command.arguments]
+    return None if command is None else list(command.arguments)
 
 
 def _own(arguments: Sequence[str]) -> set[str]:
     """Return the overrides that decide the sweep's runs, without the overrides of its folder or its launcher."""
-    return {*filter(decides_runs, arguments)}
+    return set(filter(decides_runs, arguments))

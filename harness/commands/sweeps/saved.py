@@ -88,7 +88,7 @@ class SavedSweep:
 
     def is_repeated_by(self, overrides: Sequence[str]) -> bool:
         """Return whether the sweeper's overrides are unchanged. A user's own Hydra application saves none."""
-        return not self.command.arguments or self.overrides == [*overrides]
+        return not self.command.arguments or self.overrides == list(overrides)
 
     @cached_property
     def jobs(self) -> list[SavedJob] | None:
@@ -96,7 +96,7 @@ class SavedSweep:
         jobs = []
         with suppress(LookupError, TypeError):
             for entry in self.content["jobs"]:
-                jobs.append(SavedJob([*map(self.command.move_paths, entry["overrides"])], str(entry["folder"])))
+                jobs.append(SavedJob(list(map(self.command.move_paths, entry["overrides"])), str(entry["folder"])))
             return jobs or None
         return None
 
@@ -122,7 +122,7 @@ def save_sweep(
         values += [value.strip("'\"") for value in re.split("[=,]", argument)[1:]]
     content |= places_entry(directory, folders(arguments)[1:], values)
     # Hydra has resolved the environment variables in `hydra.sweeper.params`.
-    content["jobs"] = [asdict(SavedJob([*map(scrubbed, job.overrides)], scrubbed(job.folder))) for job in jobs]
+    content["jobs"] = [asdict(SavedJob(list(map(scrubbed, job.overrides)), scrubbed(job.folder))) for job in jobs]
     path = directory / SWEEP_FILE
     try:
         directory.mkdir(parents=True, exist_ok=True)
@@ -133,7 +133,7 @@ def save_sweep(
 
 def identify_sweep(arguments: Sequence[str]) -> str:
     """Return a hash of the overrides that decide a sweep's runs, and of the environment variables that they use."""
-    overrides = {*filter(decides_runs, arguments)}
+    overrides = set(filter(decides_runs, arguments))
     values = [os.environ.get(name) for name in sorted(re.findall(r"oc\.env:(\w+)", " ".join(overrides)))]
     return digest([overrides, folders(arguments)[1:], values])
 

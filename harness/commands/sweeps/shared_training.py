@@ -101,7 +101,7 @@ def suggest_setting(directory: Path, trainings: Mapping[int, Training | None], n
     entries = journal.read(directory)
     trained = set()
     repetitions_s = []
-    for position, number in enumerate(order_jobs([*trainings], keys, num_cores)):
+    for position, number in enumerate(order_jobs(list(trainings), keys, num_cores)):
         ended = entries.get(number)
         if number not in keys or number in shared or ended is None or ended.status != "finished":
             continue
@@ -123,5 +123,5 @@ def _describe_settings(value: Any) -> Any:
     if isinstance(value, Mapping):
         return {name: _describe_settings(item) for name, item in value.items()}
     if isinstance(value, list | tuple):
-        return [*map(_describe_settings, value)]
+        return list(map(_describe_settings, value))
     return value

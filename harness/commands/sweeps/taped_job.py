@@ -171,7 +171,7 @@ def _name_tape(setup: Setup) -> str:
     return key(
         {
             "training": identify_training(setup),
-            "hosts": [*setup.machine.hosts],
+            "hosts": list(setup.machine.hosts),
             "data": [setup.problem.data_version(), *setup.settings.weights.version()],
             "own_step": repr(setup.own_step),
         }

@@ -30,7 +30,7 @@ def time_twins(config: DictConfig, loader: ConfigLoader, jobs: Sequence[Job]) ->
     """
     twins = [job for job in jobs if job.measures_cores and not job.runs_alone]
     if not twins:
-        return [*jobs]
+        return list(jobs)
     checks = JobChecks(config, loader, is_resumed=False)
     successes: dict[str, bool] = {}
     untimed = set()

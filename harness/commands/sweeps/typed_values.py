@@ -47,7 +47,7 @@ def only_adds_values(earlier: Sequence[str], later: Sequence[str]) -> bool:
 
 
 def _read_overrides(arguments: Sequence[str]) -> dict[str, Override]:
-    overrides = parsed([*filter(decides_runs, arguments)])
+    overrides = parsed(list(filter(decides_runs, arguments)))
     return {override.get_key_element().lstrip("+"): override for override in overrides}
 
 

@@ -196,7 +196,7 @@ class Contest:
             {} if setup.timed_as is None else {"timed_as": setup.choices["timed_as"], "note": describe_sources(setup)}
         )
         found |= {
-            "varied": [*winner.row.varied],
+            "varied": list(winner.row.varied),
             "target": str(setup.settings.target),
             "clock": setup.hardware.clock_kind,
         }
@@ -265,7 +265,7 @@ def _times(row: Measured) -> Entry:
     found = _with_interval("time_to_target", row.mean() if row.summaries else None, "_s")
     for name in ("epochs", "steps"):
         found[f"{name}_to_target"] = row.mean(f"stat/{name}_to_target").value if row.summaries else None
-    found |= {"seeds": [*row.winner.runs], "seeds_reached": len(row.summaries)}
+    found |= {"seeds": list(row.winner.runs), "seeds_reached": len(row.summaries)}
     found |= {
         "rough": any(map(is_rough, row.summaries.values())),
         "disturbed": any(map(is_disturbed, row.summaries.values())),

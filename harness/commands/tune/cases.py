@@ -144,12 +144,12 @@ def rows_of(
             rows.setdefault(digest([each.built.series, each.built.setup.num_workers]), each.built)
     if not rows:
         first = min(refused, key=lambda label: "did you mean" not in refused[label])
-        is_alike = len({*refused.values()}) == 1
+        is_alike = len(set(refused.values())) == 1
         raise UserError(refused[first] if is_alike else f"no combination can run: with {first}, {refused[first]}")
-    for key in {*keys} - {key for row in rows.values() for key, _ in row.question.others}:
+    for key in set(keys) - {key for row in rows.values() for key, _ in row.question.others}:
         raise UserError(f"--tune {key} is no setting of these algorithms: name a number, such as algorithm.batch_size")
     left_out = [f"{own} is left out: {reason}" for own, reason in refused.items()]
-    return [*rows.values()], [*explain_omissions(fitted), *left_out]
+    return list(rows.values()), [*explain_omissions(fitted), *left_out]
 
 
 def baselines_of(rows: Sequence[Row]) -> list[Row]:
@@ -166,7 +166,7 @@ def baselines_of(rows: Sequence[Row]) -> list[Row]:
             case = replace(row.case, is_sequential=True)
             cheap = _cheapest(case, row.setup) if own.problem.kernel is None else case
             found[key] = Row(case, cheap, row.setup, row.varied, pose_baseline_question(row.setup, case, cheap))
-    return [*found.values()]
+    return list(found.values())
 
 
 def _combinations(settings: Sequence[str]) -> list[list[str]]:

@@ -68,10 +68,10 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
     """
     console = Terminal()
     settings = [each for each in given.settings if not of_hydra(each)]
-    hide_devices_from_runs([*map(quoted, settings)], partial(composed, config_dir=given.config_dir))
+    hide_devices_from_runs(list(map(quoted, settings)), partial(composed, config_dir=given.config_dir))
     keys = [key if "." in key else f"algorithm.{key}" for each in given.tune for key in each.split(",")]
     keys = [key for key in dict.fromkeys(keys) if key != RATE]
-    cluster = Cluster.chosen_by([*filter(of_hydra, given.settings)])
+    cluster = Cluster.chosen_by(list(filter(of_hydra, given.settings)))
     with ExitStack() as stack:
         keeps = "tracking=none" not in settings
         hidden = []
@@ -148,7 +148,7 @@ def _prepare(rows: Sequence[Row], folder: Path) -> list[str]:
         setup = add_own_steps(compared, Progress(Terminal()))
         if warning := warn_about_measurements(setup, setup.calibration):
             messages.append(f"warning: {warning}")
-    return [*dict.fromkeys(messages)]
+    return list(dict.fromkeys(messages))
 
 
 def _answers(
@@ -160,7 +160,7 @@ def _answers(
     def search() -> Search[list[Answered]]:
         winners = yield from study(rows, given.seeds, folder / "runs", progress.say, forecast)
         contests = [Contest(group, slurm_overrides) for group in grouped(winners, lambda winner: winner.row.contest)]
-        return [*zip(contests, (yield from together([scalings(each) for each in contests])), strict=True)]
+        return list(zip(contests, (yield from together([scalings(each) for each in contests])), strict=True))
 
     cores = sorted(allowed_cpus())
     on_gpu = any(needs_devices(row.case.config()) for row in rows if not row.case.is_real)
@@ -215,13 +215,13 @@ def _run_trials(
     """Run the trials that the journal lacks: simulated ones in the first pool, and real ones by seed in the second."""
     missing = [trial for trial in dict.fromkeys(trials) if journal.get(trial) is None]
     forecast.ask(trials)
-    for trial in {*trials} - {*missing}:
+    for trial in set(trials) - set(missing):
         forecast.end(trial)
     real = [trial for trial in missing if isinstance(trial.case, Case) and trial.case.is_real]
     simulated = sorted((each for each in missing if each not in real), key=lambda trial: -trial.stop_epochs)
     for run, own in zip(pools, (simulated, sorted(real, key=lambda trial: trial.seed)), strict=True):
         asked = {journal.keep_definition(trial): trial for trial in own}
-        for trial, result in run([*asked]) if asked else ():
+        for trial, result in run(list(asked)) if asked else ():
             journal.add(asked[trial], result)
             forecast.end(asked[trial])
             show_progress()
@@ -230,7 +230,7 @@ def _run_trials(
 
 def _show(console: Terminal, contest: Contest, found: Sequence[Scaling]) -> None:
     show_lines(console, lines.title(contest), lines.sentences(contest, found))
-    parts = [[*lines.aligned(lines.table(contest))]]
+    parts = [list(lines.aligned(lines.table(contest)))]
     if predicted := lines.predictions(contest, found):
         parts.append(["predictions, which were neither tuned nor run:", *lines.aligned(predicted)])
     commands = [contest.entry(row)["command"] for row in contest.rows if row.winner.runs]
@@ -306,7 +306,7 @@ def _upload(tracking: WandB, answers: Sequence[Answered], settings: Sequence[str
         for each in found:
             for key, value in asdict(each.fit).items() if each.fit and each.fit.holds else ():
                 summary[f"{problem}/{as_key(lines.name_of(each, found))}/critical_batch/{key}"] = value
-    return upload_comparison(tracking, "tuning", {"settings": [*settings]}, summary, drawn)
+    return upload_comparison(tracking, "tuning", {"settings": list(settings)}, summary, drawn)
 
 
 def _save(path: Path | None, text: str) -> None:

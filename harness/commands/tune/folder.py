@@ -51,7 +51,7 @@ def continued(arguments: Sequence[str]) -> tuple[list[str], Path | None]:
     """
     named = [each for each in arguments if each.startswith("resume=")]
     if not named:
-        return [*arguments], None
+        return list(arguments), None
     from harness.settings.saved_command import SavedCommand  # noqa: PLC0415 - imports Hydra, unlike --help
 
     rest = [each for each in arguments if each not in named]

@@ -66,7 +66,7 @@ def launcher(overrides: Sequence[str], folder: Path) -> Pool:
     def run(trials: Sequence[Trial]) -> Iterator[tuple[Trial, Result]]:
         folder.mkdir(exist_ok=True)
         own = Path(mkdtemp(dir=folder)).absolute()
-        (own / "trials.pickle").write_bytes(pickle.dumps([*trials]))
+        (own / "trials.pickle").write_bytes(pickle.dumps(list(trials)))
         with read_write(config.hydra), open_dict(config.hydra):
             config.hydra.sweep.dir = str(own)
         context = HydraContext(config_loader=loader, callbacks=Callbacks())

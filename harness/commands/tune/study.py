@@ -78,7 +78,7 @@ def study(
 
 def grouped(items: Iterable[_Item], key: Callable[[_Item], tuple]) -> list[list[_Item]]:
     """Group items by `key`, and return the groups sorted by key."""
-    return [[*group] for _, group in groupby(sorted(items, key=key), key)]
+    return [list(group) for _, group in groupby(sorted(items, key=key), key)]
 
 
 def _chain(rows: Sequence[Row], report: Callable[[Row, Tuned], None]) -> Search[list[tuple[Row, Tuned]]]:

@@ -160,7 +160,7 @@ def _share_legend(panels: list[list[dict[str, Any]]]) -> list[dict[str, Any]]:
     for number, panel in enumerate(panels):
         entries = {trace["legendgroup"]: trace["name"] for trace in panel if trace["showlegend"]}
         short = {group: re.sub(r", \d+ workers?$", "", name) for group, name in entries.items()}
-        if len({*short.values()}) == len(short):  # each algorithm has one line, which an earlier panel may have named
+        if len(set(short.values())) == len(short):  # each algorithm has one line, which an earlier panel may have named
             entries |= {group: name for group, name in short.items() if name in listed}
         axes = {"xaxis": f"x{_suffix(number)}", "yaxis": f"y{_suffix(number)}"}
         for trace in panel:
@@ -168,7 +168,7 @@ def _share_legend(panels: list[list[dict[str, Any]]]) -> list[dict[str, Any]]:
             traces.append(
                 trace | axes | {"legendgroup": name, "showlegend": trace["showlegend"] and name not in listed}
             )
-        listed |= {*entries.values()}
+        listed |= set(entries.values())
     return traces
 
 

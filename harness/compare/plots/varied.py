@@ -312,8 +312,8 @@ def _draw_laws(known: dict[Any, Reading], measure: Measure, ends: Sequence[float
     if measure.baseline or held:
         of_one = measure.baseline or held[min(held)] / min(held)
         yield Line(ends, [of_one * end for end in ends], "ideal", GREY, "dot", width=1, is_guide=True)
-    law = amdahl([*held], [*held.values()])
-    if law and law.contention < 1 and law.is_close([*held], [*held.values()], FITS):
+    law = amdahl(list(held), list(held.values()))
+    if law and law.contention < 1 and law.is_close(list(held), list(held.values()), FITS):
         counts = np.geomspace(min(held), ends[1], 30)
         hover = [f"{law.contention:.1%} of the work is serial"] * len(counts)
         yield Line(counts, [law.speedup(count) for count in counts], AMDAHL, colour, "dot", width=1, hover=hover)

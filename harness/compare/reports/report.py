@@ -126,7 +126,7 @@ def html(runs: Sequence[Run], skipped: Sequence[Skipped], metrics: Sequence[str]
     for table in ranked:
         problem = table.problem.partition("(")[0]
         seen[problem] += 1
-        body += _section(table, [*drawn(table)] if seen[problem] <= ILLUSTRATED else [], figures)
+        body += _section(table, list(drawn(table)) if seen[problem] <= ILLUSTRATED else [], figures)
     body += _show_commands(runs)
     if differing := versions(runs):
         body.append(f"<p>These runs differ in their versions: {escape(differing)}</p>")

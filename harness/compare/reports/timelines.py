@@ -97,7 +97,7 @@ def write(runs: Sequence[Run], path: Path, console: Console) -> None:
     """
     pair = Pair.of(runs)
     with explain_unwritable(path), replace_whole(path) as aside:
-        save(aside, [*pair.events()])
+        save(aside, list(pair.events()))
     upper = f"{pair.upper.run.name} ({pair.upper.clock})"
     lower = f"{pair.lower.run.name} ({pair.lower.clock})"
     where = f"aligned where worker 0 begins step {pair.step}"

@@ -28,7 +28,7 @@ def describe_limits(table: Table, kind: str) -> list[str]:
     limits = _Limits(sweep, contest, {id(race.line.cell) for race in list_races(table, kind)})
     best = sweep.find_series(contest.leader)
     if sweep.setting != WORKERS or len(best.lines) == 1:
-        return [*limits.describe_ends(best, contest.leader)][:MOST]
+        return list(limits.describe_ends(best, contest.leader))[:MOST]
     sentences = [*limits.describe_most_workers(best), *limits.describe_slowdowns(best)][:MOST]
     rivals = {id(line.cell) for line in contest.lines}
     others = []

@@ -90,8 +90,8 @@ def append(file: IO[bytes], numbers: tuple[int, int], value: Any, shape: torch.S
     # Saving a view would save its whole base tensor.
     copy = value.values.detach().to(CPU, copy=True, memory_format=torch.contiguous_format)
     torch.save(copy, file)
-    chunk = Chunk(value.offsets, [*copy.shape], numbers, start, file.tell() - start, _checksum(copy))
-    return Entry([*shape], str(copy.dtype).removeprefix("torch."), value.values.is_cpu, [chunk])
+    chunk = Chunk(value.offsets, list(copy.shape), numbers, start, file.tell() - start, _checksum(copy))
+    return Entry(list(shape), str(copy.dtype).removeprefix("torch."), value.values.is_cpu, [chunk])
 
 
 class Reader:
@@ -108,7 +108,7 @@ class Reader:
         self.size_bytes = 0
         with readable(folder / INDEX):
             listed = self.index.pop("entries")
-            self.entries = {(*key,): Entry.of_json(entry) for key, *entry in listed}
+            self.entries = {tuple(key): Entry.of_json(entry) for key, *entry in listed}
 
     def under(self, *prefix: str) -> Iterator[Key]:
         """Yield the keys that begin with a prefix."""
@@ -139,8 +139,8 @@ class Reader:
         """
         entry = self.entries[key]
         missing = sum(each.values.numel() for each in shard.pieces)
-        if entry.shape != [*shard.shape]:
-            raise ValueError(f"{key[-1]} was saved with the shape {entry.shape}, and has {[*shard.shape]}")
+        if entry.shape != list(shard.shape):
+            raise ValueError(f"{key[-1]} was saved with the shape {entry.shape}, and has {list(shard.shape)}")
         for chunk in entry.chunks:
             if overlaps := [(each, box) for each in shard.pieces if (box := _overlap(each, chunk)) is not None]:
                 saved = self._tensor(key, chunk)
@@ -155,7 +155,7 @@ class Reader:
     def _tensor(self, key: Key, chunk: Chunk) -> torch.Tensor:
         with readable(path := self._path(chunk)), path.open("rb") as file:
             tensor = torch.load(_Range(file, chunk), CPU, weights_only=True)  # type: ignore[arg-type]
-            fits = isinstance(tensor, torch.Tensor) and ([*tensor.shape], tensor.dtype) == (
+            fits = isinstance(tensor, torch.Tensor) and (list(tensor.shape), tensor.dtype) == (
                 chunk.sizes,
                 self.dtype(key),
             )

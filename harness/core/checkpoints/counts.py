@@ -95,4 +95,4 @@ class Counts:
 
 
 def _sum(one: Any, other: Any) -> Any:
-    return [*map(sum, zip_longest(one, other, fillvalue=0))] if isinstance(one, list) else one + other
+    return list(map(sum, zip_longest(one, other, fillvalue=0))) if isinstance(one, list) else one + other

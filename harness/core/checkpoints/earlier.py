@@ -26,7 +26,7 @@ def load_format_1_(model: nn.Module, checkpoint: Path) -> None:
     Raises:
         UserError: if the checkpoint does not record how a parameter is sharded.
     """
-    count = len([*checkpoint.glob("rank*.pt")])
+    count = len(list(checkpoint.glob("rank*.pt")))
     folder = _Folder(checkpoint)
     ranks = [folder.read(0, rank, CPU)[0] for rank in range(count)]
     tracked = [each["tracked"] for each in ranks]
@@ -35,7 +35,7 @@ def load_format_1_(model: nn.Module, checkpoint: Path) -> None:
     changed = [
         copies[0]
         for each in ranks
-        for copies in [*each["runtime"]["the models' buffers"]["buffers"].values()][:1]
+        for copies in list(each["runtime"]["the models' buffers"]["buffers"].values())[:1]
         if copies
     ]
     lowest_first = {name: buffer for each in reversed(changed) for name, buffer in each.items()}

@@ -53,7 +53,7 @@ def export(checkpoint: Path, file: Path) -> None:
         raise UserError(f"{checkpoint} lacks {missing[0]}, since {why}: resume the run until it has finished")
 
     def lazy(*key: str) -> torch.Tensor:
-        like = torch.empty([*(reader.entries[key].shape or ())], dtype=reader.dtype(key), device="meta")
+        like = torch.empty(list(reader.entries[key].shape or ()), dtype=reader.dtype(key), device="meta")
         return LazyTensor(like, CPU, Source(partial(reader.value, key), postpones=False))
 
     rest = file.with_name(f"{file.stem}.rest{file.suffix}")

@@ -86,7 +86,7 @@ def described(path: Path) -> Checkpoint:
             raise ValueError("a later version of Twinclock wrote it")
         known = {each.name: found[each.name] for each in fields(Checkpoint) if each.name in found}
         known |= {key: int(found[key]) for key in ("number", "samples", "updates")}
-        return Checkpoint(**known | {"spent": Spent(**found["spent"]), "unmovable": (*found.get("unmovable", ()),)})
+        return Checkpoint(**known | {"spent": Spent(**found["spent"]), "unmovable": tuple(found.get("unmovable", ()))})
 
 
 @dataclass(frozen=True)
@@ -197,7 +197,7 @@ class CheckpointFolder:
         return [int(each.name) for each in self.path.glob("*") if each.name.isdecimal()]
 
     def _delete_all_but(self, kept: Collection[Checkpoint]) -> None:
-        for number in {*self._numbers()} - {each.number for each in kept}:
+        for number in set(self._numbers()) - {each.number for each in kept}:
             with suppress(OSError):  # delete the description first, so a half-deleted checkpoint is never complete
                 (self.of(number) / DESCRIPTION).unlink()
             shutil.rmtree(self.of(number), ignore_errors=True)

@@ -36,7 +36,7 @@ def metadata_of(entries: Mapping[Key, Entry]) -> bytes:
         paths.append((name, (*key[:2], int(key[2]), *key[3:]) if is_group else key))
         described.append((name, _described(entry)))
         for chunk in entry.chunks:
-            index = _Call("MetadataIndex", (name, None if entry.shape is None else [*chunk.offsets]))
+            index = _Call("MetadataIndex", (name, None if entry.shape is None else list(chunk.offsets)))
             place = _Call("_StorageInfo", (file_name(*chunk.file), chunk.start, chunk.length), "filesystem")
             places.append((index, place))
     whole = _Call("Metadata", (_Pairs(described), _Pairs(paths), _Pairs(places), None, _VERSION))

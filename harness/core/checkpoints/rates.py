@@ -25,7 +25,7 @@ def rates_in(state: Any) -> dict[str, float]:
 def rescale_(state: Any, then: Mapping[str, float], now: Mapping[str, float]) -> None:
     """Multiply the learning rates in a saved state by now / then, the initial `rates_in` of the two executions."""
     factors = {path: now[path] / then[path] for path in then.keys() & now.keys() if then[path]}
-    for path, holder, key in [*_places(state, "", False)] if any(each != 1 for each in factors.values()) else ():
+    for path, holder, key in list(_places(state, "", False)) if any(each != 1 for each in factors.values()) else ():
         holder[key] = holder[key] * _nearest(path, factors)
     for path, optimizer in _optimizers(state, ""):
         for number, group in enumerate(optimizer["param_groups"]):
@@ -52,9 +52,9 @@ def _nearest(path: str, factors: Mapping[str, float]) -> float:
 
 def _children(state: Any) -> list[tuple[Any, Any]]:
     return (
-        [*state.items()]
+        list(state.items())
         if isinstance(state, Mapping)
-        else [*enumerate(state)]
+        else list(enumerate(state))
         if isinstance(state, list | tuple)
         else []
     )

@@ -71,9 +71,9 @@ class ModelSaver:
             own: the state that goes into the rank's own file.
             part_states: the rank's share of `Checkpoint.part_states`.
         """
-        weights, optimizer = ([], []) if named is None else ([*self._weights(named)], [*named.optimizer_items()])
+        weights, optimizer = ([], []) if named is None else (list(self._weights(named)), list(named.optimizer_items()))
         changed = self._models.changed_in_first() if snapshot is None else snapshot.buffers
-        buffers = [*self._of_buffers(changed)]
+        buffers = list(self._of_buffers(changed))
         attributes = self._models.attributes_of_first()
         extra = [
             Item((MODEL, plain_name(f"{path}._extra_state".lstrip("."))), _as_item(each), Kind.CHANGED)
@@ -97,7 +97,7 @@ class ModelSaver:
     def assign(self, folder: Path) -> None:
         """On rank 0, choose the rank that writes each piece, and prepare to write the observed model."""
         snapshots = observed.collected(folder, self._num_ranks)
-        buffers = [*self._of_buffers(observed.buffers_of(snapshots, self._are_replicas))]
+        buffers = list(self._of_buffers(observed.buffers_of(snapshots, self._are_replicas)))
         self.notes = assign(folder, self._num_ranks, [item.key for item in buffers])
         self._further = self._observed(snapshots, buffers)
 
@@ -114,11 +114,15 @@ class ModelSaver:
         entries |= {(MODEL, key): entries[MODEL, first] for key, first in names.items() if (MODEL, first) in entries}
         entries = {key: entries[key] for key in [(MODEL, name) for name in names] if key in entries} | entries
         groups = self._joined_groups(trainable)
-        entries = {_numbered(key, [*groups]): entry for key, entry in entries.items()}
+        entries = {_numbered(key, list(groups)): entry for key, entry in entries.items()}
         lists = [Item((*GROUPS, str(number), "params"), each) for number, each in enumerate(groups.values())]
         entries |= self._writer.write_more(folder, lists)
         changers = {name: rank for rank in reversed(range(self._num_ranks)) for name in self.notes[rank]["changed"]}
-        more = {"state_dict": [*names], "trainable": trainable, "ranks_with_buffers": sorted({0, *changers.values()})}
+        more = {
+            "state_dict": list(names),
+            "trainable": trainable,
+            "ranks_with_buffers": sorted({0, *changers.values()}),
+        }
         finish(folder, entries, more)
 
     def _weights(self, named: NamedState) -> Iterator[Item]:

@@ -127,7 +127,7 @@ def joined_entries(folder: Path, num_ranks: int) -> dict[Key, Entry]:
     for rank in range(num_ranks):
         for key, fields in read_json(note_of(folder, "chunks", rank)):
             entry = Entry.of_json(fields)
-            entries.setdefault((*key,), entry._replace(chunks=[])).chunks.extend(entry.chunks)
+            entries.setdefault(tuple(key), entry._replace(chunks=[])).chunks.extend(entry.chunks)
     return {
         key: each for key, each in entries.items() if sum(prod(c.sizes) for c in each.chunks) == prod(each.shape or ())
     }
@@ -139,7 +139,7 @@ def finish(folder: Path, entries: Mapping[Key, Entry], more: Mapping[str, Any]) 
         file.write(json.dumps({**more, "entries": [[key, *entry] for key, entry in entries.items()]}).encode())
     with durable(folder / metadata.FILE) as file:
         file.write(metadata.metadata_of(entries))
-    for path in [*folder.glob(f"{_NOTES}*")]:
+    for path in list(folder.glob(f"{_NOTES}*")):
         path.unlink()
 
 

@@ -147,7 +147,7 @@ def _text(kind: str, values: array) -> Iterator[str]:
     """Yield the items as JSON in chunks: Python objects of all items at once would take many times the memory."""
     for begin in range(0, len(values), CHUNK):
         chunk: list = values[begin : begin + CHUNK].tolist()
-        items = [*zip(chunk[::2], chunk[1::2], strict=True)] if kind in _PAIRED else chunk
+        items = list(zip(chunk[::2], chunk[1::2], strict=True)) if kind in _PAIRED else chunk
         yield (", " if begin else "") + json.dumps(items, allow_nan=False)[1:-1]
 
 

@@ -34,7 +34,7 @@ class SentNotes:
             return replace(stamp, sent_bytes=None)
         if stamp.samples == 0:
             return replace(stamp, sent_bytes=0)
-        notes = [*self._notes.get(stamp.samples, {}).values()]
+        notes = list(self._notes.get(stamp.samples, {}).values())
         if len(notes) < num_workers:
             return stamp
         # The last worker to get the servers' answers has seen all that they sent in this step.

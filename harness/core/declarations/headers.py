@@ -16,7 +16,7 @@ _ATTRIBUTE = "announced_values"
 def announce(message: torch.Tensor, *values: float) -> torch.Tensor:
     """Attach `values` to a fake message, so that its receiver can read them, and return the message."""
     if isinstance(message, FakeTensor):
-        setattr(message, _ATTRIBUTE, [*values])
+        setattr(message, _ATTRIBUTE, list(values))
     return message
 
 

@@ -92,7 +92,7 @@ class Gathering:
         """Return this worker's shards of the mean of several replicas, on the CPU, and their consensus distance."""
         means = {}
         squares = 0.0
-        for (name, like), held in zip(self.likes.items(), self.summed([*map(self._held, self.likes)]), strict=True):
+        for (name, like), held in zip(self.likes.items(), self.summed(list(map(self._held, self.likes))), strict=True):
             own = self._shards.get(name, ())
             copies = held / max(1, like.numel())
             # Differences from a common tensor are summed, so that the mean of equal replicas is exact, also in 16 bits.
@@ -115,7 +115,7 @@ class Gathering:
         wishes = torch.zeros(self._place.num_workers, dtype=torch.int64)
         self._unused = {}
         wishes[self._place.rank] = wanted
-        numbers = {*self._reduced(wishes, ReduceOp.SUM).tolist()} - {_DONE}
+        numbers = set(self._reduced(wishes, ReduceOp.SUM).tolist()) - {_DONE}
         if _STOP in numbers:
             raise Abandoned
         for number in sorted(numbers):

@@ -77,7 +77,7 @@ class WorkerEvaluator:
 
     def initial_metrics(self, is_last: bool) -> Metrics:
         """Return the metrics of the initial model. Each worker initialises some of the parameters again."""
-        names = [*self._likes][self._place.rank :: self._place.num_workers]
+        names = list(self._likes)[self._place.rank :: self._place.num_workers]
         shards = {name: [Piece((0,) * self._likes[name].dim(), self._initial.initial(name))] for name in names}
         return self.metrics(shards, {}, is_last)
 

@@ -51,8 +51,8 @@ def check_kind(measures: Measures, key: str, kind: type) -> None:
 
 def copied(measures: Measures) -> Measures:
     """Return a copy of the measures that later measurements do not change."""
-    tallies = {key: Tally(each.pairs, [*each.recent]) for key, each in measures.items() if isinstance(each, Tally)}
-    return {key: [*value] if isinstance(value, list) else value for key, value in measures.items()} | tallies
+    tallies = {key: Tally(each.pairs, list(each.recent)) for key, each in measures.items() if isinstance(each, Tally)}
+    return {key: list(value) if isinstance(value, list) else value for key, value in measures.items()} | tallies
 
 
 def so_far(measures: Sequence[Measures]) -> list[Measures]:
@@ -103,17 +103,17 @@ def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
             found |= {f"{key}_mean": float(mean), f"{key}_p95": p95.item(), f"{key}_max": values[-1].item()}
             if has_histogram(values):
                 found[f"{key}_hist"] = np.bincount(values, counts).astype(np.int64).tolist()
-    for key in [*found]:
+    for key in list(found):
         if key.startswith(USERS_SUMMARY):
             found = found.pop(key) | found
-    replicas = [found.pop(key) for key in [*found] if key.startswith(CHECKSUMS)]
+    replicas = [found.pop(key) for key in list(found) if key.startswith(CHECKSUMS)]
     unequal = [name for each in replicas for name in each if each[name] != replicas[0].get(name)]
     if unequal:
-        found[UNEQUAL] = [*dict.fromkeys(unequal)]
+        found[UNEQUAL] = list(dict.fromkeys(unequal))
     for prefix, warning in ((LOSS_WARNING, UNWEIGHTED), (DATA_WARNING, OTHER_SAMPLES), (PLAN_WARNING, UNCHECKED_PLAN)):
         for key in [key for key in found if key.startswith(prefix)]:
             found.setdefault(warning, found.pop(key))
-    sketches = [sketch for key in [*found] if key.startswith(SKETCHES) for sketch in found.pop(key).items()]
+    sketches = [sketch for key in list(found) if key.startswith(SKETCHES) for sketch in found.pop(key).items()]
     return found | _compare_sketches(sketches)
 
 

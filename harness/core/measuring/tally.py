@@ -30,7 +30,7 @@ class Tally:
         self.recent.append(value)
         if len(self.recent) >= MOST_VALUES:
             with _merging:
-                counted = [*self.recent]
+                counted = list(self.recent)
                 num_counted = len(counted)
                 self.pairs = count_pairs([Tally(self.pairs, counted)])
                 del self.recent[:num_counted]
@@ -41,7 +41,7 @@ def count_values(measures: Iterable[Any]) -> tuple[np.ndarray, np.ndarray]:
     values = []
     counts = []
     for each in measures:
-        tally = Tally(each.pairs, [*each.recent]) if isinstance(each, Tally) else Tally(recent=each)
+        tally = Tally(each.pairs, list(each.recent)) if isinstance(each, Tally) else Tally(recent=each)
         if tally.pairs:
             values.append(np.array([value for value, _ in tally.pairs]))
             counts.append(np.array([count for _, count in tally.pairs]))
@@ -69,7 +69,7 @@ def count_pairs(measures: Iterable[Any]) -> list[Any]:
         sums = np.add.reduceat(values.astype(float) * counts, firsts)
         counts = np.add.reduceat(counts, firsts)
         values = np.append((sums / counts)[:-1], values[-1])
-    return [*zip(values.tolist(), counts.tolist(), strict=True)]
+    return list(zip(values.tolist(), counts.tolist(), strict=True))
 
 
 def has_histogram(values: np.ndarray) -> bool:

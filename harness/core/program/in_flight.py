@@ -27,7 +27,7 @@ class InFlight:
         if self.exact is not None:
             return before, after
         own = self._unfinished.pop(rank, 0)
-        others = sum([*self._unfinished.values()])
+        others = sum(list(self._unfinished.values()))
         self._left[rank] = self._left.get(rank, 0) - (after - before)
         if self._left[rank] > 0:
             self._unfinished[rank] = own + after - before
@@ -49,7 +49,7 @@ class InFlight:
             return self.exact
         done = 0.0
         _, *own = self._last.get(rank, (0.0, 0.0, 0.0))
-        for other, updates in [*self._running.items()]:
+        for other, updates in list(self._running.items()):
             since_s, update_s, samples = self._last.get(other, (0.0, *own))
             done += samples * min(updates, max(0.0, time_s - since_s) / update_s) if update_s > 0 else 0.0
         return round(done)

@@ -69,7 +69,7 @@ class Decoder:
     def classes(self) -> dict[str, Any]:
         """The accepted classes by name, without the subclasses of errors."""
         found: dict[str, Any] = {}
-        hints = [*self._kinds]
+        hints = list(self._kinds)
         while hints:
             hints += get_args(hint := hints.pop())
             if isinstance(hint, type) and _name(hint) not in found:
@@ -230,7 +230,7 @@ class _Reader:
     def _object(self, name: str, values: dict[str, Any]) -> Any:
         if (kind := self._classes.get(name)) is None or issubclass(kind, BaseException):
             raise NoData(f"the class {name!r:.100} is not allowed in a message")
-        if [*values] != ([each.name for each in fields(kind)] if is_dataclass(kind) else [*kind._fields]):
+        if list(values) != ([each.name for each in fields(kind)] if is_dataclass(kind) else list(kind._fields)):
             raise NoData(f"{name} has other fields here")
         if issubclass(kind, tuple):
             return tuple.__new__(kind, values.values())

@@ -94,7 +94,7 @@ def _decode_arrays(value: Any) -> Any:
         return np.frombuffer(base64.b64decode(value["bdata"]), value["dtype"]).reshape(shape).tolist()
     if isinstance(value, dict):
         return {key: _decode_arrays(inner) for key, inner in value.items()}
-    return [*map(_decode_arrays, value)] if isinstance(value, list | tuple) else value
+    return list(map(_decode_arrays, value)) if isinstance(value, list | tuple) else value
 
 
 def use_own_temporary_folder(folder: str | None = None) -> Patch:

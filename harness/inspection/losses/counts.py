@@ -63,7 +63,7 @@ def candidates(rows: Rows, samples: int, labelled: Labelled | None, guess: bool)
         guess: whether the loss may have selected its labels by a mask of its own.
     """
     weights = () if labelled is None or labelled.weights is None else tuple(labelled.weights.tolist())
-    for row, values in reversed([*enumerate(rows)]):  # targets come last
+    for row, values in reversed(list(enumerate(rows))):  # targets come last
         if values.layout != torch.strided or values.is_complex() or values.shape[:1] != (samples,):
             continue
         of_classes = not values.is_floating_point() and values.dtype != torch.bool

@@ -187,7 +187,7 @@ class _DryRun:
         if seen[2].rows is None or not (is_counted or reduction.labelled):
             return Term(reduction.kind, is_counted)
         guess = selects or not reduction.labelled
-        rules = [*candidates(seen[2].rows, seen[2].samples, reduction.labelled, guess)]
+        rules = list(candidates(seen[2].rows, seen[2].samples, reduction.labelled, guess))
         suspect = (
             None if is_counted or not reduction.labelled else self._inspected.most_with(reduction.labelled.ignored)
         )
@@ -204,7 +204,7 @@ class _DryRun:
 
     def _told_apart(self, site: Site, rules: Sequence[Rule], seen: list[Pass], sample: int | None) -> list[Rule]:
         """Narrow down the rules that fit the passes so far, by further passes on samples where the rules disagree."""
-        passes = [*seen]
+        passes = list(seen)
         for _ in range(_ROUNDS):
             if sample is not None:
                 batch = self._passes.batch([sample, self._samples[2 if sample == self._samples[1] else 1]])
@@ -219,7 +219,7 @@ class _DryRun:
             if not telling.any():
                 break
             sample = self._inspected.indices[int(telling.nonzero()[0])]
-        return [*rules]
+        return list(rules)
 
 
 def _find_unwatched(seen: Pass) -> list[Reduced]:

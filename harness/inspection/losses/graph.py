@@ -182,7 +182,7 @@ def _collect_nodes(root: Any, without: Any = None) -> set[Any]:
     nodes = {root}
     pending = [root]
     while pending:
-        sources = {*_list_sources(pending.pop())} - nodes - {without}
+        sources = set(_list_sources(pending.pop())) - nodes - {without}
         nodes |= sources
         pending += sources
     return nodes

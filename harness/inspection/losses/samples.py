@@ -38,7 +38,7 @@ class InspectedSamples:
                 break
         self.indices: list[int] = order[: sum(count for count, _ in self._read) or None].tolist()
         is_fixed = bool(self._read) and problem.training_stream is None and not before.have_advanced()
-        self.are_all = is_fixed and len({*self.indices}) == problem.num_samples
+        self.are_all = is_fixed and len(set(self.indices)) == problem.num_samples
 
     def of_each(self, count: Callable[[Rows], Tensor]) -> Tensor:
         """Return a count for each sample, given a function that returns the counts for the rows of a batch."""
@@ -63,7 +63,7 @@ class InspectedSamples:
             # The largest label may be `ignore_index`.
             largest = int(self._summed(lambda targets: targets.double().nan_to_num()).argmax())
             others = [*self._of_other_tasks(good[:1]), *([largest] if largest in good else []), *ranked]
-            chosen = [*dict.fromkeys(self.indices[position] for position in (worst, *good[:1], *others))]
+            chosen = list(dict.fromkeys(self.indices[position] for position in (worst, *good[:1], *others)))
             yield (chosen * 4)[:4]
         for first in range(0, len(self.indices), 4):
             yield (self.indices[first : first + 4] + self.indices[:4] * 4)[:4]

@@ -102,7 +102,8 @@ class LossTerms:
         if site in self.sites:
             return None
         return next(
-            (own for own, term in reversed([*self.terms.items()]) if term.kind == "sum" and own[:3] == site[:3]), None
+            (own for own, term in reversed(list(self.terms.items())) if term.kind == "sum" and own[:3] == site[:3]),
+            None,
         )
 
     def list_weighted_nodes(self, found: Mapping[Site, Reduction]) -> set[Any]:

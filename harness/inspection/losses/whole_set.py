@@ -54,7 +54,7 @@ def whole_loss(
             seen(watcher)
     if terms.is_sum:
         return math.fsum(losses)
-    sizes = [*map(len, batches)]
+    sizes = list(map(len, batches))
     by_term = defaultdict[Site, list[Reduction]](list)
     for site, reduction in (item for each in found for item in each.items()):
         by_term[terms.site_of(site) or site].append(reduction)
@@ -102,7 +102,7 @@ def _term_by_term(
     rest = [loss_with(number, None) for number in range(len(batches))]
     first = {site: next(number for number, each in enumerate(found) if site in each) for site in pooled}
     added = [loss_with(number, site) - rest[number] for site, number in first.items()]
-    return _mean(rest, [*map(len, batches)]) + math.fsum(added)
+    return _mean(rest, list(map(len, batches))) + math.fsum(added)
 
 
 def _is_term(terms: LossTerms, site: Site, reduction: Reduction, watcher: Reductions) -> bool:

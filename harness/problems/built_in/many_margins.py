@@ -37,7 +37,7 @@ def compute_margins(sets: Sequence[SparseRows], models: Sequence[torch.Tensor]) 
     """
     dtype = sets[0].values.dtype
     table = torch.zeros(sets[0].num_features, count_lanes(dtype), dtype=dtype)
-    table[:, : len(models)] = torch.stack([*models]).T
+    table[:, : len(models)] = torch.stack(list(models)).T
     margins = [table.new_empty(len(models), len(rows)) for rows in sets]
     threads = min(_MOST_THREADS, count_usable_cores())
 

@@ -152,7 +152,7 @@ class MatrixCompletion(NativeLoss):
         names = ratings.read_user_names(self._file)
         ids = {user: format_user(names[user] if names else user) for user in np.unique(known.users).tolist()}
         train, _ = self._split(known)
-        return [ids[user] for user in np.unique(train.users).tolist()], [*ids.values()]
+        return [ids[user] for user in np.unique(train.users).tolist()], list(ids.values())
 
     @cached_property
     def rarity(self) -> torch.Tensor:
@@ -230,7 +230,7 @@ class MatrixCompletion(NativeLoss):
     @override
     def notices(self) -> list[str]:
         _ = self._sets
-        return [*self._file_notes]
+        return list(self._file_notes)
 
     @cached_property
     def _file_notes(self) -> list[str]:

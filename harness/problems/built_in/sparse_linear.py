@@ -234,7 +234,7 @@ class SparseLinear(NativeLoss):
         sets = libsvm.read(self._paths, getattr(torch, self.dtype), self.normalize)
         labels = libsvm.signs([labels for _, labels in sets], self._paths)
         rows = [rows for rows, _ in sets]
-        return [*zip(rows, labels, strict=True)] if len(sets) == 2 else self._split(rows[0], labels[0])
+        return list(zip(rows, labels, strict=True)) if len(sets) == 2 else self._split(rows[0], labels[0])
 
     @cached_property
     def _paths(self) -> list[Path]:

@@ -146,6 +146,6 @@ class _OneByOne(torch.autograd.Function):
     def backward(ctx: Any, gradient: torch.Tensor) -> tuple[torch.Tensor | None, torch.Tensor | None, None]:
         rows, matrices = ctx.saved_tensors
         for_rows, for_matrices, _ = ctx.needs_input_grad
-        groups = [*zip(rows.tensor_split(ctx.cuts), matrices, gradient.tensor_split(ctx.cuts), strict=True)]
+        groups = list(zip(rows.tensor_split(ctx.cuts), matrices, gradient.tensor_split(ctx.cuts), strict=True))
         of_rows = torch.cat([own @ matrix.T for _, matrix, own in groups]) if for_rows else None
         return of_rows, torch.stack([inputs.T @ own for inputs, _, own in groups]) if for_matrices else None, None

@@ -72,7 +72,7 @@ def _is_plain(module: nn.Module, modules: Container[nn.Module]) -> bool:
         for each in (
             value.values() if isinstance(value, dict) else value if isinstance(value, list | tuple) else [value]
         ):
-            if isinstance(each, nn.Module) and each not in modules and not (each._modules or [*_tensors(each)]):
+            if isinstance(each, nn.Module) and each not in modules and not (each._modules or list(_tensors(each))):
                 continue  # transformers wraps functions in such modules if the Hub has kernels for them
             if callable(each) and not (
                 isinstance(each, type) or (isinstance(each, FunctionType) and not each.__closure__)

@@ -132,7 +132,7 @@ def _called(metric: Callable, outputs: Any, targets: Any) -> Any:
     module = getattr(function, "__module__", None) or ""
     if not module.startswith("sklearn."):
         return metric(outputs, targets)
-    takes_scores = [*inspect.signature(function).parameters][1] in ("y_score", "y_proba")
+    takes_scores = list(inspect.signature(function).parameters)[1] in ("y_score", "y_proba")
     takes_scores |= function.__name__ == "log_loss"
     if _has_classes(outputs, targets):
         scores = outputs.softmax(1)[:, 1] if outputs.shape[1] == 2 else outputs.softmax(1)

@@ -135,7 +135,7 @@ def _try_part(source: Source, division: Division, share: int, loader: int) -> _D
         if samples:
             samples += part.read(_COMPARED - 1).samples
     asks_for_rank = part.group.gave_rank or "RANK" in variables
-    return _DryRun(part, [*map(Fingerprint.of, samples)], asks_for_rank, has_state, part.has_drawn_since(generators))
+    return _DryRun(part, list(map(Fingerprint.of, samples)), asks_for_rank, has_state, part.has_drawn_since(generators))
 
 
 @contextmanager

@@ -133,7 +133,7 @@ class Part:
                         self._save_position()
                     break
                 samples.append(sample)
-        state = {"pass": self._pass, "count": self._count, "saved": self._saved, "generators": (*self.generators,)}
+        state = {"pass": self._pass, "count": self._count, "saved": self._saved, "generators": tuple(self.generators)}
         return Chunk(samples, len(samples) < size, state if with_state else None)
 
     def resume(self, state: Mapping[str, Any]) -> None:

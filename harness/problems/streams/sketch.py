@@ -47,7 +47,7 @@ class Sketch:
         while self._next < self._count:
             self._hashes[self._next] = hash_samples([samples[self._next - first]])[0]
             if len(self._hashes) == _MOST_HASHES:
-                self._hashes = dict([*self._hashes.items()][::2])
+                self._hashes = dict(list(self._hashes.items())[::2])
                 self._stride *= 2
             self._next += self._random.randrange(1, 2 * self._stride)
 
@@ -83,9 +83,9 @@ def _join_numbers(value: Any) -> Any:
         entries = value.detach().to_sparse_coo().coalesce()
         return [entries.indices(), entries.values()]
     if isinstance(value, Mapping):
-        return [*map(_join_numbers, value.values())]
+        return list(map(_join_numbers, value.values()))
     if not isinstance(value, list | tuple):
         return value
-    if {*map(type, value)} in ({int}, {float}):
+    if set(map(type, value)) in ({int}, {float}):
         return np.array(value)
-    return [*map(_join_numbers, value)]
+    return list(map(_join_numbers, value))

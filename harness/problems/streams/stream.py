@@ -114,7 +114,7 @@ class Stream:
             return share.read([each % SHARE_INDICES for each in positions])
         head = vars(self).get("_head", ())
         found = {each: head[each] for each in positions if each < len(head)}
-        if rest := sorted({*positions} - found.keys()):
+        if rest := sorted(set(positions) - found.keys()):
             with LOCK:
                 self._kept = max(self._kept, 2 * len(rest))  # a batch may be read again, whole or in parts
                 cursor = self._cursor_for(rest[0])
@@ -196,7 +196,7 @@ class Stream:
         try:
             cursor = self._opened()
             self.length = epoch_samples or _stated_length(cursor)
-            self._first = [*map(Fingerprint.of, cursor.first_pass(_COMPARED))]
+            self._first = list(map(Fingerprint.of, cursor.first_pass(_COMPARED)))
         except UserError as error:
             if self._sets_variables or not lacks_variables(error):
                 raise

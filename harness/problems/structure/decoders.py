@@ -40,12 +40,12 @@ def decoder_names(model: nn.Module) -> DecoderNames | None:
 
 def list_layer_configs(config: Any) -> list[Any]:
     """Return the configuration of each layer if they differ, as Gemma 4's heads do; else only the given one."""
-    return [*config.per_layer_config] if getattr(config, "is_heterogeneous", False) else [config]
+    return list(config.per_layer_config) if getattr(config, "is_heterogeneous", False) else [config]
 
 
 def list_layer_values(config: Any, key: str) -> list[Any]:
     """Return the different values that the layers have for a setting, without None and 0."""
-    return [*dict.fromkeys(filter(None, (getattr(each, key, None) for each in list_layer_configs(config))))]
+    return list(dict.fromkeys(filter(None, (getattr(each, key, None) for each in list_layer_configs(config)))))
 
 
 def _child(name: str, module: nn.Module, keys: tuple[str, ...]) -> str:

@@ -45,7 +45,7 @@ def output_layer(model: nn.Module) -> Any:
     """Return the output layer of a decoder, or the last linear layer of any other module; None if it has none."""
     if names := decoder_names(model):
         return model.get_submodule(names.head)
-    return next((each for each in reversed([*model.modules()]) if isinstance(each, nn.Linear)), None)
+    return next((each for each in reversed(list(model.modules())) if isinstance(each, nn.Linear)), None)
 
 
 def mark_head_(problem: Problem, model: nn.Module) -> None:

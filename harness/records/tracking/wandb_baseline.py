@@ -223,12 +223,12 @@ class BaselineTracker(Tracker):
 
     @override
     def catch_up(self, rows: Sequence[Row]) -> None:
-        self._rows = [*rows]
+        self._rows = list(rows)
         self._tracker.catch_up(rows)
 
     @override
     def replace_rows(self, rows: Sequence[Row]) -> None:
-        self._rows = [*rows]
+        self._rows = list(rows)
 
     @override
     def finish(self, summary: Summary, exit_code: int, tags: Sequence[str] = ()) -> None:

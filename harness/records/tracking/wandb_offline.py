@@ -283,7 +283,7 @@ class OfflineTracker(Tracker):
 
     @override
     def catch_up(self, rows: Sequence[Row]) -> None:
-        self._rows = [*rows]
+        self._rows = list(rows)
         with self._guarded():
             self._begin()
 
@@ -292,7 +292,7 @@ class OfflineTracker(Tracker):
         if self._has_begun and not self._has_ended:
             with self._guarded():  # a `wandb leet` that has the file open does not see it replaced
                 self._run.append_rows(list_late_points(rows, find_compared_up_to(self._rows)))
-        self._rows = [*rows]
+        self._rows = list(rows)
 
     @override
     def finish(self, summary: Summary, exit_code: int, tags: Sequence[str] = ()) -> None:

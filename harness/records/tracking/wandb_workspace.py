@@ -199,7 +199,7 @@ class _Panels:
 
     def make_bars(self, title: str, keys: Sequence[str], averages_seeds: bool = False) -> BarPlot:
         """Return bars of some keys of the summaries. W&B groups a panel by only one key, so the runs have a label."""
-        bars = BarPlot(title=title, metrics=[*keys], max_runs_to_show=self.limit)
+        bars = BarPlot(title=title, metrics=list(keys), max_runs_to_show=self.limit)
         bars.max_bars_to_show = self.limit * len(keys)
         if averages_seeds:
             bars.title_x = f"mean and range of the runs that have one {LABEL} and this value"

@@ -18,7 +18,7 @@ def _describe_lacking_keys(summary: Summary, folder: Path) -> str:
     """Return a sentence that names the keys from before training that the run lacks; "" if it has them all."""
     if not EARLY.keys or not has_run(folder):
         return ""
-    recorded = {*summary}
+    recorded = set(summary)
     for samples in (0, summary.get("progress/sample")):
         recorded.update(read_logged(folder, samples).values)
     lacking = [key for key in sorted(EARLY.keys) if key not in recorded and f"{key}_mean" not in recorded]

@@ -86,7 +86,7 @@ class KeptBaselines:
 
     def keep(self, role: str, reference: Reference) -> None:
         """Store the baseline for a role in the run's folder."""
-        self._content["runs"][role] = vars(reference) | {"rows": [*reference.rows]}
+        self._content["runs"][role] = vars(reference) | {"rows": list(reference.rows)}
         del self._content["runs"][role]["setup"]
         self._write_file()
 

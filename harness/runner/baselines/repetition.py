@@ -111,7 +111,7 @@ class Span:
         if execution.failure is not None:
             raise execution.failure
         snapshots = [each for each in execution.observations if not each.is_probe]
-        stamps = [*map(stamp_point, group_by_point(snapshots, setup.num_workers))]
+        stamps = list(map(stamp_point, group_by_point(snapshots, setup.num_workers)))
         samples = [0, *(each.samples + each.in_flight for each in stamps)]
         seconds = float(np.interp(self.samples, samples, [0.0, *(each.time_s for each in stamps)]))
         return Timing((seconds + self.exchange_s) / self.seconds, execution.metrics.get("perf/disturbed_frac", 0.0))

@@ -135,7 +135,7 @@ def _tune_baseline(setup: Setup, progress: Progress) -> Tuned:
                 return Result(error=scrubbed(str(error)), is_refused=True)
             return try_setup(own, trial.seed, trial.stop_epochs)
 
-        return driven(tuned(pose_baseline_question(setup, "", "")), lambda trials: [*map(run, trials)])
+        return driven(tuned(pose_baseline_question(setup, "", "")), lambda trials: list(map(run, trials)))
 
 
 def _make_origin(setup: Setup) -> Origin:

@@ -164,7 +164,7 @@ def _describe_step(setup: Setup) -> _Step:
     overrides = _split_settings(measured.settings)
     keys = {each.partition("=")[0] for each in overrides}
     rule = "must be the whole command of that step, with algorithm=, problem= and hardware="
-    require(keys >= {*_GROUPS} or "experiment" in keys, "measured.settings", rule, measured.settings)
+    require(keys >= set(_GROUPS) or "experiment" in keys, "measured.settings", rule, measured.settings)
     reference = build_unscaled_setup(_compose_config(setup, overrides))
     reference = reference if reference.timed_as is None else reference.large()
     own = setup.timed_as or setup.problem

@@ -65,4 +65,4 @@ def check_evaluation_place(setup: Setup) -> list[str]:
 
 def list_algorithm_notes(setup: Setup) -> list[str]:
     """Return the notes of the algorithm's own `preflight`."""
-    return [*setup.preflight.notes]
+    return list(setup.preflight.notes)

@@ -78,5 +78,5 @@ def _correct_key(component: Any, key: str) -> str:
 
 
 def _suggest_name(name: str, known: Collection[str]) -> str:
-    close = nearest(name, [*known])
+    close = nearest(name, list(known))
     return f"did you mean {close}?" if close else f"use one of {', '.join(sorted(known))}"

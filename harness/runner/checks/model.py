@@ -148,7 +148,7 @@ def _try_optimizer(field: str, optimizer: Optimizer, shapes: Mapping[str, torch.
         return True
 
     try:
-        return [*optimizer.bind(parameters, 1e-3).optimizers]
+        return list(optimizer.bind(parameters, 1e-3).optimizers)
     except (TypeError, ValueError) as error:
         refused = [name for name in parameters if not takes(name)]
         if 0 < len(refused) < len(parameters):

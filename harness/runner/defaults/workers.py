@@ -92,7 +92,7 @@ def choose_workers_(defaults: Defaults, setup: Setup) -> Setup:
 
 def _count_uneven_cores(defaults: Defaults, setup: Setup) -> int | None:
     """Return the cores of a calibrated machine whose sockets do not divide them, so that its model has more."""
-    calibrated = {*setup.calibration.get("settings", ())}
+    calibrated = set(setup.calibration.get("settings", ()))
     if not calibrated >= CALIBRATED_SIZES or defaults.config.hardware.memory.pin_policy == "siblings":
         return None
     cores = stored_calibration.value("machine.cores", 0)

@@ -41,7 +41,7 @@ class Curves:
         """Write the probes so far, if they have changed, for a resumed run and for W&B's curves of the speedup."""
         if self._record is not None and probes != self._probes:
             self._record.rewrite(probes, PROBES)
-            self._probes = [*probes]
+            self._probes = list(probes)
         if isinstance(self._tracker, BaselineTracker):
             self._tracker.extend_curves()
 

@@ -33,7 +33,7 @@ def find_missing_model(observations: Sequence[Observation], num_workers: int) ->
     snapshots = [seen for seen in observations if not seen.is_probe]
     last = max((seen.milestone for seen in snapshots), default=0)
     there = {seen.member for seen in snapshots if seen.milestone == last}
-    gone = sorted({*range(num_workers)} - there)
+    gone = sorted(set(range(num_workers)) - there)
     if None in there or not gone:
         return None
     cause = f"worker {gone[0]} died before the end, or never called worker.observe"

@@ -59,7 +59,7 @@ class Probes:
 
     def restart(self, rows: Sequence[Row]) -> None:
         """Start a new execution, keeping these probe rows of earlier executions."""
-        self.rows = [*rows]
+        self.rows = list(rows)
         self._earlier = len(rows)
         self.wanted_from = math.inf if rows and self._have_decided() else 0.0
         self.decides_from = self._find_deciding_samples()
@@ -95,7 +95,7 @@ class Probes:
                 self.wanted_from = math.inf if self._have_decided() else self._grid[number] + 1
                 self.decides_from = self._find_deciding_samples()
             del self._waiting[number]
-        for number in [each for each in [*self._open] if self._grid[each] < self.wanted_from]:
+        for number in [each for each in list(self._open) if self._grid[each] < self.wanted_from]:
             self._open.pop(number, None)
 
     def conclude(self, snapshots: Sequence[Observation]) -> None:

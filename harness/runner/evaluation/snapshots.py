@@ -60,7 +60,7 @@ class Evaluator:
     def models(self, seen: Observation) -> list[nn.Module]:
         """Return a snapshot's model, or the members of its ensemble, in eval mode. The next call reuses the modules."""
         rows = torch.atleast_2d(seen.parameters)  # (models, parameters)
-        seeds = [*seen.buffers] if len(seen.buffers) == len(rows) else [self._seed] * len(rows)
+        seeds = list(seen.buffers) if len(seen.buffers) == len(rows) else [self._seed] * len(rows)
         models = []
         for row, seed in enumerate(seeds):
             model, initial = self._get_model(seed, seeds[:row].count(seed))
@@ -144,7 +144,7 @@ def restore_models(problem: Problem, seed: int, observations: Sequence[Observati
 
 def evaluate_snapshots(problem: Problem, seed: int, observations: Sequence[Observation]) -> list[dict[str, float]]:
     """Return the metrics of every snapshot. An ensemble is evaluated by its mean prediction."""
-    return [*map(Evaluator(problem, seed).metrics, observations)]
+    return list(map(Evaluator(problem, seed).metrics, observations))
 
 
 @contextmanager

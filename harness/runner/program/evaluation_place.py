@@ -81,7 +81,7 @@ def list_steering_metrics(setup: Setup) -> tuple[str, ...]:
     if reason and schedule:
         needs = f"algorithm.schedule.metric={schedule.metric} needs all workers to wait for each evaluation"
         raise UserError(f"{needs}, and {reason}: {fix}, or use a schedule without a metric")
-    return () if reason else (*dict.fromkeys(metrics),)
+    return () if reason else tuple(dict.fromkeys(metrics))
 
 
 def why_workers_cannot_wait(setup: Setup) -> tuple[str, str]:
@@ -150,4 +150,4 @@ def _why_model_stays(problem: Problem) -> str:
     model = on_meta(problem, 0, torch.device("cpu")).model
     if any(isinstance(each, torch.jit.ScriptModule) for each in model.modules()):
         return "the model has TorchScript modules"
-    return "" if {*map(type, model.parameters())} == {nn.Parameter} else "parameters are of a subclass of Tensor"
+    return "" if set(map(type, model.parameters())) == {nn.Parameter} else "parameters are of a subclass of Tensor"

@@ -68,7 +68,7 @@ def _move_rows_to_probes(program: Program) -> Program:
 
     The probes stay, so that the crossing does not depend on the history. The first and the last point stay too.
     """
-    milestones = [*program.milestones]
+    milestones = list(program.milestones)
     for number in range(1, len(milestones) - 1):
         probe = _find_nearest(program.probes, program.milestones[number])
         if _find_nearest(program.milestones, probe) == program.milestones[number]:
@@ -92,7 +92,7 @@ def _move_to_chunk_ends(points: list[int], chunks: ChunkSize) -> list[int]:
             size = chunks.after(end)
             end += size * (math.ceil((point - end) / size) if size == chunks else 1)
         ends.append(end)
-    return sorted({*ends[1:]})
+    return sorted(set(ends[1:]))
 
 
 def _find_nearest(points: Sequence[int], samples: int) -> int:

@@ -85,7 +85,7 @@ class Attempts:
         latest = self._folder.latest() if self._folder else None
         found = {"goodput/frac": spent.productive_s / spent.total_s, "goodput/faults": spent.faults}
         found |= {f"goodput/{part}": getattr(spent, part) for part in PARTS}
-        hosts = len({*self._setup.machine.hosts})
+        hosts = len(set(self._setup.machine.hosts))
         return found | {"goodput/checkpoints": latest.number if latest else 0, "goodput/hosts": hosts}
 
     def _count_lost_time(self, before: Spent, load_s: float | None, noticed_s: float) -> None:

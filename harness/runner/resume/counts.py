@@ -33,7 +33,7 @@ def count_worker_batches(attempt: Attempt, decided: Sequence[Interleaving]) -> l
 
 def add_counts_(execution: Execution, counted: Counts | None) -> None:
     """Add the counts of earlier executions to this execution's bytes and measures, in place."""
-    repeated = {key: execution.metrics.pop(key) for key in [*execution.metrics] if key.startswith(REPEATED)}
+    repeated = {key: execution.metrics.pop(key) for key in list(execution.metrics) if key.startswith(REPEATED)}
     if counted is None:
         return
 

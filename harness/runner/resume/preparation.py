@@ -89,7 +89,7 @@ def _describe_edit(files: Sequence[ChangedFile], when: str) -> str:
 
 def _select_edited_files(resume: Resume, changed_files: Sequence[ChangedFile]) -> list[ChangedFile]:
     """Return the edited files that the remaining steps read."""
-    unread = {*READ_ONCE} if resume.start else {*READ_ONCE} - {"weights.load"}
+    unread = set(READ_ONCE) if resume.start else set(READ_ONCE) - {"weights.load"}
     unread.update(key for key, _, _ in resume.changes)  # such a setting names another file now
     return [file for file in changed_files if file.is_edited and file.setting not in unread]
 
@@ -141,7 +141,7 @@ def _identify_run(resume: Resume, edited: str) -> RunInfo:
 def describe_identity(info: RunInfo, setup: Setup, manifest: dict[str, Any]) -> dict[str, Any]:
     """Return the manifest entries that describe a resumed run's identity, given the result of `prepare_resume`."""
     found = {"name": info.name, "kind": info.kind, "clock": info.clock_kind, "pair_id": info.pair_id}
-    tags = [*dict.fromkeys([*info.tags, *(each for each in manifest["tags"][3:] if each != CHANGED)])]
+    tags = list(dict.fromkeys([*info.tags, *(each for each in manifest["tags"][3:] if each != CHANGED)]))
     changed: dict[str, Any] = {}
     if info.changes or "changes" in manifest:
         changed = {"changes": info.changes, "mixes_clocks": info.mixes_clocks}

@@ -52,7 +52,7 @@ class Resume:
         setup = self.setup
         then = {key: manifest[key] for key in ("num_workers", "kind")} | {"hardware": manifest["tags"][1]}
         now = {"num_workers": info.num_workers, "kind": info.kind, "hardware": setup.choices["hardware"]}
-        named = [*differences(then, now)]
+        named = list(differences(then, now))
         typed = Typed(setup, manifest)
         config = plain(info.config)
         replaced = ("hardware.",) if then["hardware"] != now["hardware"] else ("hardware.num_workers",)

@@ -88,7 +88,7 @@ def restore_settings(config: DictConfig, setup: Setup, record: Record) -> tuple[
     setup = replace(setup, suited=dict.fromkeys(manifest.get("suited", ()), ""))
     for group in (each for each in KEPT if each in stored and each in config):
         component = getattr(setup.settings if group in ("seed", "budget") else setup, group)
-        for key, old, new in [*_find_untyped_changes(stored[group], config, group, component, typed)]:
+        for key, old, new in list(_find_untyped_changes(stored[group], config, group, component, typed)):
             with open_dict(config):
                 OmegaConf.update(config, key, old, merge=False)
             setup = rebuild_setup(config, setup)

@@ -35,7 +35,7 @@ def add_own_steps(setup: Setup, progress: Progress) -> Setup:
         if stored_calibration.is_named():
             return setup
         try:
-            steps = [each for each in _time_new_steps([*wanted.values()], progress) if each.work in wanted]
+            steps = [each for each in _time_new_steps(list(wanted.values()), progress) if each.work in wanted]
         except TwinclockError as error:
             warning = f"the twin could not time its own step, so its computing has only the operators' prices: {error}"
             return replace(setup, scaling=replace(setup.scaling, steps=(), warning=scrubbed(warning)))
@@ -86,12 +86,12 @@ def _time_new_steps(setups: Sequence[Setup], progress: Progress) -> list[OwnStep
         raise UserError("each core would hold the whole of a large model")
     shared = read_shared_steps()
     if {setup.work for setup in setups} <= {step.work for step in shared}:  # twins side by side wait for no lock
-        return [*shared]
+        return list(shared)
     with lock_calibration(progress):
         known = {each.work: each for each in read_shared_steps()}
         new = [each for each in setups if each.work not in known]
         if not new:
-            return [*known.values()]
+            return list(known.values())
         again = [each for each in setups if each.work in known][:1]
         with progress.phase("timing the run's own step on real cores", None, of="rounds", rate="") as update:
             timed = time_steps([*again, *new], update)

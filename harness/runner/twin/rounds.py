@@ -79,7 +79,7 @@ def judge_measurements(measurements: Sequence[Measurement], earlier_s: Sequence[
 
 def average_rounds(rounds: Measurement) -> list[Timing]:
     """Return each step's median, after all rounds are scaled to one speed. Plain medians could mix two rounds."""
-    levels_s = [*map(_find_level_s, rounds)]
+    levels_s = list(map(_find_level_s, rounds))
     scales = [median(levels_s) / level_s for level_s in levels_s]
     averages = []
     for timings in zip(*rounds, strict=True):

@@ -55,9 +55,9 @@ def time_steps(setups: Sequence[Setup], update: Callable[[int], None]) -> list[O
     Raises:
         TwinclockError: if a step fails on one of the clocks.
     """
-    timers = [*map(make_timer, setups)]
-    prices = [*map(_price_step, timers)]
-    keys = [*map(_identify_step, setups, prices)]
+    timers = list(map(make_timer, setups))
+    prices = list(map(_price_step, timers))
+    keys = list(map(_identify_step, setups, prices))
     history = read_step_times()
     verdict = _measure_until_settled(timers, [history.get(key, []) for key in keys], update)
     steps = []
@@ -123,7 +123,7 @@ def _group_timers(timers: Sequence[Setup]) -> list[list[int]]:
     for index, timer in enumerate(timers):
         kind = type(timer.algorithm), timer.work.problem, find_sparse_tables(timer)
         groups.setdefault(kind, []).append(index)
-    return [*groups.values()]
+    return list(groups.values())
 
 
 def _can_share_workers(timer: Setup) -> bool:

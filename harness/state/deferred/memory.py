@@ -45,7 +45,7 @@ class Memory:
                 return _replayed(writes, span, recent)
             whole = _replayed(self._needed(version, range(self.nbytes)), range(self.nbytes), recent)
         recent[self, version] = whole
-        for key in [*recent][:-_RECENT]:
+        for key in list(recent)[:-_RECENT]:
             del recent[key]
         return whole[span.start : span.stop]
 

@@ -71,7 +71,7 @@ class OnMeta:
 
         for module in self.model.modules() if device.type != "cpu" else ():
             for table in (module._buffers, vars(module)) if attributes_too else (module._buffers,):
-                for name, each in [*table.items()]:
+                for name, each in list(table.items()):
                     table[name] = there(each)
         replace_parameters_(self.model, lambda name, each: None if each.is_meta else each.data.to(device))
 
@@ -110,7 +110,7 @@ def replace_parameters_(model: nn.Module, new: Callable[[str, nn.Parameter], tor
     The parameter stays the same object, so that ties, hooks and lists of parameters keep working.
     """
     slots = [(module, key, each) for module in model.modules() for key, each in module._parameters.items()]
-    for name, parameter in [*model.named_parameters()]:
+    for name, parameter in list(model.named_parameters()):
         if (tensor := new(name, parameter)) is not None:
             replace_(parameter, tensor)
     for module, key, each in slots:

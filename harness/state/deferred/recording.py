@@ -92,7 +92,7 @@ class Recording(DispatchMode):
 
     def settle_all(self) -> None:
         """Materialize all hollow tensors that are still in use."""
-        for storage in [*self._memories]:
+        for storage in list(self._memories):
             self._settle(storage)
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:

@@ -25,7 +25,7 @@ _NOTE_BYTES = 2**16  # at the beginning of the arena, for a note on how the rank
 _LENGTH_BYTES = 8
 _SMALLEST_BYTES = 64
 _KEPT = 10_000  # views of a rank's tensors that the launcher remembers
-_DTYPES = [*dict.fromkeys(it for it in vars(torch).values() if isinstance(it, torch.dtype))]
+_DTYPES = list(dict.fromkeys(it for it in vars(torch).values() if isinstance(it, torch.dtype)))
 _NUMBERS = {dtype: number for number, dtype in enumerate(_DTYPES)}
 
 # A tensor's offset (-1: no values), dtype and shape, and whether it holds placeholders; or a pickled sparse tensor.

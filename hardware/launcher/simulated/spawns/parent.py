@@ -199,7 +199,7 @@ class Parent:
         nodes = self._nodes
         if not self._parents and (may_group or not self.role.waiting.knows_rank):
             is_on_all_nodes = self._options.num_nodes or fills_node
-            self._parents = [*map(nodes.index, dict.fromkeys(nodes))] if is_on_all_nodes else [0]
+            self._parents = list(map(nodes.index, dict.fromkeys(nodes))) if is_on_all_nodes else [0]
         if not self._parents or self._engine.current.rank in self._parents:
             return True
         is_admitted, _ = self._engine.ask("admission", self.role.stage)
@@ -236,7 +236,7 @@ class Parent:
             return 0
         store = RankStore(self._engine, space=f"spawn {self._count}")  # lets the other parents have their turns
         store.set(str(node), str(len(spawn.children)))
-        return sum(map(int, store.multi_get([*map(str, range(num_nodes))])[:node]))
+        return sum(map(int, store.multi_get(list(map(str, range(num_nodes))))[:node]))
 
     def _ended(self, spawn: Spawn, ending: Ending) -> None:
         self._spawned_s += ending.end_s

@@ -161,7 +161,7 @@ def _count_alignments(functions: int, call: Arguments) -> float:
 def _count_trilinear(call: Arguments) -> float:
     """Count the product of the first two operands, which torch writes out before it multiplies by the third."""
     sizes = list_trilinear_sizes(tuple(call.values()))
-    summed = {*call["sumdim"]} & {*call["expand3"]}
+    summed = set(call["sumdim"]) & set(call["expand3"])
     return 2 * prod(size for dimension, size in enumerate(sizes) if dimension not in summed)
 
 

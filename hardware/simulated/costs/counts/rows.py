@@ -36,7 +36,7 @@ def count(operator: Any, inputs: tuple, output: Any) -> int:
     if operator.overloadpacket.__name__ not in _JOIN:
         return _of(*[(each.shape, each.stride()) for each in (output, *dense)])
     parts = [part for part in inputs[0] if part.numel()]
-    strides = [*output.stride()]
+    strides = list(output.stride())
     if operator.overloadpacket.__name__ == "stack":
         del strides[inputs[1] if len(inputs) > 1 else 0]
     return sum(_of((part.shape, tuple(strides)), (part.shape, part.stride())) for part in parts)

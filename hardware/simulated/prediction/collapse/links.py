@@ -310,7 +310,7 @@ class _Gathered:
         self._number = number
         self._begin_s = env.now
         self._owners = prepared.owners
-        self._left = [*prepared.counts]
+        self._left = list(prepared.counts)
         self._taken_s = np.zeros(len(self._owners))
 
     def over(self, indices: np.ndarray, _: object = None) -> None:

@@ -95,7 +95,7 @@ class Blocks:
                 self.library.additions[key] = recording.tape
             player.play(self.library.additions[key])
             torch.autograd.graph.increment_version(earlier)
-        for hook in [*hooks.values()] if hooks else ():
+        for hook in list(hooks.values()) if hooks else ():
             hook(parameter)
         end_before()
 
@@ -103,7 +103,7 @@ class Blocks:
 def _is_plain(parameter: Any) -> bool:
     """Return whether a parameter is a leaf whose gradient no hook of others sees before it is accumulated."""
     hooks = parameter._backward_hooks
-    return parameter.is_leaf and (not hooks or [*hooks.values()] == [end_before])
+    return parameter.is_leaf and (not hooks or list(hooks.values()) == [end_before])
 
 
 def _blocks(module: nn.Module) -> Iterator[nn.Module]:
@@ -124,7 +124,7 @@ class Block:
         self._module = module
         self.__wrapped__ = module.forward
         self._slots = [(each._parameters, name) for each in module.modules() for name in each._parameters]
-        self._modules = [*module.modules()]
+        self._modules = list(module.modules())
         self._positions = positions(module)
         self._number: int | None = None
 
@@ -136,7 +136,7 @@ class Block:
         if blocks.called is None or is_free or not args or torch._C._current_graph_task_id() != -1:
             return forward(*args, **kwargs)
         parameters = [each for owner, name in self._slots if (each := owner[name]) is not None and each.requires_grad]
-        end_before(args, [*kwargs.values()])
+        end_before(args, list(kwargs.values()))
         may_replay = blocks.replays and blocks.may_replay and not watchers.must_see_operators()
         found = self._recorded(args, kwargs, parameters) if may_replay else ""
         if isinstance(found, str):
@@ -194,7 +194,7 @@ class Block:
 
         try:
             before = self._signature()
-            found = DryRun(self.blocks.player).record(forward, [*map(Like.of, inputs)], parameters)
+            found = DryRun(self.blocks.player).record(forward, list(map(Like.of, inputs)), parameters)
             return found if self._signature() == before else "it changes its own attributes"
         except NotRepeatable as reason:
             return str(reason)
@@ -202,7 +202,7 @@ class Block:
 
 def _inputs(args: tuple, kwargs: dict[str, Any]) -> list[Any]:
     if len(args) == 1 and not kwargs:
-        return [*args]
+        return list(args)
     return [each for each in tree_leaves((args, kwargs)) if isinstance(each, FakeTensor)]
 
 

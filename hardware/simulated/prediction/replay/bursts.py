@@ -57,7 +57,7 @@ class Burst:
         self._steps: list[_Run | _Exchange] = []
         self._sizes: dict[Collective, tuple[int, str]] = {}
         for is_charge, group in groupby(entries, lambda entry: isinstance(entry, Charge)):
-            some = [*group]
+            some = list(group)
             self._steps += [self._run(some)] if is_charge else self._exchanges(some, launch_s, alone)
 
     def _run(self, charges: list[Any]) -> _Run:
@@ -143,7 +143,7 @@ def compiled(
     kinds = (Charge, Start, Wait) if alone is not None and _are_alone(entries, alone) else (Charge,)
     found: list[Burst | Entry] = []
     for (fits, _), group in groupby(entries, lambda entry: (isinstance(entry, kinds), entry.stream)):
-        some = [*group]
+        some = list(group)
         found += [Burst(some, launch_s, alone or (lambda _: None))] if fits else some
     return found
 

@@ -145,7 +145,7 @@ class TapedDevice(StreamDevice):
         """Record the work of a block. A dry run leaves no trace on the clock, in the memory or in another recording."""
         before = self.writing
         peak_bytes = self.memory.peak_bytes
-        known = {*self.memory._sizes} if is_dry_run else set()
+        known = set(self.memory._sizes) if is_dry_run else set()
         self.writing = self.memory.recording = recording = Recording(is_dry_run, is_step)
         begun_bytes = self.memory.now_bytes
         try:

@@ -160,7 +160,7 @@ class Player:
         stream.put(run)
 
     def _group(self, collective: Collective | Message) -> Any:
-        return [*self._world.pg_map][collective.group]
+        return list(self._world.pg_map)[collective.group]
 
     def _alone(self, collective: Collective) -> Alone | None:
         """Return what a collective takes alone; see `ReservedLinks.alone`."""

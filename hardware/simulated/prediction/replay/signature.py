@@ -20,7 +20,7 @@ POSITION = "layer_idx"  # the attribute in which the blocks of transformers diff
 _PLAIN = (int, float, str, bytes, type(None), Enum, range, torch.dtype, torch.device, torch.memory_format)
 _CODE = (type, BuiltinFunctionType, ModuleType, torch._ops.OpOverload, torch._ops.OpOverloadPacket)
 _HOOKS = ("_forward_pre_hooks", "_forward_hooks", "_backward_pre_hooks", "_backward_hooks")
-_OF_EVERY_MODULE = {*vars(nn.Module())} - {"training", "_parameters", "_buffers", "_modules"}
+_OF_EVERY_MODULE = set(vars(nn.Module())) - {"training", "_parameters", "_buffers", "_modules"}
 _MOST_OBJECTS = 2000  # a block that refers to more, as to a whole model or to FSDP's state, is not compared
 
 
@@ -68,7 +68,7 @@ class Signature:
             like = Like.of(thing)  # parameters may lie anywhere in one flat vector
             return like._replace(offset=0, storage_bytes=0) if isinstance(thing, nn.Parameter) else like
         if isinstance(thing, nn.Module):
-            return self._module(thing, set()), *[self.of([*getattr(thing, name).values()]) for name in _HOOKS]
+            return self._module(thing, set()), *[self.of(list(getattr(thing, name).values())) for name in _HOOKS]
         if isinstance(thing, dist.ProcessGroup):
             return dist.ProcessGroup, self._position(thing), thing.size()
         if isinstance(thing, partial):
@@ -90,7 +90,7 @@ class Signature:
         if left_out and is_sharded(module):  # FSDP gives it a class of its own and state, which only its hooks use
             kind = kind.__bases__[-1]
             own = [name for name in own if not name.startswith("__composable")]
-        children = [*module._modules.values()]  # the names of a Sequential's children are their positions
+        children = list(module._modules.values())  # the names of a Sequential's children are their positions
         values = [children if name == "_modules" else vars(module)[name] for name in own]
         return kind, *own, self.of(values)
 

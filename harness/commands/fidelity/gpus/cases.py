@@ -111,7 +111,7 @@ class Choice:
         given = {key: value for key, _, value in (each.partition("=") for each in settings)}
         for key in _CHOSEN:
             require(key not in given, key, "is chosen by this command: leave it out", given.get(key))
-        known = [*dict.fromkeys(case.option for case in CASES)]
+        known = list(dict.fromkeys(case.option for case in CASES))
         names = given.pop("algorithm", ",".join(known)).split(",")
         workers = given.pop("hardware.num_workers", None)
         for name in names:

@@ -180,4 +180,4 @@ def _without_repeats(words: Sequence[str]) -> list[str]:
         if (key := word.partition("=")[0]) == "problem":
             last = {name: each for name, each in last.items() if name.partition(".")[0] != "problem"}
         last[key] = word
-    return [*last.values()]
+    return list(last.values())

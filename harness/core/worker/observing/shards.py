@@ -60,7 +60,7 @@ def _evaluated(model: Observed | None) -> nn.Module | torch.Tensor:
 
 
 def _tensors(model: nn.Module | torch.Tensor) -> list[torch.Tensor]:
-    return [*trainable(model).values()] if isinstance(model, nn.Module) else [model]
+    return list(trainable(model).values()) if isinstance(model, nn.Module) else [model]
 
 
 def _joined(model: nn.Module | torch.Tensor) -> torch.Tensor:

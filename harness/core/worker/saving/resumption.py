@@ -84,7 +84,7 @@ class Resumption:
         reader = self._reader
         contents = runtime[MODELS].contents
         with self._fitting("the model"):
-            unmatched = {*reader.index["trainable"]} ^ {plain_name(slot.name) for slot in contents.layout}
+            unmatched = set(reader.index["trainable"]) ^ {plain_name(slot.name) for slot in contents.layout}
             if unmatched:
                 raise ValueError(f"only one of the two models trains {min(unmatched)}")
             named.load_(reader, TRAINING if any(reader.under(TRAINING)) else MODEL, rest, self.is_moved)

@@ -134,7 +134,7 @@ class Tracked:
             "part_states": part_states,
             "layout": describe_layout(self._place, self._program),
             "step_samples": self.step_samples,
-            "unmovable": (*dict.fromkeys(name for note in notes for name in note["unmovable"]),),
+            "unmovable": tuple(dict.fromkeys(name for note in notes for name in note["unmovable"])),
             "is_finite": all(note["is_finite"] for note in notes),
         }
 

@@ -108,7 +108,7 @@ class Batches:
             starts = [number * (size - 1) // _PROBED for number in range(_PROBED)]
             probed = [[start, (start + 1) % size] for start in starts]
         with forked_generators(0):
-            return generators_in_use(owners, lambda: [*map(self._read, probed)])
+            return generators_in_use(owners, lambda: list(map(self._read, probed)))
 
     def collate(self, samples: list[Any], indices: list[int]) -> tuple[tuple, dict[str, Any], Any]:
         """Collate samples that were already read, as `read` does. An error names the sample that does not fit."""
@@ -181,13 +181,13 @@ class Batches:
             parts = dict(enumerate(sample if isinstance(sample, tuple | list) else [sample]))
         if self.user is not None:
             self.user.remove_from_(parts)
-        usual = [key for key in _TARGETS if key in parts] if isinstance(sample, Mapping) else [*parts][-1:]
+        usual = [key for key in _TARGETS if key in parts] if isinstance(sample, Mapping) else list(parts)[-1:]
         target = usual[0] if self.target is None and len(usual) == 1 else self.target
         inputs = self.inputs or [key for key, part in parts.items() if key != target and not _is_text(part)]
-        if self.has_own_loss and parts.keys() >= {*inputs} and (target in parts or self.target is None):
+        if self.has_own_loss and parts.keys() >= set(inputs) and (target in parts or self.target is None):
             taken = [key for key in parts if key in (*inputs, target)] if not self.inputs else [*inputs, target]
             return {key: parts[key] for key in taken if key in parts}, parts.get(target, ())
-        if target not in parts or not inputs or not parts.keys() >= {*inputs}:
+        if target not in parts or not inputs or not parts.keys() >= set(inputs):
             field, value = ("problem.inputs", inputs) if target in parts else ("problem.target", target)
             require(False, field, f"must name a part of a sample ({', '.join(map(str, parts))})", value)
         return {key: parts[key] for key in inputs}, parts[target]
@@ -201,7 +201,7 @@ class Batches:
         usual = [name for name in _TARGETS if name in parts]
         target = usual[0] if self.target is None and len(usual) == 1 else self.target
         rule = f"must name an attribute of the {type(batch).__name__} that is a batch"
-        require(parts.keys() >= {*self.inputs}, "problem.inputs", rule, self.inputs)
+        require(parts.keys() >= set(self.inputs), "problem.inputs", rule, self.inputs)
         require(target in parts or (self.has_own_loss and self.target is None), "problem.target", rule, target)
         if not self.inputs:
             return {0: batch}, parts.get(target, ())
@@ -235,7 +235,7 @@ def _named(indices: list[int]) -> str:
 
 def _copies(samples: list[Any]) -> list[Any]:
     with _disable_current_modes():  # a simulated device is not charged for these operators
-        return [*map(copied, samples)]
+        return list(map(copied, samples))
 
 
 def _is_plain_tensor(value: Any) -> bool:

@@ -86,6 +86,6 @@ def samples_with(tokens: float, batches: Batches, has_one_shape: Callable[[], bo
     samples = (sample for part in batches.dataset.batches(_AT_ONCE) for sample in part)
     position = 0
     while tokens > 0:
-        tokens -= tokens_in(batches.collate([*islice(samples, size)], [*range(position, position + size)]))
+        tokens -= tokens_in(batches.collate(list(islice(samples, size)), list(range(position, position + size))))
         position += size
     return position

@@ -62,5 +62,5 @@ def describe_shapes(values: Any) -> str:
     """Return the dtypes and shapes of nested tensors, for an error message."""
     texts = []
     for leaf in tree_leaves(values):
-        texts.append(f"{leaf.dtype}{[*leaf.shape]}" if torch.is_tensor(leaf) else f"{leaf!r:.80}")
+        texts.append(f"{leaf.dtype}{list(leaf.shape)}" if torch.is_tensor(leaf) else f"{leaf!r:.80}")
     return ", ".join(texts).replace("torch.", "")

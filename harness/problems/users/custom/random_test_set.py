@@ -23,7 +23,7 @@ def find_random_setting(batches: Batches) -> str:
         return ""
     with forked_generators(0):
         samples = batches.read_samples(indices)
-    return "collate_fn" if _is_random(lambda: batches.collate([*map(copied, samples)], indices)) else "test_dataset"
+    return "collate_fn" if _is_random(lambda: batches.collate(list(map(copied, samples)), indices)) else "test_dataset"
 
 
 def _is_random(read: Callable[[], Any]) -> bool:

@@ -88,7 +88,7 @@ def list_users(dataset: Any, find_user: Callable[[Any], Any] | UserPart) -> list
     """Return the name of each sample's user, or "" for a sample without one."""
     if isinstance(find_user, UserPart):
         if type(dataset) is TensorDataset:
-            return [*map(name_user, dataset.tensors[int(find_user.key)].tolist())]
+            return list(map(name_user, dataset.tensors[int(find_user.key)].tolist()))
         find_user = find_user.read
     return [name_user(find_user(dataset[index])) for index in range(len(dataset))]
 

@@ -227,7 +227,7 @@ class Supervised(Layered):
         unusual = extreme_targets(self._batches().dataset, -2 if is_user_last else -1)
         if len(usual) == self.num_samples:
             return usual
-        return torch.tensor([*dict.fromkeys(torch.cat([usual[:4], unusual, usual[4:]]).tolist())])
+        return torch.tensor(list(dict.fromkeys(torch.cat([usual[:4], unusual, usual[4:]]).tolist())))
 
     @property
     @override
@@ -318,7 +318,7 @@ class Supervised(Layered):
 
     def _nest_rows(self, rows: Sequence[Any]) -> Any:
         """Return the model's positional arguments, its keyword arguments and the targets, given a batch's rows."""
-        return tree_unflatten([*map(unwrap_row, rows)], self._structure)
+        return tree_unflatten(list(map(unwrap_row, rows)), self._structure)
 
     @keep_needed_autograd
     def _of_batch(self, model: nn.Module, args: tuple, kwargs: dict, targets: Any) -> tuple[torch.Tensor, Any, Any]:

@@ -178,7 +178,7 @@ class Reader:
         return [self._beginning + ids + separator for ids in self._encode(texts)]
 
     def _joined(self, texts: list[str]) -> list[int]:
-        return [*chain.from_iterable(self._documents(texts))]
+        return list(chain.from_iterable(self._documents(texts)))
 
     def _cached(self, source: list[str], parts: Iterable[Part], most: int | None) -> Shard:
         self.stamps.append(key := joined([*source, self.tokenizer_stamp, *map(str, self._beginning)]))

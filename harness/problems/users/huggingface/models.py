@@ -181,7 +181,7 @@ class ModelSource:
             # these keys belong to DoRA
             if skipped := {key for key in report["missing_keys"] if "lora_magnitude_vector" in key}:
                 peft = library("peft")
-                report["missing_keys"] = {*report["missing_keys"]} - skipped
+                report["missing_keys"] = set(report["missing_keys"]) - skipped
                 peft.set_peft_model_state_dict(
                     model, peft.load_peft_weights(self._name, "cpu", revision=problem.revision)
                 )

@@ -74,7 +74,7 @@ def packed(documents: Iterable[list[int]], context: int) -> Iterator[np.ndarray]
     [[0, 1, 2], [2, 3, 4]]
     """
     tokens = chain.from_iterable(documents)
-    window = [*islice(tokens, 1)]
+    window = list(islice(tokens, 1))
     while len(window := [*window[-1:], *islice(tokens, context)]) > context:
         yield np.array(window)
 

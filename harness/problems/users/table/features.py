@@ -152,7 +152,7 @@ def _list_all_users(problem: "Table", table: Columns) -> list[str]:
     if problem.user is None:
         return []
     spellings = set(table.cells[table.name(str(problem.user), "problem.user")].tolist())
-    return sorted({*map(name_user, spellings)} - {""})
+    return sorted(set(map(name_user, spellings)) - {""})
 
 
 def _find_users(problem: "Table", table: Columns, train: np.ndarray) -> _Users:
@@ -161,7 +161,7 @@ def _find_users(problem: "Table", table: Columns, train: np.ndarray) -> _Users:
         return _Users(train)
     cells = table.cells[table.name(str(problem.user), "problem.user")][train]
     spellings, index = numbered_texts(cells)
-    names = [*map(name_user, spellings)]
+    names = list(map(name_user, spellings))
     users = np.array(names, TEXT)[index]
     is_missing = users == ""
     choices = ["users as numbers"] if len(set(names)) < len(names) else []
@@ -214,7 +214,7 @@ def _check_test_labels(
     unseen = [row for row, label in zip(test, labels[test].tolist(), strict=True) if label not in classes]
     if not unseen or not (has_classes or would_have_classes):
         return []
-    spellings = set() if _is_numeric(labels) else {*map(_spelling, classes)}
+    spellings = set() if _is_numeric(labels) else set(map(_spelling, classes))
     misspelt = [row for row in unseen if spellings and _spelling(labels[row]) in spellings]
     row = (misspelt or unseen)[0]
     shown = "{:g}".format if _is_numeric(labels) else repr

@@ -63,7 +63,7 @@ class Table(MLP):
 
     @override
     def list_all_users(self) -> list[str]:
-        return [*self._encoded.all_users]
+        return list(self._encoded.all_users)
 
     @property
     @override
@@ -125,6 +125,6 @@ class Table(MLP):
         """A stamp of the files and of how they were read, and the encoded rows."""
         named = {"problem.path": self.path, "problem.test_path": self.test_path}
         files: list[Path] = [find(path, self.download, field) for field, path in named.items() if path]
-        stamps = [*map(stamp, files)]
+        stamps = list(map(stamp, files))
         encoded = encode(self, files)
         return joined([*stamps, *encoded.choices]), encoded

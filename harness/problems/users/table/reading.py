@@ -64,7 +64,7 @@ def read(problem: "Table", files: Sequence[Path]) -> Reading:
     if with_unit := [f"{name} ({unit})" for name, unit in units.items() if unit]:
         notices.append(f"columns with a unit are read as numbers: {listed(with_unit)}")
     if not table.has_header or str(problem.label).lstrip("-").isdecimal() > (label == problem.label):
-        some = listed([*dict.fromkeys(table.cells[label][:1000].tolist())][:3])
+        some = listed(list(dict.fromkeys(table.cells[label][:1000].tolist()))[:3])
         choices.append(f"column {label}")
         notices.append(f"problem.label={problem.label} is the column {label}, with values such as {some:.60}")
     return Reading(columns, columns.pop(label), [table, *tests], texts, notices, choices)
