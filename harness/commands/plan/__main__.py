@@ -43,54 +43,62 @@ def _parser() -> argparse.ArgumentParser:
 
 def _parsed() -> argparse.Namespace:
     """Return the arguments, once all that can be checked without torch has been."""
-    given = _parser().parse_intermixed_args()
-    if given.html is not None and "=" in given.html.name + str(given.html.parent) and given.html.suffix != ".html":
-        given.settings.append(str(given.html))  # a setting after a bare --html
-        given.html = Path("plan.html")
+    options = _parser().parse_intermixed_args()
+    if (
+        options.html is not None
+        and "=" in options.html.name + str(options.html.parent)
+        and options.html.suffix != ".html"
+    ):
+        options.settings.append(str(options.html))  # a setting after a bare --html
+        options.html = Path("plan.html")
     for name in ("global_batch", "micro_batch", "top", "tokens", "price"):
-        value = getattr(given, name)
+        value = getattr(options, name)
         require(value is None or 0 < value < math.inf, f"--{name.replace('_', '-')}", "must be above 0", value)
     require(
-        given.global_batch <= MOST_SAMPLES,
+        options.global_batch <= MOST_SAMPLES,
         "--global-batch",
         f"counts samples, at most {MOST_SAMPLES}",
-        given.global_batch,
+        options.global_batch,
     )
-    rule = f"must divide --global-batch {given.global_batch}"
-    require(given.global_batch % (given.micro_batch or 1) == 0, "--micro-batch", rule, given.micro_batch)
-    require(given.price is None or given.tokens is not None, "--price", "needs --tokens, such as 15e12", given.price)
-    for flag, path in (("--json", given.json), ("--html", given.html)):
+    rule = f"must divide --global-batch {options.global_batch}"
+    require(options.global_batch % (options.micro_batch or 1) == 0, "--micro-batch", rule, options.micro_batch)
+    require(
+        options.price is None or options.tokens is not None, "--price", "needs --tokens, such as 15e12", options.price
+    )
+    for flag, path in (("--json", options.json), ("--html", options.html)):
         is_free = path is None or (not path.is_dir() and os.access(path if path.exists() else path.parent, os.W_OK))
         require(is_free, flag, "must name a file in a folder that can be written", str(path))
-    return given
+    return options
 
 
 def main() -> int:
     """Print the plan; return 0, or 1 if nothing fits."""
-    given = _parsed()
+    options = _parsed()
     console = Terminal()
     start_job_server()
     import_without_collecting("harness.commands.plan.answer")
     from harness.commands.plan import answer, question, search  # noqa: PLC0415 - `--help` does without torch
     from harness.terminal.progress import Progress  # noqa: PLC0415
 
-    asked = question.asked(given.settings, given.global_batch, given.micro_batch, given.config_dir)
-    rule = f"must be left out, since the samples of problem={asked.setup.choices['problem']} are not tokens"
-    require(given.tokens is None or asked.setup.problem.tokens_per_sample is not None, "--tokens", rule, given.tokens)
+    query = question.asked(options.settings, options.global_batch, options.micro_batch, options.config_dir)
+    rule = f"must be left out, since the samples of problem={query.setup.choices['problem']} are not tokens"
+    require(
+        options.tokens is None or query.setup.problem.tokens_per_sample is not None, "--tokens", rule, options.tokens
+    )
     with rare_full_collections():
-        console.say(answer.title(asked))
-        found = search.search(asked, given.top, given.all, Progress(Terminal(stderr=True)))
-    told = answer.Answer(asked, found, given.top, given.tokens, given.price)
-    for line in told.lines():
+        console.say(answer.title(query))
+        outcome = search.search(query, options.top, options.all, Progress(Terminal(stderr=True)))
+    reply = answer.Answer(query, outcome, options.top, options.tokens, options.price)
+    for line in reply.lines():
         console.say(line)
-    if given.json:
-        _write(given.json, lambda: json.dumps(told.entries(), indent=1) + "\n")
-    if given.html:
+    if options.json:
+        _write(options.json, lambda: json.dumps(reply.entries(), indent=1) + "\n")
+    if options.html:
         from harness.commands.plan.page import page  # noqa: PLC0415 - plotly takes a second
 
-        _write(given.html, lambda: page(told))
-        console.say(f"wrote {given.html}")
-    return int(not found.fitting)
+        _write(options.html, lambda: page(reply))
+        console.say(f"wrote {options.html}")
+    return int(not outcome.fitting)
 
 
 def _write(path: Path, text: Callable[[], Any]) -> None:

@@ -31,16 +31,18 @@ def title(question: Question) -> str:
     problem = setup.problem
     weights = list(shapes_of(setup.problem).parameters())
     total, trainable = (
-        sum(each.numel() for each in weights if each.requires_grad or frozen) for frozen in (True, False)
+        sum(weight.numel() for weight in weights if weight.requires_grad or frozen) for frozen in (True, False)
     )
     size = f"{_short(total)} parameters" + (f", {_short(trainable)} trainable" if trainable < total else "")
-    begins = [0, *sorted(hardware.compute_from_rank), question.gpus]
-    names = [getattr(each.gpu, "name", "GPU") for each in hardware.devices]
-    gpus = " + ".join(f"{end - begin} x {name}" for name, begin, end in zip(names, begins, begins[1:], strict=False))
+    first_ranks = [0, *sorted(hardware.compute_from_rank), question.gpus]
+    names = [getattr(device.gpu, "name", "GPU") for device in hardware.devices]
+    gpus = " + ".join(
+        f"{end - begin} x {name}" for name, begin, end in zip(names, first_ranks, first_ranks[1:], strict=False)
+    )
     tokens = f" of {problem.tokens_per_sample:,} tokens" if problem.tokens_per_sample else ""
-    presumed = describe_assumptions(setup)
-    preset = [setup.choices["algorithm"], presumed["predicted/optimizer"], presumed["predicted/compute_dtype"]]
-    if float8 := presumed.get("predicted/float8"):
+    assumptions = describe_assumptions(setup)
+    preset = [setup.choices["algorithm"], assumptions["predicted/optimizer"], assumptions["predicted/compute_dtype"]]
+    if float8 := assumptions.get("predicted/float8"):
         preset[-1] += f" and {float8} float8; MFU of the {preset[-1]} peak"
     name = problem.model if isinstance(getattr(problem, "model", None), str) else setup.choices["problem"]  # type: ignore[attr-defined]
     return f"{name} ({size}) on {gpus}; {question.global_batch:,} samples{tokens} a step; {', '.join(preset)}"
@@ -64,7 +66,7 @@ class Answer:
 
     def entries(self) -> list[dict[str, Any]]:
         """Return the layouts that fit, the best first."""
-        return [self.entry(each) for each in self.found.fitting]
+        return [self.entry(prediction) for prediction in self.found.fitting]
 
     def entry(self, found: Prediction, question: Question | None = None) -> dict[str, Any]:
         """Return all figures of a layout, as `--json` writes them. A figure that is unknown is None.
@@ -96,7 +98,7 @@ class Answer:
 
     def ranks(self) -> list[str]:
         """Return the ranks of the layouts that fit, with "=" after those that tie for the first."""
-        ties = [each["ties_with_best"] for each in self.entries()]
+        ties = [entry["ties_with_best"] for entry in self.entries()]
         return [f"{number}{'=' if is_tie and sum(ties) > 1 else ''}" for number, is_tie in enumerate(ties, start=1)]
 
     def lines(self) -> list[str]:
@@ -106,85 +108,87 @@ class Answer:
         if self.found.larger is not None:
             entries.append(self.entry(self.found.larger[1], self.found.larger[0]))
         if not self.found.fitting:
-            ranks = [counted(math.prod(each[axis] for axis in AXES if axis != "expert"), "GPU") for each in entries]
-        commands = [f"{rank.rstrip('=')}: {each['command']}" for rank, each in zip(ranks, entries, strict=True)]
+            ranks = [counted(math.prod(entry[axis] for axis in AXES if axis != "expert"), "GPU") for entry in entries]
+        commands = [f"{rank.rstrip('=')}: {entry['command']}" for rank, entry in zip(ranks, entries, strict=True)]
         return ["", *_table(ranks, entries), "", *commands, "", *self.remarks()]
 
     def remarks(self) -> list[str]:
         """Return the sentences that follow the table."""
         skew = self.question.algorithm.expert_skew
         load = "evenly loaded" if skew == 1 else f"evenly loaded, but with {skew:g} times the mean on the busiest GPU"
-        even = [f"Experts are assumed to be {load}."] if experts_of(self.question.setup.problem).layers else []
+        on_experts = [f"Experts are assumed to be {load}."] if experts_of(self.question.setup.problem).layers else []
         note = self.question.setup.scaling.note
-        scaled = [f"Scaled by {note}."] if note else []
-        missing = [describe_missing_tests(each.metrics) for each in self.found.fitting[:1]]
+        on_scaling = [f"Scaled by {note}."] if note else []
+        missing = [describe_missing_tests(best.metrics) for best in self.found.fitting[:1]]
         return [
-            *scaled,
+            *on_scaling,
             *(f"In layout 1, {note}." for note in missing if note),
             *(self._ranking() if self.found.fitting else self._shortage()),
-            *even,
+            *on_experts,
             *self._eager,
             *self._coverage(),
         ]
 
     @cached_property
     def _eager(self) -> list[str]:
-        notes = [describe_eager_step(self.question, each) for each in self.found.fitting[:1]]
+        notes = [describe_eager_step(self.question, best) for best in self.found.fitting[:1]]
         return [f"In layout 1, {note}." for note in notes if note]
 
     @property
     def _fastest(self) -> Prediction:
-        return min(self.found.fitting, key=lambda each: each.step_s)
+        return min(self.found.fitting, key=lambda prediction: prediction.step_s)
 
     @property
     def _ties(self) -> int:
-        return sum(each["ties_with_best"] for each in self.entries())
+        return sum(entry["ties_with_best"] for entry in self.entries())
 
     def _ranking(self) -> list[str]:
         first = self.found.fitting[0]
         fastest = self._fastest
-        found = [
+        sentences = [
             f"Times are virtual. Memory is the peak of the fullest GPU, which has {self._limit(first)} for tensors."
         ]
         if not fastest.error_frac:
             ties = f" Layouts within {fastest.tie_frac:.0%} count as a tie (=)." if self._ties > 1 else ""
-            found.append(f"The error of such predictions is not known.{ties}")
+            sentences.append(f"The error of such predictions is not known.{ties}")
         else:
             error = f"the known error of a step is {fastest.error_frac:.0%} in the median,"
             error += f" and 8 in 10 were {error_range(fastest.metrics)} ({fastest['error_basis']})"
-            found.append(f"The {self._ties} fastest (=) are a tie: {error}." if self._ties > 1 else f"No tie: {error}.")
+            sentences.append(
+                f"The {self._ties} fastest (=) are a tie: {error}." if self._ties > 1 else f"No tie: {error}."
+            )
         if fastest.has_slow_pipeline and not first.has_slow_pipeline:
-            found.append(
+            sentences.append(
                 "Ties with a pipeline come last: on this many GPUs, this framework's were slower than predicted."
             )
         elif first is not fastest and first is self._first_as_modelled:
             slower = f"is {first.step_s / fastest.step_s - 1:.1%} slower than the fastest"
             free = f"leaves {first.free_frac:.0%} of the memory free instead of {fastest.free_frac:.0%}"
-            found.append(f"Room to spare comes first: layout 1 {slower}, and {free}.")
+            sentences.append(f"Room to spare comes first: layout 1 {slower}, and {free}.")
         if first.has_slow_pipeline and self.question.searches("mesh.pipeline"):
-            found.append(
+            sentences.append(
                 "Layout 1 has a pipeline. On this many GPUs, this framework's often took several times as long as "
                 "predicted: also plan with algorithm.mesh.pipeline=1."
             )
-        found += self._describe_network_risk()
+        sentences += self._describe_network_risk()
         if (other := self.found.passed_over) is not None:
-            found.append(f"This layout may be faster, but is slow to simulate: {other.command(self.question)}")
+            sentences.append(f"This layout may be faster, but is slow to simulate: {other.command(self.question)}")
         if first.free_frac < TIGHT:
-            found.append(f"Layout 1 leaves only {first.free_frac:.0%} of the memory free, and may run out of it.")
-        return found
+            sentences.append(f"Layout 1 leaves only {first.free_frac:.0%} of the memory free, and may run out of it.")
+        return sentences
 
     @property
     def _first_as_modelled(self) -> Prediction:
         """The layout that would come first if the network were known to be as modelled."""
         fitting = self.found.fitting
-        standings = [each.standing._replace(network_s=0.0) for each in fitting]
+        standings = [prediction.standing._replace(network_s=0.0) for prediction in fitting]
         return fitting[next(preferred(standings, self._fastest.tie_frac))]
 
     def _describe_network_risk(self) -> list[str]:
         """Return a sentence if a slower network between hosts changes which layout is best."""
         fitting = self.found.fitting
         modelled = fitting.index(self._first_as_modelled)
-        safest = fitting.index(min(fitting, key=lambda each: each.standing.among_ties))
+        safest = fitting.index(min(fitting, key=lambda prediction: prediction.standing.among_ties))
         if fitting[safest].network_s >= fitting[modelled].network_s:
             return []
         return [
@@ -200,15 +204,15 @@ class Answer:
     def _shortage(self) -> list[str]:
         nearest = self.found.nearest
         needs = f"{nearest.memory_bytes / GIB:.1f} GiB, {nearest.missing_bytes / GIB:.3g} GiB more"
-        short = f"Nothing fits: the layout with the least memory needs {needs} than a GPU's {self._limit(nearest)}."
+        shortage = f"Nothing fits: the layout with the least memory needs {needs} than a GPU's {self._limit(nearest)}."
         if self.found.logits_bytes > nearest.missing_bytes:
-            short += f" Its logits take about {self.found.logits_bytes / GIB:.3g} GiB{self._chunks}."
+            shortage += f" Its logits take about {self.found.logits_bytes / GIB:.3g} GiB{self._chunks}."
         if self.found.larger is None:
             fix = "shorten the samples, or choose GPUs with more memory (hardware/compute)"
-            return [short, f"No layout was found to fit on up to {MOST_GPUS:,} such GPUs: {fix}."]
+            return [shortage, f"No layout was found to fit on up to {MOST_GPUS:,} such GPUs: {fix}."]
         gpus = self.found.larger[0].gpus
         fix = f"plan with hardware.num_workers={gpus}"
-        return [short, f"The smallest cluster on which a layout fits has {gpus} GPUs: {fix}. Times are virtual."]
+        return [shortage, f"The smallest cluster on which a layout fits has {gpus} GPUs: {fix}. Times are virtual."]
 
     @property
     def _chunks(self) -> str:
@@ -216,18 +220,18 @@ class Answer:
         return ": set problem.loss_chunk_tokens=1024 to compute the loss in chunks" if may_chunk else ""
 
     def _coverage(self) -> list[str]:
-        found = self.found
-        simulated = len(found.simulated)
-        refused = found.refused.total()
-        counts = [f"{simulated} were simulated, of which {len(found.fitting)} fit"]
-        rest = found.total - simulated - refused
-        counts += [f"{rest} were left out by estimates of their time and memory"] if rest else []
+        outcome = self.found
+        simulated = len(outcome.simulated)
+        refused = outcome.refused.total()
+        counts = [f"{simulated} were simulated, of which {len(outcome.fitting)} fit"]
+        left_out = outcome.total - simulated - refused
+        counts += [f"{left_out} were left out by estimates of their time and memory"] if left_out else []
         counts += [f"{refused} were refused"] if refused else []
-        reasons = [f"  refused ({count}): {reason}" for reason, count in found.refused.most_common(_REASONS)]
+        reasons = [f"  refused ({count}): {reason}" for reason, count in outcome.refused.most_common(_REASONS)]
         preset = self.question.setup.choices["algorithm"]
         fixed = ", ".join(self.question.not_offered)
-        kept = [f"Not searched with algorithm={preset}: {fixed}."] if fixed else []
-        return [*kept, f"Of {found.total:,} layouts, {'; '.join(counts)}.", *reasons]
+        not_searched = [f"Not searched with algorithm={preset}: {fixed}."] if fixed else []
+        return [*not_searched, f"Of {outcome.total:,} layouts, {'; '.join(counts)}.", *reasons]
 
     @staticmethod
     def _limit(found: Prediction) -> str:
@@ -241,24 +245,24 @@ def cells(entry: dict[str, Any], among: Sequence[dict[str, Any]] = ()) -> dict[s
         among: the other layouts of its table, which has context and expert parallelism only if one of them uses it.
     """
     stages = f" x{entry['stages']}" if entry["stages"] > 1 else ""
-    found = {"data": f"{entry['data']}", "tensor": f"{entry['tensor']}", "pipeline": f"{entry['pipeline']}{stages}"}
-    used = [axis for axis in ("context", "expert") if any(each[axis] > 1 for each in (entry, *among))]
-    found |= {axis: f"{entry[axis]}" for axis in used}
-    found |= {"micro-batch": f"{entry['micro_batch']}", "sharding": entry["sharding"]}
-    found["checkpointing"] = {"False": "none", "True": "full"}.get(str(entry["checkpointing"]), entry["checkpointing"])
-    found["step, s"] = f"{entry['step_s']:.4g}"
+    row = {"data": f"{entry['data']}", "tensor": f"{entry['tensor']}", "pipeline": f"{entry['pipeline']}{stages}"}
+    used = [axis for axis in ("context", "expert") if any(layout[axis] > 1 for layout in (entry, *among))]
+    row |= {axis: f"{entry[axis]}" for axis in used}
+    row |= {"micro-batch": f"{entry['micro_batch']}", "sharding": entry["sharding"]}
+    row["checkpointing"] = {"False": "none", "True": "full"}.get(str(entry["checkpointing"]), entry["checkpointing"])
+    row["step, s"] = f"{entry['step_s']:.4g}"
     unit = "tokens" if entry["tokens_per_s"] else "samples"
-    found[f"{unit}/s"] = _short(entry[f"{unit}_per_s"])
-    found |= {"MFU": f"{entry['mfu']:.1%}"} if entry["mfu"] else {}
+    row[f"{unit}/s"] = _short(entry[f"{unit}_per_s"])
+    row |= {"MFU": f"{entry['mfu']:.1%}"} if entry["mfu"] else {}
     parts = " + ".join(f"{entry['memory_by_kind'][kind] / GIB:4.1f}" for kind in KINDS)
-    found["GiB = weights + gradients + optimizer + activations"] = f"{entry['memory_bytes'] / GIB:.1f} = {parts}"
-    found["free"] = f"{entry['free_frac']:.0%}"
-    found["bottleneck"] = entry["bottleneck"]
+    row["GiB = weights + gradients + optimizer + activations"] = f"{entry['memory_bytes'] / GIB:.1f} = {parts}"
+    row["free"] = f"{entry['free_frac']:.0%}"
+    row["bottleneck"] = entry["bottleneck"]
     if entry["days"]:
-        found["days"] = _format_days(entry["days"])
+        row["days"] = _format_days(entry["days"])
     if entry["cost"]:
-        found["cost"] = _format_cost(entry["cost"])
-    return found
+        row["cost"] = _format_cost(entry["cost"])
+    return row
 
 
 def _format_days(days: float) -> str:

@@ -22,28 +22,30 @@ def step_s(model: Model, hardware: Any, layout: Layout, slowdown: float = 1.0) -
     """Return the seconds of a step on a `Simulated` cluster, with links between hosts `slowdown` times slower."""
     network = _find_links(hardware, layout, "all_gather", slowdown)
     ranks = model.fullest_ranks(layout.pipeline, layout.stages)
-    share = max(each.flops_frac for each in model.ranks(layout.pipeline, layout.stages))
-    trainable = max((each.weights.trainable for each in ranks), key=sum)
-    held = sum(local(trainable, layout))
+    flops_frac = max(rank.flops_frac for rank in model.ranks(layout.pipeline, layout.stages))
+    trainable = max((rank.weights.trainable for rank in ranks), key=sum)
+    num_local = sum(local(trainable, layout))
     samples = layout.micro_batch / layout.context
     sample_s, fixed_s = model.pass_s(layout.checkpointing)
-    computing_s = share * samples * sample_s / layout.tensor + fixed_s * held / model.sizes[0]
+    computing_s = flops_frac * samples * sample_s / layout.tensor + fixed_s * num_local / model.sizes[0]
     hidden_bytes = samples * model.boundary_bytes / layout.tensor
-    pass_s = computing_s + share * hidden_bytes * _in_layers_s(model, network, layout)
-    pass_s = max(pass_s, share * model.host_s(layout.checkpointing), _sending_s(network, layout, hidden_bytes))
-    weight = model.bytes_each["weights"]
-    gradient = model.bytes_each["gradients"]
+    pass_s = computing_s + flops_frac * hidden_bytes * _in_layers_s(model, network, layout)
+    pass_s = max(pass_s, flops_frac * model.host_s(layout.checkpointing), _sending_s(network, layout, hidden_bytes))
+    weight_bytes = model.bytes_each["weights"]
+    gradient_bytes = model.bytes_each["gradients"]
     byte_s = _data_s(network, layout, trainable)
-    data_s = (weight + gradient) * byte_s
-    summing_s = 2 * gradient * _data_s(_find_links(hardware, layout, "all_reduce", slowdown), layout, trainable)
+    data_s = (weight_bytes + gradient_bytes) * byte_s
+    summing_s = 2 * gradient_bytes * _data_s(_find_links(hardware, layout, "all_reduce", slowdown), layout, trainable)
     if layout.sharding == "none":
         data_s = summing_s - _hidden_s(model, hardware, layout, summing_s, pass_s)
     elif layout.sharding == "optimizer" and getattr(model.question.algorithm, "all_reduce_gradients", False):
-        data_s = summing_s + weight * byte_s
+        data_s = summing_s + weight_bytes * byte_s
     if layout.sharding == "full" and layout.pipeline == 1:  # it gathers twice and reduces once in every pass
-        moving_s, data_s = data_s + weight * byte_s, 0.0
+        moving_s, data_s = data_s + weight_bytes * byte_s, 0.0
         pass_s = max(pass_s + getattr(hardware.protocol, "device_share", 0.0) * moving_s, moving_s)
-    update_s = model.optimizer_s * (held if layout.sharding == "none" else shard(trainable, layout)) / model.sizes[0]
+    update_s = (
+        model.optimizer_s * (num_local if layout.sharding == "none" else shard(trainable, layout)) / model.sizes[0]
+    )
     return (layout.micro_batches + (layout.pipeline - 1) / layout.stages) * pass_s + data_s + update_s + 1e-9
 
 

@@ -79,4 +79,4 @@ def _alike_in_memory(layout: Layout) -> tuple[Hashable, ...]:
     """Return the same for estimates of memory."""
     degrees = layout.tensor, layout.context, layout.expert, layout.pipeline, layout.stages
     kind = layout.sharding == "full", layout.checkpointing
-    return (kind, degrees), (kind, *(each > 1 for each in degrees))
+    return (kind, degrees), (kind, *(degree > 1 for degree in degrees))

@@ -70,21 +70,23 @@ class Layout:
     def command(self, question: Question) -> str:
         """Return the command that predicts this layout."""
         mesh = question.algorithm.mesh
-        usual = ("tensor", "pipeline")
-        degrees = {axis: size for axis, size in self._degrees().items() if axis in usual or size != getattr(mesh, axis)}
+        always_named = ("tensor", "pipeline")
+        degrees = {
+            axis: size for axis, size in self._degrees().items() if axis in always_named or size != getattr(mesh, axis)
+        }
         degrees |= {"data": self.data} if mesh.data not in (None, self.data) else {}
         values = {f"mesh.{axis}": size for axis, size in degrees.items()} | self._fields()
-        differ = {key: value for key, value in values.items() if getattr(question.algorithm, key, None) != value}
-        own = {f"algorithm.{key}": str(value).lower() for key, value in differ.items()}
+        changed = {key: value for key, value in values.items() if getattr(question.algorithm, key, None) != value}
+        overrides = {f"algorithm.{key}": str(value).lower() for key, value in changed.items()}
         if self._interleaves(question):
-            own |= {
+            overrides |= {
                 "algorithm/pipeline_schedule": "interleaved",
                 "algorithm.pipeline_schedule.stages": f"{self.stages}",
             }
-        own["budget.epochs"] = f"{self._epochs(question)}"
+        overrides["budget.epochs"] = f"{self._epochs(question)}"
         folder = ["--config-dir", str(question.config_dir)] if question.config_dir else []
-        kept = [each for each in question.settings if each.partition("=")[0] not in own]
-        return f"{typed('run')} {shlex.join([*folder, *kept, *(f'{key}={value}' for key, value in own.items())])}"
+        user_settings = [setting for setting in question.settings if setting.partition("=")[0] not in overrides]
+        return f"{typed('run')} {shlex.join([*folder, *user_settings, *(f'{key}={value}' for key, value in overrides.items())])}"
 
     def _degrees(self) -> dict[str, int]:
         return {axis: getattr(self, axis) for axis in AXES if axis != "data"}
@@ -120,7 +122,7 @@ def layouts(question: Question) -> Iterator[Layout]:
 
 def meshes(question: Question) -> Iterator[tuple[int, int, int]]:
     """Yield the degrees of data, tensor and pipeline parallelism that layouts have."""
-    return iter(dict.fromkeys(each[:3] for each in _meshes(question)))
+    return iter(dict.fromkeys(mesh[:3] for mesh in _meshes(question)))
 
 
 def _meshes(question: Question) -> Iterator[tuple[int, int, int, int, int]]:
@@ -128,21 +130,21 @@ def _meshes(question: Question) -> Iterator[tuple[int, int, int, int, int]]:
     gpus = question.gpus
     problem = question.setup.problem
     per_host = getattr(question.hardware.network, "devices_per_host", _MOST_TENSOR)
-    near = [each for each in divisors(gpus) if gpus <= per_host or per_host % each == 0]
-    tensors = _degrees(question, "tensor", near)
-    pipelines = _degrees(question, "pipeline", [each for each in divisors(gpus) if each <= _most_stages(question)])
+    within_host = [size for size in divisors(gpus) if gpus <= per_host or per_host % size == 0]
+    tensors = _degrees(question, "tensor", within_host)
+    pipelines = _degrees(question, "pipeline", [size for size in divisors(gpus) if size <= _most_stages(question)])
     contexts = _degrees(question, "context", divisors(math.gcd(gpus, problem.tokens_per_sample or 1)))
     experts = _degrees(question, "expert", divisors(experts_of(problem).per_layer))
     for tensor, pipeline, context, expert in product(tensors, pipelines, contexts, experts):
-        data, rest = divmod(gpus, tensor * pipeline * context)
-        is_even = not (rest or question.global_batch % data or gpus // pipeline % expert)
+        data, remainder = divmod(gpus, tensor * pipeline * context)
+        is_even = not (remainder or question.global_batch % data or gpus // pipeline % expert)
         if is_even and data in _degrees(question, "data", [data]):
             yield data, tensor, pipeline, context, expert
 
 
 def _degrees(question: Question, axis: str, searched: list[int]) -> list[int]:
-    given = getattr(question.algorithm.mesh, axis)
-    return searched if given is None or question.searches(f"mesh.{axis}") else [given]
+    degree = getattr(question.algorithm.mesh, axis)
+    return searched if degree is None or question.searches(f"mesh.{axis}") else [degree]
 
 
 def _most_stages(question: Question) -> int:
@@ -161,8 +163,8 @@ def divisors(number: int) -> list[int]:
     >>> divisors(12)
     [1, 2, 3, 4, 6, 12]
     """
-    small = [each for each in range(1, math.isqrt(number) + 1) if number % each == 0]
-    return sorted({*small, *(number // each for each in small)})
+    small = [divisor for divisor in range(1, math.isqrt(number) + 1) if number % divisor == 0]
+    return sorted({*small, *(number // divisor for divisor in small)})
 
 
 def _micro_batch_sizes(samples: int) -> list[int]:
@@ -172,19 +174,21 @@ def _micro_batch_sizes(samples: int) -> list[int]:
     [1, 2, 3, 5, 10, 15, 30, 60]
     """
     sizes = [1]
-    for each in divisors(samples):
-        if 2 * each >= 3 * sizes[-1]:
-            sizes.append(each)
+    for size in divisors(samples):
+        if 2 * size >= 3 * sizes[-1]:
+            sizes.append(size)
     return sizes
 
 
 def _shardings(question: Question, replicas: int) -> list[Sharding]:
     if replicas == 1:
         return ["none"]
-    found: list[Sharding] = []
+    shardings: list[Sharding] = []
     if False in (shards := _switch(question, "shard_data")):
-        found += ["optimizer" if each else "none" for each in _switch(question, "distributed_optimizer")]
-    return [*found, "full"] if True in shards else found
+        shardings += [
+            "optimizer" if is_distributed else "none" for is_distributed in _switch(question, "distributed_optimizer")
+        ]
+    return [*shardings, "full"] if True in shards else shardings
 
 
 def _switch(question: Question, name: str) -> list[bool]:
@@ -198,4 +202,8 @@ def _stages(question: Question, pipeline: int, micro_batches: int) -> list[int]:
         schedule = question.algorithm.pipeline_schedule
         return [schedule.stages_per_worker] if schedule.fits(pipeline, micro_batches) else []
     most = _most_stages(question) // pipeline
-    return [each for each in STAGES if each == 1 or (each <= most and Interleaved(each).fits(pipeline, micro_batches))]
+    return [
+        stages
+        for stages in STAGES
+        if stages == 1 or (stages <= most and Interleaved(stages).fits(pipeline, micro_batches))
+    ]

@@ -54,15 +54,15 @@ class Memory:
     def peak(self, layout: Layout) -> Peak:
         """Return the peak of the fullest GPU."""
         peaks = (self._peak(layout, rank) for rank in self._model.fullest_ranks(layout.pipeline, layout.stages))
-        return max(peaks, key=lambda each: each.state_bytes + each.passing_bytes)
+        return max(peaks, key=lambda peak: peak.state_bytes + peak.passing_bytes)
 
     def _peak(self, layout: Layout, rank: Rank) -> Peak:
         model = self._model
         samples = layout.micro_batch / layout.context
         state_bytes, gathered_bytes, update_bytes = self._state(layout, rank)
-        kept, backward = model.activations(rank, layout.checkpointing)
-        kept_bytes = samples * self._split(layout, kept, len(rank.layers)) * self._in_flight(layout, rank)
-        backward_bytes = samples * self._split(layout, backward, 1)
+        kept_per_sample, backward_per_sample = model.activations(rank, layout.checkpointing)
+        kept_bytes = samples * self._split(layout, kept_per_sample, len(rank.layers)) * self._in_flight(layout, rank)
+        backward_bytes = samples * self._split(layout, backward_per_sample, 1)
         loss_bytes = model.loss_bytes(samples) if rank.is_last else 0.0
         if layout.pipeline > 1:  # a stage also holds its inputs, and its output while it recomputes that
             inputs = layout.stages * self._in_flight(layout, rank)
@@ -75,14 +75,14 @@ class Memory:
     def _state(self, layout: Layout, rank: Rank) -> tuple[float, float, float]:
         """Return the bytes that stay, those of layers that FSDP has gathered, and the optimizer's temporary ones."""
         trainable, frozen = rank.weights
-        each = self._model.bytes_each
-        held = sum(local(trainable, layout))
-        weight = each["weights"]
-        gradient = each["gradients"]
-        updated = held if layout.sharding == "none" else shard(trainable, layout)
-        state_bytes = updated * each["optimizer"]
-        update_bytes = updated * each["update"]
-        whole_bytes = held * (weight + gradient) + sum(local(frozen, layout)) * weight
+        bytes_each = self._model.bytes_each
+        num_local = sum(local(trainable, layout))
+        weight = bytes_each["weights"]
+        gradient = bytes_each["gradients"]
+        updated = num_local if layout.sharding == "none" else shard(trainable, layout)
+        state_bytes = updated * bytes_each["optimizer"]
+        update_bytes = updated * bytes_each["update"]
+        whole_bytes = num_local * (weight + gradient) + sum(local(frozen, layout)) * weight
         if layout.sharding != "full":
             return state_bytes + whole_bytes, 0.0, update_bytes
         state_bytes += updated * (gradient + weight * (not self._algorithm.master_weights))

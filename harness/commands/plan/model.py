@@ -71,8 +71,8 @@ class Model:
     def sizes(self) -> tuple[int, int]:
         """The numbers of trainable and of frozen parameters."""
         weights = list(shapes_of(self.question.setup.problem).parameters())
-        trainable = sum(each.numel() for each in weights if each.requires_grad)
-        return trainable, sum(each.numel() for each in weights) - trainable
+        trainable = sum(weight.numel() for weight in weights if weight.requires_grad)
+        return trainable, sum(weight.numel() for weight in weights) - trainable
 
     @cached_property
     def num_tensors(self) -> int:
@@ -84,9 +84,9 @@ class Model:
         """The bytes of a weight, and for a trainable one those of its gradient, optimizer state and update."""
         kinds = self.larger.memory_by_kind
         trainable, frozen = self.sizes
-        own = {kind: kinds[kind] / trainable for kind in ("gradients", "optimizer")}
-        own["update"] = _update_bytes(self._first) / trainable
-        return own | {"weights": kinds["weights"] / (trainable + frozen)}
+        per_trainable = {kind: kinds[kind] / trainable for kind in ("gradients", "optimizer")}
+        per_trainable["update"] = _update_bytes(self._first) / trainable
+        return per_trainable | {"weights": kinds["weights"] / (trainable + frozen)}
 
     @property
     def optimizer_s(self) -> float:
@@ -96,32 +96,34 @@ class Model:
 
     def pass_s(self, checkpointing: bool | str) -> tuple[float, float]:
         """Return the device's time for a forward and backward pass: seconds per sample, and fixed seconds."""
-        one_s, more_s, own_s = (_computing_s(each) for each in (self._first, self.larger, self.probes[checkpointing]))
+        one_s, more_s, this_kind_s = (
+            _computing_s(probed) for probed in (self._first, self.larger, self.probes[checkpointing])
+        )
         sample_s = max(more_s - one_s, 0.0) / (MORE_SAMPLES - 1)
         fixed_s = max(one_s - sample_s - self.optimizer_s, 0.0)
-        factor = max(1 + (own_s - one_s) / max(sample_s + fixed_s, 1e-9), 0.5)
+        factor = max(1 + (this_kind_s - one_s) / max(sample_s + fixed_s, 1e-9), 0.5)
         return factor * sample_s, factor * fixed_s
 
     def host_s(self, checkpointing: bool | str) -> float:
         """Return the seconds in which the host launches the kernels of a pass; 0 unless the GPU waits for them."""
-        found = self.probes[checkpointing]
-        return max(found.step_s - self.optimizer_s, 0.0) * 0.8 if found["host_frac"] > 0.05 else 0.0
+        probed = self.probes[checkpointing]
+        return max(probed.step_s - self.optimizer_s, 0.0) * 0.8 if probed["host_frac"] > 0.05 else 0.0
 
     def loss_bytes(self, samples: float) -> float:
         """Return the memory that the head and the loss need for this many samples."""
-        one, more = (_memory_of(each).loss_bytes for each in (self._first, self.larger))
-        slope = min(max(more - one, 0.0) / (MORE_SAMPLES - 1), one)
-        return one + slope * (samples - 1)
+        one_bytes, more_bytes = (_memory_of(probed).loss_bytes for probed in (self._first, self.larger))
+        slope = min(max(more_bytes - one_bytes, 0.0) / (MORE_SAMPLES - 1), one_bytes)
+        return one_bytes + slope * (samples - 1)
 
     def activations(self, rank: Rank, checkpointing: bool | str) -> tuple[float, float]:
         """Return the bytes that a rank's blocks keep for one sample, and those that a backward pass adds."""
-        found = _memory_of(self.probes[checkpointing])
+        memory = _memory_of(self.probes[checkpointing])
         if len(rank.layers) == len(self.layers):
-            return found.all_kept_bytes, max(found.backward_bytes.values(), default=0.0)
+            return memory.all_kept_bytes, max(memory.backward_bytes.values(), default=0.0)
         if (key := (rank.layers, checkpointing)) not in self._known:
-            sizes = [self._weights[each].total for each in rank.layers]
-            backward_bytes = max(found.backward_bytes.get(each, 0.0) for each in sizes)
-            self._known[key] = sum(found.kept_bytes.get(each, 0.0) for each in sizes), backward_bytes
+            sizes = [self._weights[layer].total for layer in rank.layers]
+            backward_bytes = max(memory.backward_bytes.get(size, 0.0) for size in sizes)
+            self._known[key] = sum(memory.kept_bytes.get(size, 0.0) for size in sizes), backward_bytes
         return self._known[key]
 
     @cached_property
@@ -135,8 +137,8 @@ class Model:
         """The bytes of one sample between two layers."""
         if len(self.layers) == 1:
             return 0.0
-        found = outlines(self.question.setup.problem, 1)  # type: ignore[arg-type]
-        return found[(len(found) - 1) // 2].shape.numel() * self.bytes_each["weights"]
+        boundaries = outlines(self.question.setup.problem, 1)  # type: ignore[arg-type]
+        return boundaries[(len(boundaries) - 1) // 2].shape.numel() * self.bytes_each["weights"]
 
     @cached_property
     def logits_bytes(self) -> float:
@@ -148,7 +150,7 @@ class Model:
     @cached_property
     def splits_logits(self) -> bool:
         """Whether tensor parallelism splits the last layer."""
-        return any(each.split for each in self._weights[-1])
+        return any(count.split for count in self._weights[-1])
 
     @cached_property
     def gathered(self) -> tuple[Weights, Weights]:
@@ -173,7 +175,7 @@ class Model:
             self._known[key] = [
                 rank
                 for rank in ranks
-                if rank.is_last or not any(_holds_as_much(each, rank) for each in ranks[: rank.number])
+                if rank.is_last or not any(_holds_as_much(earlier, rank) for earlier in ranks[: rank.number])
             ]
         return self._known[key]
 
@@ -188,12 +190,12 @@ class Model:
             schedule if schedule.stages_per_worker == stages else Interleaved(stages) if stages > 1 else OneFOneB()
         )
         for number in range(pipeline):
-            held = schedule.held(number, pipeline) if pipeline > 1 else [0]
-            own = tuple(layer for stage in held if stage < len(parts) for layer in parts[stage]) or (0,)
-            largest = max((self._weights[each] for each in own), key=lambda each: each.total)
-            flops_frac = sum(flops[each] for each in own) / max(sum(flops), 1.0)
-            weights = weights_of(problem, [self.layers[each] for each in own])
-            yield Rank(number, own, count - 1 in own, weights, largest, flops_frac)
+            rank_stages = schedule.held(number, pipeline) if pipeline > 1 else [0]
+            layers = tuple(layer for stage in rank_stages if stage < len(parts) for layer in parts[stage]) or (0,)
+            largest = max((self._weights[layer] for layer in layers), key=lambda weights: weights.total)
+            flops_frac = sum(flops[layer] for layer in layers) / max(sum(flops), 1.0)
+            weights = weights_of(problem, [self.layers[layer] for layer in layers])
+            yield Rank(number, layers, count - 1 in layers, weights, largest, flops_frac)
 
     def _costs(self, balance: str) -> list[float]:
         if len(self.layers) == 1:
@@ -204,7 +206,7 @@ class Model:
 
     @cached_property
     def _weights(self) -> list[Weights]:
-        return [weights_of(self.question.setup.problem, [each]) for each in self.layers]
+        return [weights_of(self.question.setup.problem, [layer]) for layer in self.layers]
 
     @cached_property
     def _known(self) -> dict[Hashable, Any]:
@@ -217,7 +219,7 @@ class Model:
 
 def _holds_as_much(one: Rank, other: Rank) -> bool:
     counts = zip(sum(one.weights, ()), sum(other.weights, ()), strict=True)
-    return len(one.layers) >= len(other.layers) and all(mine >= theirs for mine, theirs in counts)
+    return len(one.layers) >= len(other.layers) and all(count >= other_count for count, other_count in counts)
 
 
 def _memory_of(probed: Prediction) -> PassMemory:
@@ -227,9 +229,9 @@ def _memory_of(probed: Prediction) -> PassMemory:
 
 def _update_bytes(probed: Prediction) -> float:
     """Return the optimizer's temporary memory. A probe's peak is that of the first block's backward pass, and later."""
-    if (found := probed.pass_memory) is None:
+    if (memory := probed.pass_memory) is None:
         return 0.0
-    block_bytes = max(found.kept_bytes.values()) + max(found.backward_bytes.values())
+    block_bytes = max(memory.kept_bytes.values()) + max(memory.backward_bytes.values())
     return closing_bytes if (closing_bytes := probed.memory_by_kind["activations"]) > 2 * block_bytes else 0.0
 
 

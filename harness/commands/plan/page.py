@@ -29,18 +29,18 @@ def figure_of(answer: Answer) -> go.Figure:
     fitting = answer.found.fitting
     figure = go.Figure()
     groups: dict[str, list[Prediction]] = {name: [] for name in _LOOKS}
-    for each in answer.found.simulated:
-        groups[list(_LOOKS)[2 if each not in fitting else 0 if answer.entry(each)["ties_with_best"] else 1]].append(
-            each
-        )
+    for prediction in answer.found.simulated:
+        groups[
+            list(_LOOKS)[2 if prediction not in fitting else 0 if answer.entry(prediction)["ties_with_best"] else 1]
+        ].append(prediction)
     for name, members in groups.items():
         color, symbol = _LOOKS[name]
         figure.add_scatter(
-            x=[each.memory_bytes / GIB for each in members],
-            y=[each.step_s for each in members],
-            text=[str(fitting.index(each) + 1) if each in fitting[: answer.top] else "" for each in members],
+            x=[member.memory_bytes / GIB for member in members],
+            y=[member.step_s for member in members],
+            text=[str(fitting.index(member) + 1) if member in fitting[: answer.top] else "" for member in members],
             hovertext=[
-                "<br>".join(f"{key}: {cell}" for key, cell in cells(answer.entry(each)).items()) for each in members
+                "<br>".join(f"{key}: {cell}" for key, cell in cells(answer.entry(member)).items()) for member in members
             ],
             name=name,
             mode="markers+text",
@@ -48,10 +48,10 @@ def figure_of(answer: Answer) -> go.Figure:
             hoverinfo="text",
             marker={"color": color, "symbol": symbol, "size": 10},
         )
-    limits = {each.memory_bytes / GIB for each in answer.question.hardware.devices}
+    limits = {device.memory_bytes / GIB for device in answer.question.hardware.devices}
     for limit in limits:
         figure.add_vline(limit, line_dash="dash", line_width=1, opacity=1, annotation_text="memory of a GPU")
-    most = max(*limits, *(each.memory_bytes / GIB for each in answer.found.simulated))
+    most = max(*limits, *(prediction.memory_bytes / GIB for prediction in answer.found.simulated))
     figure.update_xaxes(title="peak memory of the fullest GPU, GiB", range=[0, 1.15 * most])
     figure.update_yaxes(title="step, virtual s")
     legend = {"orientation": "h", "y": 1.1}

@@ -59,7 +59,7 @@ def preferred(standings: Sequence[Standing], error_frac: float) -> Iterator[int]
     >>> [*preferred([Standing(1.0, 0.05), Standing(1.02, 0.2), Standing(1.04, 0.4), Standing(1.2, 0.9)], 0.05)]
     [2, 1, 0, 3]
     """
-    order = sorted(range(len(standings)), key=lambda each: standings[each].step_s)
-    ties = [each for each in order if standings[each].step_s <= standings[order[0]].rivals_s(error_frac)]
-    yield from sorted(ties, key=lambda each: standings[each].among_ties)
+    order = sorted(range(len(standings)), key=lambda index: standings[index].step_s)
+    ties = [index for index in order if standings[index].step_s <= standings[order[0]].rivals_s(error_frac)]
+    yield from sorted(ties, key=lambda index: standings[index].among_ties)
     yield from order[len(ties) :]

@@ -64,15 +64,17 @@ class Watcher:
             return None
         blocks = list(self._marks)
         loss_bytes = self._loss_bytes
-        alike = defaultdict(list)
+        marks_by_size = defaultdict(list)
         if len(blocks) > 1 and blocks[-1].shape != blocks[-2].shape:  # it is the head
             head = blocks.pop()
             loss_bytes = head.kept_bytes + max(loss_bytes, head.backward_bytes)
         for mark in blocks:
-            alike[mark.parameters].append(mark)
-        kept = {count: fmean(each.kept_bytes for each in marks) for count, marks in alike.items()}
-        backward = {count: float(max(each.backward_bytes for each in marks)) for count, marks in alike.items()}
-        return PassMemory(kept, backward, sum(each.kept_bytes for each in blocks), loss_bytes)
+            marks_by_size[mark.parameters].append(mark)
+        kept_bytes = {count: fmean(mark.kept_bytes for mark in marks) for count, marks in marks_by_size.items()}
+        backward_bytes = {
+            count: float(max(mark.backward_bytes for mark in marks)) for count, marks in marks_by_size.items()
+        }
+        return PassMemory(kept_bytes, backward_bytes, sum(mark.kept_bytes for mark in blocks), loss_bytes)
 
     def _after_forward(self, module: nn.Module, _: Any, output: Any) -> None:
         output = output[0] if isinstance(output, tuple) and output else output

@@ -68,7 +68,7 @@ class Question:
     def doubts_network(self) -> bool:
         """Whether the cluster is large, and its unmeasured collectives may be far slower than modelled."""
         timings = getattr(self.hardware.protocol, "timings", ())
-        return self.gpus >= MANY_GPUS and not any(each.num_hosts > 1 for each in timings)
+        return self.gpus >= MANY_GPUS and not any(timing.num_hosts > 1 for timing in timings)
 
     @property
     def doubts_pipelines(self) -> bool:
@@ -89,7 +89,7 @@ class Question:
 
     def with_gpus(self, gpus: int) -> "Question":
         """Return the same question for a larger cluster."""
-        settings = [each for each in self.settings if key_of(each) != "hardware.num_workers"]
+        settings = [setting for setting in self.settings if key_of(setting) != "hardware.num_workers"]
         return replace(self, setup=self.setup.with_workers(gpus), settings=[*settings, f"hardware.num_workers={gpus}"])
 
 
@@ -109,21 +109,26 @@ def asked(settings: Sequence[str], global_batch: int, micro_batch: int | None, c
         UserError: naming the setting that a plan cannot have.
     """
     keys = frozenset(map(key_of, settings))
-    for each in settings:
-        require("=" in each or each.startswith("~"), "a setting", "must have the form key=value", each)
-        require(key_of(each) not in _FROM_FLAGS, key_of(each), "follows from --global-batch and --micro-batch", each)
+    for setting in settings:
+        require("=" in setting or setting.startswith("~"), "a setting", "must have the form key=value", setting)
+        require(
+            key_of(setting) not in _FROM_FLAGS,
+            key_of(setting),
+            "follows from --global-batch and --micro-batch",
+            setting,
+        )
     if not keys & {"problem", "experiment"}:
         raise UserError("a plan needs a model: add a setting such as problem=transformer_8b")
-    chosen = [*(f"{key}={option}" for key, option in _DEFAULTS.items() if key not in keys), *settings]
+    overrides = [*(f"{key}={option}" for key, option in _DEFAULTS.items() if key not in keys), *settings]
     try:
-        config = composed(chosen, config_dir, as_hydra=True)
+        config = composed(overrides, config_dir, as_hydra=True)
         if added := _for_problem(config, keys) + _for_device(config, keys):
-            config = composed(chosen := [*chosen, *added], config_dir, as_hydra=True)
+            config = composed(overrides := [*overrides, *added], config_dir, as_hydra=True)
     except MISTAKES as error:
         raise UserError(sentence(error)) from error
     setup = build_setup(config)
     _check(setup)
-    return Question(setup, chosen, keys, global_batch, micro_batch, config_dir)
+    return Question(setup, overrides, keys, global_batch, micro_batch, config_dir)
 
 
 def _for_problem(config: Any, keys: frozenset[str]) -> list[str]:

@@ -52,14 +52,14 @@ class Found:
     @property
     def nearest(self) -> Prediction:
         """The simulated layout that leaves the most memory free, or lacks the least."""
-        return min(self.simulated, key=lambda each: each.missing_bytes)
+        return min(self.simulated, key=lambda prediction: prediction.missing_bytes)
 
     @property
     def fitting(self) -> list[Prediction]:
         """The simulated layouts that fit, the best first (preference.py)."""
-        fit = [each for each in self.simulated if each.missing_bytes <= 0]
-        error_frac = min(fit, key=lambda each: each.step_s).tie_frac if fit else 0.0
-        return [fit[each] for each in preferred([each.standing for each in fit], error_frac)]
+        fit = [prediction for prediction in self.simulated if prediction.missing_bytes <= 0]
+        error_frac = min(fit, key=lambda prediction: prediction.step_s).tie_frac if fit else 0.0
+        return [fit[index] for index in preferred([prediction.standing for prediction in fit], error_frac)]
 
 
 def search(question: Question, top: int, everything: bool, progress: Progress) -> Found:
@@ -71,27 +71,27 @@ def search(question: Question, top: int, everything: bool, progress: Progress) -
     for notice in question.setup.problem.notices():
         progress.say(f"note: {notice}")
     allowed = _Allowed()
-    if not (left := allowed.of(question, found := Found(0))):
-        raise _no_layout(question, found)
-    kinds = list(dict.fromkeys(each.checkpointing for each in left))
+    if not (left := allowed.of(question, outcome := Found(0))):
+        raise _no_layout(question, outcome)
+    kinds = list(dict.fromkeys(layout.checkpointing for layout in left))
     probes = [probe(MORE_SAMPLES, kinds[0]), *(probe(1, kind) for kind in kinds)]
     most = len(left) if everything else min(len(left), max(MOST_SIMULATED, 2 * top))
     with progress.phase("plan", len(probes) + most, of="simulations at most", rate="") as update:
         update(0)
         with predicting(question) as predict_all:
-            results = list(predict_all([(on_one_gpu, each) for each in probes]))
-            if failures := [each for each in results if isinstance(each, str)]:
+            results = list(predict_all([(on_one_gpu, layout) for layout in probes]))
+            if failures := [reason for reason in results if isinstance(reason, str)]:
                 raise UserError(failures[0])
-            larger, *others = (each for each in results if isinstance(each, Prediction))
+            larger, *others = (probed for probed in results if isinstance(probed, Prediction))
             estimates = Estimates(Model(question, dict(zip(kinds, others, strict=True)), larger))
-            done = partial(_advance, update, len(probes), found, most)
-            _Search(question, estimates, predict_all, found, left, done).fastest(top, most, everything)
-            if not found.simulated:
-                raise _no_layout(question, found)
-            if not found.fitting:
-                found.logits_bytes = estimates.peak(found.nearest.layout).logits_bytes
-                found.larger = _fewest_gpus(question, estimates, predict_all, allowed, done)
-    return found
+            done = partial(_advance, update, len(probes), outcome, most)
+            _Search(question, estimates, predict_all, outcome, left, done).fastest(top, most, everything)
+            if not outcome.simulated:
+                raise _no_layout(question, outcome)
+            if not outcome.fitting:
+                outcome.logits_bytes = estimates.peak(outcome.nearest.layout).logits_bytes
+                outcome.larger = _fewest_gpus(question, estimates, predict_all, allowed, done)
+    return outcome
 
 
 def _advance(update: Callable[[int], None], probes: int, found: Found, most: int) -> None:
@@ -141,13 +141,13 @@ class _Search:
     def fastest(self, top: int, most: int, everything: bool) -> None:
         at_once = max(2, len(cores())) + 1
         limit_bytes = _HOPELESS * self._limit_bytes(is_pipeline=True)
-        hopeful = [each for each in self.left if sum(self.estimates.peak(each)[:2]) <= limit_bytes]
+        hopeful = [layout for layout in self.left if sum(self.estimates.peak(layout)[:2]) <= limit_bytes]
         while True:
             while len(self._running) < at_once:
-                chosen = self._any(hopeful) if everything else self._next(hopeful, top, most)
-                if chosen is None:
+                next_layout = self._any(hopeful) if everything else self._next(hopeful, top, most)
+                if next_layout is None:
                     break
-                self._start(chosen)
+                self._start(next_layout)
             if not self._running:
                 break
             self._finish()
@@ -161,29 +161,29 @@ class _Search:
         for _ in range(_FRUGAL // 2):
             ranked = sorted(self._still_left(among), key=self.estimates.memory_bytes)
             for _ in range(0 if self.found.fitting else min(2, len(ranked))):
-                ranked.remove(chosen := self._unlike(ranked))
-                self._start(chosen)
+                ranked.remove(layout := self._unlike(ranked))
+                self._start(layout)
             while self._running:
                 self._finish()
 
     def may_fit(self, among: Sequence[Layout]) -> list[Layout]:
         """Return the layouts that are estimated to fit."""
         limits = {is_pipeline: self._limit_bytes(is_pipeline) for is_pipeline in (False, True)}
-        return [each for each in among if self.estimates.memory_bytes(each) <= limits[each.pipeline > 1]]
+        return [layout for layout in among if self.estimates.memory_bytes(layout) <= limits[layout.pipeline > 1]]
 
     def _limit_bytes(self, is_pipeline: bool) -> float:
         """Return the memory of a GPU. Only a pipeline gives different GPUs different loads."""
-        return (max if is_pipeline else min)(each.memory_bytes for each in self.question.hardware.devices)
+        return (max if is_pipeline else min)(device.memory_bytes for device in self.question.hardware.devices)
 
     def _still_left(self, among: Sequence[Layout]) -> list[Layout]:
         left = set(self.left)
-        return [each for each in among if each in left]
+        return [layout for layout in among if layout in left]
 
     def _any(self, among: Sequence[Layout]) -> Layout | None:
         return next(iter(self.may_fit(self._still_left(among))), None)
 
     def _begun(self) -> list[Layout]:
-        return [*(each.layout for each in self.found.simulated), *(layout for layout, _ in self._running)]
+        return [*(prediction.layout for prediction in self.found.simulated), *(layout for layout, _ in self._running)]
 
     def _next(self, among: Sequence[Layout], top: int, most: int) -> Layout | None:
         """Return the most promising layout that the search can afford; None if it should not simulate another now."""
@@ -192,13 +192,19 @@ class _Search:
         if len(begun) >= (2 * most if lacking > 0 else most) or not (ranked := self._promising(among, top)):
             return None
         effort = self.estimates.effort
-        left = budget(self.question, top) - sum(map(effort, begun))
+        effort_left = budget(self.question, top) - sum(map(effort, begun))
         cheapest = min(ranked, key=effort)
-        usual = [each for each in ranked if effort(each) <= min(left, 2 * left / max(1, lacking))]
-        beaten_s = min([*self._times_s()[:1], *map(self._estimate_s, usual)], default=math.inf) / (1 + _CLEARLY)
-        if better := [each for each in ranked if effort(each) <= _LARGEST * left and self._estimate_s(each) < beaten_s]:
+        affordable = [
+            layout for layout in ranked if effort(layout) <= min(effort_left, 2 * effort_left / max(1, lacking))
+        ]
+        beaten_s = min([*self._times_s()[:1], *map(self._estimate_s, affordable)], default=math.inf) / (1 + _CLEARLY)
+        if better := [
+            layout
+            for layout in ranked
+            if effort(layout) <= _LARGEST * effort_left and self._estimate_s(layout) < beaten_s
+        ]:
             return better[0]
-        return self._unlike(usual[:_UNLIKE]) if usual else cheapest if lacking > 0 else None
+        return self._unlike(affordable[:_UNLIKE]) if affordable else cheapest if lacking > 0 else None
 
     def _passed_over(self, among: Sequence[Layout]) -> Layout | None:
         """Return the layout that promises the most, if it may be clearly faster than all that were simulated."""
@@ -208,7 +214,7 @@ class _Search:
     def _times_s(self) -> list[float]:
         """Return the steps of the layouts that fit, and the estimates of those being simulated, in ascending order."""
         running_s = (self._estimate_s(layout) for layout, _ in self._running)
-        return sorted([*(each.step_s for each in self.found.fitting), *running_s])
+        return sorted([*(prediction.step_s for prediction in self.found.fitting), *running_s])
 
     def _promising(self, among: Sequence[Layout], top: int) -> list[Layout]:
         """Return the best layouts whose estimates beat one of the `top` fastest, or may make them the first choice."""
@@ -217,16 +223,16 @@ class _Search:
         bound_s = times_s[top - 1] / _MARGIN if len(times_s) >= top else math.inf
         first = fitting[0].standing if fitting else Standing(math.inf, 0.0)
         error_frac = fitting[0].tie_frac if fitting else USUAL_ERROR
-        tie_s = min((each.standing for each in fitting), default=first).rivals_s(error_frac)
+        tie_s = min((prediction.standing for prediction in fitting), default=first).rivals_s(error_frac)
         standings = {
             layout: standing
             for layout in self.may_fit(self._still_left(among))
             if (standing := self._standing(layout)).step_s < bound_s
             or (standing.step_s <= tie_s and standing.among_ties < first.among_ties)
         }
-        found = list(standings)
+        candidates = list(standings)
         order = preferred(list(standings.values()), error_frac)
-        return [found[each] for each in islice(order, _CHOICES)]
+        return [candidates[index] for index in islice(order, _CHOICES)]
 
     def _standing(self, layout: Layout) -> Standing:
         used_frac = self.estimates.memory_bytes(layout) / self._limit_bytes(layout.pipeline > 1)
@@ -244,7 +250,7 @@ class _Search:
     def _unlike(self, ranked: Sequence[Layout]) -> Layout:
         """Return the first layout whose family is not being simulated, since that corrects the family's estimates."""
         running = {_family(layout) for layout, _ in self._running}
-        return next((each for each in ranked if _family(each) not in running), ranked[0])
+        return next((layout for layout in ranked if _family(layout) not in running), ranked[0])
 
     def _start(self, layout: Layout) -> None:
         self.left.remove(layout)
@@ -254,7 +260,7 @@ class _Search:
     def _finish(self) -> None:
         layout, results = self._running.popleft()
         if isinstance(result := next(results), str):  # it holds for every micro-batch and kind of checkpointing
-            others = [each for each in self.left if _family(each) != _family(layout)]
+            others = [other for other in self.left if _family(other) != _family(layout)]
             self.found.refused[result] += 1 + len(self.left) - len(others)
             self.left[:] = others
         else:
@@ -273,11 +279,11 @@ def _fewest_gpus(
     """Return the smallest larger cluster on which a layout is found to fit, with that layout."""
     for gpus in _larger_clusters(question):
         larger = question.with_gpus(gpus)
-        left = allowed.of(larger, found := Found(0))
-        search = _Search(larger, estimates, predict_all, found, left, done)
+        left = allowed.of(larger, outcome := Found(0))
+        search = _Search(larger, estimates, predict_all, outcome, left, done)
         search.most_frugal(search.may_fit(left))
-        if found.fitting:
-            return larger, found.fitting[0]
+        if outcome.fitting:
+            return larger, outcome.fitting[0]
     return None
 
 
@@ -291,7 +297,7 @@ def _no_layout(question: Question, found: Found) -> UserError:
     if found.refused:
         return UserError(f"no layout on {question.gpus} GPUs can be predicted: {found.refused.most_common(1)[0][0]}")
     size = f" in micro-batches of {question.micro_batch}" if question.micro_batch else ""
-    pins = "".join(f", with {each}" for each in question.settings if each.startswith("algorithm.mesh"))
+    pins = "".join(f", with {setting}" for setting in question.settings if setting.startswith("algorithm.mesh"))
     return UserError(
         f"no layout divides --global-batch {question.global_batch}{size} and hardware.num_workers={question.gpus} "
         f"evenly{pins}: choose a global batch such as {question.gpus * (question.micro_batch or 1)}, or other degrees"

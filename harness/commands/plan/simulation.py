@@ -111,9 +111,9 @@ def predict(question: Question, layout: Layout) -> Prediction | str:
     except TwinclockError as error:
         if not isinstance(error, CannotCollapse) or question.gpus > _MOST_UNCOLLAPSED:
             return str(error)
-    whole = replace(question.setup, hardware=replace(question.hardware, collapse="none"))
-    found = predict(replace(question, setup=whole), layout)
-    return found if isinstance(found, str) else replace(found, settings=("hardware.collapse=none",))
+    uncollapsed = replace(question.setup, hardware=replace(question.hardware, collapse="none"))
+    prediction = predict(replace(question, setup=uncollapsed), layout)
+    return prediction if isinstance(prediction, str) else replace(prediction, settings=("hardware.collapse=none",))
 
 
 def describe_eager_step(question: Question, found: Prediction) -> str:

@@ -56,20 +56,20 @@ class Weights(NamedTuple):
 @cached_on_problem
 def experts_of(problem: Problem) -> Experts:
     """Return the routed experts of a problem's model."""
-    if not (found := experts_in(model := shapes_of(problem))):
+    if not (modules := experts_in(model := shapes_of(problem))):
         return Experts()
-    names = frozenset(name for path, module in found.items() for name, _ in module.named_parameters(path))
-    told = (getattr(each, "top_k", None) for each in model.modules())
-    chosen = next((each for each in told if isinstance(each, int)), _USUALLY_CHOSEN)
-    return Experts(sizes_of_experts(model).experts, chosen, len(found), names)
+    names = frozenset(name for path, module in modules.items() for name, _ in module.named_parameters(path))
+    top_ks = (getattr(module, "top_k", None) for module in model.modules())
+    per_token = next((top_k for top_k in top_ks if isinstance(top_k, int)), _USUALLY_CHOSEN)
+    return Experts(sizes_of_experts(model).experts, per_token, len(modules), names)
 
 
 def weights_of(problem: Problem, modules: Iterable[nn.Module]) -> Weights:
     """Count the parameters of modules of `shapes_of(problem)`. A tied one counts once."""
     kinds = _positions_in_count(problem)
     counts = {True: [0, 0, 0], False: [0, 0, 0]}
-    for each in nn.ModuleList(modules).parameters():
-        counts[each.requires_grad][kinds.get(each, 0)] += each.numel()
+    for parameter in nn.ModuleList(modules).parameters():
+        counts[parameter.requires_grad][kinds.get(parameter, 0)] += parameter.numel()
     return Weights(Count(*counts[True]), Count(*counts[False]))
 
 
@@ -77,12 +77,12 @@ def weights_of(problem: Problem, modules: Iterable[nn.Module]) -> Weights:
 def _positions_in_count(problem: Problem) -> dict[nn.Parameter, int]:
     """Return for each parameter the position of its field in `Count`."""
     model = shapes_of(problem)
-    of_experts = experts_of(problem).names
+    expert_names = experts_of(problem).names
     try:
         plan = plan_of(problem) if isinstance(problem, Layered) else {}
     except UserError:  # layouts with tensor parallelism are refused for it
         plan = {}
     return {
-        each: 2 if name in of_experts else int(isinstance(find_placement(model, plan, name), Shard))
-        for name, each in model.named_parameters()
+        parameter: 2 if name in expert_names else int(isinstance(find_placement(model, plan, name), Shard))
+        for name, parameter in model.named_parameters()
     }

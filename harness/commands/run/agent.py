@@ -21,7 +21,11 @@ def from_agent(arguments: Sequence[str]) -> list[str]:
         return list(arguments)
     os.environ.setdefault("WANDB_MODE", "online")
     flags = get_args_parser()._option_string_actions
-    return [new for each in arguments for new in ([each] if each.partition("=")[0] in flags else _overrides(each))]
+    return [
+        new
+        for argument in arguments
+        for new in ([argument] if argument.partition("=")[0] in flags else _overrides(argument))
+    ]
 
 
 def _overrides(argument: str) -> list[str]:

@@ -25,14 +25,14 @@ def complete(main: Callable[[], None]) -> None:
     """Let Hydra's `main` print a shell's script, or the words that may follow in COMP_LINE."""
     if commands.IS_TWINCLOCK:
         sys.argv[0] = "twinclock"  # Hydra installs the completion for this name
-    if not any(each.startswith("query=") for each in sys.argv):
+    if not any(argument.startswith("query=") for argument in sys.argv):
         main()
         return
     line = os.environ.get("COMP_LINE", "")
     if commands.IS_TWINCLOCK:
         command, space, rest = re.sub(r"^\s*\S+\s*", "", line).partition(" ")
         if not space:
-            print(*(each for each in COMMANDS if each.startswith(command)))
+            print(*(name for name in COMMANDS if name.startswith(command)))
         if not space or command != "run":
             return
         os.environ["COMP_LINE"] = f"twinclock {rest}"

@@ -79,5 +79,5 @@ def _read_settings(config: DictConfig, group: str = "") -> dict:
     """Return the settings, or a group of them, without resolving any. The run reports their mistakes later."""
     settings = OmegaConf.to_container(config, resolve=False)
     assert isinstance(settings, dict)
-    chosen = settings.get(group) if group else settings
-    return chosen if isinstance(chosen, dict) else {}
+    section = settings.get(group) if group else settings
+    return section if isinstance(section, dict) else {}

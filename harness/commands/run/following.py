@@ -33,9 +33,9 @@ def _program(rank: int, arguments: Sequence[str], job: Job) -> Program:
 
 def _compose(arguments: Sequence[str]) -> DictConfig:
     setup_globals()
-    whole = composed_command(arguments)
-    make_current(whole)
-    return OmegaConf.masked_copy(whole, [str(key) for key in whole if key != "hydra"])
+    with_hydra = composed_command(arguments)
+    make_current(with_hydra)
+    return OmegaConf.masked_copy(with_hydra, [str(key) for key in with_hydra if key != "hydra"])
 
 
 def build_program(rank: int, compose: Callable[[], DictConfig], job: Job) -> Program:

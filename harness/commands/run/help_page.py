@@ -83,23 +83,27 @@ def help_page(arguments: Sequence[str]) -> str:
 
 def _first_screen() -> str:
     text = (CONF / "config.yaml").read_text("utf-8")
-    chosen = {group: name or "null" for group, name in read_defaults(text) if group in GROUPS and "/" not in group}
-    chosen["problem"] = problem_for(chosen["algorithm"])
+    defaults = {group: name or "null" for group, name in read_defaults(text) if group in GROUPS and "/" not in group}
+    defaults["problem"] = problem_for(defaults["algorithm"])
     groups: Rows = {
-        group: (None, " ".join(dict.fromkeys([name, *list_files(group)]))) for group, name in chosen.items()
+        group: (None, " ".join(dict.fromkeys([name, *list_files(group)]))) for group, name in defaults.items()
     }
     commands = {"run": typed("run"), "compare": f"{typed('compare')} runs"}
     commands["tune"] = f"{typed('tune')} algorithm=ddp,gossip"
-    apart = LIMITS + LASTING + LOADING + MEASURED
-    usual = {name: row for name, row in _own(("",)).items() if name in USUAL or not name.startswith(apart)}
+    on_other_pages = LIMITS + LASTING + LOADING + MEASURED
+    common = {name: row for name, row in _own(("",)).items() if name in USUAL or not name.startswith(on_other_pages)}
     column = len(commands["run"]) + 49  # where the descriptions of the first commands begin
-    return FIRST.format(groups=_table(groups), settings=_table(usual), column=column, **commands)
+    return FIRST.format(groups=_table(groups), settings=_table(common), column=column, **commands)
 
 
 def _own(sections: tuple[str, ...]) -> Rows:
     """Return the settings of some sections of config.yaml."""
-    found = [each for each in settings((CONF / "config.yaml").read_text("utf-8")) if not each.name.startswith("hydra")]
-    return {each.name: (each.value, each.comment) for each in found if each.name.startswith(sections)}
+    listed = [
+        setting
+        for setting in settings((CONF / "config.yaml").read_text("utf-8"))
+        if not setting.name.startswith("hydra")
+    ]
+    return {setting.name: (setting.value, setting.comment) for setting in listed if setting.name.startswith(sections)}
 
 
 def _group(group: str) -> str:

@@ -73,11 +73,11 @@ def _joined(arguments: Sequence[str]) -> World | None:
 def _leading(world: World, main: Callable[[], None]) -> int:
     """Run `main` on rank 0, and send its exit status to the other ranks."""
     status = 1
-    several = {"-m", "--multirun"}.intersection(sys.argv)
+    sweep_flags = {"-m", "--multirun"}.intersection(sys.argv)
     try:
-        if several:
+        if sweep_flags:
             starts = f"{world.launcher} starts the ranks of a single one: start it once for each job"
-            say(f"{several.pop()} runs several jobs, and {starts}")
+            say(f"{sweep_flags.pop()} runs several jobs, and {starts}")
         else:
             status = _status(partial(_after_opening_store, world, main))
     finally:
@@ -162,7 +162,7 @@ def for_hydra(arguments: Sequence[str]) -> list[str]:
     Raises:
         UserError: if there is a flag that Hydra does not know, or a sweeper has wrong settings.
     """
-    if unknown := [each for each in get_args_parser().parse_known_args(arguments)[1] if each.startswith("-")]:
+    if unknown := [word for word in get_args_parser().parse_known_args(arguments)[1] if word.startswith("-")]:
         raise UserError(f"{unknown[0]} is not a flag: write settings as key=value, such as budget.epochs=2")
     arguments = [quoted(argument) for argument in arguments]
     if is_sweep(arguments):

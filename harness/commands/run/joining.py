@@ -59,8 +59,8 @@ def apply_recorded_settings(config: DictConfig, setup: Setup, job: Job) -> Setup
         return setup
     invocation = setup.invocation
     folder = invocation.directory if invocation.is_job else invocation.hydra.run.dir
-    named = (Path(path).expanduser().resolve() for path in (setup.settings.runs_dir, folder))
-    if not any(map(run.resolve().is_relative_to, named)):
+    trusted_folders = (Path(path).expanduser().resolve() for path in (setup.settings.runs_dir, folder))
+    if not any(map(run.resolve().is_relative_to, trusted_folders)):
         return setup
     settings = cast(dict[str, Any], OmegaConf.to_container(config, resolve=True))
     return restore_settings(config, setup, Earlier(run, setup, settings))[0]

@@ -22,54 +22,54 @@ def continued(arguments: Sequence[str], says: bool = True) -> list[str]:
     Raises:
         UserError: if there is no such sweep, or the overrides beside `resume=` lack one of its values.
     """
-    asked = [each for each in arguments if each.startswith(KEY)]
-    rest = [each for each in arguments if each not in asked]
-    name = asked[-1].removeprefix(KEY) if asked else None
+    resumes = [argument for argument in arguments if argument.startswith(KEY)]
+    others = [argument for argument in arguments if argument not in resumes]
+    name = resumes[-1].removeprefix(KEY) if resumes else None
     if name and name[0] in ("'", '"') and name[-1] == name[0]:
         name = name[1:-1]
     if is_sweep(arguments):
-        return sweep_restarted(rest, name == AUTO) if name in (None, AUTO) else sweep_continued(str(name), rest)
+        return sweep_restarted(others, name == AUTO) if name in (None, AUTO) else sweep_continued(str(name), others)
     if name is None:
-        return rest
-    return [*rest, f"++{KEY}{AUTO}"] if name == AUTO else _of_run(name, rest, says)
+        return others
+    return [*others, f"++{KEY}{AUTO}"] if name == AUTO else _of_run(name, others, says)
 
 
 def _of_run(name: str, given: Sequence[str], says: bool) -> list[str]:
     """Return the arguments that continue the run in a folder: the run's saved overrides, then the given ones."""
     directory = Path(name)
-    asked = f"{KEY}{name}"
+    setting = f"{KEY}{name}"
     if name == "last" or saved_arguments(directory) is not None:
-        raise UserError(f"{asked} continues a sweep, and this is a single run: add -m, or name the folder of a run")
+        raise UserError(f"{setting} continues a sweep, and this is a single run: add -m, or name the folder of a run")
     if not (directory / "manifest.json").is_file():
-        such = f"such as runs/<date>/<time>-ddp-cpu, or be {AUTO}"
-        raise UserError(f"{asked} must name the folder of a run, {such}: this is not one")
+        example = f"such as runs/<date>/<time>-ddp-cpu, or be {AUTO}"
+        raise UserError(f"{setting} must name the folder of a run, {example}: this is not one")
     command = SavedCommand.read(directory, "manifest.json")
     if command is None:
-        raise UserError(f"{asked} names a run without checkpoints: start a new one with checkpoint.every_s=600")
+        raise UserError(f"{setting} names a run without checkpoints: start a new one with checkpoint.every_s=600")
     saved, given = command.entered(given, says)
-    again = {_key(each) for each in given if is_override(each) and each not in saved}
-    kept = [each for each in saved if not (is_override(each) and (_key(each) in again or each in given))]
+    changed_keys = {_key(word) for word in given if is_override(word) and word not in saved}
+    still_valid = [word for word in saved if not (is_override(word) and (_key(word) in changed_keys or word in given))]
     place = QuotedString(str(command.places.now), Quote.single).with_quotes()
-    own = [f"hydra.run.dir={place}", "hydra.output_subdir=null", "++resume=true"]
-    return [*_fitting(kept, given, again), *given, *own]
+    resuming = [f"hydra.run.dir={place}", "hydra.output_subdir=null", "++resume=true"]
+    return [*_fitting(still_valid, given, changed_keys), *given, *resuming]
 
 
 def _fitting(saved: Sequence[str], given: Sequence[str], again: set[str]) -> list[str]:
     """Return the saved arguments without the settings that a newly chosen option, such as an algorithm, lacks."""
     groups = tuple(f"{key.replace('/', '.')}." for key in again if "." not in key)
-    doubtful = [each for each in saved if is_override(each) and _key(each).replace("/", ".").startswith(groups)]
-    lacking = list(doubtful)
+    doubtful = [word for word in saved if is_override(word) and _key(word).replace("/", ".").startswith(groups)]
+    dropped = list(doubtful)
 
     def composes() -> bool:
-        return composed_as_typed([*(each for each in saved if each not in lacking), *given]) is not None
+        return composed_as_typed([*(word for word in saved if word not in dropped), *given]) is not None
 
     if not doubtful or not composes():  # Hydra will say what is wrong
         return list(saved)
     # options come first, since they bring their own settings
-    for each in sorted(doubtful, key=lambda each: "/" not in _key(each)):
-        lacking.remove(each)
-        lacking += [] if composes() else [each]
-    return [each for each in saved if each not in lacking]
+    for override in sorted(doubtful, key=lambda override: "/" not in _key(override)):
+        dropped.remove(override)
+        dropped += [] if composes() else [override]
+    return [word for word in saved if word not in dropped]
 
 
 def _key(override: str) -> str:

@@ -50,8 +50,8 @@ def main() -> int:
     """Run the command and return the exit status."""
     parser = ArgumentParser(typed("show"), description=__doc__)
     parser.add_argument("run", nargs="?", metavar="RUN", help="a run's or sweep's folder (default: the last in runs/)")
-    named = parser.parse_args().run
-    folder = Path(named).expanduser() if named else find_latest_run(Path.cwd())
+    typed_folder = parser.parse_args().run
+    folder = Path(typed_folder).expanduser() if typed_folder else find_latest_run(Path.cwd())
     if folder is None:
         raise UserError(f"runs/ has no run or sweep: name the folder of one, as in {typed('show')} other/sweeps/NAME")
     if (folder / "sweep.json").is_file():

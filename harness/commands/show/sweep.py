@@ -32,12 +32,12 @@ def show_sweep(directory: Path) -> None:
         raise UserError(f"the sweep in {shown(directory)} cannot be read: give its folder to `{typed('compare')}`")
     console = Terminal()
     try:
-        known = ask_about_sweep(directory)
+        slurm_states = ask_about_sweep(directory)
     except NoAnswer as error:
         console.say(f"note: {error}")
-        known = {}
-    ended = read_jobs(directory, known)
-    support = read_jobs(directory / SUPPORT, known)
+        slurm_states = {}
+    ended = read_jobs(directory, slurm_states)
+    support = read_jobs(directory / SUPPORT, slurm_states)
     entries = [*ended.values(), *support.values()]
     is_running = bool(has_live_holder(directory)) or any(job.is_open for job in entries)
     states = {number: f"; {job.result}" for number, job in ended.items() if job.is_open}

@@ -31,17 +31,17 @@ def call_in_jobs(
     """
     waiting: dict[int, Any] = {}
     failures = []
-    left = {index: partial(_call, function) for index, function in enumerate(functions)}
+    unsubmitted = {index: partial(_call, function) for index, function in enumerate(functions)}
     with handle_signal(signal.SIGHUP, interrupt):
         try:
-            while left:
+            while unsubmitted:
                 try:
                     with defer_signals():
-                        waiting.update(zip(left, submit(settings, list(left.values())), strict=True))
+                        waiting.update(zip(unsubmitted, submit(settings, list(unsubmitted.values())), strict=True))
                 except QueueFull as full:
                     if not waiting:
                         raise UserError(f"{full}: repeat the command when one of them has ended") from full
-                left = {index: function for index, function in left.items() if index not in waiting}
+                unsubmitted = {index: function for index, function in unsubmitted.items() if index not in waiting}
                 for index, result in _collect_results(waiting):
                     if isinstance(result, TwinclockError):
                         failures.append(result)
@@ -56,13 +56,13 @@ def call_in_jobs(
 def _collect_results(waiting: dict[int, Any]) -> Iterator[tuple[int, Any]]:
     """Remove each job from a dictionary when it has ended, and yield its index with its result or its error."""
     Terminal().say(f"waiting for Slurm: {', '.join(job.job_id for job in waiting.values())}")
-    for known in states.keep_asking(
+    for job_states in states.keep_asking(
         lambda: states.ask_states([job.job_id for job in waiting.values()], os.getuid()),
         lambda: all(job.paths.result_pickle.exists() for job in waiting.values()),
     ):
         for index, job in list(waiting.items()):
-            if known is not None and not known[job.job_id].is_alive:
-                yield index, _read_result(waiting.pop(index), known[job.job_id])
+            if job_states is not None and not job_states[job.job_id].is_alive:
+                yield index, _read_result(waiting.pop(index), job_states[job.job_id])
         if not waiting:
             return
 
