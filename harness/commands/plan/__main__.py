@@ -24,7 +24,7 @@ A setting of the layout, such as algorithm.mesh.pipeline=1 or algorithm.checkpoi
 searched. All times are virtual: predictions of the simulator. See docs/guides/plan.md."""
 
 
-def _parser() -> argparse.ArgumentParser:
+def _build_parser() -> argparse.ArgumentParser:
     about = "Search the degrees of parallelism, sharding, micro-batch size and activation checkpointing."
     parser = argparse.ArgumentParser(typed("plan"), description=about, epilog=_EPILOG, allow_abbrev=False)
     add = parser.add_argument
@@ -41,9 +41,9 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _parsed() -> argparse.Namespace:
+def _parse_options() -> argparse.Namespace:
     """Return the arguments, once all that can be checked without torch has been."""
-    options = _parser().parse_intermixed_args()
+    options = _build_parser().parse_intermixed_args()
     if (
         options.html is not None
         and "=" in options.html.name + str(options.html.parent)
@@ -73,7 +73,7 @@ def _parsed() -> argparse.Namespace:
 
 def main() -> int:
     """Print the plan; return 0, or 1 if nothing fits."""
-    options = _parsed()
+    options = _parse_options()
     console = Terminal()
     start_job_server()
     import_without_collecting("harness.commands.plan.answer")

@@ -110,7 +110,7 @@ class Answer:
         if not self.found.fitting:
             ranks = [counted(math.prod(entry[axis] for axis in AXES if axis != "expert"), "GPU") for entry in entries]
         commands = [f"{rank.rstrip('=')}: {entry['command']}" for rank, entry in zip(ranks, entries, strict=True)]
-        return ["", *_table(ranks, entries), "", *commands, "", *self.remarks()]
+        return ["", *_format_table(ranks, entries), "", *commands, "", *self.remarks()]
 
     def remarks(self) -> list[str]:
         """Return the sentences that follow the table."""
@@ -123,10 +123,10 @@ class Answer:
         return [
             *on_scaling,
             *(f"In layout 1, {note}." for note in missing if note),
-            *(self._ranking() if self.found.fitting else self._shortage()),
+            *(self._describe_ranking() if self.found.fitting else self._describe_shortage()),
             *on_experts,
             *self._eager,
-            *self._coverage(),
+            *self._describe_coverage(),
         ]
 
     @cached_property
@@ -142,7 +142,7 @@ class Answer:
     def _ties(self) -> int:
         return sum(entry["ties_with_best"] for entry in self.entries())
 
-    def _ranking(self) -> list[str]:
+    def _describe_ranking(self) -> list[str]:
         first = self.found.fitting[0]
         fastest = self._fastest
         sentences = [
@@ -201,7 +201,7 @@ class Answer:
     def _name_layout(self, index: int) -> str:
         return f"layout {index + 1}" + (" (see --json)" if index >= self.top else "")
 
-    def _shortage(self) -> list[str]:
+    def _describe_shortage(self) -> list[str]:
         nearest = self.found.nearest
         needs = f"{nearest.memory_bytes / GIB:.1f} GiB, {nearest.missing_bytes / GIB:.3g} GiB more"
         shortage = f"Nothing fits: the layout with the least memory needs {needs} than a GPU's {self._limit(nearest)}."
@@ -219,7 +219,7 @@ class Answer:
         may_chunk = getattr(self.question.setup.problem, "loss_chunk_tokens", 0) is None
         return ": set problem.loss_chunk_tokens=1024 to compute the loss in chunks" if may_chunk else ""
 
-    def _coverage(self) -> list[str]:
+    def _describe_coverage(self) -> list[str]:
         outcome = self.found
         simulated = len(outcome.simulated)
         refused = outcome.refused.total()
@@ -234,8 +234,8 @@ class Answer:
         return [*not_searched, f"Of {outcome.total:,} layouts, {'; '.join(counts)}.", *reasons]
 
     @staticmethod
-    def _limit(found: Prediction) -> str:
-        return f"{(found.memory_bytes - found.missing_bytes) / GIB:.1f} GiB"
+    def _limit(prediction: Prediction) -> str:
+        return f"{(prediction.memory_bytes - prediction.missing_bytes) / GIB:.1f} GiB"
 
 
 def cells(entry: dict[str, Any], among: Sequence[dict[str, Any]] = ()) -> dict[str, str]:
@@ -273,7 +273,7 @@ def _format_cost(cost: float) -> str:
     return f"{cost:.2f}" if round(cost, 2) < 100 else f"{cost:,.0f}"
 
 
-def _table(ranks: Sequence[str], entries: Sequence[dict[str, Any]]) -> list[str]:
+def _format_table(ranks: Sequence[str], entries: Sequence[dict[str, Any]]) -> list[str]:
     rows = [{"": rank} | cells(entry, entries) for rank, entry in zip(ranks, entries, strict=True)]
     headings = {name: ("GiB = weights + gradients", "+ optimizer + activations") for name in rows[0] if "GiB" in name}
     headings |= {"micro-batch": ("micro-", "batch"), "checkpointing": ("check-", "pointing")}

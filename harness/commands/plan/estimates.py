@@ -40,15 +40,15 @@ class Estimates:
         layout = found.layout
         peak = self.peak(found.layout)
         ratio = found.step_s / self._step_s(question, layout)
-        for key in _alike_in_time(layout):
+        for key in _classify_for_time(layout):
             self._slower[key] = min(ratio, self._slower.get(key, ratio))
         ratio = (found.memory_bytes - peak.state_bytes) / max(peak.passing_bytes, 1.0)
-        for key in _alike_in_memory(layout):
+        for key in _classify_for_memory(layout):
             self._fuller[key] = min(ratio, self._fuller.get(key, ratio))
 
     def step_s(self, question: Question, layout: Layout) -> float:
         """Return the estimated seconds of a step."""
-        ratio = next((self._slower[key] for key in _alike_in_time(layout) if key in self._slower), 1.0)
+        ratio = next((self._slower[key] for key in _classify_for_time(layout) if key in self._slower), 1.0)
         return ratio * self._step_s(question, layout)
 
     def network_s(self, question: Question, layout: Layout) -> float:
@@ -59,7 +59,7 @@ class Estimates:
 
     def memory_bytes(self, layout: Layout) -> float:
         """Return the estimated peak of the fullest GPU."""
-        ratio = next((self._fuller[key] for key in _alike_in_memory(layout) if key in self._fuller), _TRUST)
+        ratio = next((self._fuller[key] for key in _classify_for_memory(layout) if key in self._fuller), _TRUST)
         return self.peak(layout).state_bytes + ratio * self.peak(layout).passing_bytes
 
     def _step_s(self, question: Question, layout: Layout, slowdown: float = 1.0) -> float:
@@ -68,14 +68,14 @@ class Estimates:
         return self._steps_s[layout, slowdown]
 
 
-def _alike_in_time(layout: Layout) -> tuple[Hashable, ...]:
+def _classify_for_time(layout: Layout) -> tuple[Hashable, ...]:
     """Return the keys of ever wider classes of layouts whose estimates of time have the same error."""
     in_layers = layout.tensor, layout.context, layout.expert, layout.sharding == "full"
     mesh = in_layers, layout.data, layout.pipeline
     return (mesh, layout.stages), mesh, in_layers, None
 
 
-def _alike_in_memory(layout: Layout) -> tuple[Hashable, ...]:
+def _classify_for_memory(layout: Layout) -> tuple[Hashable, ...]:
     """Return the same for estimates of memory."""
     degrees = layout.tensor, layout.context, layout.expert, layout.pipeline, layout.stages
     kind = layout.sharding == "full", layout.checkpointing

@@ -64,7 +64,7 @@ class Layout:
         mesh = replace(algorithm.mesh, data=None, **self._degrees())
         schedule = Interleaved(self.stages) if self._interleaves(question) else algorithm.pipeline_schedule
         algorithm = replace(algorithm, mesh=mesh, pipeline_schedule=schedule, **self._fields())
-        budget = replace(setup.settings.budget, epochs=self._epochs(question))
+        budget = replace(setup.settings.budget, epochs=self._compute_epochs(question))
         return replace(setup, algorithm=algorithm, settings=replace(setup.settings, budget=budget))
 
     def command(self, question: Question) -> str:
@@ -83,7 +83,7 @@ class Layout:
                 "algorithm/pipeline_schedule": "interleaved",
                 "algorithm.pipeline_schedule.stages": f"{self.stages}",
             }
-        overrides["budget.epochs"] = f"{self._epochs(question)}"
+        overrides["budget.epochs"] = f"{self._compute_epochs(question)}"
         folder = ["--config-dir", str(question.config_dir)] if question.config_dir else []
         user_settings = [setting for setting in question.settings if setting.partition("=")[0] not in overrides]
         return f"{typed('run')} {shlex.join([*folder, *user_settings, *(f'{key}={value}' for key, value in overrides.items())])}"
@@ -103,29 +103,31 @@ class Layout:
     def _interleaves(self, question: Question) -> bool:
         return self.stages > 1 and question.searches("pipeline_schedule")
 
-    def _epochs(self, question: Question) -> float:
+    def _compute_epochs(self, question: Question) -> float:
         return _STEPS * self.data * self.micro_batch * self.micro_batches / question.setup.problem.num_samples
 
 
 def layouts(question: Question) -> Iterator[Layout]:
     """Yield the layouts that divide the GPUs and the global batch evenly, and keep the settings that are fixed."""
     kinds = CHECKPOINTING if question.searches("checkpointing") else [question.algorithm.checkpointing]
-    for data, tensor, pipeline, context, expert in _meshes(question):
+    for data, tensor, pipeline, context, expert in _list_meshes(question):
         samples = question.global_batch // data
-        shardings = _shardings(question, data * context)
-        for size in [question.micro_batch] if question.micro_batch else _micro_batch_sizes(samples):
+        shardings = _list_shardings(question, data * context)
+        for size in [question.micro_batch] if question.micro_batch else _list_micro_batch_sizes(samples):
             if samples % size or _splits_needlessly(question, context, size):
                 continue
-            for sharding, kind, stages in product(shardings, kinds, _stages(question, pipeline, samples // size)):
+            for sharding, kind, stages in product(
+                shardings, kinds, _list_stage_counts(question, pipeline, samples // size)
+            ):
                 yield Layout(data, tensor, pipeline, size, samples // size, sharding, kind, stages, context, expert)
 
 
 def meshes(question: Question) -> Iterator[tuple[int, int, int]]:
     """Yield the degrees of data, tensor and pipeline parallelism that layouts have."""
-    return iter(dict.fromkeys(mesh[:3] for mesh in _meshes(question)))
+    return iter(dict.fromkeys(mesh[:3] for mesh in _list_meshes(question)))
 
 
-def _meshes(question: Question) -> Iterator[tuple[int, int, int, int, int]]:
+def _list_meshes(question: Question) -> Iterator[tuple[int, int, int, int, int]]:
     """Yield the degrees of data, tensor, pipeline, context and expert parallelism."""
     gpus = question.gpus
     problem = question.setup.problem
@@ -167,10 +169,10 @@ def divisors(number: int) -> list[int]:
     return sorted({*small, *(number // divisor for divisor in small)})
 
 
-def _micro_batch_sizes(samples: int) -> list[int]:
+def _list_micro_batch_sizes(samples: int) -> list[int]:
     """Return divisors of a batch size, each at least 1.5 times the one before.
 
-    >>> _micro_batch_sizes(60)
+    >>> _list_micro_batch_sizes(60)
     [1, 2, 3, 5, 10, 15, 30, 60]
     """
     sizes = [1]
@@ -180,22 +182,23 @@ def _micro_batch_sizes(samples: int) -> list[int]:
     return sizes
 
 
-def _shardings(question: Question, replicas: int) -> list[Sharding]:
+def _list_shardings(question: Question, replicas: int) -> list[Sharding]:
     if replicas == 1:
         return ["none"]
     shardings: list[Sharding] = []
-    if False in (shards := _switch(question, "shard_data")):
+    if False in (shards := _list_switch_values(question, "shard_data")):
         shardings += [
-            "optimizer" if is_distributed else "none" for is_distributed in _switch(question, "distributed_optimizer")
+            "optimizer" if is_distributed else "none"
+            for is_distributed in _list_switch_values(question, "distributed_optimizer")
         ]
     return [*shardings, "full"] if True in shards else shardings
 
 
-def _switch(question: Question, name: str) -> list[bool]:
+def _list_switch_values(question: Question, name: str) -> list[bool]:
     return [True, False] if question.searches(name) else [getattr(question.algorithm, name)]
 
 
-def _stages(question: Question, pipeline: int, micro_batches: int) -> list[int]:
+def _list_stage_counts(question: Question, pipeline: int, micro_batches: int) -> list[int]:
     if pipeline == 1:
         return [1]
     if not question.searches("pipeline_schedule"):

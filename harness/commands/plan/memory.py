@@ -53,19 +53,23 @@ class Memory:
 
     def peak(self, layout: Layout) -> Peak:
         """Return the peak of the fullest GPU."""
-        peaks = (self._peak(layout, rank) for rank in self._model.fullest_ranks(layout.pipeline, layout.stages))
+        peaks = (
+            self._estimate_rank_peak(layout, rank) for rank in self._model.fullest_ranks(layout.pipeline, layout.stages)
+        )
         return max(peaks, key=lambda peak: peak.state_bytes + peak.passing_bytes)
 
-    def _peak(self, layout: Layout, rank: Rank) -> Peak:
+    def _estimate_rank_peak(self, layout: Layout, rank: Rank) -> Peak:
         model = self._model
         samples = layout.micro_batch / layout.context
         state_bytes, gathered_bytes, update_bytes = self._state(layout, rank)
         kept_per_sample, backward_per_sample = model.activations(rank, layout.checkpointing)
-        kept_bytes = samples * self._split(layout, kept_per_sample, len(rank.layers)) * self._in_flight(layout, rank)
+        kept_bytes = (
+            samples * self._split(layout, kept_per_sample, len(rank.layers)) * self._count_in_flight(layout, rank)
+        )
         backward_bytes = samples * self._split(layout, backward_per_sample, 1)
         loss_bytes = model.loss_bytes(samples) if rank.is_last else 0.0
         if layout.pipeline > 1:  # a stage also holds its inputs, and its output while it recomputes that
-            inputs = layout.stages * self._in_flight(layout, rank)
+            inputs = layout.stages * self._count_in_flight(layout, rank)
             kept_bytes += samples * inputs * self._split(layout, model.boundary_bytes, 1)
             loss_bytes += samples * model.logits_bytes * (rank.is_last and bool(layout.checkpointing))
         loss_bytes /= layout.tensor if model.splits_logits else 1
@@ -100,7 +104,7 @@ class Memory:
         replicated = min(whole_bytes, _REPLICATED * layers * self._model.boundary_bytes)
         return replicated + (whole_bytes - replicated) / layout.tensor
 
-    def _in_flight(self, layout: Layout, rank: Rank) -> float:
+    def _count_in_flight(self, layout: Layout, rank: Rank) -> float:
         """Return for how many micro-batches a rank keeps the activations of all its layers."""
         ahead = layout.pipeline - 1 - rank.number
         stages = layout.stages

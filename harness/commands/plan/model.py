@@ -111,13 +111,13 @@ class Model:
 
     def loss_bytes(self, samples: float) -> float:
         """Return the memory that the head and the loss need for this many samples."""
-        one_bytes, more_bytes = (_memory_of(probed).loss_bytes for probed in (self._first, self.larger))
+        one_bytes, more_bytes = (_get_pass_memory(probed).loss_bytes for probed in (self._first, self.larger))
         slope = min(max(more_bytes - one_bytes, 0.0) / (MORE_SAMPLES - 1), one_bytes)
         return one_bytes + slope * (samples - 1)
 
     def activations(self, rank: Rank, checkpointing: bool | str) -> tuple[float, float]:
         """Return the bytes that a rank's blocks keep for one sample, and those that a backward pass adds."""
-        memory = _memory_of(self.probes[checkpointing])
+        memory = _get_pass_memory(self.probes[checkpointing])
         if len(rank.layers) == len(self.layers):
             return memory.all_kept_bytes, max(memory.backward_bytes.values(), default=0.0)
         if (key := (rank.layers, checkpointing)) not in self._known:
@@ -183,8 +183,8 @@ class Model:
         problem = self.question.setup.problem
         algorithm = self.question.algorithm
         count = len(self.layers)
-        flops = self._costs("flops")
-        parts = partition_layers(self._costs(algorithm.balance), min(pipeline * stages, count))
+        flops = self._count_layer_costs("flops")
+        parts = partition_layers(self._count_layer_costs(algorithm.balance), min(pipeline * stages, count))
         schedule = algorithm.pipeline_schedule
         schedule = (
             schedule if schedule.stages_per_worker == stages else Interleaved(stages) if stages > 1 else OneFOneB()
@@ -197,7 +197,7 @@ class Model:
             weights = weights_of(problem, [self.layers[layer] for layer in layers])
             yield Rank(number, layers, count - 1 in layers, weights, largest, flops_frac)
 
-    def _costs(self, balance: str) -> list[float]:
+    def _count_layer_costs(self, balance: str) -> list[float]:
         if len(self.layers) == 1:
             return [1.0]
         problem = self.question.setup.problem
@@ -217,12 +217,12 @@ class Model:
         return self.probes[self.larger.layout.checkpointing]
 
 
-def _holds_as_much(one: Rank, other: Rank) -> bool:
-    counts = zip(sum(one.weights, ()), sum(other.weights, ()), strict=True)
-    return len(one.layers) >= len(other.layers) and all(count >= other_count for count, other_count in counts)
+def _holds_as_much(rank: Rank, other: Rank) -> bool:
+    counts = zip(sum(rank.weights, ()), sum(other.weights, ()), strict=True)
+    return len(rank.layers) >= len(other.layers) and all(count >= other_count for count, other_count in counts)
 
 
-def _memory_of(probed: Prediction) -> PassMemory:
+def _get_pass_memory(probed: Prediction) -> PassMemory:
     """Return the memory of a probe's pass. All that a model without blocks needs counts as kept."""
     return probed.pass_memory or PassMemory({}, {}, probed.memory_by_kind["activations"], 0.0)
 

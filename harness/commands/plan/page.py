@@ -21,7 +21,7 @@ def page(answer: Answer) -> str:
     """Return the page."""
     body = [f"<p>{escape(title(answer.question))}</p>", '<div id="figure0" style="height: 460px"></div>']
     body += [f"<p>{escape(line)}</p>" for line in answer.remarks()]
-    return report.page("Plan", [*body, *_table(answer)], [figure_of(answer).to_json()])
+    return report.page("Plan", [*body, *_render_table(answer)], [figure_of(answer).to_json()])
 
 
 def figure_of(answer: Answer) -> go.Figure:
@@ -58,7 +58,7 @@ def figure_of(answer: Answer) -> go.Figure:
     return figure.update_layout(template="simple_white", showlegend=True, legend=legend, margin={"t": 40})
 
 
-def _table(answer: Answer) -> Iterator[str]:
+def _render_table(answer: Answer) -> Iterator[str]:
     entries = answer.entries()
     if not entries:
         return

@@ -92,10 +92,10 @@ class Watcher:
         if output.requires_grad:
             output.register_hook(partial(self._before_backward, memory, len(self._marks)))
 
-    def _before_backward(self, memory: DeviceMemory, following: int, _: torch.Tensor) -> None:
+    def _before_backward(self, memory: DeviceMemory, next_block: int, _: torch.Tensor) -> None:
         if not self._goes_backward:
             self._loss_bytes = memory.peak_bytes - self._marks[-1].now_bytes
             self._goes_backward = True
-        elif following < len(self._marks):
-            self._marks[following].backward_bytes = max(0, memory.peak_bytes - self._marks[following].now_bytes)
+        elif next_block < len(self._marks):
+            self._marks[next_block].backward_bytes = max(0, memory.peak_bytes - self._marks[next_block].now_bytes)
         memory.peak_bytes = memory.now_bytes

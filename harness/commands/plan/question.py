@@ -122,16 +122,16 @@ def asked(settings: Sequence[str], global_batch: int, micro_batch: int | None, c
     overrides = [*(f"{key}={option}" for key, option in _DEFAULTS.items() if key not in keys), *settings]
     try:
         config = composed(overrides, config_dir, as_hydra=True)
-        if added := _for_problem(config, keys) + _for_device(config, keys):
+        if added := _choose_problem_settings(config, keys) + _choose_device_settings(config, keys):
             config = composed(overrides := [*overrides, *added], config_dir, as_hydra=True)
     except MISTAKES as error:
         raise UserError(sentence(error)) from error
     setup = build_setup(config)
-    _check(setup)
+    _check_plannable(setup)
     return Question(setup, overrides, keys, global_batch, micro_batch, config_dir)
 
 
-def _for_problem(config: Any, keys: frozenset[str]) -> list[str]:
+def _choose_problem_settings(config: Any, keys: frozenset[str]) -> list[str]:
     """Return the settings that give a problem fake tensors and bfloat16."""
     problem = config.problem
     added = []
@@ -143,7 +143,7 @@ def _for_problem(config: Any, keys: frozenset[str]) -> list[str]:
     return added if "autocast" in config.algorithm else []
 
 
-def _for_device(config: Any, keys: frozenset[str]) -> list[str]:
+def _choose_device_settings(config: Any, keys: frozenset[str]) -> list[str]:
     """Return the settings that price matmuls as float16 on GPUs whose tensor cores lack bfloat16."""
     others = config.hardware.get("compute_from_rank") or {}
     devices = {"compute": config.hardware.get("compute") or {}} | {f"compute_from_rank.{n}": others[n] for n in others}
@@ -157,7 +157,7 @@ def _for_device(config: Any, keys: frozenset[str]) -> list[str]:
     return added
 
 
-def _check(setup: Setup) -> None:
+def _check_plannable(setup: Setup) -> None:
     hardware = setup.hardware
     choices = setup.choices
     has_gpus = isinstance(hardware, Simulated) and hardware.memory is None and all(map(can_replay, hardware.devices))

@@ -72,7 +72,7 @@ def search(question: Question, top: int, everything: bool, progress: Progress) -
         progress.say(f"note: {notice}")
     allowed = _Allowed()
     if not (left := allowed.of(question, outcome := Found(0))):
-        raise _no_layout(question, outcome)
+        raise _explain_no_layout(question, outcome)
     kinds = list(dict.fromkeys(layout.checkpointing for layout in left))
     probes = [probe(MORE_SAMPLES, kinds[0]), *(probe(1, kind) for kind in kinds)]
     most = len(left) if everything else min(len(left), max(MOST_SIMULATED, 2 * top))
@@ -87,15 +87,15 @@ def search(question: Question, top: int, everything: bool, progress: Progress) -
             done = partial(_advance, update, len(probes), outcome, most)
             _Search(question, estimates, predict_all, outcome, left, done).fastest(top, most, everything)
             if not outcome.simulated:
-                raise _no_layout(question, outcome)
+                raise _explain_no_layout(question, outcome)
             if not outcome.fitting:
                 outcome.logits_bytes = estimates.peak(outcome.nearest.layout).logits_bytes
-                outcome.larger = _fewest_gpus(question, estimates, predict_all, allowed, done)
+                outcome.larger = _find_fewest_gpus(question, estimates, predict_all, allowed, done)
     return outcome
 
 
-def _advance(update: Callable[[int], None], probes: int, found: Found, most: int) -> None:
-    update(probes + min(len(found.simulated), most))
+def _advance(update: Callable[[int], None], probes: int, outcome: Found, most: int) -> None:
+    update(probes + min(len(outcome.simulated), most))
 
 
 class _Allowed:
@@ -108,13 +108,13 @@ class _Allowed:
         allowed = []
         for layout in layouts(question):
             found.total += 1
-            if reason := self._reason(question, layout.tensor, layout.context, layout.pipeline):
+            if reason := self._find_refusal(question, layout.tensor, layout.context, layout.pipeline):
                 found.refused[reason] += 1
             else:
                 allowed.append(layout)
         return allowed
 
-    def _reason(self, question: Question, tensor: int, context: int, pipeline: int) -> str:
+    def _find_refusal(self, question: Question, tensor: int, context: int, pipeline: int) -> str:
         if pipeline > 2 and question.searches("mesh.pipeline"):  # what refuses a pipeline refuses the shortest
             pipeline = 2
         for key in ((tensor, 1, 1), (1, 1, pipeline), (1, context, 1)):
@@ -144,7 +144,7 @@ class _Search:
         hopeful = [layout for layout in self.left if sum(self.estimates.peak(layout)[:2]) <= limit_bytes]
         while True:
             while len(self._running) < at_once:
-                next_layout = self._any(hopeful) if everything else self._next(hopeful, top, most)
+                next_layout = self._choose_any(hopeful) if everything else self._choose_next(hopeful, top, most)
                 if next_layout is None:
                     break
                 self._start(next_layout)
@@ -152,16 +152,16 @@ class _Search:
                 break
             self._finish()
         if self.found.fitting:
-            self.found.passed_over = self._passed_over(hopeful)
+            self.found.passed_over = self._find_passed_over(hopeful)
         else:
-            self.most_frugal(self.left)
+            self.simulate_most_frugal(self.left)
 
-    def most_frugal(self, among: Sequence[Layout]) -> None:
+    def simulate_most_frugal(self, among: Sequence[Layout]) -> None:
         """Simulate the layouts of the least memory, until one fits."""
         for _ in range(_FRUGAL // 2):
-            ranked = sorted(self._still_left(among), key=self.estimates.memory_bytes)
+            ranked = sorted(self._select_untried(among), key=self.estimates.memory_bytes)
             for _ in range(0 if self.found.fitting else min(2, len(ranked))):
-                ranked.remove(layout := self._unlike(ranked))
+                ranked.remove(layout := self._choose_new_family(ranked))
                 self._start(layout)
             while self._running:
                 self._finish()
@@ -175,21 +175,21 @@ class _Search:
         """Return the memory of a GPU. Only a pipeline gives different GPUs different loads."""
         return (max if is_pipeline else min)(device.memory_bytes for device in self.question.hardware.devices)
 
-    def _still_left(self, among: Sequence[Layout]) -> list[Layout]:
+    def _select_untried(self, among: Sequence[Layout]) -> list[Layout]:
         left = set(self.left)
         return [layout for layout in among if layout in left]
 
-    def _any(self, among: Sequence[Layout]) -> Layout | None:
-        return next(iter(self.may_fit(self._still_left(among))), None)
+    def _choose_any(self, among: Sequence[Layout]) -> Layout | None:
+        return next(iter(self.may_fit(self._select_untried(among))), None)
 
     def _begun(self) -> list[Layout]:
         return [*(prediction.layout for prediction in self.found.simulated), *(layout for layout, _ in self._running)]
 
-    def _next(self, among: Sequence[Layout], top: int, most: int) -> Layout | None:
+    def _choose_next(self, among: Sequence[Layout], top: int, most: int) -> Layout | None:
         """Return the most promising layout that the search can afford; None if it should not simulate another now."""
         begun = self._begun()
         lacking = top - len(self.found.fitting) - len(self._running)
-        if len(begun) >= (2 * most if lacking > 0 else most) or not (ranked := self._promising(among, top)):
+        if len(begun) >= (2 * most if lacking > 0 else most) or not (ranked := self._list_promising(among, top)):
             return None
         effort = self.estimates.effort
         effort_left = budget(self.question, top) - sum(map(effort, begun))
@@ -204,11 +204,11 @@ class _Search:
             if effort(layout) <= _LARGEST * effort_left and self._estimate_s(layout) < beaten_s
         ]:
             return better[0]
-        return self._unlike(affordable[:_UNLIKE]) if affordable else cheapest if lacking > 0 else None
+        return self._choose_new_family(affordable[:_UNLIKE]) if affordable else cheapest if lacking > 0 else None
 
-    def _passed_over(self, among: Sequence[Layout]) -> Layout | None:
+    def _find_passed_over(self, among: Sequence[Layout]) -> Layout | None:
         """Return the layout that promises the most, if it may be clearly faster than all that were simulated."""
-        best = min(self.may_fit(self._still_left(among)), key=self._estimate_s, default=None)
+        best = min(self.may_fit(self._select_untried(among)), key=self._estimate_s, default=None)
         return best if best and self._estimate_s(best) * (1 + 2 * _CLEARLY) < self._times_s()[0] else None
 
     def _times_s(self) -> list[float]:
@@ -216,7 +216,7 @@ class _Search:
         running_s = (self._estimate_s(layout) for layout, _ in self._running)
         return sorted([*(prediction.step_s for prediction in self.found.fitting), *running_s])
 
-    def _promising(self, among: Sequence[Layout], top: int) -> list[Layout]:
+    def _list_promising(self, among: Sequence[Layout], top: int) -> list[Layout]:
         """Return the best layouts whose estimates beat one of the `top` fastest, or may make them the first choice."""
         fitting = self.found.fitting
         times_s = self._times_s()
@@ -226,15 +226,15 @@ class _Search:
         tie_s = min((prediction.standing for prediction in fitting), default=first).rivals_s(error_frac)
         standings = {
             layout: standing
-            for layout in self.may_fit(self._still_left(among))
-            if (standing := self._standing(layout)).step_s < bound_s
+            for layout in self.may_fit(self._select_untried(among))
+            if (standing := self._estimate_standing(layout)).step_s < bound_s
             or (standing.step_s <= tie_s and standing.among_ties < first.among_ties)
         }
         candidates = list(standings)
         order = preferred(list(standings.values()), error_frac)
         return [candidates[index] for index in islice(order, _CHOICES)]
 
-    def _standing(self, layout: Layout) -> Standing:
+    def _estimate_standing(self, layout: Layout) -> Standing:
         used_frac = self.estimates.memory_bytes(layout) / self._limit_bytes(layout.pipeline > 1)
         return Standing(self._estimate_s(layout), 1 - used_frac, **self._find_risks(layout))
 
@@ -247,10 +247,10 @@ class _Search:
     def _estimate_s(self, layout: Layout) -> float:
         return self.estimates.step_s(self.question, layout)
 
-    def _unlike(self, ranked: Sequence[Layout]) -> Layout:
+    def _choose_new_family(self, ranked: Sequence[Layout]) -> Layout:
         """Return the first layout whose family is not being simulated, since that corrects the family's estimates."""
-        running = {_family(layout) for layout, _ in self._running}
-        return next((layout for layout in ranked if _family(layout) not in running), ranked[0])
+        running = {_get_family(layout) for layout, _ in self._running}
+        return next((layout for layout in ranked if _get_family(layout) not in running), ranked[0])
 
     def _start(self, layout: Layout) -> None:
         self.left.remove(layout)
@@ -260,7 +260,7 @@ class _Search:
     def _finish(self) -> None:
         layout, results = self._running.popleft()
         if isinstance(result := next(results), str):  # it holds for every micro-batch and kind of checkpointing
-            others = [other for other in self.left if _family(other) != _family(layout)]
+            others = [other for other in self.left if _get_family(other) != _get_family(layout)]
             self.found.refused[result] += 1 + len(self.left) - len(others)
             self.left[:] = others
         else:
@@ -269,33 +269,33 @@ class _Search:
         self.done()
 
 
-def _family(layout: Layout) -> tuple:
+def _get_family(layout: Layout) -> tuple:
     return layout.tensor, layout.pipeline, layout.sharding == "full", layout.stages, layout.context, layout.expert
 
 
-def _fewest_gpus(
+def _find_fewest_gpus(
     question: Question, estimates: Estimates, predict_all: Predict, allowed: _Allowed, done: Callable[[], None]
 ) -> tuple[Question, Prediction] | None:
     """Return the smallest larger cluster on which a layout is found to fit, with that layout."""
-    for gpus in _larger_clusters(question):
+    for gpus in _list_larger_clusters(question):
         larger = question.with_gpus(gpus)
         left = allowed.of(larger, outcome := Found(0))
         search = _Search(larger, estimates, predict_all, outcome, left, done)
-        search.most_frugal(search.may_fit(left))
+        search.simulate_most_frugal(search.may_fit(left))
         if outcome.fitting:
             return larger, outcome.fitting[0]
     return None
 
 
-def _larger_clusters(question: Question) -> Iterator[int]:
+def _list_larger_clusters(question: Question) -> Iterator[int]:
     """Yield numbers of GPUs: any within the first host, and then whole hosts."""
     per_host = getattr(question.hardware.network, "devices_per_host", 1)
     return (gpus for gpus in range(question.gpus + 1, MOST_GPUS + 1) if gpus < per_host or gpus % per_host == 0)
 
 
-def _no_layout(question: Question, found: Found) -> UserError:
-    if found.refused:
-        return UserError(f"no layout on {question.gpus} GPUs can be predicted: {found.refused.most_common(1)[0][0]}")
+def _explain_no_layout(question: Question, outcome: Found) -> UserError:
+    if outcome.refused:
+        return UserError(f"no layout on {question.gpus} GPUs can be predicted: {outcome.refused.most_common(1)[0][0]}")
     size = f" in micro-batches of {question.micro_batch}" if question.micro_batch else ""
     pins = "".join(f", with {setting}" for setting in question.settings if setting.startswith("algorithm.mesh"))
     return UserError(

@@ -98,7 +98,7 @@ class Prediction:
 def refusal(question: Question, layout: Layout) -> str:
     """Return why `twinclock run` refuses a layout; "" if it does not."""
     try:
-        _ = _setup(question, layout).preflight
+        _ = _build_setup(question, layout).preflight
     except UserError as error:
         return str(error)
     return ""
@@ -107,7 +107,7 @@ def refusal(question: Question, layout: Layout) -> str:
 def predict(question: Question, layout: Layout) -> Prediction | str:
     """Return the prediction of a layout, also if it does not fit, or why there is none."""
     try:
-        return (_probed if question.is_probe else _predicted)(_setup(question, layout), layout)
+        return (_simulate_probe if question.is_probe else _simulate_step)(_build_setup(question, layout), layout)
     except TwinclockError as error:
         if not isinstance(error, CannotCollapse) or question.gpus > _MOST_UNCOLLAPSED:
             return str(error)
@@ -116,25 +116,25 @@ def predict(question: Question, layout: Layout) -> Prediction | str:
     return prediction if isinstance(prediction, str) else replace(prediction, settings=("hardware.collapse=none",))
 
 
-def describe_eager_step(question: Question, found: Prediction) -> str:
+def describe_eager_step(question: Question, prediction: Prediction) -> str:
     """Return which fused kernels a real run of a layout lacks, with its eager figures; "" if none was priced."""
-    setup = _setup(question, found.layout)
-    if "hardware.collapse=none" in found.settings:
+    setup = _build_setup(question, prediction.layout)
+    if "hardware.collapse=none" in prediction.settings:
         setup = replace(setup, hardware=replace(question.hardware, collapse="none"))
     return predict_eagerly(setup).get("predicted/eager_note", "")
 
 
-def _setup(question: Question, layout: Layout) -> Setup:
+def _build_setup(question: Question, layout: Layout) -> Setup:
     setup = layout.setup(question)
     return replace(setup, algorithm=name_embeddings(setup.algorithm, setup.problem))
 
 
-def _probed(setup: Setup, layout: Layout) -> Prediction:
+def _simulate_probe(setup: Setup, layout: Layout) -> Prediction:
     with (watcher := Watcher()).watching():
-        return replace(_predicted(setup, layout), pass_memory=watcher.found())
+        return replace(_simulate_step(setup, layout), pass_memory=watcher.found())
 
 
-def _predicted(setup: Setup, layout: Layout) -> Prediction:
+def _simulate_step(setup: Setup, layout: Layout) -> Prediction:
     machine = setup.machine
     machine.check_alike(setup.preflight.axes)
     execution = machine.execute(make_program(setup), lambda samples: None)

@@ -66,7 +66,7 @@ def experts_of(problem: Problem) -> Experts:
 
 def weights_of(problem: Problem, modules: Iterable[nn.Module]) -> Weights:
     """Count the parameters of modules of `shapes_of(problem)`. A tied one counts once."""
-    kinds = _positions_in_count(problem)
+    kinds = _classify_parameters(problem)
     counts = {True: [0, 0, 0], False: [0, 0, 0]}
     for parameter in nn.ModuleList(modules).parameters():
         counts[parameter.requires_grad][kinds.get(parameter, 0)] += parameter.numel()
@@ -74,7 +74,7 @@ def weights_of(problem: Problem, modules: Iterable[nn.Module]) -> Weights:
 
 
 @cached_on_problem
-def _positions_in_count(problem: Problem) -> dict[nn.Parameter, int]:
+def _classify_parameters(problem: Problem) -> dict[nn.Parameter, int]:
     """Return for each parameter the position of its field in `Count`."""
     model = shapes_of(problem)
     expert_names = experts_of(problem).names

@@ -24,16 +24,16 @@ def from_agent(arguments: Sequence[str]) -> list[str]:
     return [
         new
         for argument in arguments
-        for new in ([argument] if argument.partition("=")[0] in flags else _overrides(argument))
+        for new in ([argument] if argument.partition("=")[0] in flags else _convert_parameter(argument))
     ]
 
 
-def _overrides(argument: str) -> list[str]:
+def _convert_parameter(argument: str) -> list[str]:
     """Convert a parameter whose value is a Python literal to Hydra's syntax. A nested one gives several settings.
 
-    >>> _overrides("--algorithm.max_grad_norm=None"), _overrides("algorithm=ddp")
+    >>> _convert_parameter("--algorithm.max_grad_norm=None"), _overrides("algorithm=ddp")
     (['algorithm.max_grad_norm=null'], ['algorithm=ddp'])
-    >>> _overrides("--algorithm={'optimizer': 'adam', 'inner': {'max_grad_norm': None}}")
+    >>> _convert_parameter("--algorithm={'optimizer': 'adam', 'inner': {'max_grad_norm': None}}")
     ['algorithm/optimizer=adam', 'algorithm.inner.max_grad_norm=null']
     """
     key, equals, text = argument.removeprefix("--").partition("=")

@@ -72,16 +72,20 @@ def help_page(arguments: Sequence[str]) -> str:
     """
     words = [word for before, word in pairwise(["", *arguments]) if before not in CONFIG_DIR]
     groups = GROUPS if "all" in words else [word for word in words if word in GROUPS]
-    sections = [_group(group) for group in groups]
-    sections += [_table(_own(page)) for page in (LIMITS, LASTING, LOADING, MEASURED) if not set(page).isdisjoint(words)]
+    sections = [_format_group(group) for group in groups]
+    sections += [
+        _format_table(_read_sections(page))
+        for page in (LIMITS, LASTING, LOADING, MEASURED)
+        if not set(page).isdisjoint(words)
+    ]
     for word in words:
         group, _, names = word.lstrip("+").partition("=")
         if names and group.partition("@")[0] in GROUPS:
-            sections += [_option(group, name) for name in names.split(",") if name != "null"]
-    return "\n\n".join(sections) or _first_screen()
+            sections += [_format_option(group, name) for name in names.split(",") if name != "null"]
+    return "\n\n".join(sections) or _format_first_screen()
 
 
-def _first_screen() -> str:
+def _format_first_screen() -> str:
     text = (CONF / "config.yaml").read_text("utf-8")
     defaults = {group: name or "null" for group, name in read_defaults(text) if group in GROUPS and "/" not in group}
     defaults["problem"] = problem_for(defaults["algorithm"])
@@ -91,12 +95,14 @@ def _first_screen() -> str:
     commands = {"run": typed("run"), "compare": f"{typed('compare')} runs"}
     commands["tune"] = f"{typed('tune')} algorithm=ddp,gossip"
     on_other_pages = LIMITS + LASTING + LOADING + MEASURED
-    common = {name: row for name, row in _own(("",)).items() if name in USUAL or not name.startswith(on_other_pages)}
+    common = {
+        name: row for name, row in _read_sections(("",)).items() if name in USUAL or not name.startswith(on_other_pages)
+    }
     column = len(commands["run"]) + 49  # where the descriptions of the first commands begin
-    return FIRST.format(groups=_table(groups), settings=_table(common), column=column, **commands)
+    return FIRST.format(groups=_format_table(groups), settings=_format_table(common), column=column, **commands)
 
 
-def _own(sections: tuple[str, ...]) -> Rows:
+def _read_sections(sections: tuple[str, ...]) -> Rows:
     """Return the settings of some sections of config.yaml."""
     listed = [
         setting
@@ -106,29 +112,29 @@ def _own(sections: tuple[str, ...]) -> Rows:
     return {setting.name: (setting.value, setting.comment) for setting in listed if setting.name.startswith(sections)}
 
 
-def _group(group: str) -> str:
-    return _table({f"{group}={name}": (None, description(path)) for name, path in list_files(group).items()})
+def _format_group(group: str) -> str:
+    return _format_table({f"{group}={name}": (None, description(path)) for name, path in list_files(group).items()})
 
 
-def _option(group: str, name: str) -> str:
+def _format_option(group: str, name: str) -> str:
     """Return the description of an option, the docstrings of its code, its settings and those of its parts."""
     kind, _, place = group.partition("@")
-    title = _filled(f"{group}={name}: {description(find_file(kind, name))}")
+    title = _wrap_text(f"{group}={name}: {description(find_file(kind, name))}")
     try:
         rows = list_settings(kind, name, place or kind.replace("/", "."))
         target = find_target(kind, name)
     except RecursionError as error:
         raise UserError(ENDLESS_DEFAULTS) from error
-    table = _table(rows) or "  It has no settings."
+    table = _format_table(rows) or "  It has no settings."
     paragraphs = []
     for paragraph in read_paragraphs(target):
-        paragraphs.append(paragraph.text if paragraph.is_preformatted else _filled(paragraph.text))
+        paragraphs.append(paragraph.text if paragraph.is_preformatted else _wrap_text(paragraph.text))
     if not paragraphs:
         return f"{title}\n{table}"
     return "\n\n".join([title, *paragraphs, f"Settings, with their defaults:\n{table}"])
 
 
-def _table(rows: Rows) -> str:
+def _format_table(rows: Rows) -> str:
     """Format rows as two columns, and wrap the second column."""
     typed = {name if value is None else f"{name}={value}": comment for name, (value, comment) in rows.items()}
     column = max((len(left) for left in typed if len(left) <= WIDEST), default=0) + 4
@@ -138,9 +144,9 @@ def _table(rows: Rows) -> str:
         if len(start) > column and comment:
             lines.append(start.rstrip())
             start = " " * column
-        lines.append(_filled(comment, start, " " * column) or start)
+        lines.append(_wrap_text(comment, start, " " * column) or start)
     return "\n".join(line.rstrip() for line in lines)
 
 
-def _filled(text: str, start: str = "", indent: str = "") -> str:
+def _wrap_text(text: str, start: str = "", indent: str = "") -> str:
     return textwrap.fill(text, WIDTH, initial_indent=start, subsequent_indent=indent, break_on_hyphens=False)

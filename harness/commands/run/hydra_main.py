@@ -47,7 +47,7 @@ def command_line(main: Callable[[], None]) -> None:
             status = _status(main)
         else:
             os.environ.setdefault("TORCH_CPP_LOG_LEVEL", "ERROR")  # our own message says which connection was lost
-            status = _leading(world, main) if world.rank == 0 else _following(world)
+            status = _run_leader(world, main) if world.rank == 0 else _run_follower(world)
     if status == 130 or world is not None:
         leave(status, at_once=world is not None)
     sys.exit(status)
@@ -70,7 +70,7 @@ def _joined(arguments: Sequence[str]) -> World | None:
     return joined_world(os.environ, arguments)
 
 
-def _leading(world: World, main: Callable[[], None]) -> int:
+def _run_leader(world: World, main: Callable[[], None]) -> int:
     """Run `main` on rank 0, and send its exit status to the other ranks."""
     status = 1
     sweep_flags = {"-m", "--multirun"}.intersection(sys.argv)
@@ -79,7 +79,7 @@ def _leading(world: World, main: Callable[[], None]) -> int:
             starts = f"{world.launcher} starts the ranks of a single one: start it once for each job"
             say(f"{sweep_flags.pop()} runs several jobs, and {starts}")
         else:
-            status = _status(partial(_after_opening_store, world, main))
+            status = _status(partial(_open_store_and_run, world, main))
     finally:
         from hardware.real.world.leader import dismiss  # noqa: PLC0415 - imports torch, which --help must not wait for
 
@@ -87,7 +87,7 @@ def _leading(world: World, main: Callable[[], None]) -> int:
     return status
 
 
-def _after_opening_store(world: World, main: Callable[[], None]) -> None:
+def _open_store_and_run(world: World, main: Callable[[], None]) -> None:
     """Open the store, then run `main`, so that the other ranks keep waiting however long rank 0 prepares."""
     if world.hosts_store and world.size > 1:
         import_without_collecting("hardware.real.world.world_store")
@@ -97,7 +97,7 @@ def _after_opening_store(world: World, main: Callable[[], None]) -> None:
     main()
 
 
-def _following(world: World) -> int:
+def _run_follower(world: World) -> int:
     try:
         with suppress(*MISTAKES):  # rank 0 reports these mistakes
             # this may change the directory
@@ -133,7 +133,7 @@ def _status(main: Callable[[], None]) -> int:
             raise
         message = sentence(error)
     except BrokenPipeError:
-        if wants_traceback or not _unread(sys.stdout.fileno()):
+        if wants_traceback or not _has_no_reader(sys.stdout.fileno()):
             raise
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes stdout once more at exit
         return 141  # the shell's status for SIGPIPE, as after `| head`
@@ -172,7 +172,7 @@ def for_hydra(arguments: Sequence[str]) -> list[str]:
     return sorted(arguments, key=is_override)
 
 
-def _unread(pipe: int) -> bool:
+def _has_no_reader(pipe: int) -> bool:
     """Return whether nothing reads this pipe any more. Linux reports that as an error, and macOS as a hang-up."""
     poller = select.poll()
     poller.register(pipe, select.POLLOUT)

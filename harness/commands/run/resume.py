@@ -31,10 +31,10 @@ def continued(arguments: Sequence[str], says: bool = True) -> list[str]:
         return sweep_restarted(others, name == AUTO) if name in (None, AUTO) else sweep_continued(str(name), others)
     if name is None:
         return others
-    return [*others, f"++{KEY}{AUTO}"] if name == AUTO else _of_run(name, others, says)
+    return [*others, f"++{KEY}{AUTO}"] if name == AUTO else _continue_run(name, others, says)
 
 
-def _of_run(name: str, given: Sequence[str], says: bool) -> list[str]:
+def _continue_run(name: str, typed: Sequence[str], says: bool) -> list[str]:
     """Return the arguments that continue the run in a folder: the run's saved overrides, then the given ones."""
     directory = Path(name)
     setting = f"{KEY}{name}"
@@ -46,31 +46,33 @@ def _of_run(name: str, given: Sequence[str], says: bool) -> list[str]:
     command = SavedCommand.read(directory, "manifest.json")
     if command is None:
         raise UserError(f"{setting} names a run without checkpoints: start a new one with checkpoint.every_s=600")
-    saved, given = command.entered(given, says)
-    changed_keys = {_key(word) for word in given if is_override(word) and word not in saved}
-    still_valid = [word for word in saved if not (is_override(word) and (_key(word) in changed_keys or word in given))]
+    saved, typed = command.entered(typed, says)
+    changed_keys = {_get_key(word) for word in typed if is_override(word) and word not in saved}
+    still_valid = [
+        word for word in saved if not (is_override(word) and (_get_key(word) in changed_keys or word in typed))
+    ]
     place = QuotedString(str(command.places.now), Quote.single).with_quotes()
     resuming = [f"hydra.run.dir={place}", "hydra.output_subdir=null", "++resume=true"]
-    return [*_fitting(still_valid, given, changed_keys), *given, *resuming]
+    return [*_drop_obsolete(still_valid, typed, changed_keys), *typed, *resuming]
 
 
-def _fitting(saved: Sequence[str], given: Sequence[str], again: set[str]) -> list[str]:
+def _drop_obsolete(saved: Sequence[str], typed: Sequence[str], changed_keys: set[str]) -> list[str]:
     """Return the saved arguments without the settings that a newly chosen option, such as an algorithm, lacks."""
-    groups = tuple(f"{key.replace('/', '.')}." for key in again if "." not in key)
-    doubtful = [word for word in saved if is_override(word) and _key(word).replace("/", ".").startswith(groups)]
+    groups = tuple(f"{key.replace('/', '.')}." for key in changed_keys if "." not in key)
+    doubtful = [word for word in saved if is_override(word) and _get_key(word).replace("/", ".").startswith(groups)]
     dropped = list(doubtful)
 
     def composes() -> bool:
-        return composed_as_typed([*(word for word in saved if word not in dropped), *given]) is not None
+        return composed_as_typed([*(word for word in saved if word not in dropped), *typed]) is not None
 
     if not doubtful or not composes():  # Hydra will say what is wrong
         return list(saved)
     # options come first, since they bring their own settings
-    for override in sorted(doubtful, key=lambda override: "/" not in _key(override)):
+    for override in sorted(doubtful, key=lambda override: "/" not in _get_key(override)):
         dropped.remove(override)
         dropped += [] if composes() else [override]
     return [word for word in saved if word not in dropped]
 
 
-def _key(override: str) -> str:
+def _get_key(override: str) -> str:
     return override.partition("=")[0]
