@@ -44,8 +44,8 @@ def submit(settings: Mapping[str, Any], tasks: Sequence[Callable[[], Any]], afte
     """
     check_cluster(settings)
     flags = dict(settings["additional_parameters"])
-    wishes = [flags.pop("requeue", True), not flags.pop("no_requeue", False)]
-    flags["requeue" if all(wishes) else "no_requeue"] = True  # with JobRequeue=0, a job must ask to be requeued
+    allows_requeue = [flags.pop("requeue", True), not flags.pop("no_requeue", False)]
+    flags["requeue" if all(allows_requeue) else "no_requeue"] = True  # with JobRequeue=0, a job must ask to be requeued
     dependencies = list(filter(None, [flags.get("dependency"), *after]))
     is_limited = settings["array_parallelism"] < len(tasks)  # Slurm applies this limit to each array
     earlier: list[str] = []
@@ -78,28 +78,28 @@ def _submit_array(settings: dict[str, Any], tasks: Sequence[Callable[[], Any]]) 
     import submitit  # noqa: PLC0415 - an optional package
 
     del settings[HAS_LOST_GPUS]
-    of_gpus = find_gpu_variables()  # only sbatch must not see them, since a baseline counts its run's GPUs
-    exports = [f"export {name}={shlex.quote(value)}" for name, value in of_gpus.items()]
+    gpu_variables = find_gpu_variables()  # only sbatch must not see them, since a baseline counts its run's GPUs
+    exports = [f"export {name}={shlex.quote(value)}" for name, value in gpu_variables.items()]
     settings["setup"] = [*exports, *(settings["setup"] or ())]
     folder = settings.pop("submitit_folder")
     executor = submitit.AutoExecutor(folder, "slurm", slurm_max_num_timeout=settings.pop("max_num_timeout"))
     executor.update_parameters(**{key if key in _COMMON else f"slurm_{key}": settings[key] for key in settings})
-    kept = {name: value for name, value in os.environ.items() if name.startswith(_OF_SITE)}
+    site_variables = {name: value for name, value in os.environ.items() if name.startswith(_OF_SITE)}
     # A job would inherit the CPU binding and the memory of the job in which it is submitted.
     with submitit.helpers.clean_env() if "SLURM_JOB_ID" in os.environ else nullcontext():
-        os.environ.update(kept)
+        os.environ.update(site_variables)
         # submitit prints the text of the error that it raises.
-        with redirect_stderr(StringIO()), set_variables(dict.fromkeys(of_gpus, "")):
+        with redirect_stderr(StringIO()), set_variables(dict.fromkeys(gpu_variables, "")):
             return executor.submit_array(tasks)
 
 
 def check_cluster(launcher: Mapping[str, Any]) -> None:
     """Refuse a cluster that only sbatch would know of, since squeue and scancel would not find its jobs."""
-    chosen = os.environ.get("SLURM_CLUSTERS")
+    exported = os.environ.get("SLURM_CLUSTERS")
     flags = launcher["additional_parameters"]
     key = next((key for key in ("clusters", "cluster") if flags.get(key)), "")
-    cluster = flags.get(key) or chosen or os.environ.get("SBATCH_CLUSTERS")
-    if cluster and str(cluster) != chosen:
+    cluster = flags.get(key) or exported or os.environ.get("SBATCH_CLUSTERS")
+    if cluster and str(cluster) != exported:
         field = f"hydra.launcher.additional_parameters.{key}" if key else "SBATCH_CLUSTERS"
         raise UserError(f"{field}={cluster} hides the jobs from squeue: first type `export SLURM_CLUSTERS={cluster}`")
 

@@ -36,8 +36,8 @@ def choose_cores(config: DictConfig, num_jobs: int) -> list[int]:
     if num_jobs < 2:
         return []
     cores = sorted(allowed_cpus())
-    if wanted := config.hydra.sweeper.get("n_jobs"):
-        return [cores[number % len(cores)] for number in range(min(wanted, num_jobs))]
+    if n_jobs := config.hydra.sweeper.get("n_jobs"):
+        return [cores[number % len(cores)] for number in range(min(n_jobs, num_jobs))]
     free = sorted(set(cores) - find_busy_cpus())
     return free[: min(num_jobs, count_usable_cores())]
 

@@ -51,7 +51,7 @@ def fit_settings(
         may_omit: False to refuse a combination that lacks a setting.
     """
     attempts: dict[tuple[str, ...], tuple[Fitted[Built], str]] = {}
-    found: dict[tuple[tuple[str, ...], int], Fitted[Built]] = {}
+    distinct: dict[tuple[tuple[str, ...], int], Fitted[Built]] = {}
     counts = Counter[tuple[str, ...]]()
     for typed in map(tuple, combinations):
         counts[typed] += 1
@@ -59,15 +59,15 @@ def fit_settings(
         lacking: dict[str, str] = {}
         while True:
             if overrides not in attempts:
-                attempts[overrides] = _try_overrides(overrides, len(found), attempt)
+                attempts[overrides] = _try_overrides(overrides, len(distinct), attempt)
             fitted, unknown = attempts[overrides]
             keys = [key for key in map(_read_key, overrides) if f"{key}.".startswith(f"{unknown}.")]
             if not (may_omit and keys):
                 break
             lacking |= dict.fromkeys(keys, fitted.refusal)
-            overrides = tuple(each for each in overrides if _read_key(each) not in keys)
-        found.setdefault((overrides, counts[typed]), replace(fitted, lacking=lacking))
-    return _refuse_unused_setting(list(found.values()))
+            overrides = tuple(word for word in overrides if _read_key(word) not in keys)
+        distinct.setdefault((overrides, counts[typed]), replace(fitted, lacking=lacking))
+    return _refuse_unused_setting(list(distinct.values()))
 
 
 def explain_omissions(combinations: Sequence[Fitted]) -> Iterator[str]:
@@ -77,11 +77,11 @@ def explain_omissions(combinations: Sequence[Fitted]) -> Iterator[str]:
     >>> [*explain_omissions([ddp, Fitted(("algorithm=local_sgd", "seed=0", "algorithm.period=2"))])]
     ['algorithm.period applies only to algorithm=local_sgd, since the other choices have no such setting']
     """
-    runnable = [each for each in combinations if not each.refusal]
+    runnable = [fitted for fitted in combinations if not fitted.refusal]
     keys_by_owners: dict[str, list[str]] = {}
-    for key in dict.fromkeys(key for each in runnable for key in each.lacking):
-        having = [_read_values(each) for each in runnable if key not in each.lacking]
-        others = [_read_values(each) for each in runnable if key in each.lacking]
+    for key in dict.fromkeys(key for fitted in runnable for key in fitted.lacking):
+        having = [_read_values(fitted) for fitted in runnable if key not in fitted.lacking]
+        others = [_read_values(fitted) for fitted in runnable if key in fitted.lacking]
         keys_by_owners.setdefault(_name_owners(having, others), []).append(key)
     for owners, keys in keys_by_owners.items():
         verb = "applies" if len(keys) == 1 else "apply"
@@ -102,30 +102,30 @@ def _find_unknown_key(error: BaseException | None) -> str:
         return ""
     if isinstance(error, UnknownSetting):
         return error.field
-    named = re.match(r"Could not override '([^']+)'", str(error))
-    return named[1] if named and isinstance(error, ConfigCompositionException) else _find_unknown_key(error.__cause__)
+    match = re.match(r"Could not override '([^']+)'", str(error))
+    return match[1] if match and isinstance(error, ConfigCompositionException) else _find_unknown_key(error.__cause__)
 
 
 def _refuse_unused_setting(combinations: list[Fitted[Built]]) -> list[Fitted[Built]]:
     """Return the combinations, or only refusals if all that can run lack the same setting."""
-    runnable = [each for each in combinations if not each.refusal] or combinations
+    runnable = [fitted for fitted in combinations if not fitted.refusal] or combinations
     for key in runnable[0].lacking if runnable else ():
-        if all(key in each.lacking for each in runnable):
+        if all(key in fitted.lacking for fitted in runnable):
             # If a combination has the setting, its refusal is the mistake, such as a wrong value.
-            having = [each for each in combinations if key not in each.lacking]
-            return having or [replace(each, built=None, refusal=each.lacking[key]) for each in combinations]
+            having = [fitted for fitted in combinations if key not in fitted.lacking]
+            return having or [replace(fitted, built=None, refusal=fitted.lacking[key]) for fitted in combinations]
     return combinations
 
 
 def _name_owners(having: Sequence[Mapping[str, str]], others: Sequence[Mapping[str, str]]) -> str:
     """Return the values that tell the combinations with a setting from the others, such as "algorithm=ddp,fsdp"."""
-    values = {key: list(dict.fromkeys(each[key] for each in having if key in each)) for key in having[0]}
-    telling = [key for key in values if any(each[key] not in values[key] for each in others if key in each)]
-    return " ".join(f"{key}={','.join(values[key])}" for key in telling) or "some of the combinations"
+    values = {key: list(dict.fromkeys(job[key] for job in having if key in job)) for key in having[0]}
+    distinctive = [key for key in values if any(job[key] not in values[key] for job in others if key in job)]
+    return " ".join(f"{key}={','.join(values[key])}" for key in distinctive) or "some of the combinations"
 
 
 def _read_values(combination: Fitted) -> dict[str, str]:
-    return {_read_key(each): each.partition("=")[2] for each in combination.overrides}
+    return {_read_key(override): override.partition("=")[2] for override in combination.overrides}
 
 
 def _read_key(override: str) -> str:

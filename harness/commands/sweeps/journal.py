@@ -89,15 +89,15 @@ def followed(directory: Path, tell: Callable[[Ended], None]) -> Iterator[None]:
     """Call `tell` for each job that ends while the block runs, in any process on any host."""
     path = directory / FILE
     over = threading.Event()
-    seen = path.stat().st_size if path.exists() else 0
+    read_bytes = path.stat().st_size if path.exists() else 0
 
     def follow() -> None:
-        nonlocal seen
+        nonlocal read_bytes
         is_last = False
         while not is_last:
             is_last = over.wait(EVERY_S)  # at the end the file is read once more
-            lines = read_lines(path, _parse_entry, start_bytes=seen)
-            seen += lines.length_bytes
+            lines = read_lines(path, _parse_entry, start_bytes=read_bytes)
+            read_bytes += lines.length_bytes
             for ended in lines.entries:
                 tell(ended)
 

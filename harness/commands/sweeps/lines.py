@@ -66,7 +66,7 @@ def name_jobs(some: Sequence[Ended], finished: Sequence[Ended]) -> str:
     if len(some) == len(finished) > 1:
         return "all finished jobs"
     values = [re.split(r" (?=[\w./@]+=)", job.label) for job in some]
-    shared = " ".join(value for value in values[0] if all(value in each for each in values))
+    shared = " ".join(value for value in values[0] if all(value in other for other in values))
     spans = []
     for _, pairs in groupby(enumerate(some), key=lambda pair: pair[1].number - pair[0]):
         numbers = [str(job.number) for _, job in pairs]

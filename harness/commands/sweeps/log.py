@@ -50,13 +50,13 @@ def _descriptors(to: int) -> Iterator[None]:
     """Redirect standard output and error of native code and of child processes."""
     sys.stdout.flush()
     sys.stderr.flush()
-    kept = {number: os.dup(number) for number in (1, 2)}
+    originals = {number: os.dup(number) for number in (1, 2)}
     try:
-        for number in kept:
+        for number in originals:
             os.dup2(to, number)
         yield
     finally:
-        for number, copy in kept.items():
+        for number, copy in originals.items():
             os.dup2(copy, number)
             os.close(copy)
 

@@ -59,10 +59,12 @@ def discard_empty_search(sweep: DictConfig, has_finished_jobs: bool) -> str:
     file.unlink()  # it names the first trial
     if not has_finished_jobs or sweep.get("objective", DEFAULT) not in NEEDS_TARGET:
         return "every trial has failed or blown up, so Optuna has no best settings: see the lines of the jobs"
-    chosen = settings_of(parsed([*list_params(sweep.hydra.sweeper.get("params")), *Invocation(sweep).overrides]))
+    typed_settings = settings_of(
+        parsed([*list_params(sweep.hydra.sweeper.get("params")), *Invocation(sweep).overrides])
+    )
     larger = []
     for key in ("budget.epochs", "budget.steps", "budget.tokens", "budget.rounds", "budget.seconds"):
-        limit = chosen.get(key, OmegaConf.select(sweep, key))
+        limit = typed_settings.get(key, OmegaConf.select(sweep, key))
         if isinstance(limit, int | float):
             larger.append(f"{key}={4 * limit}")
     fix = f"use a larger budget, such as {' '.join(larger) or 'budget.epochs=4000'}, or objective=train/loss"
@@ -86,10 +88,10 @@ def read_objective(summary: Summary, key: str) -> float:
             return get_worst_objective()
         needs = "a baseline that reaches the target" if "target/reached" in summary else "a target.loss"
         raise UserError(f"objective={key} needs {needs}, and this run has none: set one, or use objective=train/loss")
-    numbers = [name for name, each in summary.items() if isinstance(each, Real)]
+    numbers = [name for name, metric in summary.items() if isinstance(metric, Real)]
     near = difflib.get_close_matches(key, numbers, n=3, cutoff=0.5) or sorted(numbers)
-    what = "is not in the summary of this run" if value is None else "is no number"
-    raise UserError(f"objective={key} {what}: use {', '.join(near)}")
+    fault = "is not in the summary of this run" if value is None else "is no number"
+    raise UserError(f"objective={key} {fault}: use {', '.join(near)}")
 
 
 def get_worst_objective() -> float:

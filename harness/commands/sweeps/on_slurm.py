@@ -216,8 +216,8 @@ class SlurmSweep:
         queued = {}
         with suppress(states.NoAnswer):  # Slurm's words may show that a job can never start
             answer = ask_about_sweep(self._directory)
-            known = [*read_jobs(self._directory, answer).values(), *read_jobs(self._support, answer).values()]
-            queued = {job.job_id: job for job in known if job.status == "queued"}
+            entries = [*read_jobs(self._directory, answer).values(), *read_jobs(self._support, answer).values()]
+            queued = {job.job_id: job for job in entries if job.status == "queued"}
         for job in waiting:
             print_job(self._directory, queued.get(job.job_id, job), width)
         if not self._is_search:

@@ -232,9 +232,9 @@ def _continue_jobs(
         jobs.append(replace(_make_job(checks, number, combination, job.folder if has_begun else ""), is_new=False))
     taken = {job.folder: job.number for job in jobs}
     first_folders = {tuple(job.overrides): job.folder for job in reversed(jobs)}
-    wanted = _list_wanted_settings(checks.sweep, jobs)
+    only_like = _list_wanted_settings(checks.sweep, jobs)
     for index in sorted(set(range(len(fitted))) - set(indices.values())):
-        if wanted and _drop_seed(fitted[index].overrides) not in wanted:
+        if only_like and _drop_seed(fitted[index].overrides) not in only_like:
             continue
         new = _separate_repetition(_make_job(checks, len(jobs), fitted[index]), first_folders)
         if taken.setdefault(new.folder, new.number) != new.number:  # a resumed job would clear that folder
@@ -308,11 +308,13 @@ def combinations(overrides: Sequence[str], loader: ConfigLoader | None = None) -
     Raises:
         UserError: for a range without steps, or too many jobs.
     """
-    given = OverridesParser.create(config_loader=loader).parse_overrides(list(overrides))
-    last = {each.get_key_element(): each for each in given}.values()  # if a setting occurs twice, the last one counts
-    for each in last:
-        JOBS.check(num_values(each), f"{each.input_line!s:.60}", "take fewer values")
-    values = list(map(_values, last))
+    all_overrides = OverridesParser.create(config_loader=loader).parse_overrides(list(overrides))
+    effective = {
+        override.get_key_element(): override for override in all_overrides
+    }.values()  # if a setting occurs twice, the last one counts
+    for override in effective:
+        JOBS.check(num_values(override), f"{override.input_line!s:.60}", "take fewer values")
+    values = list(map(_values, effective))
     JOBS.check(math.prod(map(len, values)), "the sweep", "take fewer values")
     return [list(job) for job in itertools.product(*values)]
 
@@ -322,8 +324,8 @@ def _values(override: Override) -> list[str]:
         return [str(override.input_line)]
     key = override.get_key_element()
     if not override.is_discrete_sweep():
-        some = f"{key}=range(start,stop,step)"
-        raise UserError(f"{override.input_line} has endless values: use {some}, or let hydra/sweeper=optuna choose")
+        example = f"{key}=range(start,stop,step)"
+        raise UserError(f"{override.input_line} has endless values: use {example}, or let hydra/sweeper=optuna choose")
     return [f"{key}={value}" for value in override.sweep_string_iterator()]
 
 
@@ -356,8 +358,8 @@ def _check_job(checks: JobChecks, overrides: tuple[str, ...], number: int) -> Ma
 def _explain_problems(sweep: DictConfig, fitted: Sequence[Fitted[Mapping[str, str]]]) -> list[str]:
     """Return a note if the swept algorithms have different default problems. Each job keeps the one it has alone."""
     algorithms: dict[str, dict[str, None]] = {}
-    for chosen in (each.built for each in fitted if each.built):
-        algorithms.setdefault(chosen["problem"], {})[chosen["algorithm"]] = None
+    for options in (combination.built for combination in fitted if combination.built):
+        algorithms.setdefault(options["problem"], {})[options["algorithm"]] = None
     if len(algorithms) < 2 or {"problem", "experiment"} & set(sweep.hydra.callbacks.report.varies):
         return []
     problems = ", and ".join(f"{problem} for {', '.join(names)}" for problem, names in algorithms.items())
@@ -368,14 +370,14 @@ def _explain_problems(sweep: DictConfig, fitted: Sequence[Fitted[Mapping[str, st
 def _make_job(checks: JobChecks, number: int, fitted: Fitted, folder: str = "") -> Job:
     """Return the job of a combination. If it has no folder yet and cannot be composed, it gets the default name."""
     sweep = checks.sweep
-    given = parsed(fitted.overrides)
+    overrides = parsed(fitted.overrides)
     varies = sweep.hydra.callbacks.report.varies
-    settings = settings_of(given)
+    settings = settings_of(overrides)
     varied = {key: settings[key] for key in varies if key in settings}
-    usual = folder_name(number, choices(sweep, fitted.overrides), settings.get("seed", sweep.seed), varied)
-    folder = folder or checks.find_folder(fitted.overrides, number) or usual
+    default_folder = folder_name(number, choices(sweep, fitted.overrides), settings.get("seed", sweep.seed), varied)
+    folder = folder or checks.find_folder(fitted.overrides, number) or default_folder
     runs_alone = checks.runs_alone.get(fitted.overrides, True)
-    job = Job(number, list(fitted.overrides), folder, label(given, varies), fitted.refusal, runs_alone)
+    job = Job(number, list(fitted.overrides), folder, label(overrides, varies), fitted.refusal, runs_alone)
     job = replace(job, measures_cores=checks.measures_cores.get(fitted.overrides, False))
     avoids_devices = checks.avoids_devices.get(fitted.overrides, False)
     needs = checks.needs.get(fitted.overrides, Needs())

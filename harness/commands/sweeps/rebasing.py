@@ -67,8 +67,8 @@ def _has_new_baseline(run: Run, recorded: Run) -> bool:
 
 def _rewrite_summary(run: Run, recorded: Run) -> None:
     """Replace the speedups in a job's summary, and note the change in the job's log."""
-    kept = {key: value for key, value in recorded.summary.items() if key in run.summary}
+    retained = {key: value for key, value in recorded.summary.items() if key in run.summary}
     new = {key: value for key, value in run.summary.items() if is_speedup(key)}
-    Record(run.directory).finish(kept | new, "finished")
+    Record(run.directory).finish(retained | new, "finished")
     with suppress(OSError), (run.directory / LOG).open("a", encoding="utf-8") as log:
         log.write(f"note: summary.json now has the speedups against the sweep's best baseline, {new[ID]}\n")

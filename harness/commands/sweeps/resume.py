@@ -90,8 +90,8 @@ def sweep_continued(name: str, rest: Sequence[str]) -> list[str]:
     """
     saved = _find_last(rest) if name == "last" else SavedSweep.read(Path(name))
     if saved is None:
-        such = f"such as runs/sweeps/<time>, or be last or {AUTO}"
-        raise UserError(f"{KEY}{name} must name the folder of a sweep, {such}: this is not one")
+        example = f"such as runs/sweeps/<time>, or be last or {AUTO}"
+        raise UserError(f"{KEY}{name} must name the folder of a sweep, {example}: this is not one")
     is_same = _is_repeated(saved, rest)
     if not is_same and (difference := explain_lost_value(saved.typed, rest)):
         raise saved.refuse_extension(difference)
@@ -100,14 +100,14 @@ def sweep_continued(name: str, rest: Sequence[str]) -> list[str]:
         arguments = _replace_overrides(arguments, rest)
     pairs = zip(["", *rest], rest, strict=False)
     # Hydra's own overrides, such as a launcher
-    others = [word for before, word in pairs if of_hydra(word) or {before, word} & set(CONFIG_DIR)]
-    again = {override.partition("=")[0] for override in others if is_override(override)}
+    hydra_words = [word for before, word in pairs if of_hydra(word) or {before, word} & set(CONFIG_DIR)]
+    retyped_keys = {override.partition("=")[0] for override in hydra_words if is_override(override)}
     if _own(rest):  # a command with overrides says anew which jobs it wants
-        again |= {f"+{ONLY_LIKE}", f"++{ONLY_LIKE}"}
-    kept = [argument for argument in arguments if argument.partition("=")[0] not in again]
-    if _value(others, "hydra/launcher") not in ("", _value(arguments, "hydra/launcher")):  # it has other settings
-        kept = [argument for argument in kept if not argument.lstrip("+").startswith("hydra.launcher.")]
-    return [*kept, *others, *_going_on(saved.command.places.now)]
+        retyped_keys |= {f"+{ONLY_LIKE}", f"++{ONLY_LIKE}"}
+    retained = [argument for argument in arguments if argument.partition("=")[0] not in retyped_keys]
+    if _value(hydra_words, "hydra/launcher") not in ("", _value(arguments, "hydra/launcher")):  # it has other settings
+        retained = [argument for argument in retained if not argument.lstrip("+").startswith("hydra.launcher.")]
+    return [*retained, *hydra_words, *_going_on(saved.command.places.now)]
 
 
 def _find_for_auto(arguments: Sequence[str]) -> SavedSweep | None:
@@ -208,7 +208,7 @@ def _has_our_sweeper(arguments: Sequence[str]) -> bool:
 
 
 def _value(arguments: Sequence[str], key: str) -> str:
-    return ["", *(each.partition("=")[2].strip("'\"") for each in arguments if each.startswith(f"{key}="))][-1]
+    return ["", *(word.partition("=")[2].strip("'\"") for word in arguments if word.startswith(f"{key}="))][-1]
 
 
 def _runs_dir(arguments: Sequence[str]) -> Path:

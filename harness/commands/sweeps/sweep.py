@@ -175,25 +175,25 @@ def _launched(
         cores = [] if launch_job is None else _choose_pool_cores(config, left, at_once)
         if cores or not is_local(config.hydra):  # a launcher may run jobs side by side too
             left = time_twins(config, loader, left)
-        shared = [job for job in left if not job.runs_alone]
-        if launch_job is not None and cores and shared:
-            order = shared_training.order_jobs([job.number for job in shared], keys, len(cores))
-            returned += run_side_by_side(config, launch_job, shared, cores, order)
+        pooled = [job for job in left if not job.runs_alone]
+        if launch_job is not None and cores and pooled:
+            order = shared_training.order_jobs([job.number for job in pooled], keys, len(cores))
+            returned += run_side_by_side(config, launch_job, pooled, cores, order)
             left = [job for job in left if job.runs_alone]
-        apart = [job for job in left if job.avoids_devices]
-        if launch_job is not None and apart and holds_devices and not find_overwritten_file():
-            returned += run_side_by_side(config, launch_job, apart, [choose_one_core()])
+        without_gpus = [job for job in left if job.avoids_devices]
+        if launch_job is not None and without_gpus and holds_devices and not find_overwritten_file():
+            returned += run_side_by_side(config, launch_job, without_gpus, [choose_one_core()])
             left = [job for job in left if not job.avoids_devices]
         with _reported(config), _explain_lost_process(directory):
             while left:
-                some, left = left[:at_once], left[at_once:] if at_once else []
-                returned += launcher.launch([job.for_launcher() for job in some], initial_job_idx=some[0].number)
+                batch, left = left[:at_once], left[at_once:] if at_once else []
+                returned += launcher.launch([job.for_launcher() for job in batch], initial_job_idx=batch[0].number)
     if train_once == "auto":
         note = shared_training.suggest_setting(directory, trainings, len(cores) or 1)
         if note:
             Terminal().say(f"note: {note}")
-    for each in returned:
-        _ = each.return_value  # raises the job's error, if the user asked for tracebacks
+    for job_return in returned:
+        _ = job_return.return_value  # raises the job's error, if the user asked for tracebacks
     return returned
 
 

@@ -49,10 +49,10 @@ def check_sweeper_settings(arguments: Sequence[str]) -> None:
                 reason = f"{choice} sets {ignored}, which Hydra ignores if {group} has several values"
                 separate[group] = choices
     if separate:
-        kept = [word for word in arguments if word.partition("=")[0] not in separate]
+        common = [word for word in arguments if word.partition("=")[0] not in separate]
         lines = [f"{reason}: run these commands instead"]
-        for chosen in itertools.product(*separate.values()):
-            lines.append(choose_wording(f"{typed('run')} {shlex.join([*kept, *chosen])}", "sweep", chosen))
+        for combination in itertools.product(*separate.values()):
+            lines.append(choose_wording(f"{typed('run')} {shlex.join([*common, *combination])}", "sweep", combination))
         raise UserError("\n  ".join(lines))
     if direction := sweep.hydra.sweeper.get("direction"):
         from harness.commands.sweeps.objective import DEFAULT, check_direction  # noqa: PLC0415 - only searches need it

@@ -155,7 +155,9 @@ def _intercept_evaluations(live: Any, evaluate: Callable[[Hashable, Callable[[],
     """Pass each evaluation of a run to `evaluate`, with a key that does not depend on any time."""
 
     def evaluate_point(method: Callable[..., Any], point: Point, *rest: Any) -> Any:
-        snapshots = frozenset((seen.member, seen.is_probe, seen.milestone, seen.samples) for seen in point)
+        snapshots = frozenset(
+            (snapshot.member, snapshot.is_probe, snapshot.milestone, snapshot.samples) for snapshot in point
+        )
         return evaluate((method.__name__, snapshots), partial(method, point, *rest))
 
     def evaluate_initial(method: Callable[..., Any], seeds: list[int]) -> Any:

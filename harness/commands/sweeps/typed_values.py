@@ -53,10 +53,10 @@ def _read_overrides(arguments: Sequence[str]) -> dict[str, Override]:
 
 def _has_all_values(override: Override, other: Override) -> bool:
     values = _list_values(override)
-    wanted = _list_values(other)
-    if values is None or wanted is None:
+    required = _list_values(other)
+    if values is None or required is None:
         return override.input_line == other.input_line
-    return all(value in values for value in wanted)
+    return all(value in values for value in required)
 
 
 def _is_literal(override: Override) -> bool:

@@ -80,8 +80,8 @@ class Measured:
     @property
     def batch_size(self) -> int:
         """The batch size of one worker."""
-        own = 1 if self.winner.row.case.is_sequential else self.winner.row.setup.algorithm.batch_size
-        return int(dict(self.winner.settings).get(BATCH, own)) or self.winner.row.setup.problem.num_samples
+        default = 1 if self.winner.row.case.is_sequential else self.winner.row.setup.algorithm.batch_size
+        return int(dict(self.winner.settings).get(BATCH, default)) or self.winner.row.setup.problem.num_samples
 
     @property
     def global_batch(self) -> int:
@@ -129,8 +129,8 @@ class Measured:
         verdict = self.judge_against(other)
         if verdict:
             return verdict.outcome
-        fewer, more = sorted((self, other), key=lambda row: row.held_frac)
-        if fewer.winner.row.case.is_sequential and fewer.summaries and fewer.mean().value < more.mean().value:
+        shakier, steadier = sorted((self, other), key=lambda row: row.held_frac)
+        if shakier.winner.row.case.is_sequential and shakier.summaries and shakier.mean().value < steadier.mean().value:
             return UNDECIDED
         return WON if self.held_frac > other.held_frac else LOST
 
@@ -148,9 +148,9 @@ class Contest:
 
     def __init__(self, winners: Sequence[Winner], slurm_overrides: Sequence[str] = ()) -> None:
         self._slurm_overrides = slurm_overrides
-        measured = [Measured(each) for each in winners]
-        self.rows = sorted((each for each in measured if not each.winner.row.case.is_sequential), key=Measured.order)
-        (self.sequential,) = (each for each in measured if each.winner.row.case.is_sequential)
+        measured = [Measured(winner) for winner in winners]
+        self.rows = sorted((row for row in measured if not row.winner.row.case.is_sequential), key=Measured.order)
+        (self.sequential,) = (row for row in measured if row.winner.row.case.is_sequential)
         self.baseline = self.sequential if self.sequential.summaries else None
         self.setup = self.rows[0].winner.row.setup
 
@@ -190,36 +190,36 @@ class Contest:
         winner = row.winner
         setup = row.winner.row.setup
         baseline = self.baseline
-        found: Entry = {"algorithm": setup.choices["algorithm"], "num_workers": row.num_workers}
-        found |= {"hardware": setup.choices["hardware"], "problem": setup.choices["problem"]}
-        found |= (
+        entry: Entry = {"algorithm": setup.choices["algorithm"], "num_workers": row.num_workers}
+        entry |= {"hardware": setup.choices["hardware"], "problem": setup.choices["problem"]}
+        entry |= (
             {} if setup.timed_as is None else {"timed_as": setup.choices["timed_as"], "note": describe_sources(setup)}
         )
-        found |= {
+        entry |= {
             "varied": list(winner.row.varied),
             "target": str(setup.settings.target),
             "clock": setup.hardware.clock_kind,
         }
-        found |= {"learning_rate": dict(winner.settings)[RATE], "tuned": dict(winner.settings)}
-        found |= {"global_batch": row.global_batch, **_times(row)}
+        entry |= {"learning_rate": dict(winner.settings)[RATE], "tuned": dict(winner.settings)}
+        entry |= {"global_batch": row.global_batch, **_times(row)}
         speedup = baseline.over(row) if baseline and row.summaries else None
         efficiency = baseline.over(row, "stat/epochs_to_target").value if baseline and speedup else None
-        found |= _with_interval("speedup", speedup) | {"statistical_efficiency": efficiency}
-        found["throughput_speedup"] = speedup.value / efficiency if speedup and efficiency else None
-        found["ties_with_best"] = bool(row.summaries) and (row is self.rows[0] or self.is_tie(row, self.rows[0]))
-        found["loses_to_baseline"] = self.loses_to_baseline(row)
-        found["outcome"] = self.rate(row)
-        found["baseline"] = baseline and {"tuned": dict(baseline.winner.settings), **_times(baseline)}
-        found["command"] = command(winner, self._slurm_overrides) if winner.runs else None
-        return found | {"error": "" if row.summaries else why_not(row)}
+        entry |= _with_interval("speedup", speedup) | {"statistical_efficiency": efficiency}
+        entry["throughput_speedup"] = speedup.value / efficiency if speedup and efficiency else None
+        entry["ties_with_best"] = bool(row.summaries) and (row is self.rows[0] or self.is_tie(row, self.rows[0]))
+        entry["loses_to_baseline"] = self.loses_to_baseline(row)
+        entry["outcome"] = self.rate(row)
+        entry["baseline"] = baseline and {"tuned": dict(baseline.winner.settings), **_times(baseline)}
+        entry["command"] = command(winner, self._slurm_overrides) if winner.runs else None
+        return entry | {"error": "" if row.summaries else why_not(row)}
 
     def amend_records(self) -> None:
         """Add to each run's record its speedups over the baseline's run with the same seed."""
         for row in self.rows if self.baseline else ():
             for seed, summary in row.summaries.items():
                 if self.baseline and (baseline := self.baseline.summaries.get(seed)):
-                    found = summary | compare(summary, baseline) | {"speedup/baseline_tuned": True}
-                    Record(Path(row.winner.runs[seed].record)).finish(found, summary["run/status"])
+                    amended = summary | compare(summary, baseline) | {"speedup/baseline_tuned": True}
+                    Record(Path(row.winner.runs[seed].record)).finish(amended, summary["run/status"])
 
 
 def command(winner: Winner, slurm_overrides: Sequence[str] = ()) -> str:
@@ -236,41 +236,41 @@ def describe_repeating_call(winner: Winner) -> str:
     """Return the call in Python that repeats a winner's run: the tuning's own, with one value for each setting."""
     row = winner.row
     of_row = ("algorithm=", "hardware=", "hardware.num_workers=")
-    chosen = [word for word in row.case.overrides if word in row.varied or word.startswith(of_row)]
-    return describe_call("run", merge_overrides(chosen, _list_winning_settings(winner)))
+    of_winner = [word for word in row.case.overrides if word in row.varied or word.startswith(of_row)]
+    return describe_call("run", merge_overrides(of_winner, _list_winning_settings(winner)))
 
 
 def _list_winning_settings(winner: Winner) -> list[str]:
     """Return the overrides that turn a row of a tuning into its winner's run with the first seed."""
     seed, *_ = winner.runs
-    own = winner.row.setup.settings
-    run = stop_at_target(winner.row.setup, seed, max(each.spent_epochs for each in winner.runs.values()))
-    more = as_overrides(winner.settings) + ([f"seed={seed}"] if seed != own.seed else [])
-    more += suggest_stream_length(run)
-    more.append(f"budget.epochs={run.epochs:g}")
+    settings = winner.row.setup.settings
+    run = stop_at_target(winner.row.setup, seed, max(final.spent_epochs for final in winner.runs.values()))
+    overrides = as_overrides(winner.settings) + ([f"seed={seed}"] if seed != settings.seed else [])
+    overrides += suggest_stream_length(run)
+    overrides.append(f"budget.epochs={run.epochs:g}")
     if run.settings.budget.until_target:
-        more.append("budget.until_target=true")
-    return [*more, "baseline=tuned"]
+        overrides.append("budget.until_target=true")
+    return [*overrides, "baseline=tuned"]
 
 
 def why_not(row: Measured) -> str:
     """Return why a row has no time to the target."""
     if not row.winner.runs:
         return why_missed(row.winner.tuned, row.winner.row.setup)
-    errors = [each.error for each in row.winner.runs.values() if each.error]
+    errors = [run.error for run in row.winner.runs.values() if run.error]
     return errors[0] if errors else "no run with a fresh seed reached and held the target: choose an easier target"
 
 
 def _times(row: Measured) -> Entry:
-    found = _with_interval("time_to_target", row.mean() if row.summaries else None, "_s")
+    entry = _with_interval("time_to_target", row.mean() if row.summaries else None, "_s")
     for name in ("epochs", "steps"):
-        found[f"{name}_to_target"] = row.mean(f"stat/{name}_to_target").value if row.summaries else None
-    found |= {"seeds": list(row.winner.runs), "seeds_reached": len(row.summaries)}
-    found |= {
+        entry[f"{name}_to_target"] = row.mean(f"stat/{name}_to_target").value if row.summaries else None
+    entry |= {"seeds": list(row.winner.runs), "seeds_reached": len(row.summaries)}
+    entry |= {
         "rough": any(map(is_rough, row.summaries.values())),
         "disturbed": any(map(is_disturbed, row.summaries.values())),
     }
-    return found | {"runs": [each.record for each in row.winner.runs.values() if each.record]}
+    return entry | {"runs": [run.record for run in row.winner.runs.values() if run.record]}
 
 
 def _with_interval(name: str, found: Interval | None, unit: str = "") -> Entry:

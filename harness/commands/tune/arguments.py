@@ -34,21 +34,21 @@ def parsed(arguments: list[str]) -> argparse.Namespace:
     add("--html", type=Path, metavar="FILE", help="write the report here too")
     add("--figures", type=Path, metavar="FOLDER", help="write each figure of the report as PDF, SVG and PNG")
     add("--config-dir", type=Path, metavar="DIR", help="a folder with your own algorithms, problems or hardware")
-    given = parser.parse_intermixed_args(arguments)
-    require(1 <= given.seeds <= MOST_SEEDS, "--seeds", f"must lie between 1 and {MOST_SEEDS}", given.seeds)
-    require(given.jobs is None or given.jobs >= 1, "--jobs", "must be at least 1", given.jobs)
-    check_on_cores(PROCESSES, given.jobs or 1, "--jobs", "lower it")
-    for flag, path in (("--json", given.json), ("--html", given.html)):
+    options = parser.parse_intermixed_args(arguments)
+    require(1 <= options.seeds <= MOST_SEEDS, "--seeds", f"must lie between 1 and {MOST_SEEDS}", options.seeds)
+    require(options.jobs is None or options.jobs >= 1, "--jobs", "must be at least 1", options.jobs)
+    check_on_cores(PROCESSES, options.jobs or 1, "--jobs", "lower it")
+    for flag, path in (("--json", options.json), ("--html", options.html)):
         is_free = path is None or (not path.is_dir() and os.access(path if path.exists() else path.parent, os.W_OK))
         require(is_free, flag, "must name a file in a folder that can be written", str(path))
-    if given.figures is not None:
-        _check_figures(given.figures)
-    return given
+    if options.figures is not None:
+        _check_figures(options.figures)
+    return options
 
 
 def _check_figures(folder: Path) -> None:
     """Refuse --figures before the trials, if the figures could not be written after them."""
-    existing = next(each for each in (folder, *folder.absolute().parents) if each.exists())
+    existing = next(path for path in (folder, *folder.absolute().parents) if path.exists())
     is_free = existing.is_dir() and os.access(existing, os.W_OK)
     require(is_free, "--figures", "must name a folder that can be written", str(folder))
     from harness.compare.reports.export import find_browser  # noqa: PLC0415 - imports Plotly, unlike --help
@@ -59,8 +59,8 @@ def _check_figures(folder: Path) -> None:
 def tuned_as_typed(typed_arguments: list[str]) -> tuple[list[dict[str, Any]], bool]:
     """Run the tuning that a command line asks for; see `command.tune`."""
     arguments, folder = continued(typed_arguments)
-    given = parsed(arguments)
+    options = parsed(arguments)
     import_without_collecting("harness.commands.tune.command")
     from harness.commands.tune.command import tune  # noqa: PLC0415 - imports torch, unlike --help
 
-    return tune(given, arguments, folder)
+    return tune(options, arguments, folder)

@@ -133,55 +133,60 @@ def rows_of(
     folder = str(config_dir.absolute()) if config_dir else None
 
     def make_row(overrides: Sequence[str], _: int) -> Row:
-        own = [each for each in overrides if each not in common]
-        return _row(Case(tuple(overrides), folder, tuple(hidden)), own, keys)
+        distinctive = [word for word in overrides if word not in common]
+        return _row(Case(tuple(overrides), folder, tuple(hidden)), distinctive, keys)
 
     fitted = fit_settings(everything, make_row)
-    for each in fitted:
-        if each.built is None:
-            refused[shlex.join(word for word in each.overrides if word not in common)] = each.refusal
+    for combination in fitted:
+        if combination.built is None:
+            refused[shlex.join(word for word in combination.overrides if word not in common)] = combination.refusal
         else:
-            rows.setdefault(digest([each.built.series, each.built.setup.num_workers]), each.built)
+            rows.setdefault(digest([combination.built.series, combination.built.setup.num_workers]), combination.built)
     if not rows:
         first = min(refused, key=lambda label: "did you mean" not in refused[label])
         is_alike = len(set(refused.values())) == 1
         raise UserError(refused[first] if is_alike else f"no combination can run: with {first}, {refused[first]}")
     for key in set(keys) - {key for row in rows.values() for key, _ in row.question.others}:
         raise UserError(f"--tune {key} is no setting of these algorithms: name a number, such as algorithm.batch_size")
-    left_out = [f"{own} is left out: {reason}" for own, reason in refused.items()]
+    left_out = [f"{label} is left out: {reason}" for label, reason in refused.items()]
     return list(rows.values()), [*explain_omissions(fitted), *left_out]
 
 
 def baselines_of(rows: Sequence[Row]) -> list[Row]:
     """Return the sequential runs to tune: one for each problem, machine and optimizer of the rows."""
-    found: dict[object, Row] = {}
+    baselines: dict[object, Row] = {}
     for row in sorted(rows, key=lambda row: row.setup.num_workers):
-        own = make_matching_baseline(row.setup)
+        sequential = make_matching_baseline(row.setup)
         kind = (
-            replace(own.algorithm, learning_rate=1.0, batch_size=1),
-            own.algorithm.releases_gil(own.problem),
-            why_length_matters(own) and own.epochs,
+            replace(sequential.algorithm, learning_rate=1.0, batch_size=1),
+            sequential.algorithm.releases_gil(sequential.problem),
+            why_length_matters(sequential) and sequential.epochs,
         )
-        if (key := (row.contest, repr(kind), repr(describe_hardware(own)))) not in found:
+        if (key := (row.contest, repr(kind), repr(describe_hardware(sequential)))) not in baselines:
             case = replace(row.case, is_sequential=True)
-            cheap = _cheapest(case, row.setup) if own.problem.kernel is None else case
-            found[key] = Row(case, cheap, row.setup, row.varied, pose_baseline_question(row.setup, case, cheap))
-    return list(found.values())
+            cheap = _cheapest(case, row.setup) if sequential.problem.kernel is None else case
+            baselines[key] = Row(case, cheap, row.setup, row.varied, pose_baseline_question(row.setup, case, cheap))
+    return list(baselines.values())
 
 
 def _combinations(settings: Sequence[str]) -> list[list[str]]:
-    for each in settings:
+    for setting in settings:
         rule = "must be left out, since a tuning chooses its own baseline and the length of its runs, without faults"
-        require(not each.lstrip("+").startswith(_NOT_FOR_TUNING), each.partition("=")[0], rule, each.partition("=")[2])
+        require(
+            not setting.lstrip("+").startswith(_NOT_FOR_TUNING),
+            setting.partition("=")[0],
+            rule,
+            setting.partition("=")[2],
+        )
     try:
-        found = combinations([quoted(each) for each in settings])
+        expanded = combinations([quoted(setting) for setting in settings])
     except MISTAKES as error:
         raise UserError(sentence(error, settings)) from error
-    require(len(found) <= MOST_ROWS, "the settings", f"must have at most {MOST_ROWS} combinations", len(found))
+    require(len(expanded) <= MOST_ROWS, "the settings", f"must have at most {MOST_ROWS} combinations", len(expanded))
     for key, fix in (("seed", "use --seeds N"), (RATE, "it is only where the search starts")):
-        if len(values := {each for overrides in found for each in overrides if each.startswith(f"{key}=")}) > 1:
+        if len(values := {word for overrides in expanded for word in overrides if word.startswith(f"{key}=")}) > 1:
             raise UserError(f"{key} must have one value, got {len(values)}: {fix}")
-    return found
+    return expanded
 
 
 def _row(case: Case, own: Sequence[str], keys: Sequence[str]) -> Row:
@@ -201,14 +206,19 @@ def _cheapest(case: Case, setup: Setup) -> Case:
     """Return the quickest case that trains to the same values; `case` itself if, for one, a GPU computes them."""
     hardware = setup.hardware
     on_own_gpus = case.is_real and hardware.has_gpus
-    has_own_host = any(each.startswith("hardware.values_on=") for each in case.overrides)
+    has_own_host = any(word.startswith("hardware.values_on=") for word in case.overrides)
     if on_own_gpus or has_own_host or hardware.known_settings.deaths or setup.data.moves_rows:
         return case
-    rest = [each for each in case.overrides if not each.lstrip("+~").startswith(("hardware", "timed_as", "measured"))]
+    portable = [
+        word for word in case.overrides if not word.lstrip("+~").startswith(("hardware", "timed_as", "measured"))
+    ]
     if setup.timed_as is not None:  # `timed_as` affects the values only through the default batch size
-        rest, setup = [*rest, f"problem.minibatch_size={setup.problem.minibatch_size}"], replace(setup, timed_as=None)
+        portable, setup = (
+            [*portable, f"problem.minibatch_size={setup.problem.minibatch_size}"],
+            replace(setup, timed_as=None),
+        )
     for machine in (CHEAPEST, CHEAPEST[:1]):  # model parallelism needs per-operator costs, not fixed ones
-        cheap = replace(case, overrides=(*rest, *machine), is_real=False).with_workers(setup.num_workers)
+        cheap = replace(case, overrides=(*portable, *machine), is_real=False).with_workers(setup.num_workers)
         try:
             other, _ = set_up_trial(cheap.config())
         except UserError:
@@ -220,7 +230,7 @@ def _cheapest(case: Case, setup: Setup) -> Case:
 
 def _starts(setup: Setup, keys: Sequence[str]) -> Settings:
     """Return the starting value of each setting to tune, and skip settings that the run's algorithm lacks."""
-    found = []
+    starts = []
     for key in keys:
         rule = "must name a setting of the algorithm: sweep others with commas"
         require(key.startswith("algorithm."), "--tune", rule, key)
@@ -230,8 +240,8 @@ def _starts(setup: Setup, keys: Sequence[str]) -> Settings:
         if value is not _MISSING:
             is_number = isinstance(value, int | float) and not isinstance(value, bool) and value > 0
             require(is_number, key, "must be a number above 0, from which --tune starts", value)
-            found.append((key, value))
-    return tuple(found)
+            starts.append((key, value))
+    return tuple(starts)
 
 
 _MISSING = object()
@@ -243,4 +253,4 @@ def _setting(owner: object, name: str) -> object:
 
 
 def _without(overrides: Sequence[str], *keys: str) -> tuple[str, ...]:
-    return tuple(each for each in overrides if each.partition("=")[0] not in keys)
+    return tuple(override for override in overrides if override.partition("=")[0] not in keys)

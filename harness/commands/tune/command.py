@@ -67,15 +67,15 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
         UserError: for a mistake in the settings, or if --recipe can write no recipe. The results are written first.
     """
     console = Terminal()
-    settings = [each for each in given.settings if not of_hydra(each)]
+    settings = [setting for setting in given.settings if not of_hydra(setting)]
     hide_devices_from_runs(list(map(quoted, settings)), partial(composed, config_dir=given.config_dir))
-    keys = [key if "." in key else f"algorithm.{key}" for each in given.tune for key in each.split(",")]
+    keys = [key if "." in key else f"algorithm.{key}" for listed in given.tune for key in listed.split(",")]
     keys = [key for key in dict.fromkeys(keys) if key != RATE]
     cluster = Cluster.chosen_by(list(filter(of_hydra, given.settings)))
     with ExitStack() as stack:
-        keeps = "tracking=none" not in settings
+        keeps_files = "tracking=none" not in settings
         hidden = []
-        if not keeps:  # the nodes of a cluster do not see this host's temporary files
+        if not keeps_files:  # the nodes of a cluster do not see this host's temporary files
             temporary = TemporaryDirectory(prefix="twinclock-", dir=Path.cwd() if cluster else None)
             hidden.append(f"runs_dir={stack.enter_context(temporary)}")
         is_for_recipe = given.recipe and (folder is None or began_with(folder, "--recipe"))
@@ -98,24 +98,24 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
                 console.say(line)
             answers = _answers(rows, given, folder, Progress(console), cluster)
         except (KeyboardInterrupt, JobLost):
-            if keeps:
+            if keeps_files:
                 resume = f"resume={shown(folder)}"
                 command = choose_wording(f"{typed('tune')} {shlex.quote(resume)}", "tune", [resume])
                 console.say(f"to continue: {command}")
             raise
         entries = [contest.entry(row) for contest, _ in answers for row in contest.rows]
-        for contest, found in answers:
-            _show(console, contest, found)
+        for contest, fits in answers:
+            _show(console, contest, fits)
         contests = [contest for contest, _ in answers]
         if not given.recipe:
-            _ask_for_seeds(console, contests, given.seeds, folder if keeps else None)
+            _ask_for_seeds(console, contests, given.seeds, folder if keeps_files else None)
             offer_recipes(console, contests)
-        _write(answers, entries, folder if keeps else None, given, console)
+        _write(answers, entries, folder if keeps_files else None, given, console)
         if given.recipe:
             if was_scheduled:
                 console.say(f"\nnote: {WITHOUT_SCHEDULE}")
             write_recipes(console, contests, options_folder)
-    return entries, not refused and all(each["time_to_target_s"] is not None for each in entries)
+    return entries, not refused and all(entry["time_to_target_s"] is not None for entry in entries)
 
 
 def _make_rows(
@@ -160,13 +160,13 @@ def _answers(
     def search() -> Search[list[Answered]]:
         winners = yield from study(rows, given.seeds, folder / "runs", progress.say, forecast)
         contests = [Contest(group, slurm_overrides) for group in grouped(winners, lambda winner: winner.row.contest)]
-        return list(zip(contests, (yield from together([scalings(each) for each in contests])), strict=True))
+        return list(zip(contests, (yield from together([scalings(contest) for contest in contests])), strict=True))
 
     cores = sorted(allowed_cpus())
     on_gpu = any(needs_devices(row.case.config()) for row in rows if not row.case.is_real)
-    of_launcher = [each for each in given.settings if of_hydra(each)]
+    of_launcher = [setting for setting in given.settings if of_hydra(setting)]
     with (
-        pool.processes(1 if cluster else given.jobs or count_usable_cores(), cores, on_gpu) as own,
+        pool.processes(1 if cluster else given.jobs or count_usable_cores(), cores, on_gpu) as local_pool,
         progress.phase("tuning", None, "expected trials", "") as update,
     ):
 
@@ -174,7 +174,7 @@ def _answers(
             progress.expect(forecast.total)
             update(forecast.done)
 
-        pools: list[pool.Pool] = [pool.launcher(of_launcher, folder / "jobs") if of_launcher else own, pool.here]
+        pools: list[pool.Pool] = [pool.launcher(of_launcher, folder / "jobs") if of_launcher else local_pool, pool.here]
         if cluster:
             most_gpus = int(on_gpu or keeps_devices()), None  # of a simulated trial, and of a real one
             pools = [partial(cluster.run_trials, folder / "jobs", most) for most in most_gpus]
@@ -218,14 +218,14 @@ def _run_trials(
     for trial in set(trials) - set(missing):
         forecast.end(trial)
     real = [trial for trial in missing if isinstance(trial.case, Case) and trial.case.is_real]
-    simulated = sorted((each for each in missing if each not in real), key=lambda trial: -trial.stop_epochs)
-    for run, own in zip(pools, (simulated, sorted(real, key=lambda trial: trial.seed)), strict=True):
-        asked = {journal.keep_definition(trial): trial for trial in own}
-        for trial, result in run(list(asked)) if asked else ():
-            journal.add(asked[trial], result)
-            forecast.end(asked[trial])
+    simulated = sorted((trial for trial in missing if trial not in real), key=lambda trial: -trial.stop_epochs)
+    for run, batch in zip(pools, (simulated, sorted(real, key=lambda trial: trial.seed)), strict=True):
+        originals = {journal.keep_definition(trial): trial for trial in batch}
+        for trial, result in run(list(originals)) if originals else ():
+            journal.add(originals[trial], result)
+            forecast.end(originals[trial])
             show_progress()
-    return [each for each in map(journal.get, trials) if each is not None]
+    return [result for result in map(journal.get, trials) if result is not None]
 
 
 def _show(console: Terminal, contest: Contest, found: Sequence[Scaling]) -> None:
@@ -236,7 +236,7 @@ def _show(console: Terminal, contest: Contest, found: Sequence[Scaling]) -> None
     commands = [contest.entry(row)["command"] for row in contest.rows if row.winner.runs]
     if is_python_caller():
         commands = [describe_repeating_call(row.winner) for row in contest.rows if row.winner.runs]
-    parts.append([f"{rank:>2}  {each}" for rank, each in enumerate(commands, 1)])
+    parts.append([f"{rank:>2}  {command}" for rank, command in enumerate(commands, 1)])
     for part in filter(None, parts):
         console.say("\n".join(["", *part]))
 
@@ -263,7 +263,7 @@ def _write(
     html = page(answers) if folder or given.html else ""
     _save(given.html, html)
     if folder is not None:
-        fits = [_described(each) for _, found in answers for each in found if each.fit]
+        fits = [_described(scaling) for _, scaled in answers for scaling in scaled if scaling.fit]
         _save(folder / RESULTS, to_json({"entries": entries, "scaling": fits}, indent=1) + "\n")
         _save(folder / REPORT, html)
         console.say(f"\nreport: {shown(folder / REPORT)}")
@@ -285,8 +285,8 @@ def _write(
 def _described(scaling: Scaling) -> dict[str, Any]:
     assert scaling.fit is not None
     algorithm, hardware, *varied = scaling.series
-    named = {"algorithm": algorithm, "hardware": hardware, "varied": varied}
-    return named | {"critical_batch": asdict(scaling.fit), "predictions": scaling.predictions}
+    series = {"algorithm": algorithm, "hardware": hardware, "varied": varied}
+    return series | {"critical_batch": asdict(scaling.fit), "predictions": scaling.predictions}
 
 
 def _upload(tracking: WandB, answers: Sequence[Answered], settings: Sequence[str]) -> str:
@@ -297,15 +297,15 @@ def _upload(tracking: WandB, answers: Sequence[Answered], settings: Sequence[str
 
     drawn = dict[str, Any]()
     summary = dict[str, Any]()
-    for contest, found in answers:
+    for contest, fits in answers:
         problem = as_key(lines.title(contest))
-        drawn |= {f"{problem}/{name}": figure for name, figure in figures(contest, found).items()}
+        drawn |= {f"{problem}/{name}": figure for name, figure in figures(contest, fits).items()}
         for row in contest.rows:
             numbers = {key: value for key, value in contest.entry(row).items() if isinstance(value, int | float)}
             summary |= {f"{problem}/{as_key(str(row.winner.row))}/{key}": value for key, value in numbers.items()}
-        for each in found:
-            for key, value in asdict(each.fit).items() if each.fit and each.fit.holds else ():
-                summary[f"{problem}/{as_key(lines.name_of(each, found))}/critical_batch/{key}"] = value
+        for scaling in fits:
+            for key, value in asdict(scaling.fit).items() if scaling.fit and scaling.fit.holds else ():
+                summary[f"{problem}/{as_key(lines.name_of(scaling, fits))}/critical_batch/{key}"] = value
     return upload_comparison(tracking, "tuning", {"settings": list(settings)}, summary, drawn)
 
 

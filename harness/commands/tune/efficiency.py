@@ -17,8 +17,8 @@ def explain_efficiencies(contest: Contest) -> Iterator[str]:
     rows_by_reason: dict[str, list[tuple[float, str]]] = {}
     for row in contest.rows:
         if baseline and row.summaries and baseline.over(row, EPOCHS).value >= WELL_ABOVE:
-            named = baseline.over(row, EPOCHS).value, str(row.winner.row)
-            rows_by_reason.setdefault(_find_reason(row, baseline), []).append(named)
+            efficiency_and_name = baseline.over(row, EPOCHS).value, str(row.winner.row)
+            rows_by_reason.setdefault(_find_reason(row, baseline), []).append(efficiency_and_name)
     for reason, rows in rows_by_reason.items():
         efficiency, name = max(rows)
         others = f", and above {WELL_ABOVE} in {counted(len(rows) - 1, 'more row')}" if rows[1:] else ""
@@ -45,8 +45,8 @@ def _find_reason(row: Measured, baseline: Measured) -> str:
 
 def has_same_optimizer(row: Measured, baseline: Measured) -> bool:
     """Return whether a row's sequential version differs from the baseline only in learning rate and batch size."""
-    own, other = (
-        replace(make_matching_baseline(each.winner.row.setup).algorithm, learning_rate=1.0, batch_size=1)
-        for each in (row, baseline)
+    of_row, of_baseline = (
+        replace(make_matching_baseline(side.winner.row.setup).algorithm, learning_rate=1.0, batch_size=1)
+        for side in (row, baseline)
     )
-    return own == other
+    return of_row == of_baseline

@@ -43,11 +43,11 @@ def run_trial(trial: Trial) -> Result:
     """
     case = trial.case
     assert isinstance(case, Case)
-    own = [] if case.is_sequential else as_overrides(trial.settings)
-    own += [f"seed={trial.seed}", "baseline=none"]
-    own += [f"budget.steps={case.steps}", "budget.epochs=null", "target.resolution=null"] if case.steps else []
+    overrides = [] if case.is_sequential else as_overrides(trial.settings)
+    overrides += [f"seed={trial.seed}", "baseline=none"]
+    overrides += [f"budget.steps={case.steps}", "budget.epochs=null", "target.resolution=null"] if case.steps else []
     try:
-        config = case.config(*own)
+        config = case.config(*overrides)
         setup, notices = set_up_trial(config)
         setup = replace(setup, problem=keep_definition(setup.problem, {KEY: case.mixed_loss}))
         setup = recall_own_steps(setup)
@@ -61,8 +61,8 @@ def run_trial(trial: Trial) -> Result:
     setup = replace(setup, tracking=Files())  # W&B gets the record at the end of the tuning, with its speedups
     if baseline is not None:
         return _baseline(make_final_baseline(setup, trial.settings, trial.seed, trial.stop_epochs))
-    own_part = OmegaConf.masked_copy(config, [str(key) for key in config if key != "hydra"])
-    settings = cast(dict[str, Any], OmegaConf.to_container(own_part, resolve=True))
+    without_hydra = OmegaConf.masked_copy(config, [str(key) for key in config if key != "hydra"])
+    settings = cast(dict[str, Any], OmegaConf.to_container(without_hydra, resolve=True))
     return _recorded(stop_at_target(setup, trial.seed, trial.stop_epochs), settings, notices, Path(case.folder))
 
 

@@ -24,7 +24,7 @@ def begin(runs_dir: Path, arguments: Sequence[str]) -> Path:
     folder = runs_dir / "tunings" / datetime.now().strftime("%Y-%m-%d_%H-%M-%S-%f")
     try:
         folder.mkdir(parents=True)
-        values = (each.partition("=")[2] for each in arguments)
+        values = (argument.partition("=")[2] for argument in arguments)
         content = {"arguments": list(arguments), mixed_loss.KEY: mixed_loss.AVERAGED}
         content |= places_entry(folder, folders(arguments)[1:], values)
         (folder / ARGUMENTS).write_text(to_json(content, indent=2) + "\n", encoding="utf-8")
@@ -49,20 +49,20 @@ def continued(arguments: Sequence[str]) -> tuple[list[str], Path | None]:
     Raises:
         UserError: if there is no such tuning, or the arguments add settings that the tuning did not have.
     """
-    named = [each for each in arguments if each.startswith("resume=")]
-    if not named:
+    resumes = [argument for argument in arguments if argument.startswith("resume=")]
+    if not resumes:
         return list(arguments), None
     from harness.settings.saved_command import SavedCommand  # noqa: PLC0415 - imports Hydra, unlike --help
 
-    rest = [each for each in arguments if each not in named]
-    name = named[-1].removeprefix("resume=")
-    runs_dir = ["runs", *(each.removeprefix("runs_dir=") for each in rest if each.startswith("runs_dir="))][-1]
+    rest = [argument for argument in arguments if argument not in resumes]
+    name = resumes[-1].removeprefix("resume=")
+    runs_dir = ["runs", *(word.removeprefix("runs_dir=") for word in rest if word.startswith("runs_dir="))][-1]
     newest = max((Path(runs_dir).expanduser() / "tunings").glob("*"), default=Path(runs_dir))
     folder = newest if name == "last" else Path(name).expanduser()
     if (command := SavedCommand.read(folder, ARGUMENTS)) is None:
         raise UserError(f"resume={name} must name a tuning, such as runs/tunings/<time>: {folder} is none")
-    for each in rest:
-        is_kept = "=" not in each or each.startswith(("-", *MAY_CHANGE)) or each in command.arguments
-        require(is_kept, f"resume={name}", "continues with its own settings: leave out others, or resume=", each)
+    for word in rest:
+        is_kept = "=" not in word or word.startswith(("-", *MAY_CHANGE)) or word in command.arguments
+        require(is_kept, f"resume={name}", "continues with its own settings: leave out others, or resume=", word)
     saved, rest = command.entered(rest)
     return [*saved, *rest], command.places.now

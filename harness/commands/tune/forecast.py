@@ -34,7 +34,7 @@ class Forecast:
 
     def finish(self, row: Row) -> None:
         """Expect no further trial of a row's search."""
-        self._searches = [each for each in self._searches if each[0] is not row]
+        self._searches = [search for search in self._searches if search[0] is not row]
 
     def ask(self, trials: Sequence[Trial]) -> None:
         """Count trials that a search has asked for."""
@@ -52,9 +52,9 @@ class Forecast:
     @property
     def total(self) -> int:
         """The estimated number of all trials. Rows that share their trials count once."""
-        asked = Counter(trial.case for trial in self._asked)
+        num_asked = Counter(trial.case for trial in self._asked)
         left: dict[Hashable, int] = {
-            row.cheap: max(UNFINISHED, usual - asked[row.cheap]) for row, usual in self._searches
+            row.cheap: max(UNFINISHED, expected - num_asked[row.cheap]) for row, expected in self._searches
         }
-        final_runs = sum(count for case, count in asked.items() if isinstance(case, Case) and case.folder)
+        final_runs = sum(count for case, count in num_asked.items() if isinstance(case, Case) and case.folder)
         return len(self._asked) + sum(left.values()) + max(0, self._final_runs - final_runs)

@@ -84,7 +84,7 @@ class Journal:
             return record
         moved = os.path.abspath(self._path.parent / os.path.relpath(record, Path(trial.case.folder).parent))
         candidates = [moved, record] if trial.case.is_sequential else [moved]
-        return next((each for each in candidates if Path(each, "summary.json").exists()), None)
+        return next((folder for folder in candidates if Path(folder, "summary.json").exists()), None)
 
 
 def _drop_locations(trial: Trial) -> Trial:
@@ -92,7 +92,7 @@ def _drop_locations(trial: Trial) -> Trial:
     case = trial.case
     if not isinstance(case, Case):
         return trial
-    overrides = tuple(re.sub("['\"]", "", each) for each in case.overrides if not each.startswith(MAY_CHANGE))
+    overrides = tuple(re.sub("['\"]", "", word) for word in case.overrides if not word.startswith(MAY_CHANGE))
     return replace(trial, case=replace(case, overrides=overrides, config_dir=None, folder=Path(case.folder).name))
 
 

@@ -26,10 +26,10 @@ def title(contest: Contest) -> str:
 def title_of_problem(contests: Sequence[Contest]) -> str:
     """Return the title of the contests of one problem and target, which differ in their clock."""
     setup = contests[0].setup
-    own = [each for each in contests[0].rows[0].winner.row.varied if each.startswith(("problem.", "weights."))]
-    own += [] if setup.timed_as is None else [f"timed as {setup.choices['timed_as']}"]
+    variant = [word for word in contests[0].rows[0].winner.row.varied if word.startswith(("problem.", "weights."))]
+    variant += [] if setup.timed_as is None else [f"timed as {setup.choices['timed_as']}"]
     clocks = " and ".join(contest.setup.hardware.clock_kind for contest in contests)
-    return f"{' '.join([setup.choices['problem'], *own])}, {clocks} time until {setup.settings.target}"
+    return f"{' '.join([setup.choices['problem'], *variant])}, {clocks} time until {setup.settings.target}"
 
 
 def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[str, str]]:
@@ -57,21 +57,21 @@ def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[s
         time = _time(contest, baseline.mean().value)
         time += f" ({_interval(baseline)})" if baseline.mean().is_known else ""
         yield "baseline", f"sequential, {_tuned(baseline, True)}, {time}{_describe_missed_seeds(baseline)}"
-    yield from (("efficiency", each) for each in explain_efficiencies(contest))
+    yield from (("efficiency", text) for text in explain_efficiencies(contest))
     for row in contest.rows:
         if not row.summaries:
             yield "no result", f"{row.winner.row}: {why_not(row)}"
-        elif warnings := [each["run/warning"] for each in row.summaries.values() if "run/warning" in each]:
+        elif warnings := [summary["run/warning"] for summary in row.summaries.values() if "run/warning" in summary]:
             yield "warning", f"{row.winner.row}: {warnings[0]}"
     entries = [contest.entry(row) for row in contest.rows]
     entries += [entries[0]["baseline"]] if baseline else []
-    if any(each["disturbed"] for each in entries):
+    if any(entry["disturbed"] for entry in entries):
         yield "disturbed", "other programs took the cores of some runs, whose times are too long: tune on idle cores"
-    if any(each["rough"] for each in entries):
+    if any(entry["rough"] for entry in entries):
         yield "rough", "times with ~ lie between evaluations that are more than 5% apart"
-    for each in scalings:
-        if each.fit is not None:
-            yield "scaling", f"{name_of(each, scalings)}: {critical_batch(each)}"
+    for scaling in scalings:
+        if scaling.fit is not None:
+            yield "scaling", f"{name_of(scaling, scalings)}: {critical_batch(scaling)}"
 
 
 def critical_batch(scaling: Scaling) -> str:
@@ -95,7 +95,7 @@ def describe_critical_batch(fit: CriticalBatch) -> str:
 def name_of(scaling: Scaling, among: Sequence[Scaling]) -> str:
     """Return an algorithm's name, with its hardware if `among` has several kinds of hardware."""
     name, hardware, *varied = scaling.series
-    return " ".join([name, *varied, *[f"on {hardware}"] * (len({each.series[1] for each in among}) > 1)])
+    return " ".join([name, *varied, *[f"on {hardware}"] * (len({other.series[1] for other in among}) > 1)])
 
 
 def table(contest: Contest) -> list[Cells]:
@@ -118,22 +118,22 @@ def table(contest: Contest) -> list[Cells]:
             "" if row.is_whole or not row.winner.runs else f"{len(row.summaries)} of {len(row.winner.runs)}"
         )
         rows.append(cells)
-    is_alike = len({each["hardware"] for each in rows}) == 1
-    kept = [key for key in rows[0] if any(each[key] for each in rows) and not (key == "hardware" and is_alike)]
-    return [{key: each[key] for key in kept} for each in rows]
+    is_alike = len({cells["hardware"] for cells in rows}) == 1
+    columns = [key for key in rows[0] if any(cells[key] for cells in rows) and not (key == "hardware" and is_alike)]
+    return [{key: cells[key] for key in columns} for cells in rows]
 
 
 def predictions(contest: Contest, scalings: Sequence[Scaling]) -> list[Cells]:
     """Return a row of cells for each number of workers that is predicted."""
     return [
-        {"algorithm": name_of(scaling, scalings), "workers": str(each["num_workers"])}
+        {"algorithm": name_of(scaling, scalings), "workers": str(entry["num_workers"])}
         | {
-            "predicted steps": written(each["steps_to_target"]),
-            "time to target": _time(contest, each["time_to_target_s"]),
+            "predicted steps": written(entry["steps_to_target"]),
+            "time to target": _time(contest, entry["time_to_target_s"]),
         }
-        | {"speedup": _factor(each["speedup"]), "stat. efficiency": _factor(each["statistical_efficiency"])}
+        | {"speedup": _factor(entry["speedup"]), "stat. efficiency": _factor(entry["statistical_efficiency"])}
         for scaling in scalings
-        for each in scaling.predictions
+        for entry in scaling.predictions
     ]
 
 
@@ -152,14 +152,14 @@ def _describe_fastest(contest: Contest) -> str:
     """Return which run is fastest, which may be the baseline, and how it stands against the other of the two."""
     best = contest.rows[0]
     baseline = contest.baseline
-    held = f"held the target with {len(best.summaries)} of {len(best.winner.runs)} seeds"
+    held_text = f"held the target with {len(best.summaries)} of {len(best.winner.runs)} seeds"
     if baseline and contest.fastest is baseline:
         won = f"the sequential baseline, {_time(contest, baseline.mean().value)}"
         if best.is_whole:
             return f"{won}: {_describe_lead(baseline, best, str(best.winner.row))}"
-        return f"{won}: {best.winner.row} {held}" if best.summaries else won
+        return f"{won}: {best.winner.row} {held_text}" if best.summaries else won
     lead = f": {_describe_lead(best, baseline, 'the tuned baseline')}" if baseline else ""
-    doubt = "" if best.is_whole else f", but it {held}"
+    doubt = "" if best.is_whole else f", but it {held_text}"
     return f"{best.winner.row}, {_time(contest, best.mean().value)}{lead}{doubt}"
 
 
@@ -192,10 +192,10 @@ def _time(contest: Contest, time_s: float | None) -> str:
 
 
 def _interval(row: Measured) -> str:
-    found = row.mean() if row.summaries else None
-    if found is None or not found.is_known:
+    mean = row.mean() if row.summaries else None
+    if mean is None or not mean.is_known:
         return ""
-    return f"{found.low / found.value - 1:+.0%} to {found.high / found.value - 1:+.0%}"
+    return f"{mean.low / mean.value - 1:+.0%} to {mean.high / mean.value - 1:+.0%}"
 
 
 def _speedup(entry: Entry) -> str:

@@ -43,15 +43,15 @@ def page(answers: Sequence[Answered]) -> str:
     """Return the report of a tuning as one HTML page. The two clocks of a problem share their panels."""
     body: list[str] = []
     drawn: list[str] = []
-    for own in _by_problem(answers):
-        contests = [contest for contest, _ in own]
+    for of_problem in _by_problem(answers):
+        contests = [contest for contest, _ in of_problem]
         table = rank_winners(contests)
         body.append(f"<h2>{escape(words.title_of_problem(contests))}</h2>")
-        body += report.show_sentences(_headlines(own, table))
+        body += report.show_sentences(_headlines(of_problem, table))
         body += report.show_figures(draw_panels(table), drawn)
-        for contest, scalings in own:
-            body += _details(contest, scalings, f", {contest.setup.hardware.kind}" if len(own) > 1 else "")
-        body += report.fold_figures(_own_figures(own), drawn)
+        for contest, scalings in of_problem:
+            body += _details(contest, scalings, f", {contest.setup.hardware.kind}" if len(of_problem) > 1 else "")
+        body += report.fold_figures(_own_figures(of_problem), drawn)
     problems = dict.fromkeys(contest.setup.choices["problem"] for contest, _ in answers)
     return report.page(f"Tuning on {join_words(list(problems))}", body, drawn)
 
@@ -63,9 +63,11 @@ def write_figures(answers: Sequence[Answered], folder: Path) -> None:
         UserError: if Kaleido or a browser is missing.
     """
     problems = []
-    for own in _by_problem(answers):
-        contests = [contest for contest, _ in own]
-        problems.append((contests[0].setup.choices["problem"], draw_panels(rank_winners(contests)) | _own_figures(own)))
+    for of_problem in _by_problem(answers):
+        contests = [contest for contest, _ in of_problem]
+        problems.append(
+            (contests[0].setup.choices["problem"], draw_panels(rank_winners(contests)) | _own_figures(of_problem))
+        )
     write_drawn(problems, folder)
 
 
@@ -91,27 +93,27 @@ def _details(contest: Contest, scalings: Sequence[Scaling], clock: str) -> Itera
         yield report.fold(f"predictions, which were neither tuned nor run{clock}", _table(predicted))
     commands = [contest.entry(row)["command"] for row in contest.rows if row.winner.runs]
     yield report.fold(
-        f"commands{clock}", ["<ol>", *(f"<li><code>{escape(each)}</code></li>" for each in commands), "</ol>"]
+        f"commands{clock}", ["<ol>", *(f"<li><code>{escape(line)}</code></li>" for line in commands), "</ol>"]
     )
 
 
 def _own_figures(answers: Sequence[Answered]) -> dict[str, Captioned]:
     """Return the `figures` of a problem's contests with their readings, by names that differ from the panels'."""
-    found = {}
+    captioned = {}
     for contest, scalings in answers:
         clock = f"_{contest.setup.hardware.kind}" if len(answers) > 1 else ""
         for name, figure in figures(contest, scalings).items():
             stem = name.replace("speedup_over_workers", "speedup_with_intervals")
-            found[f"{stem}{clock}"] = get_caption(figure), figure
-    return found
+            captioned[f"{stem}{clock}"] = get_caption(figure), figure
+    return captioned
 
 
 def figures(contest: Contest, scalings: Sequence[Scaling]) -> dict[str, go.Figure]:
     """Return the figures that only a tuning has, by name. An algorithm on a machine looks the same in all of them."""
-    ranked = sorted(scalings, key=lambda each: min(map(contest.rows.index, each.rows)))  # the order of the panels
+    ranked = sorted(scalings, key=lambda scaling: min(map(contest.rows.index, scaling.rows)))  # the order of the panels
     looks = [
-        (each, words.name_of(each, scalings), colour, shape)
-        for each, colour, shape in zip(ranked, cycle(PALETTE), cycle(SHAPES))
+        (scaling, words.name_of(scaling, scalings), colour, shape)
+        for scaling, colour, shape in zip(ranked, cycle(PALETTE), cycle(SHAPES))
     ]
     workers = sorted(
         {row.num_workers for row in contest.rows} | {p["num_workers"] for s in scalings for p in s.predictions}
@@ -172,48 +174,50 @@ def _describe_lines(shown: Sequence[Line]) -> list[str]:
 def _speedups(contest: Contest, scaling: Scaling, name: str, colour: str, shape: str, shift: float) -> Iterator[Line]:
     if contest.baseline is None:
         return
-    found = [contest.baseline.over(row) for row in scaling.rows]
-    line = _draw_intervals([row.num_workers for row in scaling.rows], found, name, colour, shift)
+    speedups = [contest.baseline.over(row) for row in scaling.rows]
+    line = _draw_intervals([row.num_workers for row in scaling.rows], speedups, name, colour, shift)
     stroke: Stroke = "solid" if contest.setup.hardware.kind == "real" else "dash"
     yield replace(line, stroke=stroke, symbol=shape)
-    if points := [(each["num_workers"], each["speedup"]) for each in scaling.predictions if each["speedup"]]:
+    if points := [(entry["num_workers"], entry["speedup"]) for entry in scaling.predictions if entry["speedup"]]:
         x, y = zip(*points, strict=True)
         yield Line(x, y, f"{name}, predicted", colour, "", "hollow", symbol=shape)
 
 
 def _draw_intervals(x: Sequence[int], found: Sequence[Interval], name: str, colour: str, shift: float) -> Line:
     """Return marks with a bar for each known interval, at `shift` times their x."""
-    low = [each.low if each.is_known else each.value for each in found]
-    high = [each.high if each.is_known else each.value for each in found]
-    hover = [f"{name} at {place}: {each.value:.3g}" for place, each in zip(x, found, strict=True)]
-    line = Line([shift * place for place in x], [each.value for each in found], name, colour, "", "filled")
+    low = [mean.low if mean.is_known else mean.value for mean in found]
+    high = [mean.high if mean.is_known else mean.value for mean in found]
+    hover = [f"{name} at {place}: {mean.value:.3g}" for place, mean in zip(x, found, strict=True)]
+    line = Line([shift * place for place in x], [mean.value for mean in found], name, colour, "", "filled")
     return replace(line, low=low, high=high, bars=True, hover=hover, group=name)
 
 
 def _rates(scaling: Scaling, name: str, colour: str, shape: str) -> Iterator[Line]:
     for number, row in enumerate(reversed(scaling.rows)):
         best = row.winner.tuned.best
-        own = pale(colour, 0.6 * number / len(scaling.rows))
+        shade = pale(colour, 0.6 * number / len(scaling.rows))
         rates = [rate for rate, epochs in best.tried.items() if epochs < math.inf]
         label = f"{name}, {row.num_workers} worker{'s' if row.num_workers > 1 else ''}"
-        yield Line(rates, [best.tried[rate] for rate in rates], label, own, marks="filled", group=label, symbol=shape)
-        yield Line([best.rate], [best.epochs], label, own, "", "ring", group=label)
+        yield Line(rates, [best.tried[rate] for rate in rates], label, shade, marks="filled", group=label, symbol=shape)
+        yield Line([best.rate], [best.epochs], label, shade, "", "ring", group=label)
 
 
 def _steps(scaling: Scaling, name: str, colour: str, shape: str, shift: float) -> Iterator[Line]:
     if len(batches := sorted(scaling.steps)) < 2:
         return
-    means = {batch: geometric_mean([[each] for each in scaling.steps[batch]]) for batch in batches}
-    own = sorted({row.global_batch for row in scaling.rows})
-    yield replace(_draw_intervals(own, [means[batch] for batch in own], name, colour, shift), symbol=shape)
-    for batch in means.keys() - own:
+    means = {batch: geometric_mean([[steps] for steps in scaling.steps[batch]]) for batch in batches}
+    row_batches = sorted({row.global_batch for row in scaling.rows})
+    yield replace(
+        _draw_intervals(row_batches, [means[batch] for batch in row_batches], name, colour, shift), symbol=shape
+    )
+    for batch in means.keys() - row_batches:
         yield _draw_intervals([batch], [means[batch]], "tuned baseline", INK, 1.0)
     if (fit := scaling.fit) is None or not fit.holds:
         return
     is_bounded = fit.low > 0 and fit.high < math.inf
     ends = [batches[0] / 2, batches[-1] * 2, *([fit.low / 1.2, fit.high * 1.2] if is_bounded else [])]
     along = np.geomspace(min(ends), max(ends), 40)
-    yield Line(along, [fit.steps(each) for each in along], name, colour, "dot", width=1.5, group=name)
+    yield Line(along, [fit.steps(batch) for batch in along], name, colour, "dot", width=1.5, group=name)
     if is_bounded:
         steps = fit.steps(fit.batch)
         hover = [words.critical_batch(scaling)]

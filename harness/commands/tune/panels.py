@@ -19,21 +19,21 @@ def rank_winners(contests: Sequence[Contest]) -> Table | None:
     """Return the table of one problem's winners on each clock, with the tuning's speedups; None without any run."""
     runs = [run for contest in contests for row in contest.rows for run in _compare_runs(row, contest.baseline)]
     sequential = (_read_runs(contest.baseline) for contest in contests if contest.baseline)
-    baselines = [Baseline(Cell(own), tried=1, is_tuned=True) for own in sequential if own]
+    baselines = [Baseline(Cell(repeats), tried=1, is_tuned=True) for repeats in sequential if repeats]
     return rank_against(runs, baselines) if runs else None
 
 
 def draw_panels(table: Table | None) -> dict[str, Captioned]:
     """Return the panels that have data, by name."""
-    return name_figures(draw_plots(table, [each for each in list_plots(table) if each.is_panel])) if table else {}
+    return name_figures(draw_plots(table, [plot for plot in list_plots(table) if plot.is_panel])) if table else {}
 
 
 def _read_runs(row: Measured) -> list[Run]:
     """Read a row's runs. They are named without their tuned settings, so that a line joins all numbers of workers."""
-    found = (read_run(Path(each.record)) for each in row.winner.runs.values() if each.record)
-    runs, _ = with_readable_rows([run for run in found if isinstance(run, Run)])
-    varied = ",".join(each.partition("=")[0].rpartition(".")[2] + "=" + each.partition("=")[2] for each in _varied(row))
-    typed = dict(each.lstrip("+").partition("=")[::2] for each in _varied(row)) | {WORKERS: row.num_workers}
+    loaded = (read_run(Path(final.record)) for final in row.winner.runs.values() if final.record)
+    runs, _ = with_readable_rows([run for run in loaded if isinstance(run, Run)])
+    varied = ",".join(word.partition("=")[0].rpartition(".")[2] + "=" + word.partition("=")[2] for word in _varied(row))
+    typed = dict(word.lstrip("+").partition("=")[::2] for word in _varied(row)) | {WORKERS: row.num_workers}
     as_sweep = {"group": "tuning", "varied": typed}  # the tuned settings then count as following the typed ones
     return [
         run.changed(manifest={**run.manifest, **as_sweep, "name": run.id}, varied={"algorithm": varied}) for run in runs
@@ -42,7 +42,7 @@ def _read_runs(row: Measured) -> list[Run]:
 
 def _varied(row: Measured) -> list[str]:
     """Return the overrides that tell a row from others of its contest. The contest's title has the problem."""
-    return [each for each in row.winner.row.varied if not each.startswith(("problem", "target", "weights."))]
+    return [word for word in row.winner.row.varied if not word.startswith(("problem", "target", "weights."))]
 
 
 def _compare_runs(row: Measured, baseline: Measured | None) -> list[Run]:
@@ -51,10 +51,12 @@ def _compare_runs(row: Measured, baseline: Measured | None) -> list[Run]:
     A run that missed the target is compared with a run of the baseline, at their common value.
     """
     runs = _read_runs(row)
-    others = {run.seed: run for run in _read_runs(baseline) if run.seed in baseline.summaries} if baseline else {}
-    if baseline is None or not others:
+    baseline_runs = (
+        {run.seed: run for run in _read_runs(baseline) if run.seed in baseline.summaries} if baseline else {}
+    )
+    if baseline is None or not baseline_runs:
         return runs
-    compared = [against(run, others.get(run.seed, next(iter(others.values())))) for run in runs]
+    compared = [against(run, baseline_runs.get(run.seed, next(iter(baseline_runs.values())))) for run in runs]
     if row.summaries.keys() == baseline.summaries.keys():
         return compared
     return [_compare_with_mean(run, baseline) if run.seed in row.summaries else run for run in compared]
@@ -65,5 +67,5 @@ def _compare_with_mean(run: Run, baseline: Measured) -> Run:
     speedup, efficiency = (
         baseline.mean(key).value / run.summary[key] for key in ("target/time_s", "stat/epochs_to_target")
     )
-    found = zip(SPEEDUPS.values(), (speedup, speedup / efficiency, efficiency), strict=True)
-    return run.changed(summary={**run.summary, **dict(found)})
+    speedups = zip(SPEEDUPS.values(), (speedup, speedup / efficiency, efficiency), strict=True)
+    return run.changed(summary={**run.summary, **dict(speedups)})

@@ -65,16 +65,16 @@ def launcher(overrides: Sequence[str], folder: Path) -> Pool:
 
     def run(trials: Sequence[Trial]) -> Iterator[tuple[Trial, Result]]:
         folder.mkdir(exist_ok=True)
-        own = Path(mkdtemp(dir=folder)).absolute()
-        (own / "trials.pickle").write_bytes(pickle.dumps(list(trials)))
+        batch_folder = Path(mkdtemp(dir=folder)).absolute()
+        (batch_folder / "trials.pickle").write_bytes(pickle.dumps(list(trials)))
         with read_write(config.hydra), open_dict(config.hydra):
-            config.hydra.sweep.dir = str(own)
+            config.hydra.sweep.dir = str(batch_folder)
         context = HydraContext(config_loader=loader, callbacks=Callbacks())
-        task = partial(_run_job, own / "trials.pickle")
+        task = partial(_run_job, batch_folder / "trials.pickle")
         started = Plugins.instance().instantiate_launcher(hydra_context=context, task_function=task, config=config)
-        place = f"hydra.sweep.dir='{own}'"
+        place = f"hydra.sweep.dir='{batch_folder}'"
         returned = started.launch([[f"+trial={number}", place] for number in range(len(trials))], initial_job_idx=0)
-        return zip(trials, (each.return_value for each in returned), strict=True)
+        return zip(trials, (job.return_value for job in returned), strict=True)
 
     return run
 

@@ -165,12 +165,12 @@ def _list_recipe_values(findings: Findings, setup: Setup, config: DictConfig) ->
     option = (
         earlier.optimizer if earlier and OPTIMIZER in setup.suited else setup.invocation.choices.get(_OPTION, "sgd")
     )
-    usual = cast(dict[str, Any], OmegaConf.to_container(read_optimizer_option(setup, option)))
-    chosen = cast(dict[str, Any], OmegaConf.to_container(config.algorithm.optimizer, resolve=True))
+    defaults = cast(dict[str, Any], OmegaConf.to_container(read_optimizer_option(setup, option)))
+    effective = cast(dict[str, Any], OmegaConf.to_container(config.algorithm.optimizer, resolve=True))
     inherited = (earlier.optimizer_settings if earlier else None) or {}  # Hydra merges these into the new settings
     changed = {}
-    for name, value in chosen.items():
-        if name in inherited or name not in usual or value != usual[name]:
+    for name, value in effective.items():
+        if name in inherited or name not in defaults or value != defaults[name]:
             changed[name] = value
     changed = mapped(changed, lambda _, value: scrubbed(value) if isinstance(value, str) else value)
     warmup_epochs = OmegaConf.select(config, "algorithm.schedule.warmup_epochs", default=0.0)

@@ -30,9 +30,9 @@ def replace_schedule(
 ) -> list[str]:
     """Return a tuning's settings with a constant schedule, which keeps the warmup of a row's schedule."""
     schedule = row.setup.algorithm.known_settings.schedule
-    kept = [setting for setting in settings if not is_inside(get_key(setting), (SCHEDULE,))]
+    unscheduled = [setting for setting in settings if not is_inside(get_key(setting), (SCHEDULE,))]
     warmup = schedule if schedule and schedule.warmup_epochs else CONSTANT
-    by_option = [*kept, "algorithm/schedule=constant"]
+    by_option = [*unscheduled, "algorithm/schedule=constant"]
     if warmup.warmup_epochs:
         by_option.append(f"{SCHEDULE}.warmup_epochs={warmup.warmup_epochs}")
         by_option.append(f"{SCHEDULE}.warmup_start={warmup.warmup_start}")
@@ -42,4 +42,4 @@ def replace_schedule(
     # A preset or the algorithm's file has written settings of the schedule, which Hydra merges into any option.
     target = f"{type(CONSTANT).__module__}.{type(CONSTANT).__name__}"
     values = f"_target_:{target},warmup_epochs:{warmup.warmup_epochs},warmup_start:{warmup.warmup_start}"
-    return [*kept, f"~{SCHEDULE}", f"+{SCHEDULE}={{{values}}}"]
+    return [*unscheduled, f"~{SCHEDULE}", f"+{SCHEDULE}={{{values}}}"]

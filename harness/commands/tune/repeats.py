@@ -48,13 +48,13 @@ class Repeats:
 
     def choose_new(self, trials: Sequence[Trial]) -> list[Trial]:
         """Return the trials that have to run next: of each training, the longest one that has no answer yet."""
-        chosen: dict[Hashable, Trial] = {}
+        longest: dict[Hashable, Trial] = {}
         for trial in trials:
             training = self._identify(trial)
-            is_longest = training not in chosen or trial.stop_epochs > chosen[training].stop_epochs
+            is_longest = training not in longest or trial.stop_epochs > longest[training].stop_epochs
             if is_longest and self.find_result(trial) is None:
-                chosen[training] = trial
-        return list(chosen.values())
+                longest[training] = trial
+        return list(longest.values())
 
     def _identify(self, trial: Trial) -> Hashable:
         """Return a key that is equal for trials that take the same steps."""

@@ -55,22 +55,22 @@ def _scaling(rows: Sequence[Measured], contest: Contest) -> Search[Scaling]:
     if not setup.algorithm.synchronous or setup.algorithm.takes == "own":
         return Scaling(rows, {}, None)
     for row in [*rows, *_on_the_same_curve(rows[0], contest.baseline)]:
-        epochs = [each for (each,) in row.samples("stat/epochs_to_target")]
-        steps.setdefault(row.global_batch, [each * setup.problem.num_samples / row.global_batch for each in epochs])
-    found = Scaling(rows, steps, fitted(steps, partial(student, CONFIDENCE)))
+        epochs = [epoch for (epoch,) in row.samples("stat/epochs_to_target")]
+        steps.setdefault(row.global_batch, [epoch * setup.problem.num_samples / row.global_batch for epoch in epochs])
+    scaling = Scaling(rows, steps, fitted(steps, partial(student, CONFIDENCE)))
     is_alike = len({(row.winner.settings[:-1], row.global_batch / row.num_workers) for row in rows}) == 1
     if (
-        found.fit is None
-        or not found.fit.holds
+        scaling.fit is None
+        or not scaling.fit.holds
         or not is_alike
         or rows[0].global_batch != rows[0].batch_size * rows[0].num_workers
     ):
-        return found
+        return scaling
     most = math.floor(math.log2(BEYOND * rows[-1].num_workers))
     counts = sorted({2**power for power in range(1, most + 1)} - {row.num_workers for row in rows})
     counts = [count for count in counts if count * rows[0].batch_size >= min(steps) / BEYOND]
-    predictions = yield from together([_predicted(count, rows, found.fit, contest.baseline) for count in counts])
-    return replace(found, predictions=predictions)
+    predictions = yield from together([_predicted(count, rows, scaling.fit, contest.baseline) for count in counts])
+    return replace(scaling, predictions=predictions)
 
 
 def _on_the_same_curve(row: Measured, baseline: Measured | None) -> list[Measured]:
@@ -88,12 +88,12 @@ def _predicted(count: int, rows: Sequence[Measured], fit: CriticalBatch, baselin
     time_s = None
     epochs = steps * batch / row.setup.problem.num_samples
     if not row.case.is_real:
-        settings = (*rows[0].winner.settings[:-1], (RATE, min(dict(each.winner.settings)[RATE] for each in rows) / 2))
+        settings = (*rows[0].winner.settings[:-1], (RATE, min(dict(tuned.winner.settings)[RATE] for tuned in rows) / 2))
         (timed,) = yield [
             Trial(replace(row.case.with_workers(count), steps=math.ceil(steps)), settings, SEEDS[0], math.inf)
         ]
         time_s = timed.time_s * epochs / timed.epochs if timed.reached else None
-    found: Entry = {"algorithm": row.series[0], "hardware": row.series[1], "num_workers": count, "predicted": True}
-    found |= {"global_batch": batch, "steps_to_target": steps, "epochs_to_target": epochs, "time_to_target_s": time_s}
-    found["speedup"] = baseline.mean().value / time_s if baseline and time_s else None
-    return found | {"statistical_efficiency": baseline and baseline.mean("stat/epochs_to_target").value / epochs}
+    entry: Entry = {"algorithm": row.series[0], "hardware": row.series[1], "num_workers": count, "predicted": True}
+    entry |= {"global_batch": batch, "steps_to_target": steps, "epochs_to_target": epochs, "time_to_target_s": time_s}
+    entry["speedup"] = baseline.mean().value / time_s if baseline and time_s else None
+    return entry | {"statistical_efficiency": baseline and baseline.mean("stat/epochs_to_target").value / epochs}

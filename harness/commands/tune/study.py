@@ -55,7 +55,7 @@ def study(
         folder: the folder for the records of the final runs.
         forecast: is told which searches there are, and when each has finished.
     """
-    chains = [sorted(each, key=lambda row: row.setup.num_workers) for each in grouped(rows, lambda row: row.series)]
+    chains = [sorted(series, key=lambda row: row.setup.num_workers) for series in grouped(rows, lambda row: row.series)]
     chains += [[row] for row in baselines_of(rows)]
     numbers = count(1)
     total = sum(map(len, chains))
@@ -67,13 +67,13 @@ def study(
         settings = " ".join(as_overrides(best.settings)) if best.time_s < math.inf else "no trial has won"
         say(f"tuned {next(numbers)} of {total}: {row}, {settings}")
 
-    searches = [_chain(each, report) for each in chains]
-    found = [pair for chain in (yield from together(searches)) for pair in chain]
-    sequential = grouped([pair for pair in found if pair[0].case.is_sequential], lambda pair: pair[0].contest)
-    chosen = [min(each, key=lambda pair: pair[1].time_s) for each in sequential]
-    chosen += [pair for pair in found if not pair[0].case.is_sequential]
+    searches = [_chain(chain, report) for chain in chains]
+    tuned_rows = [pair for chain in (yield from together(searches)) for pair in chain]
+    sequential = grouped([pair for pair in tuned_rows if pair[0].case.is_sequential], lambda pair: pair[0].contest)
+    finalists = [min(rivals, key=lambda pair: pair[1].time_s) for rivals in sequential]
+    finalists += [pair for pair in tuned_rows if not pair[0].case.is_sequential]
     say(f"running each winner with {seeds} fresh seed{'s' if seeds > 1 else ''}")
-    return (yield from together([_fresh(row, best, seeds, folder, say) for row, best in chosen]))
+    return (yield from together([_fresh(row, best, seeds, folder, say) for row, best in finalists]))
 
 
 def grouped(items: Iterable[_Item], key: Callable[[_Item], tuple]) -> list[list[_Item]]:
@@ -83,12 +83,12 @@ def grouped(items: Iterable[_Item], key: Callable[[_Item], tuple]) -> list[list[
 
 def _chain(rows: Sequence[Row], report: Callable[[Row, Tuned], None]) -> Search[list[tuple[Row, Tuned]]]:
     """Tune rows one after the other; each search starts at the best learning rate of the row with fewer workers."""
-    found: list[tuple[Row, Tuned]] = []
+    tuned_rows: list[tuple[Row, Tuned]] = []
     for row in rows:
-        best = yield from tuned(row.question, found[-1][1] if found else None)
-        found.append((row, best))
+        best = yield from tuned(row.question, tuned_rows[-1][1] if tuned_rows else None)
+        tuned_rows.append((row, best))
         report(row, best)
-    return found
+    return tuned_rows
 
 
 def _fresh(row: Row, best: Tuned, num_seeds: int, folder: Path, say: Callable[[str], None]) -> Search[Winner]:
@@ -100,7 +100,7 @@ def _fresh(row: Row, best: Tuned, num_seeds: int, folder: Path, say: Callable[[s
         settings = (*best.others, (RATE, rate_at(point_of(best.best.rate) - retreat)))
         seeds = [row.setup.settings.seed + OTHER_SEEDS * retreat + number for number in range(num_seeds)]
         results = yield [Trial(case, settings, seed, stop_epochs) for seed in seeds]
-        if all(each.reached for each in results) or any(each.is_refused for each in results):
+        if all(result.reached for result in results) or any(result.is_refused for result in results):
             break
         if retreat < RETREATS:
             say(f"{row}: a fresh seed has missed or lost the target, so a smaller learning rate runs with other seeds")

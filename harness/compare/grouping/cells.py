@@ -114,14 +114,14 @@ def least_disturbed(runs: Sequence[Run]) -> Cell:
     for run in runs:
         disturbance = _rate_disturbance(run)
         least[run.repetition] = min(disturbance, least.get(run.repetition, disturbance))
-    kept = []
+    counting = []
     replaced = []
     for run in runs:
         if _rate_disturbance(run) == least[run.repetition]:
-            kept.append(run)
+            counting.append(run)
         else:
             replaced.append(run)
-    return Cell(tuple(kept), tuple(replaced))
+    return Cell(tuple(counting), tuple(replaced))
 
 
 def _rate_disturbance(run: Run) -> tuple[bool, bool]:

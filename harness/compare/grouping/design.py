@@ -196,7 +196,7 @@ class Design:
         for cell in self._cells:
             for factor in self.method_factors:
                 values.setdefault((cell.option, factor), set()).add(self.get_value(cell, factor))
-        return {pair for pair, seen in values.items() if len(seen) > 1}
+        return {pair for pair, distinct in values.items() if len(distinct) > 1}
 
     @cached_property
     def _swept_by_sweep(self) -> dict[str, set[str]]:
