@@ -5,7 +5,7 @@ from pathlib import Path
 from harness.commands.show.run_state import describe_state, summarize_progress
 from harness.commands.slurm.states import NoAnswer
 from harness.commands.sweeps import journal
-from harness.commands.sweeps.resume import how_to_continue, how_to_end
+from harness.commands.sweeps.resume import explain_how_to_end, how_to_continue
 from harness.commands.sweeps.saved import SavedJob, SavedSweep
 from harness.commands.sweeps.slurm_journal import SUPPORT, ask_about_sweep, read_jobs
 from harness.compare.reading.runs import read_runs
@@ -64,7 +64,7 @@ def show_sweep(directory: Path) -> None:
     if count_unsubmitted(directory) or (not is_running and (is_incomplete or _lacks_jobs(sweep, ended))):
         console.say(how_to_continue(directory))
     if any(job.job_id for job in entries):
-        console.say(how_to_end(directory))
+        console.say(explain_how_to_end(directory))
 
 
 def _find_begun_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended]) -> dict[int, SavedJob]:

@@ -58,19 +58,19 @@ def _run_job(config: DictConfig, key: str, raises: bool) -> float:
     start_s = time.monotonic()
     directory = Invocation.current().directory
     try:
-        with _screen() as screen, redirect_output(directory / LOG), _failure_in_log():
+        with _open_screen() as screen, redirect_output(directory / LOG), _log_failure():
             summary, trained_by = _run_or_reuse(config, screen)
             value = read_objective(summary, key)
     except KeyboardInterrupt:
-        _end("interrupted", start_s, directory, "")
+        _record_job_end("interrupted", start_s, directory, "")
         raise
     except MISTAKES as error:
-        _end("failed", start_s, directory, scrubbed(sentence(error)))
+        _record_job_end("failed", start_s, directory, scrubbed(sentence(error)))
         if raises:
             raise
         return get_worst_objective()
     origin = "" if trained_by is None else f" (trained by job {trained_by})"
-    _end("finished", start_s, directory, _result(summary, key) + origin, value)
+    _record_job_end("finished", start_s, directory, _result(summary, key) + origin, value)
     return value
 
 
@@ -97,7 +97,7 @@ def _get_number(hydra: Any) -> int:
 
 
 @contextmanager
-def _screen() -> Iterator[Console | None]:
+def _open_screen() -> Iterator[Console | None]:
     """Yield a console on the terminal if jobs run one at a time in this process, else None."""
     if is_local(Invocation.current().hydra):
         with terminal() as screen:
@@ -107,7 +107,7 @@ def _screen() -> Iterator[Console | None]:
 
 
 @contextmanager
-def _failure_in_log() -> Iterator[None]:
+def _log_failure() -> Iterator[None]:
     try:
         yield
     except MISTAKES as error:
@@ -115,7 +115,9 @@ def _failure_in_log() -> Iterator[None]:
         raise
 
 
-def _end(status: Status, start_s: float, directory: Path, result: str, objective: float | None = None) -> None:
+def _record_job_end(
+    status: Status, start_s: float, directory: Path, result: str, objective: float | None = None
+) -> None:
     hydra = Invocation.current().hydra
     report = hydra.callbacks.report
     number = _get_number(hydra)

@@ -55,7 +55,7 @@ def _read_notes(run: Run) -> Iterator[tuple[str, str]]:
         yield "advice", run.summary["target/advice"]
 
 
-def name_jobs(some: Sequence[Ended], finished: Sequence[Ended]) -> str:
+def name_jobs(jobs: Sequence[Ended], finished: Sequence[Ended]) -> str:
     """Return the numbers of some jobs, with the swept values that they share and that others lack.
 
     >>> labels = [f"algorithm={name} seed={seed}" for name in ("ddp", "sgd") for seed in range(3)]
@@ -63,12 +63,12 @@ def name_jobs(some: Sequence[Ended], finished: Sequence[Ended]) -> str:
     >>> name_jobs(jobs[3:], jobs), name_jobs([jobs[0], jobs[4]], jobs), name_jobs(jobs, jobs)
     ('jobs 3-5 (algorithm=sgd)', 'jobs 0, 4', 'all finished jobs')
     """
-    if len(some) == len(finished) > 1:
+    if len(jobs) == len(finished) > 1:
         return "all finished jobs"
-    values = [re.split(r" (?=[\w./@]+=)", job.label) for job in some]
+    values = [re.split(r" (?=[\w./@]+=)", job.label) for job in jobs]
     shared = " ".join(value for value in values[0] if all(value in other for other in values))
     spans = []
-    for _, pairs in groupby(enumerate(some), key=lambda pair: pair[1].number - pair[0]):
+    for _, pairs in groupby(enumerate(jobs), key=lambda pair: pair[1].number - pair[0]):
         numbers = [str(job.number) for _, job in pairs]
         spans += [f"{numbers[0]}-{numbers[-1]}"] if len(numbers) > 2 else numbers
-    return f"{'job' if len(some) == 1 else 'jobs'} {', '.join(spans)}" + (f" ({shared})" if shared else "")
+    return f"{'job' if len(jobs) == 1 else 'jobs'} {', '.join(spans)}" + (f" ({shared})" if shared else "")

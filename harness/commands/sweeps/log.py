@@ -28,7 +28,7 @@ def redirect_output(path: Path) -> Iterator[None]:
         file = path.open("a", encoding="utf-8", buffering=1)
     except OSError as error:
         raise UserError(unwritable(path, error)) from error
-    with file, _descriptors(file.fileno()), redirect_stdout(file), redirect_stderr(file):
+    with file, _redirect_descriptors(file.fileno()), redirect_stdout(file), redirect_stderr(file):
         os.environ[LOG_VARIABLE] = str(path)
         try:
             yield
@@ -46,14 +46,14 @@ def _scrub(path: Path) -> None:
 
 
 @contextmanager
-def _descriptors(to: int) -> Iterator[None]:
+def _redirect_descriptors(target: int) -> Iterator[None]:
     """Redirect standard output and error of native code and of child processes."""
     sys.stdout.flush()
     sys.stderr.flush()
     originals = {number: os.dup(number) for number in (1, 2)}
     try:
         for number in originals:
-            os.dup2(to, number)
+            os.dup2(target, number)
         yield
     finally:
         for number, copy in originals.items():

@@ -31,7 +31,7 @@ from harness.commands.sweeps.lines import print_job
 from harness.commands.sweeps.needs import Needs, find_most_gpus
 from harness.commands.sweeps.objective import check_direction, get_worst_objective
 from harness.commands.sweeps.plan import Job, JobChecks
-from harness.commands.sweeps.resume import how_to_continue, how_to_end
+from harness.commands.sweeps.resume import explain_how_to_end, how_to_continue
 from harness.commands.sweeps.slurm_journal import (
     CLUSTER,
     SUPPORT,
@@ -104,7 +104,7 @@ class SlurmSweep:
                     self._directory.chmod(int(str(self._launcher.config.hydra.sweep.mode), 8))
                 self._wait([job for job in self._list_jobs() if job.job_id not in earlier_ids])
         except _Left:
-            raise KeyboardInterrupt(f"the wait, and the jobs go on\n{how_to_end(self._directory)}") from None
+            raise KeyboardInterrupt(f"the wait, and the jobs go on\n{explain_how_to_end(self._directory)}") from None
         except KeyboardInterrupt:
             job_ids = self._list_open_ids()
             states.cancel_jobs(job_ids)
@@ -221,7 +221,7 @@ class SlurmSweep:
         for job in waiting:
             print_job(self._directory, queued.get(job.job_id, job), width)
         if not self._is_search:
-            Terminal().say(f"Ctrl-C cancels these jobs, but you may log out; {how_to_end(self._directory)}")
+            Terminal().say(f"Ctrl-C cancels these jobs, but you may log out; {explain_how_to_end(self._directory)}")
         job_ids = {job.job_id for job in waiting if job.is_open}
         for _ in states.keep_asking(lambda: settle_sweep(self._directory), lambda: not self._list_open_ids()):
             jobs = [job for job in self._list_jobs() if job.job_id in job_ids]

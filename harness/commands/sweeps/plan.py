@@ -275,13 +275,13 @@ def _separate_repetition(job: Job, first_folders: dict[tuple[str, ...], str]) ->
     return job
 
 
-def _require_runnable(jobs: Sequence[Job], what: str = "job") -> None:
+def _require_runnable(jobs: Sequence[Job], noun: str = "job") -> None:
     """Raise the most helpful refusal if all jobs are refused."""
     if all(job.refusal for job in jobs):
         job = next((job for job in jobs if "did you mean" in job.refusal), jobs[0])
         alike = len({job.refusal for job in jobs}) == 1
         which = "" if job.refusal.startswith(job.label) else f"with {job.label}, "
-        raise UserError(job.refusal if alike else f"no {what} of this sweep can run: {which}{job.refusal}")
+        raise UserError(job.refusal if alike else f"no {noun} of this sweep can run: {which}{job.refusal}")
 
 
 def _show_progress(everything: Sequence[list[str]]) -> Generator[list[str], None, None]:

@@ -36,7 +36,7 @@ def begin(directory: Path, arguments: Sequence[str], continues: bool, jobs: Sequ
         other = f"choose a new folder, or continue that sweep: {KEY}{shown(directory)}"
         raise UserError(f"hydra.sweep.dir={shown(directory)} must not hold another sweep: {other}")
     save_sweep(directory, arguments, jobs)
-    _command(arguments).remember(directory)
+    _identify_command(arguments).remember(directory)
 
 
 def extend(saved: SavedSweep, arguments: Sequence[str], jobs: Sequence[SavedJob]) -> None:
@@ -46,7 +46,7 @@ def extend(saved: SavedSweep, arguments: Sequence[str], jobs: Sequence[SavedJob]
         UserError: if the folder cannot be written.
     """
     if RESUMES in arguments[-1:]:
-        arguments = arguments[: -len(_going_on(saved.directory))]
+        arguments = arguments[: -len(_list_resume_overrides(saved.directory))]
     save_sweep(saved.directory, arguments, jobs, saved.marks)
 
 
@@ -56,7 +56,7 @@ def how_to_continue(directory: Path) -> str:
     return "to continue: " + choose_wording(f"{typed('run')} -m {shlex.quote(resume)}", "sweep", [resume])
 
 
-def how_to_end(directory: Path) -> str:
+def explain_how_to_end(directory: Path) -> str:
     """Return a sentence with the command that ends a sweep on Slurm, without submitting anything."""
     return f"for the ranking, the report and the dashboard: {typed('dashboard')} {shlex.quote(shown(directory))}"
 
@@ -67,17 +67,19 @@ def sweep_restarted(arguments: Sequence[str], is_asked: bool) -> list[str]:
     Args:
         is_asked: whether `resume=auto` was typed, which continues the newest sweep that these overrides extend.
     """
-    command = _command(arguments)
+    command = _identify_command(arguments)
     saved = _find_for_auto(arguments) if is_asked else None
     if saved is None:
         directory = command.earlier_folder()
         saved = SavedSweep.read(directory) if directory else None
         if saved is None:
             return list(arguments)
-        if _own(saved.command.arguments) != _own(arguments):  # a later command has extended the sweep
+        if _select_run_overrides(saved.command.arguments) != _select_run_overrides(
+            arguments
+        ):  # a later command has extended the sweep
             arguments = _replace_overrides(arguments, saved.typed)
     command.remember(saved.directory)
-    return [*arguments, *_going_on(saved.directory)]
+    return [*arguments, *_list_resume_overrides(saved.directory)]
 
 
 def sweep_continued(name: str, rest: Sequence[str]) -> list[str]:
@@ -102,20 +104,23 @@ def sweep_continued(name: str, rest: Sequence[str]) -> list[str]:
     # Hydra's own overrides, such as a launcher
     hydra_words = [word for before, word in pairs if of_hydra(word) or {before, word} & set(CONFIG_DIR)]
     retyped_keys = {override.partition("=")[0] for override in hydra_words if is_override(override)}
-    if _own(rest):  # a command with overrides says anew which jobs it wants
+    if _select_run_overrides(rest):  # a command with overrides says anew which jobs it wants
         retyped_keys |= {f"+{ONLY_LIKE}", f"++{ONLY_LIKE}"}
     retained = [argument for argument in arguments if argument.partition("=")[0] not in retyped_keys]
-    if _value(hydra_words, "hydra/launcher") not in ("", _value(arguments, "hydra/launcher")):  # it has other settings
+    if _read_last_value(hydra_words, "hydra/launcher") not in (
+        "",
+        _read_last_value(arguments, "hydra/launcher"),
+    ):  # it has other settings
         retained = [argument for argument in retained if not argument.lstrip("+").startswith("hydra.launcher.")]
-    return [*retained, *hydra_words, *_going_on(saved.command.places.now)]
+    return [*retained, *hydra_words, *_list_resume_overrides(saved.command.places.now)]
 
 
 def _find_for_auto(arguments: Sequence[str]) -> SavedSweep | None:
     """Return the newest sweep of this very command, or else the newest one that it extends."""
     if not _has_our_sweeper(arguments):
         return None
-    fixed = _value(arguments, "hydra.sweep.dir")
-    directories = [Path(fixed)] if fixed and "${" not in fixed else _sweeps(arguments)
+    fixed = _read_last_value(arguments, "hydra.sweep.dir")
+    directories = [Path(fixed)] if fixed and "${" not in fixed else _list_sweep_folders(arguments)
     identity = identify_sweep(arguments)
     candidates = []
     for saved in _read_sweeps(directories):
@@ -131,13 +136,13 @@ def _find_last(arguments: Sequence[str]) -> SavedSweep:
     If they extend none, the result is the sweep whose refusal will say what differs.
     """
     sweeps = []
-    for saved in _read_sweeps(_sweeps(arguments)):
+    for saved in _read_sweeps(_list_sweep_folders(arguments)):
         if _is_repeated(saved, arguments):
             return saved
         sweeps.append(saved)
     if not sweeps:
         raise UserError(
-            f"{KEY}last: no sweep in {_runs_dir(arguments) / 'sweeps'} can go on: start one without {KEY}last"
+            f"{KEY}last: no sweep in {_find_runs_dir(arguments) / 'sweeps'} can go on: start one without {KEY}last"
         )
     candidates = [saved for saved in sweeps if not explain_lost_value(saved.typed, arguments)]
     if len(candidates) > 1:
@@ -161,7 +166,7 @@ def _filter_extended(sweeps: Sequence[SavedSweep], arguments: Sequence[str]) -> 
             from harness.commands.sweeps.probe import Probe  # noqa: PLC0415 - imports torch
 
             probe = Probe()
-        if probe.extends(saved, [*arguments, *_going_on(saved.directory)]):
+        if probe.extends(saved, [*arguments, *_list_resume_overrides(saved.directory)]):
             yield saved
 
 
@@ -171,7 +176,11 @@ def _read_sweeps(directories: Sequence[Path]) -> Iterator[SavedSweep]:
 
 def _is_repeated(saved: SavedSweep, arguments: Sequence[str]) -> bool:
     """Return whether the arguments have no overrides, or those of a sweep."""
-    return _own(arguments) in (set(), _own(saved.command.arguments), _own(saved.typed))
+    return _select_run_overrides(arguments) in (
+        set(),
+        _select_run_overrides(saved.command.arguments),
+        _select_run_overrides(saved.typed),
+    )
 
 
 def _has_same_options(saved: SavedSweep, arguments: Sequence[str]) -> bool:
@@ -184,7 +193,9 @@ def _has_same_options(saved: SavedSweep, arguments: Sequence[str]) -> bool:
 def _has_other_variables(saved: SavedSweep) -> bool:
     """Return whether the environment variables in a sweep's overrides have other values than when it was saved."""
     arguments = saved.command.arguments
-    return "oc.env:" in " ".join(_own(arguments)) and saved.content.get("command") != identify_sweep(arguments)
+    return "oc.env:" in " ".join(_select_run_overrides(arguments)) and saved.content.get("command") != identify_sweep(
+        arguments
+    )
 
 
 def _replace_overrides(arguments: Sequence[str], others: Sequence[str]) -> list[str]:
@@ -192,34 +203,36 @@ def _replace_overrides(arguments: Sequence[str], others: Sequence[str]) -> list[
     return [*(argument for argument in arguments if not decides_runs(argument)), *filter(decides_runs, others)]
 
 
-def _going_on(directory: Path) -> list[str]:
+def _list_resume_overrides(directory: Path) -> list[str]:
     return [f"hydra.sweep.dir={QuotedString(str(directory), Quote.single).with_quotes()}", RESUMES]
 
 
-def _command(arguments: Sequence[str]) -> Command:
+def _identify_command(arguments: Sequence[str]) -> Command:
     """Return the `Command` by which a restarted job finds its sweep. It has no jobs if another sweeper is used."""
     jobs = jobs_of(os.environ) if _has_our_sweeper(arguments) else []
-    runs_dir = _runs_dir(arguments) if jobs else Path()
-    return Command(runs_dir, [identify_sweep(arguments), _value(arguments, "hydra.sweep.dir"), os.getcwd()], jobs)
+    runs_dir = _find_runs_dir(arguments) if jobs else Path()
+    return Command(
+        runs_dir, [identify_sweep(arguments), _read_last_value(arguments, "hydra.sweep.dir"), os.getcwd()], jobs
+    )
 
 
 def _has_our_sweeper(arguments: Sequence[str]) -> bool:
-    return _value(arguments, "hydra/sweeper") in ("", "twinclock")
+    return _read_last_value(arguments, "hydra/sweeper") in ("", "twinclock")
 
 
-def _value(arguments: Sequence[str], key: str) -> str:
+def _read_last_value(arguments: Sequence[str], key: str) -> str:
     return ["", *(word.partition("=")[2].strip("'\"") for word in arguments if word.startswith(f"{key}="))][-1]
 
 
-def _runs_dir(arguments: Sequence[str]) -> Path:
+def _find_runs_dir(arguments: Sequence[str]) -> Path:
     config = OmegaConf.load(CONF / "config.yaml")
-    config.runs_dir = _value(arguments, "runs_dir") or config.runs_dir
+    config.runs_dir = _read_last_value(arguments, "runs_dir") or config.runs_dir
     return Path(config.runs_dir)
 
 
-def _sweeps(arguments: Sequence[str]) -> list[Path]:
+def _list_sweep_folders(arguments: Sequence[str]) -> list[Path]:
     """Return the folders of all sweeps, the newest first. The folders are named by their start times."""
-    return sorted((_runs_dir(arguments) / "sweeps").glob("*"), reverse=True)
+    return sorted((_find_runs_dir(arguments) / "sweeps").glob("*"), reverse=True)
 
 
 def saved_arguments(directory: Path, file: str = FILE) -> list[str] | None:
@@ -228,6 +241,6 @@ def saved_arguments(directory: Path, file: str = FILE) -> list[str] | None:
     return None if command is None else list(command.arguments)
 
 
-def _own(arguments: Sequence[str]) -> set[str]:
+def _select_run_overrides(arguments: Sequence[str]) -> set[str]:
     """Return the overrides that decide the sweep's runs, without the overrides of its folder or its launcher."""
     return set(filter(decides_runs, arguments))

@@ -84,11 +84,13 @@ def sweep(
         elif saved is not None and saved.fits_settings and is_slurm(config.hydra):
             extend(saved, arguments, _describe_jobs(jobs))  # the printed resume is to keep this launcher and its nodes
         OmegaConf.save(config, directory / HYDRA_FILE)
-        if note := explain_changed_files([directory / ended.folder for ended in finished.values()], _runs_dir(config)):
+        if note := explain_changed_files(
+            [directory / ended.folder for ended in finished.values()], _read_runs_dir(config)
+        ):
             Terminal().say(f"note: {note}")
         if not is_slurm(config.hydra):  # there, a job calibrates
             calibrate()
-        return _launched(config, loader, launcher, launch_job, jobs, at_once, finished, holds_devices)
+        return _launch_jobs(config, loader, launcher, launch_job, jobs, at_once, finished, holds_devices)
 
 
 def _check_cluster(config: DictConfig, directory: Path) -> None:
@@ -110,7 +112,7 @@ def _describe_jobs(jobs: Sequence[Job]) -> list[SavedJob]:
     return [SavedJob(job.overrides, job.folder) for job in jobs]
 
 
-def _runs_dir(config: DictConfig) -> Path:
+def _read_runs_dir(config: DictConfig) -> Path:
     return Path(str(OmegaConf.select(config, "runs_dir", default="runs", throw_on_resolution_failure=False)))
 
 
@@ -144,7 +146,7 @@ def _extend(saved: SavedSweep, arguments: Sequence[str], jobs: Sequence[Job], fi
         Terminal().say(f"note: the sweep in {shown(saved.directory)} grows from {num_earlier} to {len(jobs)} jobs")
 
 
-def _launched(
+def _launch_jobs(
     config: DictConfig,
     loader: ConfigLoader,
     launcher: Launcher,
@@ -168,10 +170,10 @@ def _launched(
     if is_slurm(config.hydra):
         from harness.commands.sweeps.on_slurm import SlurmSweep  # noqa: PLC0415 - other sweeps need none of it
 
-        with _continuable(directory), offer_tape_folder(directory, keys):
+        with _suggest_resume(directory), offer_tape_folder(directory, keys):
             SlurmSweep(config, launcher).run(jobs, left, at_once)
         return []
-    with _continuable(directory), open_tape_folder(directory, keys):
+    with _suggest_resume(directory), open_tape_folder(directory, keys):
         cores = [] if launch_job is None else _choose_pool_cores(config, left, at_once)
         if cores or not is_local(config.hydra):  # a launcher may run jobs side by side too
             left = time_twins(config, loader, left)
@@ -184,7 +186,7 @@ def _launched(
         if launch_job is not None and without_gpus and holds_devices and not find_overwritten_file():
             returned += run_side_by_side(config, launch_job, without_gpus, [choose_one_core()])
             left = [job for job in left if not job.avoids_devices]
-        with _reported(config), _explain_lost_process(directory):
+        with _print_remote_jobs(config), _explain_lost_process(directory):
             while left:
                 batch, left = left[:at_once], left[at_once:] if at_once else []
                 returned += launcher.launch([job.for_launcher() for job in batch], initial_job_idx=batch[0].number)
@@ -222,7 +224,7 @@ def _refuse(config: DictConfig, job: Job) -> None:
 
 
 @contextmanager
-def _reported(config: DictConfig) -> Iterator[None]:
+def _print_remote_jobs(config: DictConfig) -> Iterator[None]:
     """Print the lines of jobs that run in other processes, while the block runs."""
     if is_local(config.hydra):
         yield
@@ -246,7 +248,7 @@ def _explain_lost_process(directory: Path) -> Iterator[None]:
 
 
 @contextmanager
-def _continuable(directory: Path) -> Iterator[None]:
+def _suggest_resume(directory: Path) -> Iterator[None]:
     try:
         yield
     except KeyboardInterrupt as interrupt:

@@ -201,15 +201,15 @@ class Contest:
             "clock": setup.hardware.clock_kind,
         }
         entry |= {"learning_rate": dict(winner.settings)[RATE], "tuned": dict(winner.settings)}
-        entry |= {"global_batch": row.global_batch, **_times(row)}
+        entry |= {"global_batch": row.global_batch, **_describe_times(row)}
         speedup = baseline.over(row) if baseline and row.summaries else None
         efficiency = baseline.over(row, "stat/epochs_to_target").value if baseline and speedup else None
-        entry |= _with_interval("speedup", speedup) | {"statistical_efficiency": efficiency}
+        entry |= _flatten_interval("speedup", speedup) | {"statistical_efficiency": efficiency}
         entry["throughput_speedup"] = speedup.value / efficiency if speedup and efficiency else None
         entry["ties_with_best"] = bool(row.summaries) and (row is self.rows[0] or self.is_tie(row, self.rows[0]))
         entry["loses_to_baseline"] = self.loses_to_baseline(row)
         entry["outcome"] = self.rate(row)
-        entry["baseline"] = baseline and {"tuned": dict(baseline.winner.settings), **_times(baseline)}
+        entry["baseline"] = baseline and {"tuned": dict(baseline.winner.settings), **_describe_times(baseline)}
         entry["command"] = command(winner, self._slurm_overrides) if winner.runs else None
         return entry | {"error": "" if row.summaries else why_not(row)}
 
@@ -261,8 +261,8 @@ def why_not(row: Measured) -> str:
     return errors[0] if errors else "no run with a fresh seed reached and held the target: choose an easier target"
 
 
-def _times(row: Measured) -> Entry:
-    entry = _with_interval("time_to_target", row.mean() if row.summaries else None, "_s")
+def _describe_times(row: Measured) -> Entry:
+    entry = _flatten_interval("time_to_target", row.mean() if row.summaries else None, "_s")
     for name in ("epochs", "steps"):
         entry[f"{name}_to_target"] = row.mean(f"stat/{name}_to_target").value if row.summaries else None
     entry |= {"seeds": list(row.winner.runs), "seeds_reached": len(row.summaries)}
@@ -273,6 +273,6 @@ def _times(row: Measured) -> Entry:
     return entry | {"runs": [run.record for run in row.winner.runs.values() if run.record]}
 
 
-def _with_interval(name: str, found: Interval | None, unit: str = "") -> Entry:
-    low, high = (found.low, found.high) if found and found.is_known else (None, None)
-    return {f"{name}{unit}": found and found.value, f"{name}_low{unit}": low, f"{name}_high{unit}": high}
+def _flatten_interval(name: str, interval: Interval | None, unit: str = "") -> Entry:
+    low, high = (interval.low, interval.high) if interval and interval.is_known else (None, None)
+    return {f"{name}{unit}": interval and interval.value, f"{name}_low{unit}": low, f"{name}_high{unit}": high}

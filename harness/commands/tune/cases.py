@@ -71,7 +71,7 @@ class Case:
 
     def with_workers(self, num_workers: int) -> "Case":
         """Return the same case with another number of workers."""
-        return replace(self, overrides=(*_without(self.overrides, WORKERS), f"{WORKERS}={num_workers}"))
+        return replace(self, overrides=(*_drop_keys(self.overrides, WORKERS), f"{WORKERS}={num_workers}"))
 
 
 @dataclass(frozen=True)
@@ -126,7 +126,7 @@ def rows_of(
     Raises:
         UserError: if no combination can run, or if no row has one of the keys.
     """
-    everything = _combinations(settings)
+    everything = _expand_settings(settings)
     common = set.intersection(*map(set, everything))
     rows: dict[str, Row] = {}
     refused: dict[str, str] = {}
@@ -134,7 +134,7 @@ def rows_of(
 
     def make_row(overrides: Sequence[str], _: int) -> Row:
         distinctive = [word for word in overrides if word not in common]
-        return _row(Case(tuple(overrides), folder, tuple(hidden)), distinctive, keys)
+        return _build_row(Case(tuple(overrides), folder, tuple(hidden)), distinctive, keys)
 
     fitted = fit_settings(everything, make_row)
     for combination in fitted:
@@ -164,12 +164,12 @@ def baselines_of(rows: Sequence[Row]) -> list[Row]:
         )
         if (key := (row.contest, repr(kind), repr(describe_hardware(sequential)))) not in baselines:
             case = replace(row.case, is_sequential=True)
-            cheap = _cheapest(case, row.setup) if sequential.problem.kernel is None else case
+            cheap = _find_cheapest_case(case, row.setup) if sequential.problem.kernel is None else case
             baselines[key] = Row(case, cheap, row.setup, row.varied, pose_baseline_question(row.setup, case, cheap))
     return list(baselines.values())
 
 
-def _combinations(settings: Sequence[str]) -> list[list[str]]:
+def _expand_settings(settings: Sequence[str]) -> list[list[str]]:
     for setting in settings:
         rule = "must be left out, since a tuning chooses its own baseline and the length of its runs, without faults"
         require(
@@ -189,7 +189,7 @@ def _combinations(settings: Sequence[str]) -> list[list[str]]:
     return expanded
 
 
-def _row(case: Case, own: Sequence[str], keys: Sequence[str]) -> Row:
+def _build_row(case: Case, distinctive: Sequence[str], keys: Sequence[str]) -> Row:
     setup, _ = set_up_trial(case.config())
     reason = describe_lack_of_losses(setup) if setup.problem.is_fake else why_not_tunable(setup)
     if reason:
@@ -197,12 +197,14 @@ def _row(case: Case, own: Sequence[str], keys: Sequence[str]) -> Row:
     case = replace(case, is_real=setup.hardware.kind == "real")
     algorithm = setup.algorithm
     has_own_values = not algorithm.synchronous or algorithm.needs_shared_memory or algorithm.releases_gil(setup.problem)
-    cheap = case if has_own_values else _cheapest(case, setup)
-    question = Question(case, cheap, algorithm.learning_rate, _starts(setup, keys), compute_step_epochs(setup))
-    return Row(case, cheap, setup, _without(own, "algorithm", "hardware", WORKERS), question)
+    cheap = case if has_own_values else _find_cheapest_case(case, setup)
+    question = Question(
+        case, cheap, algorithm.learning_rate, _read_start_values(setup, keys), compute_step_epochs(setup)
+    )
+    return Row(case, cheap, setup, _drop_keys(distinctive, "algorithm", "hardware", WORKERS), question)
 
 
-def _cheapest(case: Case, setup: Setup) -> Case:
+def _find_cheapest_case(case: Case, setup: Setup) -> Case:
     """Return the quickest case that trains to the same values; `case` itself if, for one, a GPU computes them."""
     hardware = setup.hardware
     on_own_gpus = case.is_real and hardware.has_gpus
@@ -228,7 +230,7 @@ def _cheapest(case: Case, setup: Setup) -> Case:
     return case
 
 
-def _starts(setup: Setup, keys: Sequence[str]) -> Settings:
+def _read_start_values(setup: Setup, keys: Sequence[str]) -> Settings:
     """Return the starting value of each setting to tune, and skip settings that the run's algorithm lacks."""
     starts = []
     for key in keys:
@@ -236,7 +238,7 @@ def _starts(setup: Setup, keys: Sequence[str]) -> Settings:
         require(key.startswith("algorithm."), "--tune", rule, key)
         value: Any = setup.algorithm
         for name in key.split(".")[1:]:
-            value = _setting(value, name)
+            value = _get_setting(value, name)
         if value is not _MISSING:
             is_number = isinstance(value, int | float) and not isinstance(value, bool) and value > 0
             require(is_number, key, "must be a number above 0, from which --tune starts", value)
@@ -247,10 +249,10 @@ def _starts(setup: Setup, keys: Sequence[str]) -> Settings:
 _MISSING = object()
 
 
-def _setting(owner: object, name: str) -> object:
+def _get_setting(owner: object, name: str) -> object:
     settings = owner if isinstance(owner, dict) else getattr(owner, "__dict__", {})
     return settings.get(name, settings.get("options", {}).get(name, _MISSING))
 
 
-def _without(overrides: Sequence[str], *keys: str) -> tuple[str, ...]:
+def _drop_keys(overrides: Sequence[str], *keys: str) -> tuple[str, ...]:
     return tuple(override for override in overrides if override.partition("=")[0] not in keys)

@@ -96,7 +96,7 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
             # A job makes the rows again, since only so does it learn which files they read.
             for line in on_node(lambda: _prepare(make_rows()[0], folder)) if on_node else _prepare(rows, folder):
                 console.say(line)
-            answers = _answers(rows, given, folder, Progress(console), cluster)
+            answers = _run_study(rows, given, folder, Progress(console), cluster)
         except (KeyboardInterrupt, JobLost):
             if keeps_files:
                 resume = f"resume={shown(folder)}"
@@ -105,12 +105,12 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
             raise
         entries = [contest.entry(row) for contest, _ in answers for row in contest.rows]
         for contest, fits in answers:
-            _show(console, contest, fits)
+            _print_contest(console, contest, fits)
         contests = [contest for contest, _ in answers]
         if not given.recipe:
             _ask_for_seeds(console, contests, given.seeds, folder if keeps_files else None)
             offer_recipes(console, contests)
-        _write(answers, entries, folder if keeps_files else None, given, console)
+        _write_results(answers, entries, folder if keeps_files else None, given, console)
         if given.recipe:
             if was_scheduled:
                 console.say(f"\nnote: {WITHOUT_SCHEDULE}")
@@ -151,22 +151,22 @@ def _prepare(rows: Sequence[Row], folder: Path) -> list[str]:
     return list(dict.fromkeys(messages))
 
 
-def _answers(
-    rows: Sequence[Row], given: Namespace, folder: Path, progress: Progress, cluster: Cluster | None
+def _run_study(
+    rows: Sequence[Row], options: Namespace, folder: Path, progress: Progress, cluster: Cluster | None
 ) -> list[Answered]:
     forecast = Forecast()
-    slurm_overrides = select_slurm_overrides(given.settings)
+    slurm_overrides = select_slurm_overrides(options.settings)
 
     def search() -> Search[list[Answered]]:
-        winners = yield from study(rows, given.seeds, folder / "runs", progress.say, forecast)
+        winners = yield from study(rows, options.seeds, folder / "runs", progress.say, forecast)
         contests = [Contest(group, slurm_overrides) for group in grouped(winners, lambda winner: winner.row.contest)]
         return list(zip(contests, (yield from together([scalings(contest) for contest in contests])), strict=True))
 
     cores = sorted(allowed_cpus())
     on_gpu = any(needs_devices(row.case.config()) for row in rows if not row.case.is_real)
-    of_launcher = [setting for setting in given.settings if of_hydra(setting)]
+    of_launcher = [setting for setting in options.settings if of_hydra(setting)]
     with (
-        pool.processes(1 if cluster else given.jobs or count_usable_cores(), cores, on_gpu) as local_pool,
+        pool.processes(1 if cluster else options.jobs or count_usable_cores(), cores, on_gpu) as local_pool,
         progress.phase("tuning", None, "expected trials", "") as update,
     ):
 
@@ -228,10 +228,10 @@ def _run_trials(
     return [result for result in map(journal.get, trials) if result is not None]
 
 
-def _show(console: Terminal, contest: Contest, found: Sequence[Scaling]) -> None:
-    show_lines(console, lines.title(contest), lines.sentences(contest, found))
+def _print_contest(console: Terminal, contest: Contest, fits: Sequence[Scaling]) -> None:
+    show_lines(console, lines.title(contest), lines.sentences(contest, fits))
     parts = [list(lines.aligned(lines.table(contest)))]
-    if predicted := lines.predictions(contest, found):
+    if predicted := lines.predictions(contest, fits):
         parts.append(["predictions, which were neither tuned nor run:", *lines.aligned(predicted)])
     commands = [contest.entry(row)["command"] for row in contest.rows if row.winner.runs]
     if is_python_caller():
@@ -254,27 +254,27 @@ def _ask_for_seeds(console: Terminal, contests: Sequence[Contest], num_seeds: in
     console.say(f"\nto decide: about {needed} seeds in all are needed: {command}")
 
 
-def _write(
-    answers: Sequence[Answered], entries: list[Entry], folder: Path | None, given: Namespace, console: Terminal
+def _write_results(
+    answers: Sequence[Answered], entries: list[Entry], folder: Path | None, options: Namespace, console: Terminal
 ) -> None:
     from harness.commands.tune.page import page, write_figures  # noqa: PLC0415 - plotly takes a second
 
-    _save(given.json, to_json(entries, indent=1) + "\n")
-    html = page(answers) if folder or given.html else ""
-    _save(given.html, html)
+    _save(options.json, to_json(entries, indent=1) + "\n")
+    html = page(answers) if folder or options.html else ""
+    _save(options.html, html)
     if folder is not None:
-        fits = [_described(scaling) for _, scaled in answers for scaling in scaled if scaling.fit]
+        fits = [_describe_scaling(scaling) for _, scaled in answers for scaling in scaled if scaling.fit]
         _save(folder / RESULTS, to_json({"entries": entries, "scaling": fits}, indent=1) + "\n")
         _save(folder / REPORT, html)
         console.say(f"\nreport: {shown(folder / REPORT)}")
-    if given.figures:
-        with explain_unwritable(given.figures):
-            write_figures(answers, given.figures)
-        console.say(f"figures: {shown(given.figures)}")
+    if options.figures:
+        with explain_unwritable(options.figures):
+            write_figures(answers, options.figures)
+        console.say(f"figures: {shown(options.figures)}")
     tracking = answers[0][0].setup.tracking
     if isinstance(tracking, WandB) and tracking.mode != "disabled":
         try:
-            console.say(f"W&B: {_upload(tracking, answers, given.settings)}")
+            console.say(f"W&B: {_upload(tracking, answers, options.settings)}")
         except (UserError, ImportError) as error:
             console.say(f"note: {error}")
         if folder is not None:
@@ -282,7 +282,7 @@ def _write(
             console.say("\n".join([*update_runs(winners), *end_with_workspace(folder)]))
 
 
-def _described(scaling: Scaling) -> dict[str, Any]:
+def _describe_scaling(scaling: Scaling) -> dict[str, Any]:
     assert scaling.fit is not None
     algorithm, hardware, *varied = scaling.series
     series = {"algorithm": algorithm, "hardware": hardware, "varied": varied}

@@ -55,18 +55,18 @@ def run_trial(trial: Trial) -> Result:
     except UserError as error:
         return Result(error=scrubbed(str(error)), is_refused=True)
     if case.steps:
-        return _timed(setup)
+        return _time_budget(setup)
     if not case.folder:
         return try_setup(baseline or setup, trial.seed, trial.stop_epochs)
     setup = replace(setup, tracking=Files())  # W&B gets the record at the end of the tuning, with its speedups
     if baseline is not None:
-        return _baseline(make_final_baseline(setup, trial.settings, trial.seed, trial.stop_epochs))
+        return _run_baseline(make_final_baseline(setup, trial.settings, trial.seed, trial.stop_epochs))
     without_hydra = OmegaConf.masked_copy(config, [str(key) for key in config if key != "hydra"])
     settings = cast(dict[str, Any], OmegaConf.to_container(without_hydra, resolve=True))
-    return _recorded(stop_at_target(setup, trial.seed, trial.stop_epochs), settings, notices, Path(case.folder))
+    return _run_and_record(stop_at_target(setup, trial.seed, trial.stop_epochs), settings, notices, Path(case.folder))
 
 
-def _recorded(setup: Setup, config: dict[str, Any], notices: list[str], folder: Path) -> Result:
+def _run_and_record(setup: Setup, config: dict[str, Any], notices: list[str], folder: Path) -> Result:
     budget = setup.settings.budget
     config["budget"] |= {
         "epochs": budget.epochs,
@@ -81,23 +81,24 @@ def _recorded(setup: Setup, config: dict[str, Any], notices: list[str], folder: 
         folder / f"{setup.choices['algorithm']}-{setup.choices['hardware']}-w{info.num_workers}-s{info.seed}-{info.id}"
     )
     return replace(
-        score_trial(setup, execute_and_record(setup, info, notices, directory, _silent())), record=str(directory)
+        score_trial(setup, execute_and_record(setup, info, notices, directory, _make_silent_progress())),
+        record=str(directory),
     )
 
 
-def _baseline(setup: Setup) -> Result:
-    outcome, record = measure_baseline(setup, RunIndex(Path(setup.settings.runs_dir)), _silent())
+def _run_baseline(setup: Setup) -> Result:
+    outcome, record = measure_baseline(setup, RunIndex(Path(setup.settings.runs_dir)), _make_silent_progress())
     assert record is not None
     return replace(score_trial(setup, outcome), record=str(record.directory.absolute()))
 
 
-def _timed(setup: Setup) -> Result:
+def _time_budget(setup: Setup) -> Result:
     """Run a setup to the end of its budget, and return its epochs and its time."""
     budget = replace(
         setup.settings.budget, observations=1, seconds=None, until_target=False, patience=None, min_delta=0.0
     )
     setup = replace(setup, settings=replace(setup.settings, budget=budget))
-    outcome = execute_setup(setup, describe_run(setup, {}, None), "", _silent())
+    outcome = execute_setup(setup, describe_run(setup, {}, None), "", _make_silent_progress())
     if isinstance(outcome.failure, KeyboardInterrupt):
         raise outcome.failure
     if outcome.failure is not None:
@@ -105,5 +106,5 @@ def _timed(setup: Setup) -> Result:
     return Result(outcome.summary["progress/epoch"], outcome.summary["time/run_s"], 0.0, math.inf)
 
 
-def _silent() -> Progress:
+def _make_silent_progress() -> Progress:
     return Progress(Console(quiet=True))

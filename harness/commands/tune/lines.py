@@ -54,9 +54,9 @@ def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[s
     if baseline is None:
         yield "baseline", f"none, so there is no speedup: {why_not(contest.sequential)}"
     else:
-        time = _time(contest, baseline.mean().value)
-        time += f" ({_interval(baseline)})" if baseline.mean().is_known else ""
-        yield "baseline", f"sequential, {_tuned(baseline, True)}, {time}{_describe_missed_seeds(baseline)}"
+        time = _format_time(contest, baseline.mean().value)
+        time += f" ({_format_interval(baseline)})" if baseline.mean().is_known else ""
+        yield "baseline", f"sequential, {_format_tuned(baseline, True)}, {time}{_describe_missed_seeds(baseline)}"
     yield from (("efficiency", text) for text in explain_efficiencies(contest))
     for row in contest.rows:
         if not row.summaries:
@@ -107,9 +107,9 @@ def table(contest: Contest) -> list[Cells]:
         cells |= {"algorithm": " ".join([entry["algorithm"], *entry["varied"]]), "hardware": entry["hardware"]}
         cells |= {"workers": str(row.num_workers), "global batch": f"{row.global_batch:,}"}
         cells["learning rate"] = f"{entry['learning_rate']:g}" if row.winner.runs else ""
-        cells["tuned"] = _tuned(row, False) if row.winner.runs else ""
-        cells["time to target"] = ("~" if entry["rough"] else "") + _time(contest, entry["time_to_target_s"])
-        cells["95% interval"] = _interval(row)
+        cells["tuned"] = _format_tuned(row, False) if row.winner.runs else ""
+        cells["time to target"] = ("~" if entry["rough"] else "") + _format_time(contest, entry["time_to_target_s"])
+        cells["95% interval"] = _format_interval(row)
         cells["speedup = throughput x stat."] = _speedup(entry)
         ends = entry["speedup_low"], entry["speedup_high"]
         cells["its interval"] = "" if None in ends else " to ".join(map(_factor, ends))
@@ -129,7 +129,7 @@ def predictions(contest: Contest, scalings: Sequence[Scaling]) -> list[Cells]:
         {"algorithm": name_of(scaling, scalings), "workers": str(entry["num_workers"])}
         | {
             "predicted steps": written(entry["steps_to_target"]),
-            "time to target": _time(contest, entry["time_to_target_s"]),
+            "time to target": _format_time(contest, entry["time_to_target_s"]),
         }
         | {"speedup": _factor(entry["speedup"]), "stat. efficiency": _factor(entry["statistical_efficiency"])}
         for scaling in scalings
@@ -154,13 +154,13 @@ def _describe_fastest(contest: Contest) -> str:
     baseline = contest.baseline
     held_text = f"held the target with {len(best.summaries)} of {len(best.winner.runs)} seeds"
     if baseline and contest.fastest is baseline:
-        won = f"the sequential baseline, {_time(contest, baseline.mean().value)}"
+        won = f"the sequential baseline, {_format_time(contest, baseline.mean().value)}"
         if best.is_whole:
             return f"{won}: {_describe_lead(baseline, best, str(best.winner.row))}"
         return f"{won}: {best.winner.row} {held_text}" if best.summaries else won
     lead = f": {_describe_lead(best, baseline, 'the tuned baseline')}" if baseline else ""
     doubt = "" if best.is_whole else f", but it {held_text}"
-    return f"{best.winner.row}, {_time(contest, best.mean().value)}{lead}{doubt}"
+    return f"{best.winner.row}, {_format_time(contest, best.mean().value)}{lead}{doubt}"
 
 
 def _describe_lead(first: Measured, second: Measured, name: str) -> str:
@@ -182,16 +182,16 @@ def _describe_missed_seeds(baseline: Measured) -> str:
     return f"; only {len(baseline.summaries)} of {len(baseline.winner.runs)} seeds held the target"
 
 
-def _tuned(row: Measured, with_rate: bool) -> str:
+def _format_tuned(row: Measured, with_rate: bool) -> str:
     settings = [(key, value) for key, value in row.winner.settings if with_rate or key != RATE]
     return " ".join(f"{key.removeprefix('algorithm.')}={value:g}" for key, value in settings)
 
 
-def _time(contest: Contest, time_s: float | None) -> str:
+def _format_time(contest: Contest, time_s: float | None) -> str:
     return "" if time_s is None else seconds(time_s, {"time/clock": contest.setup.hardware.clock_kind})
 
 
-def _interval(row: Measured) -> str:
+def _format_interval(row: Measured) -> str:
     mean = row.mean() if row.summaries else None
     if mean is None or not mean.is_known:
         return ""

@@ -43,15 +43,17 @@ def page(answers: Sequence[Answered]) -> str:
     """Return the report of a tuning as one HTML page. The two clocks of a problem share their panels."""
     body: list[str] = []
     drawn: list[str] = []
-    for of_problem in _by_problem(answers):
+    for of_problem in _group_by_problem(answers):
         contests = [contest for contest, _ in of_problem]
         table = rank_winners(contests)
         body.append(f"<h2>{escape(words.title_of_problem(contests))}</h2>")
-        body += report.show_sentences(_headlines(of_problem, table))
+        body += report.show_sentences(_list_headlines(of_problem, table))
         body += report.show_figures(draw_panels(table), drawn)
         for contest, scalings in of_problem:
-            body += _details(contest, scalings, f", {contest.setup.hardware.kind}" if len(of_problem) > 1 else "")
-        body += report.fold_figures(_own_figures(of_problem), drawn)
+            body += _render_details(
+                contest, scalings, f", {contest.setup.hardware.kind}" if len(of_problem) > 1 else ""
+            )
+        body += report.fold_figures(_caption_figures(of_problem), drawn)
     problems = dict.fromkeys(contest.setup.choices["problem"] for contest, _ in answers)
     return report.page(f"Tuning on {join_words(list(problems))}", body, drawn)
 
@@ -63,19 +65,19 @@ def write_figures(answers: Sequence[Answered], folder: Path) -> None:
         UserError: if Kaleido or a browser is missing.
     """
     problems = []
-    for of_problem in _by_problem(answers):
+    for of_problem in _group_by_problem(answers):
         contests = [contest for contest, _ in of_problem]
         problems.append(
-            (contests[0].setup.choices["problem"], draw_panels(rank_winners(contests)) | _own_figures(of_problem))
+            (contests[0].setup.choices["problem"], draw_panels(rank_winners(contests)) | _caption_figures(of_problem))
         )
     write_drawn(problems, folder)
 
 
-def _by_problem(answers: Sequence[Answered]) -> list[list[Answered]]:
+def _group_by_problem(answers: Sequence[Answered]) -> list[list[Answered]]:
     return grouped(answers, lambda answer: answer[0].rows[0].winner.row.contest[:2])
 
 
-def _headlines(answers: Sequence[Answered], table: Table | None) -> Iterator[tuple[str, str]]:
+def _list_headlines(answers: Sequence[Answered], table: Table | None) -> Iterator[tuple[str, str]]:
     """Yield at most five lines: the fastest row and the baseline of each clock, and the verdict on the simulator."""
     for contest, scalings in answers:
         clock = f", {contest.setup.hardware.kind}" if len(answers) > 1 else ""
@@ -84,20 +86,20 @@ def _headlines(answers: Sequence[Answered], table: Table | None) -> Iterator[tup
         yield from ((label, text) for label, text in headlines(table) if label == "simulator")
 
 
-def _details(contest: Contest, scalings: Sequence[Scaling], clock: str) -> Iterator[str]:
+def _render_details(contest: Contest, scalings: Sequence[Scaling], clock: str) -> Iterator[str]:
     """Yield the HTML of a contest's ranking with its caveats and, folded away, of its predictions and commands."""
     caveats = [(label, text) for label, text in words.sentences(contest, scalings) if label not in HEADLINES]
-    ranking = [*_table(words.table(contest)), *report.show_sentences(caveats, "caveats")]
+    ranking = [*_render_table(words.table(contest)), *report.show_sentences(caveats, "caveats")]
     yield report.fold(f"ranking{clock}", ranking, is_open=len(contest.rows) <= report.OPEN_LINES)
     if predicted := words.predictions(contest, scalings):
-        yield report.fold(f"predictions, which were neither tuned nor run{clock}", _table(predicted))
+        yield report.fold(f"predictions, which were neither tuned nor run{clock}", _render_table(predicted))
     commands = [contest.entry(row)["command"] for row in contest.rows if row.winner.runs]
     yield report.fold(
         f"commands{clock}", ["<ol>", *(f"<li><code>{escape(line)}</code></li>" for line in commands), "</ol>"]
     )
 
 
-def _own_figures(answers: Sequence[Answered]) -> dict[str, Captioned]:
+def _caption_figures(answers: Sequence[Answered]) -> dict[str, Captioned]:
     """Return the `figures` of a problem's contests with their readings, by names that differ from the panels'."""
     captioned = {}
     for contest, scalings in answers:
@@ -123,19 +125,19 @@ def figures(contest: Contest, scalings: Sequence[Scaling]) -> dict[str, go.Figur
     shifted = [(*look, shift) for look, shift in zip(looks, shifts, strict=True)]
     parts = {
         "speedup_over_workers": (
-            [line for look in shifted for line in _speedups(contest, *look)],
+            [line for look in shifted for line in _draw_speedups(contest, *look)],
             Axis("workers", log=True, ticks=workers),
             Axis(f"speedup to the target, in {clock}", log=True, suffix="x"),
             "Speedup over workers",
         ),
         "epochs_over_learning_rate": (
-            [line for look in looks for line in _rates(*look)],
+            [line for look in looks for line in _draw_rates(*look)],
             Axis("learning rate", log=True),
             Axis("epochs to the target", log=True),
             "Epochs over the learning rate",
         ),
         "steps_over_batch": (
-            [line for look in shifted for line in _steps(*look)],
+            [line for look in shifted for line in _draw_steps(*look)],
             Axis("global batch, samples", log=True),
             Axis("steps to the target", log=True),
             "Steps over the global batch",
@@ -171,7 +173,9 @@ def _describe_lines(shown: Sequence[Line]) -> list[str]:
     return sentences
 
 
-def _speedups(contest: Contest, scaling: Scaling, name: str, colour: str, shape: str, shift: float) -> Iterator[Line]:
+def _draw_speedups(
+    contest: Contest, scaling: Scaling, name: str, colour: str, shape: str, shift: float
+) -> Iterator[Line]:
     if contest.baseline is None:
         return
     speedups = [contest.baseline.over(row) for row in scaling.rows]
@@ -183,16 +187,16 @@ def _speedups(contest: Contest, scaling: Scaling, name: str, colour: str, shape:
         yield Line(x, y, f"{name}, predicted", colour, "", "hollow", symbol=shape)
 
 
-def _draw_intervals(x: Sequence[int], found: Sequence[Interval], name: str, colour: str, shift: float) -> Line:
+def _draw_intervals(x: Sequence[int], means: Sequence[Interval], name: str, colour: str, shift: float) -> Line:
     """Return marks with a bar for each known interval, at `shift` times their x."""
-    low = [mean.low if mean.is_known else mean.value for mean in found]
-    high = [mean.high if mean.is_known else mean.value for mean in found]
-    hover = [f"{name} at {place}: {mean.value:.3g}" for place, mean in zip(x, found, strict=True)]
-    line = Line([shift * place for place in x], [mean.value for mean in found], name, colour, "", "filled")
+    low = [mean.low if mean.is_known else mean.value for mean in means]
+    high = [mean.high if mean.is_known else mean.value for mean in means]
+    hover = [f"{name} at {place}: {mean.value:.3g}" for place, mean in zip(x, means, strict=True)]
+    line = Line([shift * place for place in x], [mean.value for mean in means], name, colour, "", "filled")
     return replace(line, low=low, high=high, bars=True, hover=hover, group=name)
 
 
-def _rates(scaling: Scaling, name: str, colour: str, shape: str) -> Iterator[Line]:
+def _draw_rates(scaling: Scaling, name: str, colour: str, shape: str) -> Iterator[Line]:
     for number, row in enumerate(reversed(scaling.rows)):
         best = row.winner.tuned.best
         shade = pale(colour, 0.6 * number / len(scaling.rows))
@@ -202,7 +206,7 @@ def _rates(scaling: Scaling, name: str, colour: str, shape: str) -> Iterator[Lin
         yield Line([best.rate], [best.epochs], label, shade, "", "ring", group=label)
 
 
-def _steps(scaling: Scaling, name: str, colour: str, shape: str, shift: float) -> Iterator[Line]:
+def _draw_steps(scaling: Scaling, name: str, colour: str, shape: str, shift: float) -> Iterator[Line]:
     if len(batches := sorted(scaling.steps)) < 2:
         return
     means = {batch: geometric_mean([[steps] for steps in scaling.steps[batch]]) for batch in batches}
@@ -225,7 +229,7 @@ def _steps(scaling: Scaling, name: str, colour: str, shape: str, shift: float) -
         yield Line([fit.batch], [steps], name, colour, "", "ring", group=name, hover=hover)
 
 
-def _table(rows: Sequence[words.Cells]) -> Iterator[str]:
+def _render_table(rows: Sequence[words.Cells]) -> Iterator[str]:
     def cells(tag: str, row: words.Cells) -> str:
         return "".join(
             f'<{tag} class="{"left" if key in words.LEFT else ""}">{escape(row[key])}</{tag}>' for key in row

@@ -32,15 +32,17 @@ def _read_runs(row: Measured) -> list[Run]:
     """Read a row's runs. They are named without their tuned settings, so that a line joins all numbers of workers."""
     loaded = (read_run(Path(final.record)) for final in row.winner.runs.values() if final.record)
     runs, _ = with_readable_rows([run for run in loaded if isinstance(run, Run)])
-    varied = ",".join(word.partition("=")[0].rpartition(".")[2] + "=" + word.partition("=")[2] for word in _varied(row))
-    typed = dict(word.lstrip("+").partition("=")[::2] for word in _varied(row)) | {WORKERS: row.num_workers}
+    varied = ",".join(
+        word.partition("=")[0].rpartition(".")[2] + "=" + word.partition("=")[2] for word in _list_varied(row)
+    )
+    typed = dict(word.lstrip("+").partition("=")[::2] for word in _list_varied(row)) | {WORKERS: row.num_workers}
     as_sweep = {"group": "tuning", "varied": typed}  # the tuned settings then count as following the typed ones
     return [
         run.changed(manifest={**run.manifest, **as_sweep, "name": run.id}, varied={"algorithm": varied}) for run in runs
     ]
 
 
-def _varied(row: Measured) -> list[str]:
+def _list_varied(row: Measured) -> list[str]:
     """Return the overrides that tell a row from others of its contest. The contest's title has the problem."""
     return [word for word in row.winner.row.varied if not word.startswith(("problem", "target", "weights."))]
 

@@ -46,15 +46,17 @@ class Scaling:
 def scalings(contest: Contest) -> Search[list[Scaling]]:
     """Fit each algorithm's steps to the target, and simulate the times at the predicted numbers of workers."""
     series = grouped([row for row in contest.rows if row.is_whole], lambda row: row.winner.row.series)
-    return (yield from together([_scaling(sorted(rows, key=lambda row: row.num_workers), contest) for rows in series]))
+    return (
+        yield from together([_fit_scaling(sorted(rows, key=lambda row: row.num_workers), contest) for rows in series])
+    )
 
 
-def _scaling(rows: Sequence[Measured], contest: Contest) -> Search[Scaling]:
+def _fit_scaling(rows: Sequence[Measured], contest: Contest) -> Search[Scaling]:
     setup = rows[0].winner.row.setup
     steps = dict[int, list[float]]()
     if not setup.algorithm.synchronous or setup.algorithm.takes == "own":
         return Scaling(rows, {}, None)
-    for row in [*rows, *_on_the_same_curve(rows[0], contest.baseline)]:
+    for row in [*rows, *_select_comparable_baseline(rows[0], contest.baseline)]:
         epochs = [epoch for (epoch,) in row.samples("stat/epochs_to_target")]
         steps.setdefault(row.global_batch, [epoch * setup.problem.num_samples / row.global_batch for epoch in epochs])
     scaling = Scaling(rows, steps, fitted(steps, partial(student, CONFIDENCE)))
@@ -69,11 +71,11 @@ def _scaling(rows: Sequence[Measured], contest: Contest) -> Search[Scaling]:
     most = math.floor(math.log2(BEYOND * rows[-1].num_workers))
     counts = sorted({2**power for power in range(1, most + 1)} - {row.num_workers for row in rows})
     counts = [count for count in counts if count * rows[0].batch_size >= min(steps) / BEYOND]
-    predictions = yield from together([_predicted(count, rows, scaling.fit, contest.baseline) for count in counts])
+    predictions = yield from together([_predict_entry(count, rows, scaling.fit, contest.baseline) for count in counts])
     return replace(scaling, predictions=predictions)
 
 
-def _on_the_same_curve(row: Measured, baseline: Measured | None) -> list[Measured]:
+def _select_comparable_baseline(row: Measured, baseline: Measured | None) -> list[Measured]:
     """Return `[baseline]` if the row's algorithm is the baseline with a larger batch, else an empty list."""
     if baseline is None or not baseline.is_whole:
         return []
@@ -81,7 +83,9 @@ def _on_the_same_curve(row: Measured, baseline: Measured | None) -> list[Measure
     return [baseline] if algorithm.is_sgd and not algorithm.decentralised and has_same_optimizer(row, baseline) else []
 
 
-def _predicted(count: int, rows: Sequence[Measured], fit: CriticalBatch, baseline: Measured | None) -> Search[Entry]:
+def _predict_entry(
+    count: int, rows: Sequence[Measured], fit: CriticalBatch, baseline: Measured | None
+) -> Search[Entry]:
     row = rows[0].winner.row
     batch = count * rows[0].batch_size
     steps = fit.steps(batch)

@@ -67,13 +67,13 @@ def study(
         settings = " ".join(as_overrides(best.settings)) if best.time_s < math.inf else "no trial has won"
         say(f"tuned {next(numbers)} of {total}: {row}, {settings}")
 
-    searches = [_chain(chain, report) for chain in chains]
+    searches = [_tune_in_turn(chain, report) for chain in chains]
     tuned_rows = [pair for chain in (yield from together(searches)) for pair in chain]
     sequential = grouped([pair for pair in tuned_rows if pair[0].case.is_sequential], lambda pair: pair[0].contest)
     finalists = [min(rivals, key=lambda pair: pair[1].time_s) for rivals in sequential]
     finalists += [pair for pair in tuned_rows if not pair[0].case.is_sequential]
     say(f"running each winner with {seeds} fresh seed{'s' if seeds > 1 else ''}")
-    return (yield from together([_fresh(row, best, seeds, folder, say) for row, best in finalists]))
+    return (yield from together([_run_fresh_seeds(row, best, seeds, folder, say) for row, best in finalists]))
 
 
 def grouped(items: Iterable[_Item], key: Callable[[_Item], tuple]) -> list[list[_Item]]:
@@ -81,7 +81,7 @@ def grouped(items: Iterable[_Item], key: Callable[[_Item], tuple]) -> list[list[
     return [list(group) for _, group in groupby(sorted(items, key=key), key)]
 
 
-def _chain(rows: Sequence[Row], report: Callable[[Row, Tuned], None]) -> Search[list[tuple[Row, Tuned]]]:
+def _tune_in_turn(rows: Sequence[Row], report: Callable[[Row, Tuned], None]) -> Search[list[tuple[Row, Tuned]]]:
     """Tune rows one after the other; each search starts at the best learning rate of the row with fewer workers."""
     tuned_rows: list[tuple[Row, Tuned]] = []
     for row in rows:
@@ -91,7 +91,7 @@ def _chain(rows: Sequence[Row], report: Callable[[Row, Tuned], None]) -> Search[
     return tuned_rows
 
 
-def _fresh(row: Row, best: Tuned, num_seeds: int, folder: Path, say: Callable[[str], None]) -> Search[Winner]:
+def _run_fresh_seeds(row: Row, best: Tuned, num_seeds: int, folder: Path, say: Callable[[str], None]) -> Search[Winner]:
     if best.time_s == math.inf:
         return Winner(row, best, best.settings, {})
     case = replace(row.case, folder=str(folder.absolute()))
