@@ -39,10 +39,14 @@ class BoundOptimizer:
         self.names: dict[Any, str] = {parameter: name for name, parameter in (parameters or {}).items()}
         # the name of each group's first parameter
         self._names = [self.names.get(next(iter(group["params"]), None), "") for group in groups]
-        self._with_modes: list[Any] = [each for each in optimizers if _has_modes(each)]
+        self._with_modes: list[Any] = [optimizer for optimizer in optimizers if _has_modes(optimizer)]
         self.has_modes = bool(self._with_modes)
         self.after_mode: Callable[[], None] | None = None
-        foreign = [each for each in optimizers if not type(each).__module__.startswith(("torch.", "algorithms.parts."))]
+        foreign = [
+            optimizer
+            for optimizer in optimizers
+            if not type(optimizer).__module__.startswith(("torch.", "algorithms.parts."))
+        ]
         self._memory = [(parameter, parameter.detach()) for parameter in _parameters_of(foreign)]
         for optimizer in self._with_modes:
             optimizer.train()
@@ -93,7 +97,7 @@ class BoundOptimizer:
     @contextmanager
     def evaluating(self) -> Iterator[None]:
         """Run a block in eval mode, then restore the weights from copies, since `train()` has rounding errors."""
-        before = [(weight, weight.clone()) for weight in self._weights_to_restore()]
+        backups = [(weight, weight.clone()) for weight in self._weights_to_restore()]
         try:
             for optimizer in self._with_modes:
                 optimizer.eval()
@@ -104,7 +108,7 @@ class BoundOptimizer:
             for optimizer in self._with_modes:
                 optimizer.train()
             self._return_to_memory()
-            for weight, copy in before:
+            for weight, copy in backups:
                 weight.copy_(copy)
             self._changed()
 
@@ -127,4 +131,4 @@ def _has_modes(optimizer: torch.optim.Optimizer) -> bool:
 
 
 def _parameters_of(optimizers: Sequence[torch.optim.Optimizer]) -> list[nn.Parameter]:
-    return [parameter for each in optimizers for group in each.param_groups for parameter in group["params"]]
+    return [parameter for optimizer in optimizers for group in optimizer.param_groups for parameter in group["params"]]

@@ -140,12 +140,12 @@ class Momentum(Optimizer):
     @override
     def over(self, parameters: Sequence[nn.Parameter], learning_rate: float) -> torch.optim.Optimizer:
         # Torch's constructor refuses a negative momentum. Its step computes one, and takes it from a parameter group.
-        given: list[Any] = list(parameters)
+        params: list[Any] = list(parameters)
         if self.momentum < 0:
-            groups = given if isinstance(given[0], dict) else [{"params": given}]
-            given = [{"momentum": self.momentum} | group for group in groups]
+            groups = params if isinstance(params[0], dict) else [{"params": params}]
+            params = [{"momentum": self.momentum} | group for group in groups]
         return torch.optim.SGD(
-            given, learning_rate, max(self.momentum, 0.0), weight_decay=self.weight_decay, nesterov=self.nesterov
+            params, learning_rate, max(self.momentum, 0.0), weight_decay=self.weight_decay, nesterov=self.nesterov
         )
 
 
@@ -167,9 +167,9 @@ class Adam(Optimizer):
 
     @override
     def over(self, parameters: Sequence[nn.Parameter], learning_rate: float) -> torch.optim.Optimizer:
-        kind = torch.optim.AdamW if self.decoupled else torch.optim.Adam
+        adam_class = torch.optim.AdamW if self.decoupled else torch.optim.Adam
         betas = (self.beta1, self.beta2)
-        return kind(parameters, learning_rate, betas=betas, eps=self.epsilon, weight_decay=self.weight_decay)
+        return adam_class(parameters, learning_rate, betas=betas, eps=self.epsilon, weight_decay=self.weight_decay)
 
 
 class FlatOptimizer:
@@ -262,8 +262,8 @@ class FlatOptimizer:
         for slot in self.layout:
             for key, value in flat_state.items():
                 is_vector = isinstance(value, torch.Tensor) and value.shape == self._weights.shape
-                own = slot.view(value) if is_vector else deepcopy(value)
-                self.bound.optimizers[0].state[parameters[slot.name]][key] = own
+                slot_value = slot.view(value) if is_vector else deepcopy(value)
+                self.bound.optimizers[0].state[parameters[slot.name]][key] = slot_value
 
     def _bind_vector(self) -> None:
         """Give an elementwise optimizer all weights as one parameter."""

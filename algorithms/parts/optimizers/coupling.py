@@ -32,8 +32,8 @@ def takes_whole_model(optimizer: Optimizer, worker: Worker) -> bool:
     if worker.state.is_resumed and not worker.state.has_saved(_MARK):
         with worker.clock.paused():
             if is_seen_to_couple(optimizer):
-                what = "combines several parameters, and the checkpoint has its state for shards of the model"
-                raise UserError(f"algorithm/optimizer {what}: start a new run")
+                reason = "combines several parameters, and the checkpoint has its state for shards of the model"
+                raise UserError(f"algorithm/optimizer {reason}: start a new run")
         return False
     worker.state.track(**{_MARK: {}})
     return True
@@ -53,8 +53,8 @@ def notes_of_coupling(optimizer: Optimizer, num_parts: int, effect: str) -> list
         fix = f"if it updates each tensor by itself, {promise}"
         return [f"algorithm/optimizer may combine several parameters, so {effect}: {fix}"]
     if isinstance(optimizer, TorchOptimizer) and optimizer.per_tensor and is_seen_to_couple(optimizer):
-        why = "the optimizer's update of one parameter depends on others"
-        raise UserError(f"algorithm.optimizer.per_tensor must be false, since {why}, got true")
+        reason = "the optimizer's update of one parameter depends on others"
+        raise UserError(f"algorithm.optimizer.per_tensor must be false, since {reason}, got true")
     return []
 
 
@@ -67,11 +67,11 @@ def is_seen_to_couple(optimizer: Optimizer) -> bool:
 def _tried(optimizer: Optimizer, other_scale: float) -> torch.Tensor:
     """Return a small matrix after a few optimizer steps along with a second matrix. Gradients keep their direction."""
     with forked_generators(0):
-        one = nn.Parameter(torch.randn(4, 4))
+        matrix = nn.Parameter(torch.randn(4, 4))
         other = nn.Parameter(torch.randn(4, 4))
-        bound = optimizer.bind({"one": one, "other": other}, 0.1)
+        bound = optimizer.bind({"one": matrix, "other": other}, 0.1)
         for _ in range(_TRIED_STEPS):
-            one.grad = 1 + torch.randn(4, 4)
+            matrix.grad = 1 + torch.randn(4, 4)
             other.grad = other_scale * (1 + torch.randn(4, 4))
             bound.step(0.1)
-    return one.detach()
+    return matrix.detach()

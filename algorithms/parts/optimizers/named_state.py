@@ -50,18 +50,18 @@ class Held(NamedTuple):
 
 def held_in(vector: torch.Tensor, layout: Sequence[Slot], start: int = 0) -> list[Held]:
     """Return the parameters in `vector`, which holds the flat model's elements from offset `start` on."""
-    found = []
+    parameters = []
     for slot in layout:
         begin = max(slot.start, start)
         end = min(slot.stop, start + len(vector))
         elements = range(begin - slot.start, end - slot.start)
         indices = [[range(size)] for size in slot.shape]
         if len(elements) == slot.shape.numel():
-            found.append(Held(slot.name, slot.shape, vector[begin - start : end - start].view(slot.shape)))
+            parameters.append(Held(slot.name, slot.shape, vector[begin - start : end - start].view(slot.shape)))
         elif elements:
             cut = lambda local, i=indices, e=elements: pieces_of(local, i, e)  # noqa: E731
-            found.append(Held(slot.name, slot.shape, vector[begin - start : end - start], cut))
-    return found
+            parameters.append(Held(slot.name, slot.shape, vector[begin - start : end - start], cut))
+    return parameters
 
 
 class ModelAndOptimizer(NamedState):
@@ -85,12 +85,12 @@ class ModelAndOptimizer(NamedState):
         self._settings = settings
         self._optimizer = optimizer
         self._weights = weights
-        self._updated = {each.name: each for each in (weights if updated is None else updated)}
+        self._updated = {held.name: held for held in (weights if updated is None else updated)}
         self._copies = [*(updated or ()), *copies]
 
     @override
     def weights(self) -> Mapping[str, Shard]:
-        return {each.name: each.shard() for each in self._weights if each.is_written}
+        return {held.name: held.shard() for held in self._weights if held.is_written}
 
     @override
     def optimizer_items(self) -> Iterator[Item]:
@@ -105,7 +105,7 @@ class ModelAndOptimizer(NamedState):
 
     @override
     def groups(self) -> Mapping[str, list[str]]:
-        found = [(each, group) for each in self._bound.optimizers for group in each.param_groups]
+        found = [(optimizer, group) for optimizer in self._bound.optimizers for group in optimizer.param_groups]
         return {self._label(*each): self._names(each[1]) for each in found if self._names(each[1])}
 
     @override
@@ -113,15 +113,15 @@ class ModelAndOptimizer(NamedState):
         rests = {}
         for optimizer in self._bound.optimizers:
             saved = optimizer.state_dict()
-            others = {key: each for key, each in saved["state"].items() if not isinstance(key, int)}
-            rests[type(optimizer).__name__] = {**saved, "state": others}
+            shared_state = {key: value for key, value in saved["state"].items() if not isinstance(key, int)}
+            rests[type(optimizer).__name__] = {**saved, "state": shared_state}
         has_views = isinstance(self._optimizer, FlatOptimizer) and self._optimizer.has_views
         return {"optimizers": rests, "has_views": has_views, "learning_rate": self._optimizer.first_learning_rate}
 
     @override
     def load_(self, reader: Reader, weights_key: str, rest: Any, is_moved: bool) -> None:
-        for each in [*self._weights, *self._copies]:
-            reader.fill_((weights_key, plain_name(each.name)), each.shard())
+        for held in [*self._weights, *self._copies]:
+            reader.fill_((weights_key, plain_name(held.name)), held.shard())
         keys = defaultdict(list)
         for key in reader.under(*STATE):
             keys[key[2]].append(key)
@@ -133,21 +133,21 @@ class ModelAndOptimizer(NamedState):
                 flat.bind_views()
         factor = flat.first_learning_rate / rest["learning_rate"] if rest["learning_rate"] else 1.0
         groups = [(key[2], reader.value(key)) for key in reader.under(*GROUPS) if key[3] == "params"]
-        numbers = {name: number for number, names in groups for name in names}
+        group_numbers = {name: number for number, names in groups for name in names}
         states = []
         for optimizer in self._bound.optimizers:
             fresh = optimizer.state_dict()
             state = {**rest["optimizers"].get(type(optimizer).__name__, {"state": {}})}
             state |= {"state": {**state["state"]}, "param_groups": fresh["param_groups"]}
             for group, options in zip(optimizer.param_groups, state["param_groups"], strict=True):
-                number = next((numbers.get(plain_name(name)) for name in self._names(group)), None)
+                number = next((group_numbers.get(plain_name(name)) for name in self._names(group)), None)
                 for key in reader.under(*GROUPS, number) if number is not None else ():
                     if key[3] not in ("params", "lr"):  # the learning rate is not restored: each step sets it
                         options[key[3]] = reader.value(key, group["params"][0].device)
                 for parameter, index in zip(group["params"], options["params"], strict=True):
-                    if found := self._loaded(reader, saved, parameter, fresh["state"].get(index, {})):
-                        rescale_state_(found, options, factor)
-                        state["state"][index] = found
+                    if loaded := self._loaded(reader, saved, parameter, fresh["state"].get(index, {})):
+                        rescale_state_(loaded, options, factor)
+                        state["state"][index] = loaded
             states.append(state)
         self._bound.load_state_dict(states)
 
@@ -170,9 +170,9 @@ class ModelAndOptimizer(NamedState):
     def _label(self, optimizer: torch.optim.Optimizer, group: Mapping[str, Any]) -> str:
         """Return a key that sorts a parameter group as an optimizer of the whole model would; "" for an empty group."""
         for name in self._names(group):
-            selected = [selects(each, name, self._updated[name].shape) for each in [*self._settings.groups, {}]]
+            matches = [selects(rule, name, self._updated[name].shape) for rule in [*self._settings.groups, {}]]
             is_first = isinstance(optimizer, torch.optim.Muon | torch.optim.SparseAdam)  # Adam has the rest
-            return f"{not is_first:d} {selected.index(True):6d}"
+            return f"{not is_first:d} {matches.index(True):6d}"
         return ""
 
     def _items(self, parameter: torch.Tensor, state: Mapping[str, Any]) -> Iterator[Item]:
@@ -189,7 +189,7 @@ class ModelAndOptimizer(NamedState):
 
     def _are_alike(self, reader: Reader, saved: Mapping[str, list[Key]]) -> bool:
         """Return whether all parameters have taken the same steps, so that one flat parameter can stand for them."""
-        found = {
+        summaries = {
             str(
                 sorted(
                     (key[3], self._is_sharded(reader, key, self._updated[name]) or _text(reader.value(key)))
@@ -198,7 +198,7 @@ class ModelAndOptimizer(NamedState):
             )
             for name, keys in saved.items()
         }
-        return len(found) <= 1
+        return len(summaries) <= 1
 
     def _loaded(
         self, reader: Reader, saved: Mapping[str, list[Key]], parameter: torch.Tensor, fresh: Mapping[str, Any]
@@ -211,9 +211,9 @@ class ModelAndOptimizer(NamedState):
                     state[key[3]] = state[key[3]] if key[3] in state else reader.value(key, parameter.device)
                     continue
                 if key[3] not in state:
-                    there = fresh.get(key[3])
-                    is_there = isinstance(there, torch.Tensor) and there.shape == parameter.shape
-                    state[key[3]] = there if is_there else torch.zeros_like(parameter, dtype=reader.dtype(key))
+                    existing = fresh.get(key[3])
+                    is_reusable = isinstance(existing, torch.Tensor) and existing.shape == parameter.shape
+                    state[key[3]] = existing if is_reusable else torch.zeros_like(parameter, dtype=reader.dtype(key))
                 reader.fill_(key, held.shard(view(state[key[3]])))
         return state
 

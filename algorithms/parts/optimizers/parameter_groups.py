@@ -51,10 +51,10 @@ def torch_groups(
     """Return the first argument of a torch optimizer: parameter groups, or a plain list of parameters."""
     if not groups:
         return list(parameters.values())
-    found = []
-    rest = dict(parameters)
+    param_groups = []
+    remaining = dict(parameters)
     for group in [*groups, {}]:
-        if selected := [rest.pop(name) for name in list(rest) if selects(group, name, shapes[name])]:
+        if selected := [remaining.pop(name) for name in list(remaining) if selects(group, name, shapes[name])]:
             options = {key: value for key, value in group.items() if key not in OWN_KEYS}
-            found.append({**options, "params": selected, "lr": learning_rate * group.get("lr_scale", 1)})
-    return found
+            param_groups.append({**options, "params": selected, "lr": learning_rate * group.get("lr_scale", 1)})
+    return param_groups

@@ -57,8 +57,8 @@ class TorchOptimizer(Optimizer):
     @property
     @override
     def is_per_tensor(self) -> bool:
-        known = torch.optim.Adafactor, torch.optim.Muon, torch.optim.SparseAdam
-        return self.is_elementwise or optimizer_class(self.name) in known or self.per_tensor
+        per_tensor_classes = torch.optim.Adafactor, torch.optim.Muon, torch.optim.SparseAdam
+        return self.is_elementwise or optimizer_class(self.name) in per_tensor_classes or self.per_tensor
 
     @override
     def over(self, parameters: Sequence[nn.Parameter], learning_rate: float) -> torch.optim.Optimizer:
@@ -114,7 +114,7 @@ class Muon(Optimizer):
         others = {name: p for name, p in parameters.items() if name not in hidden}
         adamw = Adam(self.weight_decay, self.beta1, self.beta2, self.epsilon, decoupled=True, groups=self.groups)
         both = super().bind(hidden, learning_rate, shapes), adamw.bind(others, learning_rate, shapes)
-        optimizers = [optimizer for each in both for optimizer in each.optimizers]
+        optimizers = [optimizer for bound in both for optimizer in bound.optimizers]
         return BoundOptimizer(optimizers, float(learning_rate) or 1.0, parameters)
 
 
@@ -124,16 +124,16 @@ def settings_of(target: str, arguments: Mapping[str, Any]) -> dict[str, Any]:
     if kind is None:
         return {}
     default = getattr(inspect.signature(kind).parameters.get("weight_decay"), "default", 0.0)
-    own: dict[str, Any] = {"weight_decay": default if isinstance(default, int | float) else 0.0, "groups": []}
-    own |= {"per_tensor": False} if "per_tensor" in arguments else {}
-    options = {key: value for key, value in arguments.items() if key not in (*own, "_target_", "_partial_")}
-    return {"name": target, "options": options} | {key: arguments.get(key, value) for key, value in own.items()}
+    defaults: dict[str, Any] = {"weight_decay": default if isinstance(default, int | float) else 0.0, "groups": []}
+    defaults |= {"per_tensor": False} if "per_tensor" in arguments else {}
+    options = {key: value for key, value in arguments.items() if key not in (*defaults, "_target_", "_partial_")}
+    return {"name": target, "options": options} | {key: arguments.get(key, value) for key, value in defaults.items()}
 
 
 def optimizer_class(name: str) -> Any:
     """Return the subclass of `torch.optim.Optimizer` with this import path, or None if there is none."""
     try:
-        found = resolve_name(name)
+        target = resolve_name(name)
     except (ImportError, AttributeError, ValueError):
         return None
-    return found if isinstance(found, type) and issubclass(found, torch.optim.Optimizer) else None
+    return target if isinstance(target, type) and issubclass(target, torch.optim.Optimizer) else None

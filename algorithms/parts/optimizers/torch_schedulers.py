@@ -91,8 +91,10 @@ class TorchSchedule(Schedule):
 
     def lengths_left_out(self) -> list[str]:
         """Return the scheduler's arguments for the length of the run that `options` does not set."""
-        given = {key for key, value in self.options.items() if value is not None}
-        return [] if "epochs" in given else [key for key in _LENGTHS if key in _parameters(self.name).keys() - given]
+        set_keys = {key for key, value in self.options.items() if value is not None}
+        return (
+            [] if "epochs" in set_keys else [key for key in _LENGTHS if key in _parameters(self.name).keys() - set_keys]
+        )
 
     @override
     def shape(self, epochs: float, total_epochs: float) -> float:
@@ -107,16 +109,18 @@ class TorchSchedule(Schedule):
         if not worker.sees_values:  # a prediction times a few steps, for which the learning rate does not matter
             return 1.0
         program = worker.program
-        size = program.problem.num_samples
-        known = _of_workers.setdefault(worker, {})
-        key = id(self), round(total_epochs * size)
-        if key not in known:
+        num_samples = program.problem.num_samples
+        schedulers = _of_workers.setdefault(worker, {})
+        key = id(self), round(total_epochs * num_samples)
+        if key not in schedulers:
             with worker.clock.paused():
-                known[key] = Scheduler(self, program.algorithm, program.problem, worker.sampler.step_samples, key[1])
+                schedulers[key] = Scheduler(
+                    self, program.algorithm, program.problem, worker.sampler.step_samples, key[1]
+                )
         if self.metric is None:
-            rate = known[key].rate(round(epochs * size))
+            rate = schedulers[key].rate(round(epochs * num_samples))
         else:
-            rate = known[key].follow_evaluations(worker._observer.feedback.evaluations.get(self.metric, ()))
+            rate = schedulers[key].follow_evaluations(worker._observer.feedback.evaluations.get(self.metric, ()))
         return self.ramp(epochs, total_epochs) * rate
 
     @override
@@ -204,7 +208,7 @@ class Scheduler:
         self._initial = [{key: group[key] for key in group.keys() - {"params", "lr"}} for group in self._groups]
         self._changed = [dict[str, Any]() for _ in self._groups]
         numbers = {parameter: number for number, group in enumerate(self._groups) for parameter in group["params"]}
-        self._numbers = {name: numbers[each] for name, each in parameters.items() if each in numbers}
+        self._numbers = {name: numbers[parameter] for name, parameter in parameters.items() if parameter in numbers}
         self._schedulers = [self._over(optimizer) for optimizer in bound.optimizers]
         self._count, self._rate = 0, self._read()
 
@@ -214,13 +218,19 @@ class Scheduler:
         optimizer.state.clear()
         optimizer.step = MethodType(lambda _: None, optimizer)
         options = schedule.options | dict.fromkeys(schedule.lengths_left_out(), self.steps)
-        usual: dict[str, Any] = {"max_lr": [group["lr"] for group in optimizer.param_groups]}
-        usual["steps_per_epoch"] = self._epoch_steps
-        usual |= {"mode": "max"} if schedule.metric and is_rising(schedule.metric) else {}
-        options |= {key: usual[key] for key in usual if key in _parameters(schedule.name) and options.get(key) is None}
+        defaults: dict[str, Any] = {"max_lr": [group["lr"] for group in optimizer.param_groups]}
+        defaults["steps_per_epoch"] = self._epoch_steps
+        defaults |= {"mode": "max"} if schedule.metric and is_rising(schedule.metric) else {}
+        options |= {
+            key: defaults[key] for key in defaults if key in _parameters(schedule.name) and options.get(key) is None
+        }
         with reported(f"{self._what} cannot be made", "correct its arguments"):
             scheduler = self._made({**options, "_target_": schedule.name}, optimizer)
-            needs = [name for name, each in inspect.signature(scheduler.step).parameters.items() if _is_needed(each)]
+            needs = [
+                name
+                for name, parameter in inspect.signature(scheduler.step).parameters.items()
+                if _is_needed(parameter)
+            ]
             optimizer.step()  # otherwise torch warns that `scheduler.step()` came before `optimizer.step()`
         self._check_step_arguments(needs)
         if isinstance(scheduler, OneCycleLR) and scheduler.total_steps < self.steps and not self._is_fake:
@@ -245,22 +255,24 @@ class Scheduler:
     def _made(self, value: Any, optimizer: torch.optim.Optimizer, key: str = "") -> Any:
         """Return a scheduler's argument with nested schedulers built, functions imported and percentages resolved."""
         if isinstance(value, list):
-            return [self._made(each, optimizer, key) for each in value]
+            return [self._made(member, optimizer, key) for member in value]
         if isinstance(value, str) and key == "lr_lambda":
             return make_function(imported(value, f"algorithm.schedule.{key}"), f"algorithm.schedule.{key}")
         if isinstance(value, str) and _PERCENT.fullmatch(value):
             return round(float(value[:-1]) * self.steps / 100)
         if not isinstance(value, dict):
             return value
-        made = {name: self._made(each, optimizer, name) for name, each in value.items() if name != "_partial_"}
-        if "_target_" not in made:
-            return made
-        if not makes_scheduler(made["_target_"]):
-            return (make_function if key == "lr_lambda" else make)(value | made, f"algorithm.schedule.{key}")
-        name = made.pop("_target_")
+        arguments = {
+            name: self._made(argument, optimizer, name) for name, argument in value.items() if name != "_partial_"
+        }
+        if "_target_" not in arguments:
+            return arguments
+        if not makes_scheduler(arguments["_target_"]):
+            return (make_function if key == "lr_lambda" else make)(value | arguments, f"algorithm.schedule.{key}")
+        name = arguments.pop("_target_")
         if "optimizer" in _parameters(name):
-            return resolve_name(name)(optimizer=optimizer, **made)
-        return resolve_name(name)(optimizer, **made)
+            return resolve_name(name)(optimizer=optimizer, **arguments)
+        return resolve_name(name)(optimizer, **arguments)
 
     def _read(self) -> ScheduledRate:
         rates = []
@@ -274,20 +286,20 @@ def settings_of(target: str, arguments: Mapping[str, Any]) -> dict[str, Any]:
     """Return `TorchSchedule` settings for YAML whose `_target_` is a scheduler; otherwise an empty dict."""
     if not makes_scheduler(target):
         return {}
-    usual: dict[str, Any] = {"warmup_epochs": 0.0, "warmup_start": 0.1, "interval": "step"}
+    defaults: dict[str, Any] = {"warmup_epochs": 0.0, "warmup_start": 0.1, "interval": "step"}
     if arguments.get("metric") and "metric" not in _parameters(target):
-        usual |= {"interval": "epoch", "metric": None}
-    own = {key: arguments[key] for key in usual if key in arguments and key not in _parameters(target)}
-    options = {key: value for key, value in arguments.items() if key not in (*own, "_target_", "_partial_")}
-    return {"name": target, "options": options} | usual | own
+        defaults |= {"interval": "epoch", "metric": None}
+    settings = {key: arguments[key] for key in defaults if key in arguments and key not in _parameters(target)}
+    options = {key: value for key, value in arguments.items() if key not in (*settings, "_target_", "_partial_")}
+    return {"name": target, "options": options} | defaults | settings
 
 
 def makes_scheduler(name: str) -> bool:
     """Return whether an import path names a subclass of `LRScheduler`, or a callable with an argument `optimizer`."""
     try:
-        found = resolve_name(name)
-        if isinstance(found, type) and issubclass(found, Schedule | LRScheduler):
-            return issubclass(found, LRScheduler)
+        target = resolve_name(name)
+        if isinstance(target, type) and issubclass(target, Schedule | LRScheduler):
+            return issubclass(target, LRScheduler)
         return "optimizer" in _parameters(name)
     except (ImportError, AttributeError, ValueError, TypeError):
         return False
@@ -305,4 +317,6 @@ def _is_needed(parameter: inspect.Parameter) -> bool:
 def _shapes(problem: "Problem") -> Mapping[str, torch.Size]:
     if not problem.is_fake:
         return problem.traits.shapes
-    return {name: each.shape for name, each in shapes_of(problem).named_parameters() if each.requires_grad}
+    return {
+        name: parameter.shape for name, parameter in shapes_of(problem).named_parameters() if parameter.requires_grad
+    }

@@ -24,5 +24,5 @@ class ParallelizedAlgorithm(SplitAlgorithm, SplitSettings, ABC):
 
     @override
     def suggest_savings(self, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
-        own = find_split_savings(self, problem, num_workers, self.batch_size, use)
-        return own + super().suggest_savings(problem, num_workers, use)
+        split_savings = find_split_savings(self, problem, num_workers, self.batch_size, use)
+        return split_savings + super().suggest_savings(problem, num_workers, use)

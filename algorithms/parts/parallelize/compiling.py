@@ -46,7 +46,7 @@ def _has_only_chunked_blocks(problem: Problem) -> bool:
 
 
 def _computes_chunked_loss(block: nn.Module) -> bool:
-    return any(CHUNKED in vars(each) for each in block.modules())
+    return any(CHUNKED in vars(module) for module in block.modules())
 
 
 def can_compile_loss(problem: Problem, settings: Parallelism) -> bool:

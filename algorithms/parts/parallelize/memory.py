@@ -23,39 +23,39 @@ def find_split_savings(
     settings = component.describe_split(num_workers)
     sizes = settings.sizes
     prefix = settings.names.prefix
-    found = []
+    savings = []
     if hasattr(component, "checkpointing") and settings.checkpointing is not True:
-        found.append(use.passing_less(f"{prefix}.checkpointing=true"))
+        savings.append(use.passing_less(f"{prefix}.checkpointing=true"))
     if not settings.sequence_parallel and choose_sequence_parallel("auto", problem, sizes):
-        found.append(use.passing_less(f"{prefix}.sequence_parallel=true", sizes.tensor))
+        savings.append(use.passing_less(f"{prefix}.sequence_parallel=true", sizes.tensor))
     if settings.pipeline_schedule and settings.uses_axis("pipeline"):
-        held = suggest_fewer_activations(
+        factors = suggest_fewer_activations(
             settings.pipeline_schedule, sizes.pipeline, settings.micro_batches, batch_size, settings.names
         )
-        found += [use.passing_less(typed, times) for typed, times in held.items()]
-    found += _shard_further(settings, problem, use)
+        savings += [use.passing_less(override, factor) for override, factor in factors.items()]
+    savings += _shard_further(settings, problem, use)
     add_workers = _lengthen_mesh if settings.mesh else _lengthen_only_axis
-    return found + add_workers(settings, problem, use)
+    return savings + add_workers(settings, problem, use)
 
 
 def _shard_further(settings: Parallelism, problem: Problem, use: MemoryUse) -> list[Saving]:
     """Return the settings with which data parallel workers keep fewer copies."""
     prefix = settings.names.prefix
     replicas = settings.sizes.replicas
-    found = []
+    savings = []
     if not settings.reshard_after_forward:
         dtype = getattr(torch, settings.param_dtype or problem.dtype)
-        gathered_bytes = sum(each.numel() for each in shapes_of(problem).parameters()) * dtype.itemsize
-        found.append(Saving(f"{prefix}.reshard_after_forward=true", 0, min(gathered_bytes, use.passing_bytes)))
+        gathered_bytes = sum(parameter.numel() for parameter in shapes_of(problem).parameters()) * dtype.itemsize
+        savings.append(Saving(f"{prefix}.reshard_after_forward=true", 0, min(gathered_bytes, use.passing_bytes)))
     if settings.size_of("replicate") > 1:
-        found.append(use.kept_less(f"{prefix}.shard_size=0", settings.size_of("replicate")))
+        savings.append(use.kept_less(f"{prefix}.shard_size=0", settings.size_of("replicate")))
     if replicas > 1 and not settings.shard_data:
-        found.append(use.kept_less(f"{prefix}.shard_data=true", replicas))
+        savings.append(use.kept_less(f"{prefix}.shard_data=true", replicas))
         if not settings.distributed_optimizer:
             saved_bytes = (1 - 1 / replicas) * use.state_bytes
             most_bytes = 1.5 * saved_bytes if settings.master_weights else saved_bytes  # they are sharded too
-            found.append(Saving(f"{prefix}.distributed_optimizer=true", saved_bytes, most_bytes))
-    return found
+            savings.append(Saving(f"{prefix}.distributed_optimizer=true", saved_bytes, most_bytes))
+    return savings
 
 
 def _lengthen_only_axis(settings: Parallelism, problem: Problem, use: MemoryUse) -> list[Saving]:
@@ -69,17 +69,17 @@ def _lengthen_only_axis(settings: Parallelism, problem: Problem, use: MemoryUse)
             needed = ceil(workers * use.peak_bytes / use.limit_bytes)
         most = most_stages(problem) // schedule.stages_per_worker
         possible = [number for number in range(workers + 1, most + 1) if schedule.fits(number, settings.micro_batches)]
-        more = next((number for number in possible if number >= needed), max(possible, default=0))
+        new_workers = next((number for number in possible if number >= needed), max(possible, default=0))
     elif settings.uses_axis("tensor"):
         activations_too = True
-        more = larger_degree(problem, workers, needed, bool(settings.sequence_parallel))
+        new_workers = larger_degree(problem, workers, needed, bool(settings.sequence_parallel))
     else:
         activations_too = False
-        more = needed if settings.num_shards == workers else 0
-    typed = f"{settings.names.num_workers}={more}"
+        new_workers = needed if settings.num_shards == workers else 0
+    override = f"{settings.names.num_workers}={new_workers}"
     if settings.shard_size:
-        typed += f" {settings.names.prefix}.shard_size=0"
-    return [use.kept_less(typed, more / workers, passing_too=activations_too)] if more else []
+        override += f" {settings.names.prefix}.shard_size=0"
+    return [use.kept_less(override, new_workers / workers, passing_too=activations_too)] if new_workers else []
 
 
 def _lengthen_mesh(settings: Parallelism, problem: Problem, use: MemoryUse) -> list[Saving]:
@@ -88,15 +88,15 @@ def _lengthen_mesh(settings: Parallelism, problem: Problem, use: MemoryUse) -> l
     sizes = settings.sizes
     schedule = settings.pipeline_schedule
     assert mesh is not None and schedule is not None
-    found = []
+    savings = []
     if wider := larger_degree(problem, sizes.tensor, 2 * sizes.tensor, bool(settings.sequence_parallel)):
-        typed = mesh.format_overrides(replace(sizes, tensor=wider), settings.names)
-        found.append(use.kept_less(typed, wider / sizes.tensor, passing_too=True))
+        overrides = mesh.format_overrides(replace(sizes, tensor=wider), settings.names)
+        savings.append(use.kept_less(overrides, wider / sizes.tensor, passing_too=True))
     if is_worth_doubling(problem, sizes):
-        typed = mesh.format_overrides(replace(sizes, context=2 * sizes.context), settings.names)
-        found.append(use.passing_less(typed, 2))
+        overrides = mesh.format_overrides(replace(sizes, context=2 * sizes.context), settings.names)
+        savings.append(use.passing_less(overrides, 2))
     deeper = 2 * sizes.pipeline
     if deeper * schedule.stages_per_worker <= most_stages(problem) and schedule.fits(deeper, settings.micro_batches):
-        typed = mesh.format_overrides(replace(sizes, pipeline=deeper), settings.names)
-        found.append(use.kept_less(typed, 2, passing_too=isinstance(schedule, GPipe)))
-    return found
+        overrides = mesh.format_overrides(replace(sizes, pipeline=deeper), settings.names)
+        savings.append(use.kept_less(overrides, 2, passing_too=isinstance(schedule, GPipe)))
+    return savings

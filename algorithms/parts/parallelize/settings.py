@@ -171,7 +171,7 @@ class SplitSettings(NamedSettings, ABC):
 
     def read_settings(self, declaring: type) -> dict[str, Any]:
         """Return the values of the fields that the dataclass `declaring` has in common with `Parallelism`."""
-        common = {each.name for each in fields(declaring)} & {each.name for each in fields(Parallelism)}
+        common = {field.name for field in fields(declaring)} & {field.name for field in fields(Parallelism)}
         return {name: getattr(self, name) for name in common}
 
 

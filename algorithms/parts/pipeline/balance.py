@@ -46,7 +46,10 @@ def _cut(costs: tuple[float, ...], num_parts: int) -> list[range]:
     best: dict[int, tuple[float, float, tuple[int, ...]]] = {0: (0.0, 0.0, (0,))}
     for _ in range(num_parts):
         ends = range(min(best) + 1, len(sums))
-        best = {end: min(_extended(best[at], end, sums[end] - sums[at]) for at in best if at < end) for end in ends}
+        best = {
+            end: min(_extended(best[start], end, sums[end] - sums[start]) for start in best if start < end)
+            for end in ends
+        }
     return [range(*part) for part in pairwise(best[len(costs)][2])]
 
 

@@ -47,8 +47,8 @@ def why_no_chain(problem: Problem) -> str:
     if has_own_code and not _chain_gives_the_loss(problem.without_chunks()):
         return _DOES_MORE
     ends = accumulate(map(len, find_units(chain_of(model))))
-    several = [end - 1 for end in ends if outlines(problem, 2)[end - 1].dtype is None]
-    return f"its layer {several[0]} does not return one tensor" if several else ""
+    tuple_layers = [end - 1 for end in ends if outlines(problem, 2)[end - 1].dtype is None]
+    return f"its layer {tuple_layers[0]} does not return one tensor" if tuple_layers else ""
 
 
 def check_chain(problem: Layered, optimizer: Optimizer, num_workers: int, autocast: str | None) -> None:
@@ -77,9 +77,9 @@ def check_cuts(problem: Layered, balance: str, samples: int, num_stages: int, no
     if num_stages == 1 or not (changed or no_ties):
         return
     model = model_to_look_at(problem)
-    stages: Sequence[nn.Module] = (parts := find_units(chain := chain_of(model, opened=problem.opened_layers)))
+    stages: Sequence[nn.Module] = (units := find_units(chain := chain_of(model, opened=problem.opened_layers)))
     if balance != "measured":  # with measured costs, a stage may end after any unit
-        stages = split_into_stages(chain, num_stages, count_costs(parts, balance, problem, samples))
+        stages = split_into_stages(chain, num_stages, count_costs(units, balance, problem, samples))
     held_by = find_holders(stages)
     for name in changed:
         if len(held_by.get(model.get_buffer(name), ())) > 1:
@@ -135,18 +135,18 @@ def _chain_has_the_graph(problem: Layered) -> bool:
 
 def _operators(output: torch.Tensor) -> Counter[str]:
     nodes = [output.grad_fn] if output.grad_fn else []
-    seen = set(nodes)
+    visited = set(nodes)
     for node in nodes:
-        nodes += (earlier := {each for each, _ in node.next_functions if each is not None} - seen)
-        seen |= earlier
+        nodes += (earlier := {parent for parent, _ in node.next_functions if parent is not None} - visited)
+        visited |= earlier
     return Counter(node.name() for node in nodes if not node.name().startswith(_VIEWS))
 
 
 def _chain_gives_the_loss(problem: Layered) -> bool:
     """Return whether the chain gives the model's outputs and loss. Both have the same rounding errors."""
-    of_model: list[Any] = []
+    model_outputs: list[Any] = []
     with dry_run_model(problem, needs_values=True) as model, forked_generators(0), torch.no_grad():
-        model.register_forward_hook(lambda _, args, output: of_model.append(getattr(output, "logits", output)))
+        model.register_forward_hook(lambda _, args, output: model_outputs.append(getattr(output, "logits", output)))
         samples = first_samples(problem)
         loss = problem.loss(model, samples)
     with dry_run_model(problem, needs_values=True) as model, forked_generators(0), torch.no_grad():
@@ -154,7 +154,7 @@ def _chain_gives_the_loss(problem: Layered) -> bool:
         try:
             for layer in chain_of(model, outputs.shape[1:]):
                 outputs = layer(outputs)
-            pairs = [(problem.objective(outputs, targets), loss), *((outputs, each) for each in of_model)]
+            pairs = [(problem.objective(outputs, targets), loss), *((outputs, output) for output in model_outputs)]
             # the loss of samples without labels is nan
             pairs = [(got.nan_to_num(), want.nan_to_num()) for got, want in pairs]
             return all((got - want).norm() <= 4 * torch.finfo(want.dtype).eps * want.norm() for got, want in pairs)

@@ -67,9 +67,9 @@ class HeldStages:
     def tie_(self, order: PipelineSchedule, ranks: Sequence[int]) -> None:
         """Record in each tied parameter the ranks that hold it, given the global ranks of the pipeline."""
         rank_of = {stage: rank for index, rank in enumerate(ranks) for stage in order.held(index, len(ranks))}
-        for each in self.parameters:
-            holding = sorted({rank_of[stage] for stage in self.stages_of[each.name]})
-            each.tied_ranks = tuple(holding) if len(holding) > 1 else ()
+        for parameter in self.parameters:
+            holding = sorted({rank_of[stage] for stage in self.stages_of[parameter.name]})
+            parameter.tied_ranks = tuple(holding) if len(holding) > 1 else ()
 
     def no_input_gradient(self, number: int) -> None:
         """Raise an error if a stage's input got no gradient, unless the optimizer treats that like a zero gradient."""
@@ -131,17 +131,17 @@ class CutModel:
             self._num_frozen = next(number for number, stage in enumerate(stages) if trainable(stage))
 
             self.stages = {number: stages[number] for number in numbers}
-            own = nn.ModuleList(self.stages.values())
+            own_stages = nn.ModuleList(self.stages.values())
             if problem.is_fake:
-                give_memory_(self.model, worker.device, own)
-            others = set(nn.ModuleList(stages).modules()) - set(own.modules())
-            run_elsewhere(path for path, module in self.model.named_modules() if module in others)
+                give_memory_(self.model, worker.device, own_stages)
+            other_modules = set(nn.ModuleList(stages).modules()) - set(own_stages.modules())
+            run_elsewhere(path for path, module in self.model.named_modules() if module in other_modules)
 
-            self.parameters = local_parameters(self.model, own)
+            self.parameters = local_parameters(self.model, own_stages)
             slots = self._meta_model.slots if self._meta_model else []
             self.slots = [*self.parameters, *slots]
             held_by = find_holders(stages)
-            self._stages_of = {each.name: held_by[each.tensor] for each in self.parameters}
+            self._stages_of = {parameter.name: held_by[parameter.tensor] for parameter in self.parameters}
             for stage in compress(stages, overwrite_inputs(problem, stages)):
                 stage.insert(0, _Copy())
 

@@ -172,7 +172,7 @@ class KnownStage(PipelineStage):
         if gradients[0] is not None:
             self.unreached.discard(self.stage_index)
         if kind == "input":
-            gradients = tuple(each if each is None else each.contiguous() for each in gradients)
+            gradients = tuple(gradient if gradient is None else gradient.contiguous() for gradient in gradients)
         return gradients, groups
 
     def _forward(self, inputs: torch.Tensor) -> torch.Tensor:
@@ -195,7 +195,7 @@ class KnownStage(PipelineStage):
 
 
 def _are_large(operations: Sequence[dist.P2POp]) -> bool:
-    return any(each.tensor.nbytes > KEPT_BYTES for each in operations)
+    return any(operation.tensor.nbytes > KEPT_BYTES for operation in operations)
 
 
 def _for_each(receives: Sequence[Any], micro_batches: int) -> dict[int, tuple]:
@@ -206,12 +206,12 @@ def _for_each(receives: Sequence[Any], micro_batches: int) -> dict[int, tuple]:
 
 def _free(receives: Sequence[Any], kept_bytes: int = 0) -> None:
     """Replace receive buffers by expanded scalars, to free them. Autograd keeps the buffers that it needs."""
-    for each in receives:
-        if each.buffer is not None and each.buffer.nbytes > kept_bytes:
-            each.buffer = each.buffer.new_empty(()).expand(each.buffer.shape)
+    for receive in receives:
+        if receive.buffer is not None and receive.buffer.nbytes > kept_bytes:
+            receive.buffer = receive.buffer.new_empty(()).expand(receive.buffer.shape)
 
 
 def _allocate(receives: Sequence[Any]) -> None:
-    for each in receives:
-        if each.buffer is not None and not any(each.buffer.stride()):
-            each.buffer = each.buffer.new_empty(each.buffer.shape)
+    for receive in receives:
+        if receive.buffer is not None and not any(receive.buffer.stride()):
+            receive.buffer = receive.buffer.new_empty(receive.buffer.shape)

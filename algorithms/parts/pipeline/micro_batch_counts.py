@@ -31,14 +31,16 @@ algorithm.batch_size=4
     """
     if order.fits(num_workers, micro_batches) and micro_batches <= batch_size:
         return
-    more = next(number for number in count(micro_batches) if order.fits(num_workers, number))
-    fewer = [number for number in range(1, min(micro_batches, batch_size) + 1) if order.fits(num_workers, number)]
-    changes = [f"{names.prefix}.micro_batches={more}"] if more != micro_batches else []
-    if more > batch_size:
-        changes.append(f"algorithm.batch_size={more}")
-    ways = [f"{names.prefix}.micro_batches={number}" for number in fewer[-1:]] + [" ".join(changes)]
+    next_fit = next(number for number in count(micro_batches) if order.fits(num_workers, number))
+    smaller_fits = [
+        number for number in range(1, min(micro_batches, batch_size) + 1) if order.fits(num_workers, number)
+    ]
+    changes = [f"{names.prefix}.micro_batches={next_fit}"] if next_fit != micro_batches else []
+    if next_fit > batch_size:
+        changes.append(f"algorithm.batch_size={next_fit}")
+    fixes = [f"{names.prefix}.micro_batches={number}" for number in smaller_fits[-1:]] + [" ".join(changes)]
     rule = f"must be {order.rule(num_workers)}, and at most algorithm.batch_size={batch_size}"
-    raise UserError(f"{names.prefix}.micro_batches {rule}, got {micro_batches}: set {', or '.join(ways)}")
+    raise UserError(f"{names.prefix}.micro_batches {rule}, got {micro_batches}: set {', or '.join(fixes)}")
 
 
 def check_batch_norm(problem: Problem, micro_batches: int, batch_size: int) -> list[str]:
@@ -68,7 +70,7 @@ def suggest_fewer_activations(
     {'algorithm.micro_batches=32': 4.0}
     """
     if isinstance(order, GPipe):
-        fits = micro_batches > num_workers
-        return {f"{names.pipeline_schedule}=one_f_one_b": micro_batches / num_workers} if fits else {}
+        saves_memory = micro_batches > num_workers
+        return {f"{names.pipeline_schedule}=one_f_one_b": micro_batches / num_workers} if saves_memory else {}
     most = max((number for number in range(1, batch_size + 1) if order.fits(num_workers, number)), default=0)
     return {f"{names.prefix}.micro_batches={most}": most / micro_batches} if most > micro_batches else {}

@@ -97,13 +97,13 @@ class Passes:
         counts = micro_batch_sizes(self._problem, self._samples, self._accumulate * at_once)
         rounds = [counts[first : first + at_once] for first in range(0, len(counts), at_once)]
         rows = self._read(batch) if self._is_first or self._is_last else []
-        cut = [each.split(list(map(sum, rounds))) if len(rounds) > 1 else [each] for each in rows]
+        rows_by_round = [tensor.split(list(map(sum, rounds))) if len(rounds) > 1 else [tensor] for tensor in rows]
         self._unreached.update(self._held.numbers if rounds else ())
         if self._weighing:
             self._count_labels(self._weighing, rows, counts)
-        for number, of_round in enumerate(rounds):
-            padded = of_round + [0] * (at_once - len(of_round))
-            self._run_schedule([each[number] for each in cut], padded, number * at_once)
+        for number, round_counts in enumerate(rounds):
+            padded = round_counts + [0] * (at_once - len(round_counts))
+            self._run_schedule([pieces[number] for pieces in rows_by_round], padded, number * at_once)
         for number in self._unreached:
             if self._shapes[self._size][number].requires_grad:
                 self._held.no_input_gradient(number)
@@ -118,7 +118,7 @@ class Passes:
 
         weighing.begin_uncounted(counts)
         if self._is_last and counts and weighing.terms.counted:
-            parts = zip(*(each.split(counts) for each in rows), strict=True)
+            parts = zip(*(tensor.split(counts) for tensor in rows), strict=True)
             weighing.add_up([weighing.counts(part, partial(loss, part[1])) for part in parts], self._worker.device)
 
     def _run_schedule(self, rows: Sequence[torch.Tensor], counts: Sequence[int], first: int) -> None:
@@ -132,7 +132,7 @@ class Passes:
         schedule, stages = self._prepared[self._size]
         if is_padded and rows:
             positions = move_to_device(pad_micro_batches(counts), self._worker.device)
-            rows = [each.index_select(0, positions) for each in rows]
+            rows = [tensor.index_select(0, positions) for tensor in rows]
         for stage in stages:
             stage.unpadded = self._unpadded(stage, counts) if is_padded and self._hides_padding else []
             stage.passes = StagePasses() if is_padded else self._passes[self._size, stage.stage_index]
@@ -231,8 +231,8 @@ def compute_sizes(samples: int, micro_batches: int) -> list[int]:
     >>> compute_sizes(7, 3)
     [3, 2, 2]
     """
-    few, more = divmod(samples, micro_batches)
-    return [few + 1] * more + [few] * (micro_batches - more)
+    size, num_larger = divmod(samples, micro_batches)
+    return [size + 1] * num_larger + [size] * (micro_batches - num_larger)
 
 
 def pad_micro_batches(counts: Sequence[int]) -> torch.Tensor:

@@ -62,12 +62,12 @@ def check_stages(
     most = layers // stages_per_worker
     needed = num_workers * stages_per_worker
     if needed > layers:
-        ways = [f"{field}={most}"] if most > 0 else []
+        fixes = [f"{field}={most}"] if most > 0 else []
         if deeper := problem.deepened(needed):
-            ways.append(deeper)
+            fixes.append(deeper)
         if stages_per_worker > 1 and num_workers <= layers:
-            ways.append(f"{names.pipeline_schedule}=one_f_one_b, which has one stage per worker")
-        remedy = f"set {', or '.join(ways)}" if ways else "use a deeper model"
+            fixes.append(f"{names.pipeline_schedule}=one_f_one_b, which has one stage per worker")
+        remedy = f"set {', or '.join(fixes)}" if fixes else "use a deeper model"
         raise UserError(
             f"{field}={num_workers} needs {needed} layers with parameters, {stages_per_worker} per worker, and the "
             f"model has {layers}: {remedy}",
@@ -93,11 +93,11 @@ def find_units(model: nn.Sequential) -> list[nn.Sequential]:
     [2, 2]
     """
     layers = list(model)  # children() would leave out a module that occurs twice
-    own = [index for index, layer in enumerate(layers) if count_parameters(layer)]
+    with_parameters = [index for index, layer in enumerate(layers) if count_parameters(layer)]
     begins = [0]
-    for before, index in pairwise(own):
-        flat = [between for between in range(before + 1, index) if isinstance(layers[between], nn.Flatten)]
-        begins.append((flat or [index])[0])
+    for before, index in pairwise(with_parameters):
+        flattens = [between for between in range(before + 1, index) if isinstance(layers[between], nn.Flatten)]
+        begins.append((flattens or [index])[0])
     return [nn.Sequential(*layers[begin:end]) for begin, end in pairwise([*begins, len(layers)])]
 
 
@@ -107,8 +107,8 @@ def split_into_stages(model: nn.Sequential, num_stages: int, costs: Sequence[flo
     Args:
         costs: the cost of each unit of the model.
     """
-    parts = find_units(model)
-    return [chain_layers(parts[index] for index in part) for part in partition_layers(costs, num_stages)]
+    units = find_units(model)
+    return [chain_layers(units[index] for index in part) for part in partition_layers(costs, num_stages)]
 
 
 def chain_layers(parts: Iterable[nn.Sequential]) -> nn.Sequential:
@@ -139,8 +139,8 @@ def count_costs(parts: Sequence[nn.Sequential], balance: str, problem: Layered, 
         return [0.25 if index in (0, len(parts) - 1) else 1.0 for index in range(len(parts))]
     if balance == "parameters":
         return [float(count_parameters(part)) for part in parts]
-    of_layers = iter(outlines(problem, samples))
-    return [sum(next(of_layers).flops for _ in part) for part in parts]
+    layer_outlines = iter(outlines(problem, samples))
+    return [sum(next(layer_outlines).flops for _ in part) for part in parts]
 
 
 def _measured(parts: Sequence[nn.Module], inputs: torch.Tensor, worker: Worker) -> list[float]:
@@ -165,11 +165,11 @@ def inputs_like(problem: Layered, samples: int, device: torch.device) -> torch.T
 
 def find_holders(stages: Sequence[nn.Module]) -> dict[torch.Tensor, list[int]]:
     """Return for each parameter and buffer the indices of the stages that hold it."""
-    found: dict[torch.Tensor, list[int]] = {}
+    holders: dict[torch.Tensor, list[int]] = {}
     for number, stage in enumerate(stages):
         for tensor in (*stage.parameters(), *stage.buffers()):
-            found.setdefault(tensor, []).append(number)
-    return found
+            holders.setdefault(tensor, []).append(number)
+    return holders
 
 
 def overwrite_inputs(problem: Layered, parts: Sequence[nn.Sequential]) -> list[bool]:
