@@ -47,7 +47,7 @@ class BoundOptimizer:
             for optimizer in optimizers
             if not type(optimizer).__module__.startswith(("torch.", "algorithms.parts."))
         ]
-        self._memory = [(parameter, parameter.detach()) for parameter in _parameters_of(foreign)]
+        self._memory = [(parameter, parameter.detach()) for parameter in _list_parameters(foreign)]
         for optimizer in self._with_modes:
             optimizer.train()
 
@@ -113,7 +113,7 @@ class BoundOptimizer:
             self._changed()
 
     def _weights_to_restore(self) -> list[torch.Tensor]:
-        return [parameter.detach() for parameter in _parameters_of(self._with_modes)]
+        return [parameter.detach() for parameter in _list_parameters(self._with_modes)]
 
     def _changed(self) -> None:
         if self.after_mode is not None:
@@ -130,5 +130,5 @@ def _has_modes(optimizer: torch.optim.Optimizer) -> bool:
     return callable(getattr(optimizer, "train", None)) and callable(getattr(optimizer, "eval", None))
 
 
-def _parameters_of(optimizers: Sequence[torch.optim.Optimizer]) -> list[nn.Parameter]:
+def _list_parameters(optimizers: Sequence[torch.optim.Optimizer]) -> list[nn.Parameter]:
     return [parameter for optimizer in optimizers for group in optimizer.param_groups for parameter in group["params"]]

@@ -61,10 +61,10 @@ def notes_of_coupling(optimizer: Optimizer, num_parts: int, effect: str) -> list
 def is_seen_to_couple(optimizer: Optimizer) -> bool:
     """Return whether the steps of a small matrix change when the gradients of a second matrix change."""
     with _disable_current_modes():
-        return not torch.allclose(_tried(optimizer, 1e-3), _tried(optimizer, 1e3), 0, 0, equal_nan=True)
+        return not torch.allclose(_run_trial(optimizer, 1e-3), _run_trial(optimizer, 1e3), 0, 0, equal_nan=True)
 
 
-def _tried(optimizer: Optimizer, other_scale: float) -> torch.Tensor:
+def _run_trial(optimizer: Optimizer, other_scale: float) -> torch.Tensor:
     """Return a small matrix after a few optimizer steps along with a second matrix. Gradients keep their direction."""
     with forked_generators(0):
         matrix = nn.Parameter(torch.randn(4, 4))

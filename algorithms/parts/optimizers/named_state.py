@@ -97,16 +97,16 @@ class ModelAndOptimizer(NamedState):
         for optimizer in self._bound.optimizers:
             saved = optimizer.state_dict()
             for group, options in zip(optimizer.param_groups, saved["param_groups"], strict=True):
-                label = self._label(optimizer, group)
+                label = self._make_sort_key(optimizer, group)
                 for key in options.keys() - {"params", "param_names"} if label else ():
                     yield Item((*GROUPS, label, key), plain(options[key], f"the optimizer's {key}"))
                 for parameter, index in zip(group["params"], options["params"], strict=True):
-                    yield from self._items(parameter, saved["state"].get(index, {}))
+                    yield from self._iterate_items(parameter, saved["state"].get(index, {}))
 
     @override
     def groups(self) -> Mapping[str, list[str]]:
         found = [(optimizer, group) for optimizer in self._bound.optimizers for group in optimizer.param_groups]
-        return {self._label(*each): self._names(each[1]) for each in found if self._names(each[1])}
+        return {self._make_sort_key(*each): self._names(each[1]) for each in found if self._names(each[1])}
 
     @override
     def rest(self) -> dict[str, Any]:
@@ -155,7 +155,7 @@ class ModelAndOptimizer(NamedState):
     def _bound(self) -> BoundOptimizer:
         return self._optimizer.bound if isinstance(self._optimizer, FlatOptimizer) else self._optimizer
 
-    def _within(self, parameter: torch.Tensor) -> list[tuple[Held, Callable[[torch.Tensor], torch.Tensor]]]:
+    def _find_held(self, parameter: torch.Tensor) -> list[tuple[Held, Callable[[torch.Tensor], torch.Tensor]]]:
         """Return the parameters inside one of the optimizer's tensors, each with a function that returns its view."""
         flat = self._optimizer
         if isinstance(flat, FlatOptimizer) and not flat.has_views:
@@ -165,9 +165,9 @@ class ModelAndOptimizer(NamedState):
         ]
 
     def _names(self, group: Mapping[str, Any]) -> list[str]:
-        return [held.name for parameter in group["params"] for held, _ in self._within(parameter)]
+        return [held.name for parameter in group["params"] for held, _ in self._find_held(parameter)]
 
-    def _label(self, optimizer: torch.optim.Optimizer, group: Mapping[str, Any]) -> str:
+    def _make_sort_key(self, optimizer: torch.optim.Optimizer, group: Mapping[str, Any]) -> str:
         """Return a key that sorts a parameter group as an optimizer of the whole model would; "" for an empty group."""
         for name in self._names(group):
             matches = [selects(rule, name, self._updated[name].shape) for rule in [*self._settings.groups, {}]]
@@ -175,8 +175,8 @@ class ModelAndOptimizer(NamedState):
             return f"{not is_first:d} {matches.index(True):6d}"
         return ""
 
-    def _items(self, parameter: torch.Tensor, state: Mapping[str, Any]) -> Iterator[Item]:
-        for held, view in self._within(parameter):
+    def _iterate_items(self, parameter: torch.Tensor, state: Mapping[str, Any]) -> Iterator[Item]:
+        for held, view in self._find_held(parameter):
             for key, value in state.items() if held.is_written and held.shard().pieces else ():
                 if is_dense(value) and value.shape == parameter.shape:
                     value = held.shard(view(value))
@@ -205,7 +205,7 @@ class ModelAndOptimizer(NamedState):
     ) -> dict[str, Any]:
         """Load the optimizer state of one tensor, reusing the memory of any existing state."""
         state: dict[str, Any] = {}
-        for held, view in self._within(parameter):
+        for held, view in self._find_held(parameter):
             for key in saved[held.name]:
                 if not self._is_sharded(reader, key, held):
                     state[key[3]] = state[key[3]] if key[3] in state else reader.value(key, parameter.device)

@@ -172,7 +172,7 @@ class Linear(Schedule):
 
     @override
     def shape(self, epochs: float, total_epochs: float) -> float:
-        return 1 - (1 - self.final) * _progress(epochs, self.end_of_warmup(total_epochs), total_epochs)
+        return 1 - (1 - self.final) * _compute_progress(epochs, self.end_of_warmup(total_epochs), total_epochs)
 
 
 @dataclass(frozen=True)
@@ -190,12 +190,12 @@ class WarmupStableDecay(Linear):
     @override
     def shape(self, epochs: float, total_epochs: float) -> float:
         begin = max((1 - self.decay_frac) * total_epochs, self.end_of_warmup(total_epochs))
-        done = _progress(epochs, begin, total_epochs)
+        done = _compute_progress(epochs, begin, total_epochs)
         fallen = {"linear": done, "cosine": (1 - math.cos(math.pi * done)) / 2, "1-sqrt": math.sqrt(done)}
         return 1 - (1 - self.final) * fallen[self.decay_shape]
 
 
-def _progress(epochs: float, begin: float, end: float) -> float:
+def _compute_progress(epochs: float, begin: float, end: float) -> float:
     """Return the fraction of the way from `begin` to `end` that is done, in [0, 1]."""
     if epochs - begin <= 1e-12 * end:  # a square root would amplify a rounding error at the start of the decay
         return 0.0

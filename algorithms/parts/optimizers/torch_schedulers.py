@@ -161,13 +161,13 @@ class Scheduler:
         self._optimizer = algorithm.known_settings.optimizer or PlainSGD(0.0)
         self._shapes: Mapping[str, torch.Size] = {"": torch.Size([1])}
         if self._optimizer.groups or not self._optimizer.is_elementwise:
-            self._shapes = _shapes(problem)
+            self._shapes = _find_trainable_shapes(problem)
         self.interval = schedule.interval_samples(step_samples, problem.num_samples)
         self.steps = -(-budget // self.interval)
         self._epoch_steps = -(-problem.num_samples // self.interval)
         self._what = f"algorithm.schedule={schedule.name}"
         self._is_fake = problem.is_fake
-        self._begin()
+        self._start_over()
 
     def rate(self, samples: int) -> ScheduledRate:
         """Return the factor of the learning rate for the step that follows this many samples.
@@ -176,7 +176,7 @@ class Scheduler:
         """
         count = 0 if self._schedule.metric else min(samples // self.interval, self.steps - 1)
         if count < self._count:
-            self._begin()
+            self._start_over()
         if count > self._count:
             self._take_steps(count, [()] * (count - self._count))
         return self._rate
@@ -198,9 +198,9 @@ class Scheduler:
                 for scheduler in self._schedulers:
                     scheduler.step(*arguments)
         self._count = count
-        self._rate = self._read()
+        self._rate = self._read_rate()
 
-    def _begin(self) -> None:
+    def _start_over(self) -> None:
         with reported("algorithm.optimizer cannot be made", "correct its settings"):
             parameters = stand_ins(self._shapes)
             bound = self._optimizer.bind(parameters, self._learning_rate)
@@ -209,10 +209,10 @@ class Scheduler:
         self._changed = [dict[str, Any]() for _ in self._groups]
         numbers = {parameter: number for number, group in enumerate(self._groups) for parameter in group["params"]}
         self._numbers = {name: numbers[parameter] for name, parameter in parameters.items() if parameter in numbers}
-        self._schedulers = [self._over(optimizer) for optimizer in bound.optimizers]
-        self._count, self._rate = 0, self._read()
+        self._schedulers = [self._build_scheduler(optimizer) for optimizer in bound.optimizers]
+        self._count, self._rate = 0, self._read_rate()
 
-    def _over(self, optimizer: Any) -> Any:
+    def _build_scheduler(self, optimizer: Any) -> Any:
         """Build the scheduler on an optimizer, and turn the optimizer's `step` into a no-op."""
         schedule = self._schedule
         optimizer.state.clear()
@@ -274,7 +274,7 @@ class Scheduler:
             return resolve_name(name)(optimizer=optimizer, **arguments)
         return resolve_name(name)(optimizer, **arguments)
 
-    def _read(self) -> ScheduledRate:
+    def _read_rate(self) -> ScheduledRate:
         rates = []
         for group, initial, changed in zip(self._groups, self._initial, self._changed, strict=True):
             changed |= {key: group[key] for key, first in initial.items() if group[key] is not first or key in changed}
@@ -314,7 +314,7 @@ def _is_needed(parameter: inspect.Parameter) -> bool:
     return parameter.default is parameter.empty and not is_variable
 
 
-def _shapes(problem: "Problem") -> Mapping[str, torch.Size]:
+def _find_trainable_shapes(problem: "Problem") -> Mapping[str, torch.Size]:
     if not problem.is_fake:
         return problem.traits.shapes
     return {

@@ -23,7 +23,7 @@ from harness.problems.tokens.chunked_head import CHUNKED
 from harness.problems.tokens.next_token import NextToken
 
 
-def why_blocks_stay_eager(problem: Problem, settings: Parallelism) -> str:
+def explain_eager_blocks(problem: Problem, settings: Parallelism) -> str:
     """Return the circumstance under which no block is compiled; "" if there is none."""
     schedule = settings.pipeline_schedule
     if settings.sizes.context > 1:  # it intercepts the calls of attention
@@ -59,7 +59,7 @@ def can_compile_loss(problem: Problem, settings: Parallelism) -> bool:
 
 def list_eager_parts(problem: Problem, settings: Parallelism) -> list[str]:
     """Return the parts of a step that `fused` prices as fused kernels, and that a real run does not compile."""
-    reason = why_blocks_stay_eager(problem, settings)
+    reason = explain_eager_blocks(problem, settings)
     if reason:
         return [f"{WHOLE_STEP} {reason}"]
     fuses_all = settings.fused is True

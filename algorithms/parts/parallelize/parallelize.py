@@ -18,8 +18,8 @@ from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.parallelize.compiling import (
     can_compile_loss,
     compile_blocks_,
+    explain_eager_blocks,
     keep_hooks_eager_,
-    why_blocks_stay_eager,
 )
 from algorithms.parts.parallelize.local_model import LocalModel, LocalStages, WholeModel
 from algorithms.parts.parallelize.settings import Parallelism, optimizer_of
@@ -117,7 +117,7 @@ def _prepare_compiler(
     problem: Problem, worker: Worker, mesh: WorkerMesh, settings: Parallelism, tensors: LayerSplit
 ) -> Compiler | None:
     """Return the compiler of the blocks, after giving it the loss; None if nothing is compiled."""
-    if not settings.fused or why_blocks_stay_eager(problem, settings):
+    if not settings.fused or explain_eager_blocks(problem, settings):
         return None
     replica_ranks = mesh.ranks(*[axis.name for axis in settings.axes])
     compiler = find_compiler(worker, static_shapes=bool(settings.checkpointing), replica_ranks=replica_ranks)

@@ -47,16 +47,16 @@ def _cut(costs: tuple[float, ...], num_parts: int) -> list[range]:
     for _ in range(num_parts):
         ends = range(min(best) + 1, len(sums))
         best = {
-            end: min(_extended(best[start], end, sums[end] - sums[start]) for start in best if start < end)
+            end: min(_add_part(best[start], end, sums[end] - sums[start]) for start in best if start < end)
             for end in ends
         }
     return [range(*part) for part in pairwise(best[len(costs)][2])]
 
 
-def _extended(
-    cut_off: tuple[float, float, tuple[int, ...]], end: int, cost: float
+def _add_part(
+    partition: tuple[float, float, tuple[int, ...]], end: int, cost: float
 ) -> tuple[float, float, tuple[int, ...]]:
-    largest, squares, ends = cut_off
+    largest, squares, ends = partition
     return max(largest, cost), squares + cost**2, (*ends, end)
 
 

@@ -42,7 +42,7 @@ def why_no_chain(problem: Problem) -> str:
     is_plain = type(model) is nn.Sequential and not (model._forward_hooks or model._forward_pre_hooks)
     has_own_code = problem.has_own_loss or not is_plain
     may_do_more = problem.has_own_loss or _has_own_forward(model)
-    if isinstance(model, nn.Sequential) and (reason := _why_not_separate(model, trace_of(problem), may_do_more)):
+    if isinstance(model, nn.Sequential) and (reason := _explain_coupled_layers(model, trace_of(problem), may_do_more)):
         return reason
     if has_own_code and not _chain_gives_the_loss(problem.without_chunks()):
         return _DOES_MORE
@@ -111,7 +111,7 @@ def _has_own_forward(model: nn.Module) -> bool:
     return type(model).forward is not nn.Sequential.forward or bool(model._forward_hooks or model._forward_pre_hooks)
 
 
-def _why_not_separate(model: nn.Sequential, trace: Trace, has_own_code: bool) -> str:
+def _explain_coupled_layers(model: nn.Sequential, trace: Trace, has_own_code: bool) -> str:
     for name, _ in model.named_parameters(recurse=False):
         return f"the parameter {name} is in none of its layers"
     for name, stacks in trace.readers.items():
@@ -130,10 +130,12 @@ def _chain_has_the_graph(problem: Layered) -> bool:
         for block in list(decoder.blocks)[1:] if (decoder := decoder_of(model)) else ():
             block.forward = lambda hidden, *_, **__: hidden  # the chain calls blocks just as the model does
         whole = model(inputs)
-        return _operators(getattr(whole, "logits", whole)) == _operators(chain_of(model, inputs.shape[1:])(inputs))
+        return _count_operators(getattr(whole, "logits", whole)) == _count_operators(
+            chain_of(model, inputs.shape[1:])(inputs)
+        )
 
 
-def _operators(output: torch.Tensor) -> Counter[str]:
+def _count_operators(output: torch.Tensor) -> Counter[str]:
     nodes = [output.grad_fn] if output.grad_fn else []
     visited = set(nodes)
     for node in nodes:

@@ -100,7 +100,7 @@ class KnownStage(PipelineStage):
         operations = super().get_fwd_send_ops(fwd_chunk_id)
         if self.frees_outputs and _are_large(operations):
             self._drop_output(fwd_chunk_id)
-        return self._left_to_schedule(operations, direction=0)
+        return self._take_over_large_sends(operations, direction=0)
 
     def _drop_output(self: Any, chunk: int) -> None:
         if hasattr(self, "fwd_cache"):  # torch has this attribute up to version 2.14
@@ -113,18 +113,18 @@ class KnownStage(PipelineStage):
 
     @override
     def get_bwd_send_ops(self, bwd_chunk_id: int) -> list[dist.P2POp]:
-        return self._left_to_schedule(super().get_bwd_send_ops(bwd_chunk_id), direction=1)
+        return self._take_over_large_sends(super().get_bwd_send_ops(bwd_chunk_id), direction=1)
 
-    def _left_to_schedule(self, operations: list[dist.P2POp], direction: int) -> list[dist.P2POp]:
+    def _take_over_large_sends(self, operations: list[dist.P2POp], direction: int) -> list[dist.P2POp]:
         if self.sends is None or not _are_large(operations):
             return operations
         self.sends[direction].begin(operations)
         return []
 
     @override
-    def _setup_forward_recv_info(self, num_microbatches: int, *more: Any) -> None:
-        super()._setup_forward_recv_info(1, *more)
-        self.args_recv_info = _for_each(self.args_recv_info[0], num_microbatches)
+    def _setup_forward_recv_info(self, num_microbatches: int, *args: Any) -> None:
+        super()._setup_forward_recv_info(1, *args)
+        self.args_recv_info = _copy_receives(self.args_recv_info[0], num_microbatches)
 
     @override
     def _create_grad_recv_info(self, *args: Any) -> Any:
@@ -139,14 +139,14 @@ class KnownStage(PipelineStage):
 
     @override
     def forward_maybe_with_nosync(self, inputs: torch.Tensor) -> torch.Tensor:
-        return self.passes.run("forward", self._chunk, partial(self._sendable_output, inputs))
+        return self.passes.run("forward", self._chunk, partial(self._forward_for_sending, inputs))
 
     def loss(self, compute: Callable[[], torch.Tensor]) -> torch.Tensor:
         """Return the loss of the micro-batch whose forward pass has just run."""
         return self.passes.run("loss", self._chunk, compute)
 
-    def _sendable_output(self, inputs: torch.Tensor) -> torch.Tensor:
-        outputs = self._without_padding(inputs, self.unpadded[self._chunk]) if self.unpadded else self._forward(inputs)
+    def _forward_for_sending(self, inputs: torch.Tensor) -> torch.Tensor:
+        outputs = self._forward_unpadded(inputs, self.unpadded[self._chunk]) if self.unpadded else self._forward(inputs)
         if not self.is_last:
             outputs = cast_outputs(outputs, self._output)
             if not self._output.requires_grad:
@@ -180,14 +180,16 @@ class KnownStage(PipelineStage):
         with self.watching(self._chunk), self.expecting(self._chunk), autocasting:
             return self.submod(inputs)
 
-    def _without_padding(self, inputs: torch.Tensor, like: Sequence[torch.Tensor]) -> torch.Tensor:
-        if not like:  # the micro-batch is all padding
+    def _forward_unpadded(self, inputs: torch.Tensor, unpadded: Sequence[torch.Tensor]) -> torch.Tensor:
+        if not unpadded:  # the micro-batch is all padding
             return torch.zeros_like(self._output, device=self.device)
-        outputs = self._forward(inputs[: len(like[0])] if self.is_first else inputs[tuple(map(slice, like[0].shape))])
+        outputs = self._forward(
+            inputs[: len(unpadded[0])] if self.is_first else inputs[tuple(map(slice, unpadded[0].shape))]
+        )
         if self.is_last:
             return outputs
-        missing = [full - size for full, size in zip(self._output.shape, like[1].shape, strict=True)]
-        return pad(cast_outputs(outputs, like[1]), [end for size in reversed(missing) for end in (0, size)])
+        missing = [full - size for full, size in zip(self._output.shape, unpadded[1].shape, strict=True)]
+        return pad(cast_outputs(outputs, unpadded[1]), [end for size in reversed(missing) for end in (0, size)])
 
     @override
     def _post_metadata_inference_cleanup(self) -> None:
@@ -198,7 +200,7 @@ def _are_large(operations: Sequence[dist.P2POp]) -> bool:
     return any(operation.tensor.nbytes > KEPT_BYTES for operation in operations)
 
 
-def _for_each(receives: Sequence[Any], micro_batches: int) -> dict[int, tuple]:
+def _copy_receives(receives: Sequence[Any], micro_batches: int) -> dict[int, tuple]:
     """Return a copy of torch's receive descriptors for each micro-batch, with their buffers freed."""
     _free(receives)
     return {number: tuple(map(copy, receives)) for number in range(micro_batches)}

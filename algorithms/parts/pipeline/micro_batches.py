@@ -112,7 +112,7 @@ class Passes:
         """Count a batch's labels. Without a rule for that, the last stage computes the loss on all-zero outputs."""
 
         def loss(targets: torch.Tensor) -> torch.Tensor:
-            zeros = torch.zeros_like(self._shapes_of(len(targets))[-1], device=targets.device)
+            zeros = torch.zeros_like(self._find_shapes(len(targets))[-1], device=targets.device)
             with keep_rank_loss():
                 return self._objective(zeros, targets)
 
@@ -134,14 +134,14 @@ class Passes:
             positions = move_to_device(pad_micro_batches(counts), self._worker.device)
             rows = [tensor.index_select(0, positions) for tensor in rows]
         for stage in stages:
-            stage.unpadded = self._unpadded(stage, counts) if is_padded and self._hides_padding else []
+            stage.unpadded = self._list_unpadded_shapes(stage, counts) if is_padded and self._hides_padding else []
             stage.passes = StagePasses() if is_padded else self._passes[self._size, stage.stage_index]
             weighing = self._weighing
             if weighing and weighing.terms.in_model:
                 stage.watching = lambda chunk, weighing=weighing: weighing.layers(first + chunk)  # type: ignore[misc]
         if self._is_last and self._problem.has_chunked_loss:
             targets = list(map(_ignore_padding, rows[1].split(self._size), counts))
-            stages[-1].expecting = partial(self._expecting, stages[-1].submod, targets)
+            stages[-1].expecting = partial(self._expect_targets, stages[-1].submod, targets)
         try:
             schedule.step(*rows[: self._is_first], target=rows[1] if self._is_last else None, return_outputs=False)
         except RuntimeError as error:  # torch wraps a stage's exception in a RuntimeError
@@ -151,14 +151,18 @@ class Passes:
         for sends in self._sends:
             sends.finish()
 
-    def _expecting(self, stage: nn.Module, targets: Sequence[torch.Tensor], chunk: int) -> AbstractContextManager[Any]:
+    def _expect_targets(
+        self, stage: nn.Module, targets: Sequence[torch.Tensor], chunk: int
+    ) -> AbstractContextManager[Any]:
         return self._problem.expecting(stage, targets[chunk])
 
-    def _unpadded(self, stage: KnownStage, counts: Sequence[int]) -> list[list[torch.Tensor]]:
+    def _list_unpadded_shapes(self, stage: KnownStage, counts: Sequence[int]) -> list[list[torch.Tensor]]:
         """Return tensors like a stage's unpadded input and output, for each micro-batch that is not empty."""
-        return [self._shapes_of(count)[stage.stage_index : stage.stage_index + 2] if count else [] for count in counts]
+        return [
+            self._find_shapes(count)[stage.stage_index : stage.stage_index + 2] if count else [] for count in counts
+        ]
 
-    def _shapes_of(self, samples: int) -> list[torch.Tensor]:
+    def _find_shapes(self, samples: int) -> list[torch.Tensor]:
         if samples not in self._shapes:
             with self._worker.clock.paused():
                 self._shapes[samples] = self._held.shapes(samples)
@@ -167,9 +171,9 @@ class Passes:
     def _loss(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
         """Return a micro-batch's term of the loss of its batch. Torch calls this in micro-batch order."""
         last = self._prepared[self._size][1][-1]
-        return last.loss(partial(self._term, outputs, targets, *next(self._counts)))
+        return last.loss(partial(self._compute_loss_term, outputs, targets, *next(self._counts)))
 
-    def _term(self, outputs: torch.Tensor, targets: torch.Tensor, number: int, count: int) -> torch.Tensor:
+    def _compute_loss_term(self, outputs: torch.Tensor, targets: torch.Tensor, number: int, count: int) -> torch.Tensor:
         if count == 0:
             return (outputs * 0).sum()
         if count < self._size:

@@ -47,16 +47,16 @@ class Neighbors:
         if not self._on_gpu:
             return Message(tensor, dist.irecv(tensor, source))
         assert source not in self._deferred
-        self._deferred[source] = Message(tensor, None, partial(self._batch, source))
+        self._deferred[source] = Message(tensor, None, partial(self._start_batch, source))
         return self._deferred[source]
 
     def send(self, tensor: torch.Tensor, target: int) -> Message:
         """Begin to send a tensor."""
         if not self._on_gpu:
             return Message(tensor, dist.isend(tensor, target))
-        return Message(tensor, self._batch(target, dist.P2POp(dist.isend, tensor, target))[0])
+        return Message(tensor, self._start_batch(target, dist.P2POp(dist.isend, tensor, target))[0])
 
-    def _batch(self, peer: int, *sends: dist.P2POp) -> list[dist.Work]:
+    def _start_batch(self, peer: int, *sends: dist.P2POp) -> list[dist.Work]:
         """Start sends in one batch with the deferred receive from the peer, if there is one."""
         expected = self._deferred.pop(peer, None)
         if expected is None:

@@ -44,19 +44,21 @@ class Sends:
 def without_values(output: torch.Tensor) -> torch.Tensor:
     """Return a stand-in for an output that takes no memory, and from which the backward pass can start."""
     if output.grad_fn is None:  # the stage is frozen, or a simulation has replayed its forward pass
-        return _hollow(output).requires_grad_(output.requires_grad)
+        return _make_hollow(output).requires_grad_(output.requires_grad)
     return _Hollow.apply(output)
 
 
-def _hollow(like: torch.Tensor) -> torch.Tensor:
-    return like.new_empty_strided(like.shape, (0,) * like.dim())  # not a view, since torch detaches outputs in place
+def _make_hollow(output: torch.Tensor) -> torch.Tensor:
+    return output.new_empty_strided(
+        output.shape, (0,) * output.dim()
+    )  # not a view, since torch detaches outputs in place
 
 
 class _Hollow(torch.autograd.Function):
     @staticmethod
     @override
     def forward(ctx: Any, output: torch.Tensor) -> torch.Tensor:
-        return _hollow(output)
+        return _make_hollow(output)
 
     @staticmethod
     @override

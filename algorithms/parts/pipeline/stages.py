@@ -143,16 +143,16 @@ def count_costs(parts: Sequence[nn.Sequential], balance: str, problem: Layered, 
     return [sum(next(layer_outlines).flops for _ in part) for part in parts]
 
 
-def _measured(parts: Sequence[nn.Module], inputs: torch.Tensor, worker: Worker) -> list[float]:
+def _measured(units: Sequence[nn.Module], inputs: torch.Tensor, worker: Worker) -> list[float]:
     """Return the measured compute time of each unit in seconds. Rank 0 measures, and sends the result to the others."""
 
     def read_stopwatch() -> float:
         worker.timing.synchronize()
         return worker.timing.read_stopwatch()
 
-    costs = torch.zeros(len(parts), dtype=torch.float64, device=worker.device)
+    costs = torch.zeros(len(units), dtype=torch.float64, device=worker.device)
     if worker.rank == 0:
-        costs.copy_(torch.tensor(time_layers(parts, inputs, read_stopwatch)))
+        costs.copy_(torch.tensor(time_layers(units, inputs, read_stopwatch)))
     dist.broadcast(costs, 0)
     return costs.tolist()
 
