@@ -36,14 +36,16 @@ class Stashed:
 
     def __init__(self, stage: nn.Module, gradient: torch.Tensor) -> None:
         self._watched = watched_parameters()
-        copies = {each: nn.Parameter(each.detach()) for each in trainable(stage).values()}
+        copies = {parameter: nn.Parameter(parameter.detach()) for parameter in trainable(stage).values()}
         self.weights, _ = flatten_(nn.ParameterList(copies.values()), gradient=gradient, guard=False)
         for original, copy in copies.items():
             if original.grad is not None:
                 copy.grad = original.grad  # the gradient's version counter shows whether the parameter was used
         slots = [(module._parameters, *item) for module in stage.modules() for item in module._parameters.items()]
         self._stage = stage
-        self._slots = [(table, key, each, copies[each]) for table, key, each in slots if each in copies]
+        self._slots = [
+            (table, key, parameter, copies[parameter]) for table, key, parameter in slots if parameter in copies
+        ]
 
     def stage(self, inputs: torch.Tensor) -> torch.Tensor:
         """Return the stage's outputs with these weights. `torch.func.functional_call` does that with more overhead."""
@@ -184,8 +186,8 @@ class StashingStage:
 
     def _receive(self, samples: int, boundary: int, source: int) -> Message:
         """Begin to receive the input of stage number `boundary`, or the gradient of that input."""
-        like = self._shapes[samples][boundary]
-        tensor = torch.empty(like.shape, dtype=like.dtype, device=self._worker.device)
+        template = self._shapes[samples][boundary]
+        tensor = torch.empty(template.shape, dtype=template.dtype, device=self._worker.device)
         return self._neighbors.receive(tensor, source)
 
     def _send(self, tensor: torch.Tensor, target: int) -> None:

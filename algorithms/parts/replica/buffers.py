@@ -29,14 +29,14 @@ class SentBuffers(Stateful):
     def __init__(self, model: nn.Module) -> None:
         saved = model.state_dict(keep_vars=True)
         rewritten = watched.rewritten() if (watched := watched_parameters()) else ()
-        named = [
+        candidates = [
             *model.named_buffers(),
-            *((name, each) for name, each in model.named_parameters() if name in rewritten),
+            *((name, parameter) for name, parameter in model.named_parameters() if name in rewritten),
         ]
-        sent = {name: each.detach() if name in rewritten else each for name, each in named if name in saved}
-        sent = {name: each for name, each in sent.items() if each.layout == torch.strided}
+        sent = {name: tensor.detach() if name in rewritten else tensor for name, tensor in candidates if name in saved}
+        sent = {name: tensor for name, tensor in sent.items() if tensor.layout == torch.strided}
         self._model = model if sent else nn.Module()
-        self._sizes = {name: each.nbytes for name, each in sent.items()}
+        self._sizes = {name: tensor.nbytes for name, tensor in sent.items()}
         self.nbytes = sum(self._sizes.values())
         self._blended = [upcast_for_sum(buffer.clone()) for buffer in sent.values()]
         self._dtypes = [buffer.dtype for buffer in sent.values()]
@@ -45,7 +45,7 @@ class SentBuffers(Stateful):
         """Return a message with the bytes of a vector, followed by the bytes of the model's buffers."""
         if not self._sizes:
             return message
-        return torch.cat([each.reshape(-1).view(torch.uint8) for each in (message, *self._buffers())])
+        return torch.cat([tensor.reshape(-1).view(torch.uint8) for tensor in (message, *self._buffers())])
 
     def load(self, message: torch.Tensor, dtype: torch.dtype) -> torch.Tensor:
         """Load a message's buffers into the model, and return the rest of the message as a vector of `dtype`."""

@@ -62,7 +62,7 @@ class FlatReplica(Replica):
         )
         self.whole_layout = list(self._model.layout)
         with worker.clock.paused():
-            pieces = [Piece(each, each.tensor.detach()) for each in local_parameters(module)]
+            pieces = [Piece(parameter, parameter.tensor.detach()) for parameter in local_parameters(module)]
             self.weights = Weights(pieces, self._model.weights.new_empty(0), flat=self._model.weights)
 
     @cached_property

@@ -30,4 +30,4 @@ def fragments_of(names: Sequence[str], count: int, strided: bool) -> list[list[s
 
 
 def _block_of(name: str) -> str:
-    return found[0] if (found := _BLOCK.match(name)) else name.rpartition(".")[0] or name
+    return match[0] if (match := _BLOCK.match(name)) else name.rpartition(".")[0] or name

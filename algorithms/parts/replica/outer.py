@@ -71,8 +71,10 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
     @override
     def known_settings(self) -> KnownSettings:
         inner = shared_settings(self.inner, KnownSettings)
-        own = super().known_settings
-        return replace(own, micro_batches=inner.micro_batches, param_dtype=inner.param_dtype, balance=inner.balance)
+        settings = super().known_settings
+        return replace(
+            settings, micro_batches=inner.micro_batches, param_dtype=inner.param_dtype, balance=inner.balance
+        )
 
     @property
     @override
@@ -112,11 +114,11 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
 
     def steps_of_replica(self, problem: Problem, num_workers: int, epochs: float) -> int:
         """Return the number of steps that each replica takes in `epochs` epochs, if all are equally fast."""
-        of_all = self.step_samples(num_workers) * self.num_replicas(num_workers)
+        all_step_samples = self.step_samples(num_workers) * self.num_replicas(num_workers)
         samples = round(epochs * problem.num_samples)
         if self.synchronous:
-            samples = drop_tiny_last_step(samples, of_all)
-        return -(-samples // of_all)
+            samples = drop_tiny_last_step(samples, all_step_samples)
+        return -(-samples // all_step_samples)
 
     def buffers_at_server(self, model: nn.Module, num_workers: int) -> SentBuffers:
         """Return the server's side of `replica.sent_buffers()`. The leader of a pipeline sends no buffers."""
@@ -172,5 +174,11 @@ def _pairs_of_workers(
     outer: Preflight, inner: Preflight, size: int, leaders: Sequence[int]
 ) -> frozenset[tuple[int, int]]:
     """Expand the direct pairs of replicas, and the pairs inside each replica, to pairs of global ranks."""
-    across = {(one * size + at, other * size + at) for one, other in outer.direct_pairs for at in range(size)}
-    return frozenset(across | {(first + one, first + other) for one, other in inner.direct_pairs for first in leaders})
+    across = {
+        (source * size + offset, target * size + offset)
+        for source, target in outer.direct_pairs
+        for offset in range(size)
+    }
+    return frozenset(
+        across | {(leader + source, leader + target) for source, target in inner.direct_pairs for leader in leaders}
+    )

@@ -103,7 +103,7 @@ class SplitReplica(Replica):
 
     @cached_property
     def _part(self) -> Part | None:
-        return observed_part([each.with_cuts() for each in self.weights.pieces], self._worker)
+        return observed_part([piece.with_cuts() for piece in self.weights.pieces], self._worker)
 
     @override
     @inner_work
@@ -125,7 +125,9 @@ class SplitReplica(Replica):
         self._has_given_gradient = True
         gradients, marked = self._local.reduce(self._step.sum_partial)
         pairs = zip(self.weights.layout, gradients, strict=True)
-        whole = self.gather(self.weights.join([each if slot.name in marked else each + 0.0 for slot, each in pairs]))
+        whole = self.gather(
+            self.weights.join([gradient if slot.name in marked else gradient + 0.0 for slot, gradient in pairs])
+        )
         if not (self.is_leader and self._worker.sees_values):
             return whole, []
         return whole, still_marked([slot.name for slot in self.whole_layout], whole, self.whole_layout)
@@ -139,8 +141,8 @@ class SplitReplica(Replica):
     @override
     def _report(self, weights: Vector | None, samples: int, updates: int) -> None:
         def read_vector() -> torch.Tensor:
-            given = self.weights.read if weights is None else weights
-            return (given if isinstance(given, torch.Tensor) else given()).to(self._dtype)
+            source = self.weights.read if weights is None else weights
+            return (source if isinstance(source, torch.Tensor) else source()).to(self._dtype)
 
         self._worker.observe(read_vector, samples, updates, part=self._part)
 

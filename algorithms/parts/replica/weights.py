@@ -137,8 +137,8 @@ class Weights:
 
     def indices(self) -> torch.Tensor:
         """Return the index of each element in the unsplit flat model, int64."""
-        found = [torch.arange(0)]
+        indices = [torch.arange(0)]
         for piece in self.pieces:
             whole = torch.arange(piece.parameter.shape.numel()).view(piece.parameter.shape) + piece.parameter.offset
-            found.append(piece.take(piece.parameter.take(whole)).flatten())
-        return torch.cat(found)
+            indices.append(piece.take(piece.parameter.take(whole)).flatten())
+        return torch.cat(indices)

@@ -134,7 +134,7 @@ class SearchServer(Stateful):
         conclude = self._worker.conclude
         loss, best = self._score
         conclude("search/trials", len(self._losses))
-        conclude("search/diverged", sum(not math.isfinite(each) for each in self._losses.values()))
+        conclude("search/diverged", sum(not math.isfinite(loss) for loss in self._losses.values()))
         conclude("search/results", [self._result(trial, settings(trial)) for trial in sorted(self._losses)])
         if math.isfinite(loss):
             conclude("search/best_trial", best)
@@ -145,5 +145,5 @@ class SearchServer(Stateful):
 
     def _result(self, trial: int, settings: dict[str, float]) -> dict[str, float]:
         loss = self._losses[trial]
-        found = {"trial": trial, "samples": self._samples[trial], **settings}
-        return found | ({"validation_loss": loss} if math.isfinite(loss) else {})
+        row = {"trial": trial, "samples": self._samples[trial], **settings}
+        return row | ({"validation_loss": loss} if math.isfinite(loss) else {})

@@ -36,8 +36,8 @@ class BucketedConnection(ServerConnection):
         super().__init__(worker, compressor, model.weights, model.layout, shards=[], pull_every=pull_every)
         by_server = dict(enumerate(shards if replica.is_leader else [], worker.num_workers))
         self._layouts = {server: lay_out_pieces(model.layout, pieces) for server, pieces in by_server.items()}
-        self._weight_pieces = {server: [model.weights[each] for each in by_server[server]] for server in by_server}
-        self._gradient_pieces = {server: [model.gradient[each] for each in by_server[server]] for server in by_server}
+        self._weight_pieces = {server: [model.weights[piece] for piece in by_server[server]] for server in by_server}
+        self._gradient_pieces = {server: [model.gradient[piece] for piece in by_server[server]] for server in by_server}
         # The answer of a single server is the whole vector. Those of several have to be sorted into it.
         self._weights = {
             server: torch.cat(pieces) if len(shards) > 1 else model.weights
@@ -47,7 +47,9 @@ class BucketedConnection(ServerConnection):
         self._encoders = {
             (server, bucket): compressor.sender(worker.generator) for server in by_server for bucket in self._buckets
         }
-        worker.state.track(**{f"sender{server}_{bucket}": each for (server, bucket), each in self._encoders.items()})
+        worker.state.track(
+            **{f"sender{server}_{bucket}": encoder for (server, bucket), encoder in self._encoders.items()}
+        )
         self._sends: dict[int, Works] = {}  # the buckets in flight, by server
         buckets = whole_parameter_shards(model.layout, len(self._buckets))
         self._passes = BucketedBackward(replica, buckets, self._send_bucket)

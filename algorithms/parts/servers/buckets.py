@@ -50,7 +50,7 @@ class BucketedBackward:
         self._group = replica if isinstance(replica, ReducingReplica) else None
         self._buckets = buckets
         self._send = send
-        self._names = [{slot.name for slot in lay_out_pieces(replica.whole_layout, [each])} for each in buckets]
+        self._names = [{slot.name for slot in lay_out_pieces(replica.whole_layout, [bucket])} for bucket in buckets]
         self._missing: dict[int, set[str]] = {}  # the parameters that each unsent bucket waits for
         self._is_last_pass = False
         self._has_pushed = False
@@ -92,10 +92,12 @@ class BucketedBackward:
                 "adds to it again: set algorithm.push_buckets=1, or checkpoint with use_reentrant=False"
             )
         self._missing[bucket].discard(name)
-        for each in list(reversed(self._missing)) if self._group else [bucket]:  # a group's collectives need one order
-            if self._missing[each]:
+        for candidate in (
+            list(reversed(self._missing)) if self._group else [bucket]
+        ):  # a group's collectives need one order
+            if self._missing[candidate]:
                 break
-            self._release_bucket(each)
+            self._release_bucket(candidate)
 
     def _release_bucket(self, bucket: int) -> None:
         del self._missing[bucket]

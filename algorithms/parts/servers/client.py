@@ -45,7 +45,7 @@ class ServerConnection:
         self._counts = {"pushes": 0}
         self._shards = dict(enumerate(shards, worker.num_workers))
         self._layouts = {
-            server: layout_of_shard(layout, each.start, each.stop) for server, each in self._shards.items()
+            server: layout_of_shard(layout, shard.start, shard.stop) for server, shard in self._shards.items()
         }
         self._weights = {server: weights[shard] for server, shard in self._shards.items()}
         self._senders = {server: compressor.sender(worker.generator) for server in self._shards}
@@ -61,7 +61,7 @@ class ServerConnection:
         self._in_flight: Works = []
         self._only_pulls = False
         self.statistics: WorkerStatistics | None = None  # set by `ServerAlgorithm.connect` if a server keeps them
-        worker.state.track(sent=self._sent, **{f"sender{server}": each for server, each in self._senders.items()})
+        worker.state.track(sent=self._sent, **{f"sender{server}": sender for server, sender in self._senders.items()})
 
     def backward(self, batch: Samples) -> None:
         """Call `Replica.backward`. With `push_buckets` the push begins meanwhile, so leave the gradient as it is."""
@@ -143,7 +143,7 @@ class ServerConnection:
         """Begin to send each server a header and its shard of the gradient."""
         if gradient is not self._gradient:
             self._gradient = gradient
-            self._parts = {server: gradient[each] for server, each in self._shards.items()}
+            self._parts = {server: gradient[shard] for server, shard in self._shards.items()}
         return [
             self._send_push(code, self._senders[server].encode(part), server) for server, part in self._parts.items()
         ]

@@ -71,7 +71,9 @@ class PipelinedConnection(ServerConnection):
             key: copy_in_background(_pad(model.weights[piece]).clone()) for key, piece in self._pieces.items()
         }
         self._encoders = {key: compressor.sender(worker.generator) for key in self._pieces}
-        worker.state.track(**{f"sender{server}_{bucket}": each for (server, bucket), each in self._encoders.items()})
+        worker.state.track(
+            **{f"sender{server}_{bucket}": encoder for (server, bucket), encoder in self._encoders.items()}
+        )
         self._pulls: Works = []
         self._passes = BucketedBackward(replica, buckets, self._send_bucket)
 
@@ -151,9 +153,9 @@ class PipelinedServer(Server):
             FlatOptimizer(find_optimizer(algorithm), values, gradient, algorithm.learning_rate, slots)
             for values, gradient, slots in zip(self._weight_pieces, self._gradient_pieces, self._slots, strict=True)
         ]
-        worker.state.track(**{f"optimizer{bucket}": each for bucket, each in enumerate(self._optimizers)})
+        worker.state.track(**{f"optimizer{bucket}": optimizer for bucket, optimizer in enumerate(self._optimizers)})
         self._buckets = range(len(pieces))[::-1]
-        self._buffers = {(rank, each): self._make_buffers(each) for rank in self._ranks for each in self._buckets}
+        self._buffers = {(rank, bucket): self._make_buffers(bucket) for rank in self._ranks for bucket in self._buckets}
         self._receives: dict[int, Works] = {}  # each worker's next bucket
 
     @override

@@ -317,11 +317,11 @@ class Server(Stateful):
 
     def _compute_total_norm(self, gradient: torch.Tensor) -> torch.Tensor:
         """Return the norm of the whole gradient. Each server sends the square of its shard's norm to the others."""
-        own = squared_norm(gradient).reshape(1)
-        squares = {rank: own.clone() for rank in self._servers}
-        others = [rank for rank in self._servers if rank != self._worker.rank]
-        receives = [dist.irecv(squares[rank], rank, tag=NORM_TAG) for rank in others]
-        for work in [*(dist.isend(own, rank, tag=NORM_TAG) for rank in others), *receives]:
+        own_square = squared_norm(gradient).reshape(1)
+        squares = {rank: own_square.clone() for rank in self._servers}
+        other_servers = [rank for rank in self._servers if rank != self._worker.rank]
+        receives = [dist.irecv(squares[rank], rank, tag=NORM_TAG) for rank in other_servers]
+        for work in [*(dist.isend(own_square, rank, tag=NORM_TAG) for rank in other_servers), *receives]:
             assert work is not None  # None only for a rank outside the group
             work.wait()
         return torch.cat(list(squares.values())).sum().sqrt()

@@ -24,7 +24,9 @@ class SparseConnection(ServerConnection):
         layout = replica.whole_layout
         super().__init__(worker, Uncompressed(), weights, layout, shards, replica=replica, pull_every=pull_every)
         tables = worker.program.sparse_tables
-        self._held = {server: SparseShard(weights[each], each, layout, tables) for server, each in self._shards.items()}
+        self._held = {
+            server: SparseShard(weights[shard], shard, layout, tables) for server, shard in self._shards.items()
+        }
         self._heads = {
             server: weights.new_zeros(shard.head_bytes, dtype=torch.uint8) for server, shard in self._held.items()
         }

@@ -50,7 +50,7 @@ class SparseShard:
         self.row_format = RowFormat([table.shape for table in self.tables.values()], weights)
         self._stretches = view_dense_stretches(weights, self.layout, tables) or [weights[:0]]
         self._count_bytes = len(self.tables) * torch.int64.itemsize
-        self.head_bytes = self._count_bytes + sum(each.nbytes for each in self._stretches)
+        self.head_bytes = self._count_bytes + sum(stretch.nbytes for stretch in self._stretches)
         earlier = layout_of_shard(whole_layout, 0, shard.start)
         self._first_rows = {slot.name: _shape_as_rows(slot).shape[0] for slot in earlier if slot.name in tables}
         dense_start = sum(slot.stop - slot.start for slot in earlier if slot.name not in tables)
@@ -63,7 +63,9 @@ class SparseShard:
     def pack_weights(self, indices: Sequence[torch.Tensor]) -> tuple[torch.Tensor, torch.Tensor]:
         """Return the head and the rows of an answer, given the sorted indices of the rows of each table."""
         pairs = zip(self.tables.values(), indices, strict=True)
-        rows = [make_rows(each, table.index_select(0, each), table.shape, is_coalesced=True) for table, each in pairs]
+        rows = [
+            make_rows(index, table.index_select(0, index), table.shape, is_coalesced=True) for table, index in pairs
+        ]
         return self._pack(torch.cat(self._stretches), rows)
 
     def unpack_head(self, head: torch.Tensor) -> tuple[list[int], torch.Tensor]:

@@ -188,8 +188,8 @@ class Merged(SharedModelCopy):
         self._samples = self._updates = 0
         self.stateful = ("model", "_known", "_samples", "_updates", *(("common", "_turn") if worker.rank == 0 else ()))
         with worker.clock.paused():
-            none = self.common[:0]
-            merge(none, none, none, 1.0)  # compile the kernel now, before the clock starts
+            empty = self.common[:0]
+            merge(empty, empty, empty, 1.0)  # compile the kernel now, before the clock starts
 
     @override
     def processed(self, samples: int, updates: int = 1) -> None:
@@ -283,8 +283,8 @@ class HotReplica(SharedModelCopy):
         restore: Callable[[torch.Tensor], torch.Tensor] = as_it_is,
     ) -> None:
         self._cold = worker.memory.shared("model", weights)
-        own = (worker, weights[hot], access, worker.rank, worker.num_workers, rule, every)
-        self._hot = Merged(*own, "hot coordinates", self._laid, restore)
+        arguments = (worker, weights[hot], access, worker.rank, worker.num_workers, rule, every)
+        self._hot = Merged(*arguments, "hot coordinates", self._laid, restore)
         self._places = hot
         self.max_chunk = every
         self.stateful = ("_hot", "_cold") if worker.rank == 0 else ("_hot",)

@@ -108,11 +108,11 @@ class SharedModelAlgorithm(Algorithm):
             "layout": ("as_given",),
             "locking": ("none", "global_mutex"),
         }
-        for name, able in without_kernel.items():
+        for name, allowed in without_kernel.items():
             value = getattr(self, name)
-            if value not in able:
+            if value not in allowed:
                 field = f"algorithm.{name}"
-                raise UserError(f"{field}={value} {rule}: set {field}={'|'.join(map(str, able))}", field)
+                raise UserError(f"{field}={value} {rule}: set {field}={'|'.join(map(str, allowed))}", field)
         return Preflight(unused=self._unused())
 
     @override
@@ -146,10 +146,10 @@ class SharedModelAlgorithm(Algorithm):
     def _unused(self) -> dict[str, str]:
         sharing = f"algorithm.sharing={self.sharing}"
         precision = f"algorithm.precision={self.precision}"
-        found = {} if self.precision == "int8" else {"quantum": precision}
+        unused = {} if self.precision == "int8" else {"quantum": precision}
         if self.sharing == "shared":
-            found |= dict.fromkeys(("merge", "merge_every"), sharing)
-        return found if self.sharing == "hot_replica" else found | {"hot_coordinates": sharing}
+            unused |= dict.fromkeys(("merge", "merge_every"), sharing)
+        return unused if self.sharing == "hot_replica" else unused | {"hot_coordinates": sharing}
 
     def check_optimizer(self, optimizer: Optimizer) -> None:
         """Refuse an optimizer that `SharedReplica.share_optimizer` cannot take."""

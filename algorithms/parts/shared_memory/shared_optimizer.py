@@ -53,8 +53,8 @@ def share_state_(worker: Worker, settings: Optimizer, optimizer: FlatOptimizer, 
     initial = _find_initial_state(settings, shapes, next(iter(parameters.values())).dtype, learning_rate)
     for key in sorted({key for state in initial.values() for key in state}):
         parts = {name: _expand_like(state[key], shapes[name]) for name, state in initial.items() if key in state}
-        shared = worker.memory.shared(f"optimizer's {key}", torch.cat([each.flatten() for each in parts.values()]))
-        views = shared.split([each.numel() for each in parts.values()])
+        shared = worker.memory.shared(f"optimizer's {key}", torch.cat([part.flatten() for part in parts.values()]))
+        views = shared.split([part.numel() for part in parts.values()])
         for (name, part), view in zip(parts.items(), views, strict=True):
             optimizer.bound.optimizers[0].state[parameters[name]][key] = view.view(part.shape)
         if worker.rank == 0:
@@ -74,9 +74,9 @@ def _find_initial_state(
         parameter.grad = torch.zeros_like(parameter)
     bound.step(learning_rate)
     state = {name: dict(bound.state.get(parameter, {})) for parameter, name in bound.names.items()}
-    for each in state.values():
-        if "step" in each:
-            each["step"].zero_()
+    for parameter_state in state.values():
+        if "step" in parameter_state:
+            parameter_state["step"].zero_()
     return state
 
 
