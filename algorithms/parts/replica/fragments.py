@@ -22,12 +22,12 @@ def fragments_of(names: Sequence[str], count: int, strided: bool) -> list[list[s
     >>> fragments_of(names, 2, strided=False)
     [['embedding.weight', 'layers.0.a.weight', 'layers.0.b.weight'], ['layers.1.a.weight', 'head.weight']]
     """
-    blocks = [list(block) for _, block in groupby(names, _block_of)]
+    blocks = [list(block) for _, block in groupby(names, _find_block_name)]
     fragments: list[list[str]] = [[] for _ in blocks[:count]]
     for number, block in enumerate(blocks):
         fragments[number % len(fragments) if strided else number * len(fragments) // len(blocks)] += block
     return fragments
 
 
-def _block_of(name: str) -> str:
+def _find_block_name(name: str) -> str:
     return match[0] if (match := _BLOCK.match(name)) else name.rpartition(".")[0] or name

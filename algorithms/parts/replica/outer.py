@@ -149,11 +149,11 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
             outer,
             axes=[*across, *inside],
             metrics={**inner.metrics, **outer.metrics},
-            notes=[*outer.notes, *inner.notes, *rule_notes, *self._notes_of_size(size, num_workers)],
+            notes=[*outer.notes, *inner.notes, *rule_notes, *self._warn_of_single_replica(size, num_workers)],
             compute_dtype=inner.compute_dtype,
             float8=inner.float8,
             eager_parts=inner.eager_parts,
-            direct_pairs=_pairs_of_workers(outer, inner, size, self.leaders(num_workers)),
+            direct_pairs=_expand_direct_pairs(outer, inner, size, self.leaders(num_workers)),
         )
 
     def _inherits_preflight(self) -> bool:
@@ -163,14 +163,14 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
         ]
         return any(base.outer_preflight is type(self).outer_preflight for base in complete)
 
-    def _notes_of_size(self, size: int, num_workers: int) -> list[str]:
+    def _warn_of_single_replica(self, size: int, num_workers: int) -> list[str]:
         if size < num_workers or size == 1 or self.servers():
             return []
         fix = "raise hardware.num_workers, or lower algorithm.inner.num_workers"
         return [f"algorithm.inner.num_workers={size} makes one replica of all workers, with no other to average: {fix}"]
 
 
-def _pairs_of_workers(
+def _expand_direct_pairs(
     outer: Preflight, inner: Preflight, size: int, leaders: Sequence[int]
 ) -> frozenset[tuple[int, int]]:
     """Expand the direct pairs of replicas, and the pairs inside each replica, to pairs of global ranks."""

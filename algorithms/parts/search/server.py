@@ -68,9 +68,9 @@ class SearchServer(Stateful):
                     self._present.remove(dead)
                     if dead in self._running:
                         self._lost.append(self._running.pop(dead)[0])
-                self._give_out()
+                self._assign_jobs()
             self._workers.close()
-        self._conclude(settings)
+        self._record_conclusions(settings)
 
     def _receive_result(self, settings: Callable[[int], dict[str, float]]) -> int | None:
         """Receive and record the next result. Return the rank of its worker if that has died before its model came."""
@@ -99,7 +99,7 @@ class SearchServer(Stateful):
             self._best_s = self._worker.timing.run_s
         self._worker.observe(self._load(self._best), job.end - job.begin, int(steps))
 
-    def _give_out(self) -> None:
+    def _assign_jobs(self) -> None:
         """Send the available jobs to waiting workers, and tell the workers to stop when the search is over.
 
         Workers are also told to stop before a checkpoint.
@@ -127,10 +127,10 @@ class SearchServer(Stateful):
     def _publish(self, settings: Callable[[int], dict[str, float]]) -> None:
         """Publish all results so far. Each call writes every result, so calls become rarer as trials accumulate."""
         if len(self._losses) % max(1, len(self._losses) // 16) == 0:
-            self._conclude(settings)
+            self._record_conclusions(settings)
             self._worker.progress.publish()
 
-    def _conclude(self, settings: Callable[[int], dict[str, float]]) -> None:
+    def _record_conclusions(self, settings: Callable[[int], dict[str, float]]) -> None:
         conclude = self._worker.conclude
         loss, best = self._score
         conclude("search/trials", len(self._losses))

@@ -59,7 +59,7 @@ class Range:
         """Return a random value."""
         if self.kind == "one_of":
             return self.numbers[random.integers(len(self.numbers))]
-        return self._value(random.uniform(*self._ends()))
+        return self._value(random.uniform(*self._scale_ends()))
 
     def grid(self, points: int) -> list[float]:
         """Return the grid's values: all values of `one_of`, or `points` evenly spaced values including both ends.
@@ -69,7 +69,7 @@ class Range:
         """
         if self.kind == "one_of":
             return list(self.numbers)
-        inner = np.linspace(*self._ends(), points)[1:-1]
+        inner = np.linspace(*self._scale_ends(), points)[1:-1]
         return [
             float(self.numbers[0]),
             *(float(f"{self._value(scaled):.12g}") for scaled in inner),
@@ -86,7 +86,7 @@ class Range:
             return self.numbers
         return self.numbers[0], math.nextafter(self.numbers[1], self.numbers[0])
 
-    def _ends(self) -> tuple[float, float]:
+    def _scale_ends(self) -> tuple[float, float]:
         low, high = self.numbers
         return (math.log(low), math.log(high)) if self.kind == "log_uniform" else (low, high)
 

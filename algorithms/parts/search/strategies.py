@@ -71,12 +71,12 @@ class Rungs(Jobs):
         self.sizes = [trials]
         while reduction is not None and self.sizes[-1] > reduction:
             self.sizes.append(-(-self.sizes[-1] // reduction))
-        self._budgets = _shares(budget, len(self.sizes))
+        self._budgets = _divide_evenly(budget, len(self.sizes))
         self._reached = dict.fromkeys(range(trials), 0)
         self._queue: list[tuple[int, int, int]] = []  # the fields of the waiting jobs; the next job is last
         self._losses: dict[int, float] = {}  # the losses in the current rung, by trial
         self._awaited = 0
-        self._begin(range(trials))
+        self._begin_rung(range(trials))
 
     @property
     @override
@@ -91,15 +91,15 @@ class Rungs(Jobs):
     def report(self, job: Job, loss: float) -> None:
         self._losses[job.trial] = loss
         if len(self._losses) == self._awaited and self._budgets:
-            self._begin(rank_trials(self._losses)[: self.sizes[len(self.sizes) - len(self._budgets)]])
+            self._begin_rung(rank_trials(self._losses)[: self.sizes[len(self.sizes) - len(self._budgets)]])
 
-    def _begin(self, trials: Sequence[int]) -> None:
+    def _begin_rung(self, trials: Sequence[int]) -> None:
         budget = self._budgets.pop(0)
         self._awaited = len(trials)
         self._losses = {}
         if not trials:  # all trials have diverged
             self._budgets.clear()
-        for trial, share in zip(trials, _shares(budget, len(trials)), strict=True):
+        for trial, share in zip(trials, _divide_evenly(budget, len(trials)), strict=True):
             self._queue.append((trial, self._reached[trial], self._reached[trial] + share))
             self._reached[trial] += share
         self._queue.reverse()
@@ -138,7 +138,7 @@ class Asha(Jobs):
     def next(self) -> Job | None:
         if self.over:
             return None
-        job = self._promotion() or self._new()
+        job = self._promote_trial() or self._begin_trial()
         self._left -= job.end - job.begin
         return job
 
@@ -146,7 +146,7 @@ class Asha(Jobs):
     def report(self, job: Job, loss: float) -> None:
         self._losses[self._ends.index(job.end)][job.trial] = loss
 
-    def _promotion(self) -> Job | None:
+    def _promote_trial(self) -> Job | None:
         for rung in reversed(range(len(self._ends) - 1)):
             for trial in rank_trials(self._losses[rung])[: len(self._losses[rung]) // self._reduction]:
                 if trial not in self._promoted[rung]:
@@ -154,7 +154,7 @@ class Asha(Jobs):
                     return Job(trial, self._ends[rung], self._ends[rung + 1])
         return None
 
-    def _new(self) -> Job:
+    def _begin_trial(self) -> Job:
         self._begun += 1
         return Job(self._begun - 1, 0, self._ends[0])
 
@@ -168,5 +168,5 @@ def rank_trials(losses: dict[int, float]) -> list[int]:
     return sorted((trial for trial in losses if math.isfinite(losses[trial])), key=lambda trial: (losses[trial], trial))
 
 
-def _shares(amount: int, parts: int) -> list[int]:
+def _divide_evenly(amount: int, parts: int) -> list[int]:
     return [amount * (part + 1) // parts - amount * part // parts for part in range(parts)]

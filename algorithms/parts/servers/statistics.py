@@ -76,6 +76,6 @@ class ServerStatistics(Stateful):
         workers.send(rank, self._last_messages[rank], STATISTICS_TAG)
 
 
-def _unpack(message: torch.Tensor, like: Statistics) -> Statistics:
-    values, counts = split_bytes(message, like.values.nbytes)
-    return Statistics(values.view(like.values.dtype), counts.view(like.counts.dtype))
+def _unpack(message: torch.Tensor, template: Statistics) -> Statistics:
+    values, counts = split_bytes(message, template.values.nbytes)
+    return Statistics(values.view(template.values.dtype), counts.view(template.counts.dtype))

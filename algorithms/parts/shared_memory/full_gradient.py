@@ -63,7 +63,7 @@ class Gradients(Stateful, ABC):
 
     def gather_epoch(self, batches: Iterator[torch.Tensor]) -> None:
         """Compute this worker's terms of the full gradient."""
-        for samples in self._in_storage_order(batches):
+        for samples in self._take_in_storage_order(batches):
             self.gather(samples)
             self.replica.processed(len(samples), updates=0)
 
@@ -72,7 +72,7 @@ class Gradients(Stateful, ABC):
         for samples in batches:
             self.replica.processed(len(samples), self.descend(samples, step()))
 
-    def _in_storage_order(self, batches: Iterator[torch.Tensor]) -> Iterator[torch.Tensor]:
+    def _take_in_storage_order(self, batches: Iterator[torch.Tensor]) -> Iterator[torch.Tensor]:
         """Replace the samples of each batch by its positions in the epoch, since a sum needs no random order."""
         for samples in batches:
             first = self.worker.sampler.position
@@ -127,7 +127,7 @@ class ByCompiledLoop(ByKernel):
     @override
     def gather_epoch(self, batches: Iterator[torch.Tensor]) -> None:
         weight = 1 / self.problem.num_samples
-        chunks = (Chunk(samples, weight, len(samples), updates=0) for samples in self._in_storage_order(batches))
+        chunks = (Chunk(samples, weight, len(samples), updates=0) for samples in self._take_in_storage_order(batches))
         delayed = Access(delay_s=self.replica.access.delay_s)
         with self.replica.delegating_merges() as merge:
             self.worker.kernels.run_all(self.full, self.own, chunks, delayed, self.replica.whole, merge)

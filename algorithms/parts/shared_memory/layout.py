@@ -66,7 +66,7 @@ def laid_out(kernel: Kernel, layout: str, number_bytes: int, seed: int, num_hot:
     if layout == "as_given" and not num_hot:
         return Layout(kernel)
     with _building:
-        return _built(kernel, layout, number_bytes, seed, num_hot)
+        return _build_layout(kernel, layout, number_bytes, seed, num_hot)
 
 
 def parameters_of(kernel: Kernel, coordinates: torch.Tensor) -> torch.Tensor:
@@ -81,7 +81,7 @@ def find_hot_coordinates(kernel: Kernel, count: int) -> torch.Tensor:
 
 
 @lru_cache(maxsize=1)
-def _built(kernel: Kernel, layout: str, number_bytes: int, seed: int, num_hot: int) -> Layout:
+def _build_layout(kernel: Kernel, layout: str, number_bytes: int, seed: int, num_hot: int) -> Layout:
     coordinates = kernel.num_coordinates
     block = kernel.block
     if layout == "padded":

@@ -167,7 +167,7 @@ class Merged(SharedModelCopy):
         restore: Callable[[torch.Tensor], torch.Tensor] = as_it_is,
     ) -> None:
         self.common = worker.memory.shared(part, weights)
-        self.model: torch.Tensor = _of_member(worker, f"{part} of replica", weights, member, members)
+        self.model: torch.Tensor = _allocate_for_member(worker, f"{part} of replica", weights, member, members)
         self.access = access
         self.max_chunk = every
         self.is_private = members == worker.num_workers
@@ -177,7 +177,7 @@ class Merged(SharedModelCopy):
         self._rule = rule
         self._share = 1 / members if rule == "average" else 1.0
         self._every = every
-        self._known = _of_member(worker, f"{part} known to replica", weights, member, members)
+        self._known = _allocate_for_member(worker, f"{part} known to replica", weights, member, members)
         self._turn = worker.memory.shared("turn", torch.zeros((), dtype=torch.int64))
         self._workers = worker.memory.shared("workers of replicas", torch.zeros(members, dtype=torch.int64))
         with worker.lock("merge"):
@@ -217,7 +217,7 @@ class Merged(SharedModelCopy):
         with self._worker.lock("merge"):
             self._merge()
             self._workers[self._member] -= 1
-            self._pass_on()
+            self._pass_token()
         self._observe()
 
     @contextmanager
@@ -246,9 +246,9 @@ class Merged(SharedModelCopy):
             self.model.copy_(self._known)
         else:
             self._worker.memory.merge(self.model, self._known, self.common, self._share)
-        self._pass_on()
+        self._pass_token()
 
-    def _pass_on(self) -> None:
+    def _pass_token(self) -> None:
         """Give the token to the next replica that a worker still uses."""
         if self._rule == "ring" and int(self._turn) == self._member:
             round_trip = [(self._member + step) % self._members for step in range(1, self._members + 1)]
@@ -284,7 +284,7 @@ class HotReplica(SharedModelCopy):
     ) -> None:
         self._cold = worker.memory.shared("model", weights)
         arguments = (worker, weights[hot], access, worker.rank, worker.num_workers, rule, every)
-        self._hot = Merged(*arguments, "hot coordinates", self._laid, restore)
+        self._hot = Merged(*arguments, "hot coordinates", self._join_hot_and_cold, restore)
         self._places = hot
         self.max_chunk = every
         self.stateful = ("_hot", "_cold") if worker.rank == 0 else ("_hot",)
@@ -314,11 +314,11 @@ class HotReplica(SharedModelCopy):
     def delegating_merges(self) -> AbstractContextManager[Merge]:
         return self._hot.delegating_merges()
 
-    def _laid(self) -> torch.Tensor:
+    def _join_hot_and_cold(self) -> torch.Tensor:
         return self._cold.index_copy(0, self._places, self._hot.common)
 
 
-def _of_member(worker: Worker, name: str, weights: torch.Tensor, member: int, members: int) -> torch.Tensor:
+def _allocate_for_member(worker: Worker, name: str, weights: torch.Tensor, member: int, members: int) -> torch.Tensor:
     """Allocate a replica's tensor: private to a worker, or in a node's memory and shared by that node's workers."""
     if members == worker.num_workers:
         return weights.clone()

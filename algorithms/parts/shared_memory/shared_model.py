@@ -98,8 +98,8 @@ class SharedModelAlgorithm(Algorithm):
             require(
                 self.layout == "as_given" or self._can_renumber(problem.kernel), "algorithm.layout", rule, self.layout
             )
-            notes = [*self._notes(problem.kernel), *self._note_overshoot(num_workers)]
-            return Preflight(notes=notes, unused=self._unused())
+            notes = [*self._note_full_replication(problem.kernel), *self._note_overshoot(num_workers)]
+            return Preflight(notes=notes, unused=self._find_unused_settings())
         rule = "needs a native kernel (algorithm.batch_size=1, and a problem that has one, on CPUs)"
         without_kernel: dict[str, tuple] = {
             "sharing": ("shared", "replica_per_worker", "replica_per_node"),
@@ -113,7 +113,7 @@ class SharedModelAlgorithm(Algorithm):
             if value not in allowed:
                 field = f"algorithm.{name}"
                 raise UserError(f"{field}={value} {rule}: set {field}={'|'.join(map(str, allowed))}", field)
-        return Preflight(unused=self._unused())
+        return Preflight(unused=self._find_unused_settings())
 
     @override
     def suggest_steadier_settings(self) -> list[str]:
@@ -127,7 +127,7 @@ class SharedModelAlgorithm(Algorithm):
     def _can_renumber(self, kernel: Kernel) -> bool:
         return self.takes == "rows" and kernel.row_data is not None
 
-    def _notes(self, kernel: Kernel) -> list[str]:
+    def _note_full_replication(self, kernel: Kernel) -> list[str]:
         if self.sharing != "hot_replica" or self.hot_coordinates < kernel.num_coordinates:
             return []
         replicates = f"replicates all {kernel.num_coordinates:,} coordinates of the model, as replica_per_worker does"
@@ -143,7 +143,7 @@ class SharedModelAlgorithm(Algorithm):
         cause = f"{num_workers} replicas that add up their changes every {self.merge_every:,} samples can blow up"
         return [f"{cause}: if the loss rises, set algorithm.merge_every={steady}, or use two workers"]
 
-    def _unused(self) -> dict[str, str]:
+    def _find_unused_settings(self) -> dict[str, str]:
         sharing = f"algorithm.sharing={self.sharing}"
         precision = f"algorithm.precision={self.precision}"
         unused = {} if self.precision == "int8" else {"quantum": precision}
