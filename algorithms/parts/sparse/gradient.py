@@ -140,7 +140,7 @@ class SparseGradient:
         """Keep views of the vector that the gradient is added to, since making them takes as long as adding."""
         self._target = vector
         stretches = view_dense_stretches(vector, self.layout, self.tables)
-        parts = self.dense.split([len(each) for each in stretches])
+        parts = self.dense.split([len(stretch) for stretch in stretches])
         self._dense_targets = list(zip(stretches, parts, strict=True))
         slots = [slot for slot in self.layout if slot.name in self.tables]
         self._table_targets = [(slot.view(vector), self.tables[slot.name]) for slot in slots]

@@ -86,18 +86,18 @@ def updates_only_given_rows(
 
 def _try_step(bound: BoundOptimizer, tables: Collection[str], row: int, learning_rate: float) -> bool:
     """Take a step along one row of tables with two rows, and return whether the other row has kept its values."""
-    others = []
+    other_rows = []
     for parameter, name in bound.names.items():
         parameter.grad = torch.ones_like(parameter)
         if name in tables:
             parameter.grad = make_rows(torch.tensor([row]), parameter.grad[:1], parameter.shape, is_coalesced=True)
-            others.append(parameter.detach()[1 - row])
-    before = [each.clone() for each in others]
+            other_rows.append(parameter.detach()[1 - row])
+    before = [other_row.clone() for other_row in other_rows]
     bound.step(learning_rate)
     # Momentum's state becomes sparse, and grows with every step. This shows even while a warm-up's rate is 0.
     values = [value for state in bound.state.values() if isinstance(state, dict) for value in state.values()]
     has_sparse_state = any(isinstance(value, torch.Tensor) and value.is_sparse for value in values)
-    return all(map(torch.equal, others, before)) and not has_sparse_state
+    return all(map(torch.equal, other_rows, before)) and not has_sparse_state
 
 
 def _bind_with_tables(
@@ -114,6 +114,8 @@ def _bind_with_tables(
     if not is_sparse_adam(optimizer):
         return optimizer.bind(parameters, learning_rate, shapes)
     adam = make_dense_adam(optimizer)
-    of_tables = optimizer.bind({name: parameters[name] for name in tables}, learning_rate, shapes)
-    of_rest = adam.bind({name: each for name, each in parameters.items() if name not in tables}, learning_rate, shapes)
-    return BoundOptimizer([*of_tables.optimizers, *of_rest.optimizers], float(learning_rate) or 1.0, parameters)
+    sparse = optimizer.bind({name: parameters[name] for name in tables}, learning_rate, shapes)
+    dense = adam.bind(
+        {name: tensor for name, tensor in parameters.items() if name not in tables}, learning_rate, shapes
+    )
+    return BoundOptimizer([*sparse.optimizers, *dense.optimizers], float(learning_rate) or 1.0, parameters)

@@ -22,18 +22,18 @@ def make_rows(indices: torch.Tensor, values: torch.Tensor, shape: torch.Size, is
 
 def sum_rows(terms: Sequence[Rows]) -> Rows:
     """Return the coalesced sum of the terms that are not None, computed in float32 at least."""
-    used = [each for each in terms if each is not None]
+    used = [term for term in terms if term is not None]
     if len(used) <= 1:
         return used[0].coalesce() if used else None
-    indices = torch.cat([each._indices()[0] for each in used])
-    values = torch.cat([each._values() for each in used])
+    indices = torch.cat([term._indices()[0] for term in used])
+    values = torch.cat([term._values() for term in used])
     wide = values.to(torch.promote_types(values.dtype, torch.float32))
     return make_rows(indices, wide, used[0].shape, is_coalesced=False).coalesce().to(values.dtype)
 
 
 def count_rows(tables: Sequence[Rows]) -> list[int]:
     """Return the number of rows that each sparse tensor holds."""
-    return [UNUSED if each is None else each._nnz() for each in tables]
+    return [UNUSED if rows is None else rows._nnz() for rows in tables]
 
 
 class RowFormat:
@@ -58,8 +58,8 @@ class RowFormat:
 
     def pack(self, tables: Sequence[Rows], padding_bytes: int = 0) -> torch.Tensor:
         """Return the message of coalesced sparse tensors."""
-        used = [each for each in tables if each is not None and each._nnz()]
-        parts = [*(each._indices() for each in used), *(each._values() for each in used)]
+        used = [rows for rows in tables if rows is not None and rows._nnz()]
+        parts = [*(rows._indices() for rows in used), *(rows._values() for rows in used)]
         padding = self._like.new_zeros(padding_bytes, dtype=torch.uint8)
         return torch.cat([*(_view_as_bytes(part) for part in parts), padding])
 
@@ -82,8 +82,8 @@ class RowFormat:
         longest = max(map(self.count_bytes, counts))
         size = max(1, -(-longest // _INDEX_BYTES)) * _INDEX_BYTES  # every rank's indices must be aligned
         messages = _all_gather(self.pack(tables, size - self.count_bytes(own_counts)), num_ranks, group)
-        of_ranks = map(self.unpack, messages, counts)
-        return [sum_rows(terms) for terms in zip(*of_ranks, strict=True)]
+        tables_by_rank = map(self.unpack, messages, counts)
+        return [sum_rows(terms) for terms in zip(*tables_by_rank, strict=True)]
 
     def _list_sizes(self, counts: Sequence[int]) -> list[int]:
         """Return the bytes of each table's indices, followed by the bytes of each table's values."""

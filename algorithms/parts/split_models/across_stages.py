@@ -80,9 +80,9 @@ class AcrossStages(BoundOptimizer):
         self._message.fill_(MARK)  # adding -0.0 changes no value
         for index, slot in enumerate(self._layout):
             if slot.name in self._sent:
-                self._whole[slot.name].detach().copy_((own := self._own[slot.name]).detach())
-                if own.grad is not None:
-                    slot.view(self._gradient).copy_(own.grad)
+                self._whole[slot.name].detach().copy_((parameter := self._own[slot.name]).detach())
+                if parameter.grad is not None:
+                    slot.view(self._gradient).copy_(parameter.grad)
                     self._used[index] = 1
         dist.all_reduce(self._message, group=self._stages)
 

@@ -46,9 +46,9 @@ def as_after_run(problem: Problem, buffers: Sequence[str], counters: Counters) -
     if not counters and set(buffers) <= set(trace_of(problem).changed_buffers):
         return None
     later = _copy_in_eval_mode(problem, counters)
-    known = dict(shapes_of(problem).named_buffers(remove_duplicate=False))
+    model_buffers = dict(shapes_of(problem).named_buffers(remove_duplicate=False))
     changed = trace_of(later).changed_buffers
-    changed += [name for name in buffers if name in known and name not in changed]
+    changed += [name for name in buffers if name in model_buffers and name not in changed]
     return later
 
 

@@ -13,13 +13,13 @@ from harness.problems.structure.decoders import decoder_names
 def skip_equal_blocks_(model: nn.Module) -> dict[str, str]:
     """Make each block that equals an earlier one reuse that block's result. Map skipped names to earlier names."""
     names = decoder_names(model)
-    first = dict[str, str]()
+    first_of_kind = dict[str, str]()
     results = dict[str, Any]()
     skipped = {}
     for name in names.blocks if names else ():
         block = model.get_submodule(name)
-        kind = repr((kind_of(block), [each.requires_grad for each in block.parameters()]))
-        earlier = first.setdefault(kind, name)
+        kind = repr((kind_of(block), [parameter.requires_grad for parameter in block.parameters()]))
+        earlier = first_of_kind.setdefault(kind, name)
         if earlier == name:
             block.forward = partial(_keeping, results, name, block.forward)
         else:
@@ -30,14 +30,14 @@ def skip_equal_blocks_(model: nn.Module) -> dict[str, str]:
 
 def fill_in_(trace: Any, skipped: dict[str, str]) -> None:
     """Add the records of the skipped blocks to a trace."""
-    of_block = {earlier: _within(trace, earlier) for earlier in set(skipped.values())}
+    entries_by_block = {earlier: _within(trace, earlier) for earlier in set(skipped.values())}
     for name, earlier in skipped.items():
-        for key, entries in of_block[earlier].items():
+        for key, entries in entries_by_block[earlier].items():
             recorded = getattr(trace, key)
             added = _renamed(entries, earlier, name)
             if key == "called":
-                at = recorded.index(name)
-                recorded[at : at + 1] = added
+                position = recorded.index(name)
+                recorded[position : position + 1] = added
             elif isinstance(recorded, list):
                 recorded += added
             else:
@@ -55,18 +55,18 @@ def _kept(results: dict[str, Any], name: str, /, *_: Any, **__: Any) -> Any:
 
 def _within(trace: Any, block: str) -> dict[str, Any]:
     """Return the trace's entries that name this block or something inside it, for each field of the trace."""
-    found = {}
-    for each in fields(trace):
-        recorded = getattr(trace, each.name)
+    entries = {}
+    for field in fields(trace):
+        recorded = getattr(trace, field.name)
         if isinstance(recorded, list | set | dict):
             keys = [key for key in recorded if _renamed(key, block, "") != key]
-            found[each.name] = {key: recorded[key] for key in keys} if isinstance(recorded, dict) else keys
-    return found
+            entries[field.name] = {key: recorded[key] for key in keys} if isinstance(recorded, dict) else keys
+    return entries
 
 
 def _renamed(entry: Any, old: str, new: str) -> Any:
     if isinstance(entry, str):
         return new + entry.removeprefix(old) if f"{entry}.".startswith(f"{old}.") else entry
     if isinstance(entry, dict):
-        return {_renamed(key, old, new): _renamed(each, old, new) for key, each in entry.items()}
-    return type(entry)(_renamed(each, old, new) for each in entry) if type(entry) in (list, set, tuple) else entry
+        return {_renamed(key, old, new): _renamed(member, old, new) for key, member in entry.items()}
+    return type(entry)(_renamed(member, old, new) for member in entry) if type(entry) in (list, set, tuple) else entry

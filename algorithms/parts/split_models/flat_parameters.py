@@ -41,15 +41,15 @@ class FlatParameters(LocalWeights):
     ) -> None:
         self._parameters = parameters
         self.data_groups = [] if replicas is None else [replicas]
-        listed = nn.ParameterList(each.tensor for each in parameters)
+        tensors = nn.ParameterList(parameter.tensor for parameter in parameters)
         layout = slots_of(parameters)
         vector = None if parameters else torch.empty(0, device=worker.device)
-        self.weights, self.gradient = flatten_(listed, vector, guard=False)
+        self.weights, self.gradient = flatten_(tensors, vector, guard=False)
         with worker.clock.paused():
             # Plain SGD changes nothing for a zero gradient, so it need not know which parameters are unused.
-            self._unused = UnusedParameters(listed) if worker.sees_values and not settings.optimizer.is_plain else None
-            self._gradients = [each.grad for each in listed]
-            weights = [each.data for each in listed]
+            self._unused = UnusedParameters(tensors) if worker.sees_values and not settings.optimizer.is_plain else None
+            self._gradients = [tensor.grad for tensor in tensors]
+            weights = [tensor.data for tensor in tensors]
         flat = self.weights, self.gradient, layout
         self._optimizer = SplitOptimizer(settings, worker, mesh, parameters, weights, flat)
 
@@ -76,5 +76,5 @@ class FlatParameters(LocalWeights):
 
 def slots_of(parameters: Sequence[LocalParameter]) -> list[Slot]:
     """Return the layout of the local tensors when they are concatenated."""
-    ends = zip(parameters, accumulate(each.tensor.numel() for each in parameters), strict=True)
-    return [Slot(each.name, each.shape, end - each.tensor.numel(), end) for each, end in ends]
+    ends = zip(parameters, accumulate(parameter.tensor.numel() for parameter in parameters), strict=True)
+    return [Slot(parameter.name, parameter.shape, end - parameter.tensor.numel(), end) for parameter, end in ends]

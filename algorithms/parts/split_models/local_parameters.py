@@ -38,14 +38,14 @@ class DimShard:
         length = sum(map(len, ranges)) // self.fused
         rank = self.group.rank()
         size = self.group.size()
-        begin, end = (min(each * -(-length // size), length) for each in (rank, rank + 1))
-        found = []
+        begin, end = (min(index * -(-length // size), length) for index in (rank, rank + 1))
+        taken = []
         for matrix in range(self.fused):
             position = -matrix * length
-            for each in ranges:
-                found.append(each[max(0, begin - position) : max(0, end - position)])
-                position += len(each)
-        return [each for each in found if each]
+            for indices in ranges:
+                taken.append(indices[max(0, begin - position) : max(0, end - position)])
+                position += len(indices)
+        return [indices for indices in taken if indices]
 
     def gather(self, shard: torch.Tensor) -> torch.Tensor:
         """Return the unsharded tensor, by an all-gather."""
@@ -134,16 +134,16 @@ class LocalParameter:
 
 def local_parameters(model: nn.Module, held: nn.Module | None = None) -> list[LocalParameter]:
     """Return the trainable parameters of an unsplit model, or only the ones in the modules `held`."""
-    known = {}
+    places = {}
     offset = 0
     for name, parameter in trainable(model).items():
-        known[parameter] = name, parameter.shape, offset
+        places[parameter] = name, parameter.shape, offset
         offset += parameter.numel()
     return [
-        LocalParameter(*known.pop(parameter), module, attribute)
+        LocalParameter(*places.pop(parameter), module, attribute)
         for module in (model if held is None else held).modules()
         for attribute, parameter in module.named_parameters(recurse=False)
-        if parameter in known
+        if parameter in places
     ]
 
 
@@ -157,8 +157,11 @@ def shards_of_dtensor(tensor: Any) -> list[DimShard]:
 
 def flat_indices(parameters: Sequence[LocalParameter]) -> torch.Tensor:
     """Return the indices of a rank's elements in the unsplit flat model, int64."""
-    found = [each.take(torch.arange(each.shape.numel()).view(each.shape)) + each.offset for each in parameters]
-    return torch.cat([torch.arange(0), *(each.flatten() for each in found)])
+    indices = [
+        parameter.take(torch.arange(parameter.shape.numel()).view(parameter.shape)) + parameter.offset
+        for parameter in parameters
+    ]
+    return torch.cat([torch.arange(0), *(shard.flatten() for shard in indices)])
 
 
 def observed_part(parameters: Sequence[LocalParameter], worker: Worker) -> Part | None:
@@ -174,11 +177,11 @@ def observed_part(parameters: Sequence[LocalParameter], worker: Worker) -> Part 
 
 
 def _pieces_in(parameters: Sequence[LocalParameter], vector: torch.Tensor) -> dict[str, list[Piece]]:
-    shapes = [each.take(torch.empty(each.shape, device="meta")).shape for each in parameters]
+    shapes = [parameter.take(torch.empty(parameter.shape, device="meta")).shape for parameter in parameters]
     tensors = vector.split([shape.numel() for shape in shapes]) if shapes else ()
     return {
-        each.name: each.pieces(tensor.view(shape))
-        for each, tensor, shape in zip(parameters, tensors, shapes, strict=True)
+        parameter.name: parameter.pieces(tensor.view(shape))
+        for parameter, tensor, shape in zip(parameters, tensors, shapes, strict=True)
     }
 
 
@@ -189,5 +192,5 @@ def shard_along(full: torch.Tensor, dim: int, rank: int, size: int, fused: int =
     tensor([ 2,  3,  6,  7, 10, 11])
     """
     length = full.shape[dim] // fused
-    begin, end = (min(each * -(-length // size), length) for each in (rank, rank + 1))
+    begin, end = (min(index * -(-length // size), length) for index in (rank, rank + 1))
     return full.unflatten(dim, (fused, length)).narrow(dim + 1, begin, end - begin).flatten(dim, dim + 1)

@@ -74,28 +74,30 @@ class MasterParameters(LocalWeights):
         self._all_reduce_gradients = all_reduce_gradients
         self._parameters = parameters
         self.data_groups = [] if replicas is None else [replicas]
-        experts = [each for each in parameters if each.expert_replicas is not None]
-        others = [each for each in parameters if each.expert_replicas is None]
+        experts = [parameter for parameter in parameters if parameter.expert_replicas is not None]
+        others = [parameter for parameter in parameters if parameter.expert_replicas is None]
         self._buckets = [
-            _Bucket(own, own[0].expert_replicas or replicas, distributed) for own in (experts, others) if own
+            _Bucket(members, members[0].expert_replicas or replicas, distributed)
+            for members in (experts, others)
+            if members
         ]
-        listed = nn.ParameterList(each.tensor for each in parameters)
-        lengths = [each.length for each in self._buckets]
+        tensors = nn.ParameterList(parameter.tensor for parameter in parameters)
+        lengths = [bucket.length for bucket in self._buckets]
         with worker.clock.paused():
             self._weights = torch.cat([part for bucket in self._buckets for part in bucket.padded_weights()])
             master_dtype, gradient_dtype = precision.dtypes(self._weights.dtype)
             self._gradient = torch.zeros_like(self._weights, dtype=gradient_dtype)
-            for bucket, own, gradient in zip(
+            for bucket, bucket_weights, gradient in zip(
                 self._buckets, self._weights.split(lengths), self._gradient.split(lengths), strict=True
             ):
-                bucket.move_into_(own, gradient, master_dtype)
-            self._gradients = [each.grad for each in listed]
-            self._unused = UnusedParameters(listed) if worker.sees_values and not settings.optimizer.is_plain else None
+                bucket.move_into_(bucket_weights, gradient, master_dtype)
+            self._gradients = [tensor.grad for tensor in tensors]
+            self._unused = UnusedParameters(tensors) if worker.sees_values and not settings.optimizer.is_plain else None
             if overlap:
                 overlap.bind(self._gradient, self._mark_unused)
             by_name = {held[0].name: held for bucket in self._buckets for held in bucket.held()}
             updated, weights, self._master_gradients = map(
-                list, zip(*(by_name[each.name] for each in parameters), strict=True)
+                list, zip(*(by_name[parameter.name] for parameter in parameters), strict=True)
             )
         last = self._buckets[-1]
         flat = None if self._buckets[1:] else (last.master, last.master_gradient, last.master_layout)
@@ -128,12 +130,12 @@ class MasterParameters(LocalWeights):
     @override
     def flat(self) -> torch.Tensor:
         if self._buckets[1:]:
-            return torch.cat([each.tensor.detach().flatten() for each in self._parameters])
+            return torch.cat([parameter.tensor.detach().flatten() for parameter in self._parameters])
         return self._weights[: self._buckets[0].layout[-1].stop]
 
     @override
     def named(self) -> NamedState:
-        return self._optimizer.named([(each, each.tensor) for each in self._parameters])
+        return self._optimizer.named([(parameter, parameter.tensor) for parameter in self._parameters])
 
     @override
     def _publish(self) -> None:
@@ -168,30 +170,30 @@ class _Bucket:
 
     def padded_weights(self) -> list[torch.Tensor]:
         """Return the flat values of the bucket's parameters, followed by its padding."""
-        parts = [each.tensor.detach().flatten() for each in self._parameters]
+        parts = [parameter.tensor.detach().flatten() for parameter in self._parameters]
         return [*parts, parts[0].new_zeros(self.length - self.layout[-1].stop)]
 
     def move_into_(self, weights: torch.Tensor, gradient: torch.Tensor, master_dtype: torch.dtype) -> None:
         """Make the parameters and their gradients views into these vectors."""
         self._weights = weights
         self._gradient = gradient
-        listed = nn.ParameterList(each.tensor for each in self._parameters)
-        for each in listed:
-            each.grad_dtype = None  # so that autograd adds to a gradient of another dtype
-        flatten_(listed, weights, gradient, self.layout, guard=False)
+        tensors = nn.ParameterList(parameter.tensor for parameter in self._parameters)
+        for tensor in tensors:
+            tensor.grad_dtype = None  # so that autograd adds to a gradient of another dtype
+        flatten_(tensors, weights, gradient, self.layout, guard=False)
         self.master = weights[self._own].to(master_dtype)
         self.master_gradient = gradient[self._own].to(master_dtype)
 
     def held(self) -> Iterator[tuple[LocalParameter, torch.Tensor, torch.Tensor]]:
         """Yield each parameter as the optimizer has it, with its master weights and their gradient."""
-        for each, whole, slot in zip(self._parameters, self.layout, self.master_layout, strict=True):
+        for parameter, whole, slot in zip(self._parameters, self.layout, self.master_layout, strict=True):
             views = [vector[slot.start : slot.stop] for vector in (self.master, self.master_gradient)]
             if self.shards is None:
-                yield each, views[0].view(each.tensor.shape), views[1].view(each.tensor.shape)
+                yield parameter, views[0].view(parameter.tensor.shape), views[1].view(parameter.tensor.shape)
                 continue
             start = self._own.start + slot.start - whole.start if slot.start < slot.stop else 0
-            shard = FlatShard(self.shards, each.tensor.shape, slice(start, start + slot.stop - slot.start))
-            yield replace(each, shards=[*each.shards, shard]), views[0], views[1]
+            shard = FlatShard(self.shards, parameter.tensor.shape, slice(start, start + slot.stop - slot.start))
+            yield replace(parameter, shards=[*parameter.shards, shard]), views[0], views[1]
 
     def sum_gradients_(self, as_a_whole: bool, is_summed: bool) -> None:
         """Sum the gradients over all replicas, unless that has been done, into the optimizer's gradient."""

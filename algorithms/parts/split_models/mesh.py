@@ -111,15 +111,17 @@ class Mesh(Component):
         if num_workers == 1:
             return MeshSizes()
         field = f"{names.prefix}.mesh"
-        given = self._factors
-        product = prod(size for size in given.values() if size is not None)
-        rest, over = divmod(num_workers, product)
-        open_ended = None in given.values()
-        if over or not (open_ended or num_workers == product):
+        factors = self._factors
+        product = prod(size for size in factors.values() if size is not None)
+        inferred, remainder = divmod(num_workers, product)
+        open_ended = None in factors.values()
+        if remainder or not (open_ended or num_workers == product):
             rule = f"must multiply to {'a divisor of ' if open_ended else ''}{names.num_workers}={num_workers}"
-            fewest = max(1, rest) * product if open_ended else product
-            raise UserError(f"{field} {rule}, got {_format_sizes(given)}: set {names.num_workers}={fewest}")
-        sizes = MeshSizes(**{name: rest if size is None else size for name, size in given.items()}, expert=self.expert)
+            fewest = max(1, inferred) * product if open_ended else product
+            raise UserError(f"{field} {rule}, got {_format_sizes(factors)}: set {names.num_workers}={fewest}")
+        sizes = MeshSizes(
+            **{name: inferred if size is None else size for name, size in factors.items()}, expert=self.expert
+        )
         if sizes.stage_size % self.expert:
             rule = f"must divide the {sizes.stage_size} workers that hold the same layers (data x context x tensor)"
             fewer = max(size for size in range(1, self.expert) if sizes.stage_size % size == 0)

@@ -44,29 +44,29 @@ class MetaModel:
             self.model = self._built.model
             watch(self.model, worker.seed, worker.device)
         self.slots = [
-            LocalParameter(f"{path}.{attribute}".lstrip("."), each.shape, 0, module, attribute)
+            LocalParameter(f"{path}.{attribute}".lstrip("."), parameter.shape, 0, module, attribute)
             for path, module in self.model.named_modules()
-            for attribute, each in module.named_parameters(recurse=False, remove_duplicate=False)
-            if each.is_meta
+            for attribute, parameter in module.named_parameters(recurse=False, remove_duplicate=False)
+            if parameter.is_meta
         ]
 
     def fill_(self, held: nn.Module) -> None:
         """Initialise the parameters of the modules that this rank holds. Call this after they have been sharded."""
         modules = set(held.modules())
         slots = list(
-            {each.tensor: each for each in self.slots if each.module in modules and each.tensor.is_meta}.values()
+            {slot.tensor: slot for slot in self.slots if slot.module in modules and slot.tensor.is_meta}.values()
         )
-        for each in slots:
-            if not isinstance(each.tensor, DTensor):
-                replace_(each.tensor, torch.empty_like(each.tensor, device=self._device))
-        if any(isinstance(each.tensor, DTensor) for each in slots):  # `to_empty` would also empty the buffers
-            held._apply(lambda each: torch.empty_like(each, device=self._device) if each.is_meta else each)
-        for each in slots:
-            tensor = each.tensor.data
+        for slot in slots:
+            if not isinstance(slot.tensor, DTensor):
+                replace_(slot.tensor, torch.empty_like(slot.tensor, device=self._device))
+        if any(isinstance(slot.tensor, DTensor) for slot in slots):  # `to_empty` would also empty the buffers
+            held._apply(lambda tensor: torch.empty_like(tensor, device=self._device) if tensor.is_meta else tensor)
+        for slot in slots:
+            tensor = slot.tensor.data
             if isinstance(tensor, DTensor):
-                each = replace(each, shards=[*each.shards, *shards_of_dtensor(tensor)])
+                slot = replace(slot, shards=[*slot.shards, *shards_of_dtensor(tensor)])
                 tensor = tensor.to_local()
-            self.fill_shards_([each], [tensor])
+            self.fill_shards_([slot], [tensor])
 
     def fill_shards_(self, parameters: Sequence[LocalParameter], shards: Sequence[torch.Tensor]) -> None:
         """Write the initial values of this rank's shards of a large model into these tensors."""
@@ -76,15 +76,15 @@ class MetaModel:
 
     def set_zeros_(self, parameters: Sequence[nn.Parameter]) -> None:
         """Move parameters from "meta" to the device as zeros that take no memory."""
-        for each in parameters:
-            if each.is_meta:
-                replace_(each, torch.zeros((), dtype=each.dtype, device=self._device).expand(each.shape))
+        for parameter in parameters:
+            if parameter.is_meta:
+                replace_(parameter, torch.zeros((), dtype=parameter.dtype, device=self._device).expand(parameter.shape))
 
     @contextmanager
     def with_zeros(self) -> Iterator[None]:
         """Make the model callable within a block, by using zeros for the parameters that are still on "meta"."""
-        before = {each.tensor: each.tensor.detach() for each in self.slots}
-        self.set_zeros_(list(before))
+        originals = {slot.tensor: slot.tensor.detach() for slot in self.slots}
+        self.set_zeros_(list(originals))
         yield
-        if before:
-            replace_parameters_(self.model, lambda _, each: before.get(each))
+        if originals:
+            replace_parameters_(self.model, lambda _, parameter: originals.get(parameter))

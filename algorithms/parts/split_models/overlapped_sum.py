@@ -62,7 +62,7 @@ class OverlappedSum:
         run_passes(batch)
         self._is_last_pass = False
         self.marked = self._mark_unused()
-        self._complete.update(each.name for each in self._parameters)
+        self._complete.update(parameter.name for parameter in self._parameters)
         self._start_complete_buckets()
         for work in self._started:
             work.wait()

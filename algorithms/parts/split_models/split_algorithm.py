@@ -22,7 +22,7 @@ class SplitAlgorithm(GradientAlgorithm, ABC):
     observes_optimizer: ClassVar[bool] = True
 
     def __init_subclass__(cls, **options: Any) -> None:
-        inherits_train = any("train" in vars(each) for each in cls.__mro__[1:] if each is not Algorithm)
+        inherits_train = any("train" in vars(base) for base in cls.__mro__[1:] if base is not Algorithm)
         if not inherits_train:  # `Algorithm` does not let these flags be inherited
             for flag in ("tracks_state", "uses_standard_step"):
                 setattr(cls, flag, vars(cls).get(flag, True))

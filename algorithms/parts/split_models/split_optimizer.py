@@ -80,9 +80,11 @@ class SplitOptimizer:
         stage_size = prod(group.size() for group in in_stage if group is not None)
         self._parameters = parameters
         self._weights = weights
-        self._tied = sorted((each.offset, index) for index, each in enumerate(parameters) if each.tied_ranks)
-        self._replicas = [_count_copies(each, stage_size) for each in parameters]
-        self._gathers = not optimizer.is_elementwise and any(each.shards for each in parameters)
+        self._tied = sorted(
+            (parameter.offset, index) for index, parameter in enumerate(parameters) if parameter.tied_ranks
+        )
+        self._replicas = [_count_copies(parameter, stage_size) for parameter in parameters]
+        self._gathers = not optimizer.is_elementwise and any(parameter.shards for parameter in parameters)
         self._flat_gradient = flat[1] if flat else None
         self._flat_optimizer = None
         self.updated: dict[str, nn.Parameter] = {}
@@ -91,12 +93,12 @@ class SplitOptimizer:
             self._flat_optimizer = FlatOptimizer(optimizer, flat[0], flat[1], settings.learning_rate, flat[2])
         else:
             pairs = zip(parameters, self._gather_shards(weights), strict=True)
-            self.updated = {each.name: nn.Parameter(weight) for each, weight in pairs}
+            self.updated = {parameter.name: nn.Parameter(weight) for parameter, weight in pairs}
         if stages is None:
-            shapes = {each.name: each.shape for each in parameters}
+            shapes = {parameter.name: parameter.shape for parameter in parameters}
             self._bound = optimizer.bind(self.updated, settings.learning_rate, shapes)
         else:
-            sent = [each.name for each in parameters if each.tied_ranks[:1] in ((), (dist.get_rank(),))]
+            sent = [parameter.name for parameter in parameters if parameter.tied_ranks[:1] in ((), (dist.get_rank(),))]
             dtype = getattr(torch, worker.program.problem.dtype)
             dtype = torch.promote_types(dtype, torch.float32) if getattr(settings, "master_weights", False) else dtype
             self._bound = AcrossStages(optimizer, settings.learning_rate, worker, stages, self.updated, sent, dtype)
@@ -124,14 +126,14 @@ class SplitOptimizer:
 
     def named(self, copies: Sequence[tuple[LocalParameter, torch.Tensor]] = ()) -> ModelAndOptimizer:
         """Return the weights and the optimizer state by name. A resumed run also fills `copies` of the weights."""
-        weights = [_describe_held(*each) for each in self.held()]
+        weights = [_describe_held(*pair) for pair in self.held()]
         updated = None
-        further = [_describe_held(*each) for each in copies]
+        further = [_describe_held(*pair) for pair in copies]
         if self._gathers:
-            updated = [each._replace(tensor=self.updated[each.name], cut=None) for each in weights]
+            updated = [weight._replace(tensor=self.updated[weight.name], cut=None) for weight in weights]
         if isinstance(self._bound, AcrossStages):
             further += updated or ()
-            updated = [Held(name, each.shape, each) for each, name in self._bound.names.items()]
+            updated = [Held(name, parameter.shape, parameter) for parameter, name in self._bound.names.items()]
         return ModelAndOptimizer(self._settings, self._flat_optimizer or self._bound, weights, updated, further)
 
     def step(self, learning_rate: float, gradients: Sequence[torch.Tensor], marked: Collection[str] = ()) -> None:
@@ -156,7 +158,9 @@ class SplitOptimizer:
         gradients = self._gather_shards(gradients)
         if marked and self._worker.sees_values:
             pairs = zip(self._parameters, gradients, strict=True)
-            marked = {each.name for each, gradient in pairs if each.name in marked and _is_marked(gradient)}
+            marked = {
+                parameter.name for parameter, gradient in pairs if parameter.name in marked and _is_marked(gradient)
+            }
         if self._flat_optimizer is not None:
             self._flat_optimizer.step(learning_rate, marked)
             return
@@ -171,9 +175,9 @@ class SplitOptimizer:
 
     def reload(self, names: Collection[str]) -> None:
         """Gather the named parameters again after a write to their shards, if the optimizer holds unsharded copies."""
-        for each, weight in self.held() if self._gathers else ():
-            if each.name in names:
-                self.updated[each.name].detach().copy_(each.gather(weight))
+        for parameter, weight in self.held() if self._gathers else ():
+            if parameter.name in names:
+                self.updated[parameter.name].detach().copy_(parameter.gather(weight))
 
     def zero_grad(self) -> None:
         """Free the gradients, or zero the flat gradient."""
@@ -182,17 +186,19 @@ class SplitOptimizer:
             self._flat_gradient.zero_()
 
     def _take_shards(self) -> None:
-        for each, weight in self.held() if self._gathers else ():
-            weight.copy_(each.take(self.updated[each.name].detach()))
+        for parameter, weight in self.held() if self._gathers else ():
+            weight.copy_(parameter.take(self.updated[parameter.name].detach()))
 
     def _named_weights(self) -> dict[str, torch.Tensor]:
-        gathered = {f"gathered {name}": each for name, each in self.updated.items() if self._gathers}
-        return {each.name: weight for each, weight in zip(self._parameters, self._weights, strict=True)} | gathered
+        gathered = {f"gathered {name}": parameter for name, parameter in self.updated.items() if self._gathers}
+        return {
+            parameter.name: weight for parameter, weight in zip(self._parameters, self._weights, strict=True)
+        } | gathered
 
     def _gather_shards(self, tensors: Sequence[torch.Tensor]) -> Sequence[torch.Tensor]:
         if not self._gathers:
             return tensors
-        return [each.gather(tensor) for each, tensor in zip(self._parameters, tensors, strict=True)]
+        return [parameter.gather(tensor) for parameter, tensor in zip(self._parameters, tensors, strict=True)]
 
     def _clip_(self, gradients: Sequence[torch.Tensor], max_norm: float) -> None:
         merged = gradients if self._flat_gradient is None else [self._flat_gradient]
@@ -205,7 +211,9 @@ class SplitOptimizer:
 
     def _terms_of_norm(self, gradients: Sequence[torch.Tensor]) -> list[tuple[torch.Tensor, float]]:
         """Return (tensor, weight) pairs whose weighted squared norms count each element of the model once."""
-        terms = [(each, 1 / count) for each, count in zip(gradients, self._replicas, strict=True) if each.numel()]
+        terms = [
+            (gradient, 1 / count) for gradient, count in zip(gradients, self._replicas, strict=True) if gradient.numel()
+        ]
         if self._flat_gradient is None or not terms:
             return terms
         # Take the norm of the whole flat vector, then correct for the replicated parameters that it overcounts.

@@ -92,7 +92,7 @@ def record_trace(problem: Problem, model: nn.Module) -> Trace:
     samples = first_samples(problem)
     vars(traced)["gather"] = partial(recorder.gather, problem.gather)
     buffers = None if problem.is_fake else ChangedBuffers(model, frozen_too=False)
-    versions = {name: each._version for name, each in model.named_parameters()}
+    versions = {name: parameter._version for name, parameter in model.named_parameters()}
     before = {} if problem.is_fake else counters(model.named_modules())
     with ExitStack() as hooks, _ValueReads(recorder.branch, recorder.attend), recorder:
         for name, module in model.named_modules():
@@ -106,7 +106,9 @@ def record_trace(problem: Problem, model: nn.Module) -> Trace:
         recorder.check_generators()
     trace = recorder.trace
     trace.changed_buffers = list(buffers.copies()) if buffers else []
-    trace.changed_parameters = [name for name, each in model.named_parameters() if each._version != versions[name]]
+    trace.changed_parameters = [
+        name for name, parameter in model.named_parameters() if parameter._version != versions[name]
+    ]
     after = {} if problem.is_fake else counters(model.named_modules())
     trace.counts = {path for (path, _), _ in after.items() - before.items()}
     trace.may_change = problem.runs_user_code and not problem.is_fake
@@ -170,7 +172,7 @@ class _Recorder(DispatchMode):
         self._stack = self._stack[:-1]
         returned = tensors_in(outputs)
         # After a write to a view of a fake tensor, autograd makes the view again from its base.
-        bases = [each._base for each in returned if isinstance(each, FakeTensor) and each._base is not None]
+        bases = [tensor._base for tensor in returned if isinstance(tensor, FakeTensor) and tensor._base is not None]
         for tensor in (*returned, *bases):
             self._made_in[tensor] = self._made_in.get(tensor, ())[: len(self._stack)]
 
@@ -208,7 +210,7 @@ class _Recorder(DispatchMode):
             return result
         if state is not None and self._stack and state != _torch_state():
             self.trace.draws.setdefault(self._stack[-1], []).append(outputs[0].shape)
-        by_integers = func is torch.ops.aten.index.Tensor and all(each.dtype != torch.bool for each in inputs[1:])
+        by_integers = func is torch.ops.aten.index.Tensor and all(index.dtype != torch.bool for index in inputs[1:])
         if torch.Tag.dynamic_output_shape in func.tags and not by_integers:
             self.branch()  # the output's shape depends on values
         self._follow(inputs, outputs)
@@ -244,4 +246,4 @@ def _python_states() -> tuple[Any, ...]:
 def _torch_state() -> bytes:
     with _disable_current_modes(), torch._C.DisableTorchFunction():
         states = GeneratorStates.now(torch_only=True)
-        return b"".join(each.numpy().tobytes() for each in (states.cpu, states.cuda) if each is not None)
+        return b"".join(state.numpy().tobytes() for state in (states.cpu, states.cuda) if state is not None)

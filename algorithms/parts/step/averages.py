@@ -80,8 +80,8 @@ class WithLoss(nn.Module):
         self.saves_buffers = not model.state_dict(keep_vars=True).keys().isdisjoint(dict(model.named_buffers()))
         sparse = {model.get_parameter(name) for name in tables}
         self.has_buckets = len(sparse) < len(trainable(model))
-        named = self.named_parameters(remove_duplicate=False)
-        self._ddp_params_and_buffers_to_ignore = [name for name, parameter in named if parameter in sparse]
+        parameters = self.named_parameters(remove_duplicate=False)
+        self._ddp_params_and_buffers_to_ignore = [name for name, parameter in parameters if parameter in sparse]
         for module in model.modules():
             if isinstance(module, nn.Embedding | nn.EmbeddingBag) and sparse.isdisjoint(module.parameters()):
                 module.sparse = False  # the flat gradient is dense
@@ -109,8 +109,8 @@ def passes_through(
         unused_in_last_pass.reset()
 
     def average(batch: Samples) -> list[str]:
-        for each in {unused, unused_in_last_pass}:
-            each.reset()
+        for detector in {unused, unused_in_last_pass}:
+            detector.reset()
         backward(parallel, batch, algorithm.micro_batches_of(problem, batch), accumulating, first_forward, weighing)
         awaited = [parameters[name] for name in unused_in_last_pass.names()]
         if not awaited:

@@ -61,11 +61,11 @@ class Footprint:
         if self.is_recorded:
             return
         self.is_recorded = True
-        kept = list(parameters)
+        tensors = list(parameters)
         states = [leaf for leaf in tree_leaves(list(state.values())) if isinstance(leaf, torch.Tensor)]
         bytes_of = {
-            "parameter": _nbytes(kept),
-            "gradient": _nbytes(each.grad for each in kept),
+            "parameter": _nbytes(tensors),
+            "gradient": _nbytes(tensor.grad for tensor in tensors),
             "optimizer": _nbytes(states),
         }
         for name, taken_bytes in (bytes_of | {"activation": self._activation_bytes}).items():
@@ -73,8 +73,10 @@ class Footprint:
 
 
 def _nbytes(tensors: Iterable[torch.Tensor | None]) -> int:
-    there = [tensor for tensor in tensors if tensor is not None]
-    return sum(each._indices().nbytes + each._values().nbytes if each.is_sparse else each.nbytes for each in there)
+    present = [tensor for tensor in tensors if tensor is not None]
+    return sum(
+        tensor._indices().nbytes + tensor._values().nbytes if tensor.is_sparse else tensor.nbytes for tensor in present
+    )
 
 
 class _Allocations(DispatchMode):
@@ -95,4 +97,4 @@ class _Allocations(DispatchMode):
 
 def _storages(tree: Any) -> list[torch.UntypedStorage]:
     tensors = [leaf for leaf in tree_leaves(tree) if isinstance(leaf, torch.Tensor)]
-    return [each.untyped_storage() for each in tensors if each.layout is torch.strided]
+    return [tensor.untyped_storage() for tensor in tensors if tensor.layout is torch.strided]

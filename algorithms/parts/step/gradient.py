@@ -130,13 +130,13 @@ def squared_norm(gradient: torch.Tensor | SparseGradient) -> torch.Tensor:
         return torch.stack([squared_norm(values) for values in gradient.list_values()]).sum()
     flat = gradient.reshape(-1)
     dtype = torch.promote_types(gradient.dtype, torch.float32)
-    row = 2**16
-    rest = len(flat) % row
-    if rest == len(flat):
+    row_length = 2**16
+    remainder = len(flat) % row_length
+    if remainder == len(flat):
         return torch.linalg.vector_norm(flat, dtype=dtype).square()
-    rows = (flat[rest:] if rest else flat).view(-1, row)
+    rows = (flat[remainder:] if remainder else flat).view(-1, row_length)
     total = torch.linalg.vector_norm(rows, dim=1, dtype=dtype).square().sum()
-    return total.add_(torch.linalg.vector_norm(flat[:rest], dtype=dtype).square()) if rest else total
+    return total.add_(torch.linalg.vector_norm(flat[:remainder], dtype=dtype).square()) if remainder else total
 
 
 def clip_(gradients: Iterable[torch.Tensor], max_norm: float, total_norm: torch.Tensor) -> None:
@@ -158,7 +158,7 @@ def clip_flat_(gradient: torch.Tensor, max_norm: float | None) -> None:
 
 def notes_of_passes(passes: int, batch_size: int) -> list[str]:
     """Return a warning if a batch is cut into more micro-batches than it has samples."""
-    more = (
+    note = (
         f"algorithm.accumulate={passes} is more than algorithm.batch_size={batch_size}: micro-batches have one sample"
     )
-    return [more] if passes > batch_size else []
+    return [note] if passes > batch_size else []

@@ -59,9 +59,9 @@ class _Guard:
     def __init__(
         self, model: nn.Module, parameters: Sequence[nn.Parameter], flat: torch.Tensor, layout: Sequence[Slot]
     ) -> None:
-        self._parameters: list[Any] = [weakref.ref(each) for each in parameters]
-        self._gradients: list[Any] = [each.grad for each in parameters]
-        self._storages = [each.untyped_storage() for each in parameters]
+        self._parameters: list[Any] = [weakref.ref(parameter) for parameter in parameters]
+        self._gradients: list[Any] = [parameter.grad for parameter in parameters]
+        self._storages = [parameter.untyped_storage() for parameter in parameters]
         self._flat = flat
         self._layout = layout
         # the parameters that this worker has not used since they were marked as unused
@@ -94,7 +94,7 @@ class _Guard:
     def _bind_again(self) -> None:
         """Zero and bind all gradients that are None: another worker may use a parameter that this one does not."""
         alive = [(index, each) for index, reference in enumerate(self._parameters) if (each := reference()) is not None]
-        unbound = {index: each for index, each in alive if each.grad is None}
+        unbound = {index: parameter for index, parameter in alive if parameter.grad is None}
         if len(unbound) == len(self._layout):
             self._flat.fill_(MARK)
         else:
@@ -129,7 +129,9 @@ def _hook_optimizers() -> None:
     """Register step hooks for all torch optimizers, once per process that has a guarded model."""
 
     def guarded(optimizer: torch.optim.Optimizer) -> Iterator[tuple[_Guard, int, Any]]:
-        return filter(None, (_guarded.get(each) for group in optimizer.param_groups for each in group["params"]))
+        return filter(
+            None, (_guarded.get(parameter) for group in optimizer.param_groups for parameter in group["params"])
+        )
 
     def before_step(optimizer: torch.optim.Optimizer, *_: Any) -> None:
         for guard, index, _hook in guarded(optimizer):

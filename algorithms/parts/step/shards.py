@@ -41,9 +41,9 @@ class JoinedShards:
     def indices(self) -> torch.Tensor:
         """The index of each element of `kept` in the concatenation of the unsharded vectors, int64."""
         spans = zip(self._begins, self._kept, strict=True)
-        return torch.cat([torch.arange(begin, begin + kept) for begin, kept in spans])
+        return torch.cat([torch.arange(begin, begin + length) for begin, length in spans])
 
     def kept(self) -> torch.Tensor:
         """Return the shards without padding."""
         parts = zip(self.flat.split(self.sizes), self._kept, strict=True)
-        return torch.cat([shard[:kept] for shard, kept in parts])
+        return torch.cat([shard[:length] for shard, length in parts])

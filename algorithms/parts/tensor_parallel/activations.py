@@ -58,7 +58,7 @@ class TensorGroup:
         in_forward, in_backward = (
             (self.all_positions, self.scatter) if self.sequence_parallel else (_identity, self.sum)
         )
-        return self.once_for(x, lambda each: _communicate(each, in_forward, in_backward))
+        return self.once_for(x, lambda tensor: _communicate(tensor, in_forward, in_backward))
 
     def once_for(self, x: torch.Tensor, enter: Callable[[torch.Tensor], Entered]) -> Entered:
         """Return `enter(x)`, which is computed once for successive layers that take the same tensor."""
@@ -124,9 +124,9 @@ class TensorGroup:
     def scatter(self, x: torch.Tensor) -> torch.Tensor:
         """Reduce-scatter a tensor along the sequence dimension."""
         parts = x.unflatten(POSITIONS, (self.size, -1)).movedim(POSITIONS, 0).flatten(0, 1).contiguous()
-        own = parts.new_empty((len(x), *parts.shape[1:]))
-        dist.reduce_scatter_single(own, parts, group=self.group)
-        return own
+        shard = parts.new_empty((len(x), *parts.shape[1:]))
+        dist.reduce_scatter_single(shard, parts, group=self.group)
+        return shard
 
     def cut(self, x: torch.Tensor, dim: int = POSITIONS) -> torch.Tensor:
         """Return this worker's shard along a dimension."""

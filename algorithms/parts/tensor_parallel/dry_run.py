@@ -64,18 +64,18 @@ def _tried(problem: Layered, degree: int) -> str:
         resize_heads_(model, plan, degree)
         try:
             with _hooked(problem, _without_draws(problem, model), rank.shard, rank.unshard):
-                found = _gradients(problem, model)
+                actual = _gradients(problem, model)
         except torch.OutOfMemoryError:
             raise
         except (RuntimeError, ValueError, IndexError, AssertionError, UserError) as error:
             return f"the model fails once {rank.last}.weight is split ({summarize_error(error)}): {_RULE}"
     # Some gradients are pure rounding noise.
-    floor = 1e-2 * max((each.norm() for each in expected.values()), default=0.0)
+    floor = 1e-2 * max((gradient.norm() for gradient in expected.values()), default=0.0)
     for name, gradient in reversed(expected.items()):
         is_partial = plan.get(name.rpartition(".")[0]) == PARTIAL
-        if is_partial and LATENT not in plan.values() and gradient.any() and torch.equal(found[name], gradient):
+        if is_partial and LATENT not in plan.values() and gradient.any() and torch.equal(actual[name], gradient):
             return f'every rank has the full gradient of {name}: remove the style "partial" from its module'
-        if not is_partial and not _is_close(found[name], gradient, floor):
+        if not is_partial and not _is_close(actual[name], gradient, floor):
             return f'each rank would get only one term of the gradient of {name}: give its module the style "partial"'
     return ""
 
@@ -91,7 +91,10 @@ def sharded_draws(problem: Layered, degree: int) -> dict[str, set[bool]]:
         with _hooked(problem, model, first.take, lambda name, x: torch.cat([x] * degree, -1)):
             draws = record_trace(problem.without_chunks(), model).draws
     unsplit = trace_of(problem).draws
-    return {name: {a != b for a, b in zip(draws.get(name, ()), unsplit[name], strict=False)} for name in unsplit}
+    return {
+        name: {shape != whole for shape, whole in zip(draws.get(name, ()), unsplit[name], strict=False)}
+        for name in unsplit
+    }
 
 
 class _OneRank:
@@ -106,11 +109,11 @@ class _OneRank:
         self._recorded: dict[str, deque[torch.Tensor]] = defaultdict(deque)
 
     def record(self, name: str, full: torch.Tensor) -> torch.Tensor:
-        kept = full.clone()
-        self._recorded[name].append(kept)
-        if kept.requires_grad:
-            kept.retain_grad()
-        return kept.clone()
+        recorded = full.clone()
+        self._recorded[name].append(recorded)
+        if recorded.requires_grad:
+            recorded.retain_grad()
+        return recorded.clone()
 
     def take(self, name: str, full: torch.Tensor) -> torch.Tensor:
         if name in self._latents:
@@ -178,8 +181,8 @@ def _without_draws(problem: Layered, model: nn.Module) -> nn.Module:
 def _gradients(problem: Layered, model: nn.Module) -> dict[str, torch.Tensor]:
     with forked_generators(0):
         losses = [problem.loss(model, first_samples(problem))]
-        found = backward_without_memory(model, losses, COMPARED if problem.is_large else sys.maxsize)
-    return {name: found[name] for name in trainable(model) if name in found}
+        gradients = backward_without_memory(model, losses, COMPARED if problem.is_large else sys.maxsize)
+    return {name: gradients[name] for name in trainable(model) if name in gradients}
 
 
 def _is_close(found: torch.Tensor, expected: torch.Tensor, floor: Any = 0.0) -> bool:

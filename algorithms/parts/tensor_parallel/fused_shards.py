@@ -27,16 +27,16 @@ class UnequalShard(DimShard):
     @override
     def take_ranges(self, ranges: Sequence[range]) -> list[range]:
         (rest,) = ranges
-        found = list[range]()
+        taken = list[range]()
         for size in _sizes(self.length, self.ratios):
-            found, rest = found + DimShard(self.group, self.dim, size).take_ranges([rest[:size]]), rest[size:]
-        return found
+            taken, rest = taken + DimShard(self.group, self.dim, size).take_ranges([rest[:size]]), rest[size:]
+        return taken
 
     @override
     def gather(self, shard: torch.Tensor) -> torch.Tensor:
         parts = shard.split(_sizes(shard.shape[self.dim], self.ratios), self.dim)
         shards = [DimShard(self.group, self.dim, size) for size in _sizes(self.length, self.ratios)]
-        return torch.cat([each.gather(part) for each, part in zip(shards, parts, strict=True)], self.dim)
+        return torch.cat([matrix.gather(part) for matrix, part in zip(shards, parts, strict=True)], self.dim)
 
 
 def shard_of(group: dist.ProcessGroup, dim: int, length: int, ratios: tuple[int, ...]) -> DimShard:
@@ -53,8 +53,8 @@ def fused_shard(full: torch.Tensor, dim: int, rank: int, size: int, ratios: tupl
     tensor([2, 3, 5, 7])
     """
     matrices = full.split(_sizes(full.shape[dim], ratios), dim)
-    return torch.cat([shard_along(each, dim, rank, size) for each in matrices], dim)
+    return torch.cat([shard_along(matrix, dim, rank, size) for matrix in matrices], dim)
 
 
 def _sizes(length: int, ratios: tuple[int, ...]) -> list[int]:
-    return [length // sum(ratios) * each for each in ratios]
+    return [length // sum(ratios) * ratio for ratio in ratios]

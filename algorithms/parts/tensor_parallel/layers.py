@@ -94,10 +94,10 @@ class LayerSplit:
         self._compiled_objective: Callable[..., torch.Tensor] | None = None
         if group is not None:
             self._unsplit = shapes_of(problem)
-            kind: Any = partial(OverlappingGroup, pieces=pieces) if pieces else TensorGroup
-            self._group: TensorGroup = kind(group, sequence_parallel)
+            group_class: Any = partial(OverlappingGroup, pieces=pieces) if pieces else TensorGroup
+            self._group: TensorGroup = group_class(group, sequence_parallel)
             # the group for layers outside of sequence parallelism
-            self._outside: TensorGroup = kind(group, False) if sequence_parallel else self._group
+            self._outside: TensorGroup = group_class(group, False) if sequence_parallel else self._group
             self._final = final_columns(problem, self._unsplit)
             self._sharded_loss = shards_loss(problem)
 
@@ -105,7 +105,7 @@ class LayerSplit:
         """Return the indices of this rank's shard of each trainable parameter in the unsplit flat model, int64."""
         parameters = local_parameters(model)
         self._shards(dict(model.named_modules()), parameters)
-        return [flat_indices([each]) for each in parameters]
+        return [flat_indices([parameter]) for parameter in parameters]
 
     def split_(
         self, model: nn.Module, parameters: Sequence[LocalParameter] = (), held: nn.Module | None = None
@@ -117,8 +117,8 @@ class LayerSplit:
         """
         if not self._plan:
             return
-        kept = set((model if held is None else held).modules())
-        modules = {name: module for name, module in model.named_modules() if module in kept}
+        held_modules = set((model if held is None else held).modules())
+        modules = {name: module for name, module in model.named_modules() if module in held_modules}
         summed = [name.rpartition(".") for name in partial_parameters(model, self._plan, self.sequence_layers, True)]
         slots = [
             (modules[owner], key) for owner, _, key in summed if owner in modules and not is_divided(modules[owner])
@@ -148,15 +148,17 @@ class LayerSplit:
         """Sum the gradients of replicated parameters that have seen sharded activations, after a batch's passes."""
         if self._plan:
             self._forget()  # free the inputs that a recomputation has cached
-        given = [getattr(module, name).grad for module, name in self._partial]
-        gradients = [each.to_local() if isinstance(each, DTensor) else each for each in given if each is not None]
+        grads = [getattr(module, name).grad for module, name in self._partial]
+        gradients = [grad.to_local() if isinstance(grad, DTensor) else grad for grad in grads if grad is not None]
         for gradient in gradients:
             if gradient.numel() >= _LARGE:
                 dist.all_reduce(gradient, group=self._group.group)
-        if gradients := [each for each in gradients if each.numel() < _LARGE]:
+        if gradients := [gradient for gradient in gradients if gradient.numel() < _LARGE]:
             flat = torch.cat([gradient.flatten() for gradient in gradients])
             dist.all_reduce(flat, group=self._group.group)
-            for gradient, summed in zip(gradients, flat.split([each.numel() for each in gradients]), strict=True):
+            for gradient, summed in zip(
+                gradients, flat.split([gradient.numel() for gradient in gradients]), strict=True
+            ):
                 gradient.copy_(summed.view_as(gradient))
 
     def objective(self, outputs: Any, targets: torch.Tensor) -> torch.Tensor:
@@ -218,12 +220,12 @@ class LayerSplit:
         for name, module in modules.items():
             for key, full in module.named_parameters(recurse=False):
                 style = self._plan.get(name, "")
-                where = module_placement(style, module, key)
-                if isinstance(where, Shard):
+                placement = module_placement(style, module, key)
+                if isinstance(placement, Shard):
                     ratios = fused_ratios(self._problem, style)
-                    shards[full] = shard_of(self._group.group, where.dim, full.shape[where.dim], ratios)
-        for each in noted:
-            each.shards += [shards[each.tensor]] if each.tensor in shards else []
+                    shards[full] = shard_of(self._group.group, placement.dim, full.shape[placement.dim], ratios)
+        for parameter in noted:
+            parameter.shards += [shards[parameter.tensor]] if parameter.tensor in shards else []
         return shards
 
     def _replace_forward_(self, module: Any, style: str, group: TensorGroup) -> None:
@@ -251,7 +253,7 @@ class LayerSplit:
             join = group.join_features if self._final else group.join_positions
             heads = list(map(model.get_submodule, self._final)) or [output_layer(model)]
             for last in [model[-1]] if isinstance(model, nn.Sequential) else heads:
-                last.register_forward_hook(lambda _, given, output: join(output))
+                last.register_forward_hook(lambda _, inputs, output: join(output))
         if self._problem.has_chunked_loss and self._final:
             features = self._features(len(self._unsplit.get_submodule(self._final[0]).weight) // group.size)
             vars(output_layer(model))[SPLIT] = HeadSplit(self._group_of(self._final[0]).enter, vocabulary=features)

@@ -44,14 +44,14 @@ class OverlappingGroup(TensorGroup):
 
     @override
     def column(self, x: Tensor, weight: Tensor, bias: Tensor | None) -> Tensor:
-        inside, own, shared = self.once_for(x, self._enter_early)
+        inside, shard, shared = self.once_for(x, self._enter_early)
         weight = cast_like_autocast(weight)
         bias = None if bias is None else cast_like_autocast(bias)
         later = None
         if weight.requires_grad and torch.is_grad_enabled():
-            later = _WeightGradient.apply(weight, own, shared, (*inside.shape[:-1], len(weight)))
+            later = _WeightGradient.apply(weight, shard, shared, (*inside.shape[:-1], len(weight)))
             run_after(later, inside, 1)
-        y = _Column.apply(inside, weight.detach(), bias, later, None if later is None else own, shared)
+        y = _Column.apply(inside, weight.detach(), bias, later, None if later is None else shard, shared)
         return y.view(len(x), -1, *y.shape[3:]) if self.sequence_parallel else y
 
     @override
@@ -59,8 +59,8 @@ class OverlappingGroup(TensorGroup):
         if not self.sequence_parallel:
             return super().row(x, weight)
         self.forget()
-        own = _Row.apply(self._whole_pieces(cast_like_autocast(x)), cast_like_autocast(weight), _InFlight(self))
-        return own.view(len(x), -1, *own.shape[2:])
+        shard = _Row.apply(self._whole_pieces(cast_like_autocast(x)), cast_like_autocast(weight), _InFlight(self))
+        return shard.view(len(x), -1, *shard.shape[2:])
 
     @override
     def all_positions(self, x: Tensor) -> Tensor:
@@ -76,11 +76,11 @@ class OverlappingGroup(TensorGroup):
     @override
     def scatter(self, x: Tensor) -> Tensor:
         shared = _InFlight(self)
-        own = x.new_empty((len(x), x.shape[1] // self.size, *x.shape[2:]))
-        for part, terms in zip(self._own_pieces(own), self._whole_pieces(x), strict=True):
+        shard = x.new_empty((len(x), x.shape[1] // self.size, *x.shape[2:]))
+        for part, terms in zip(self._own_pieces(shard), self._whole_pieces(x), strict=True):
             shared.scatter(part, terms)
         _finish(shared.sums)
-        return own
+        return shard
 
     def _own_pieces(self, x: Tensor) -> Tensor:
         """Return this rank's positions in shape (C, P, F)."""
@@ -92,14 +92,14 @@ class OverlappingGroup(TensorGroup):
 
     def _enter_early(self, x: Tensor) -> tuple[Tensor, Tensor, "_InFlight"]:
         """Return the input of column-parallel layers, whose all-gather may be in flight, and this rank's part of it."""
-        own = cast_like_autocast(x)
+        shard = cast_like_autocast(x)
         shared = _InFlight(self)
         if self.sequence_parallel:
-            own = self._own_pieces(own)
-        waited = _Wait.apply(own, shared)
+            shard = self._own_pieces(shard)
+        waited = _Wait.apply(shard, shared)
         inside = _Begin.apply(waited, shared)
         run_after(waited, inside, 2)
-        return inside, own.detach(), shared
+        return inside, shard.detach(), shared
 
 
 class _InFlight:
@@ -186,10 +186,10 @@ class _Begin(torch.autograd.Function):
         if not shared.group.sequence_parallel:
             shared.sums.append(dist.all_reduce(gradient, group=shared.group.group, async_op=True))
             return gradient, None
-        own = gradient.new_empty((len(gradient), *gradient.shape[2:]))
-        for part, terms in zip(own, gradient, strict=True):
+        shard = gradient.new_empty((len(gradient), *gradient.shape[2:]))
+        for part, terms in zip(shard, gradient, strict=True):
             shared.scatter(part, terms)
-        return own, None
+        return shard, None
 
 
 class _Column(torch.autograd.Function):
@@ -208,13 +208,13 @@ class _Column(torch.autograd.Function):
     def backward(ctx: Any, gradient: Tensor | None) -> tuple[Tensor | None, ...]:
         if gradient is None:
             return (None,) * 6
-        weight, own = ctx.saved_tensors
+        weight, shard = ctx.saved_tensors
         gradient = gradient.contiguous()
         needs = ctx.needs_input_grad
-        if own is not None:
-            ctx.shared.regather(own)
+        if shard is not None:
+            ctx.shared.regather(shard)
         grad_bias = gradient.reshape(-1, len(weight)).sum(0) if needs[2] else None
-        return gradient @ weight if needs[0] else None, None, grad_bias, None if own is None else gradient, None, None
+        return gradient @ weight if needs[0] else None, None, grad_bias, None if shard is None else gradient, None, None
 
 
 class _WeightGradient(torch.autograd.Function):
@@ -253,11 +253,11 @@ class _Row(torch.autograd.Function):
         ctx.shared = shared
         ctx.save_for_backward(x if weight.requires_grad else None, weight)
         ctx.set_materialize_grads(False)
-        own = x.new_empty((len(x), *x.shape[2:-1], len(weight)))
-        for part, piece in zip(own, x, strict=True):
+        shard = x.new_empty((len(x), *x.shape[2:-1], len(weight)))
+        for part, piece in zip(shard, x, strict=True):
             shared.scatter(part, linear(piece, weight))
         _finish(shared.sums)
-        return own
+        return shard
 
     @staticmethod
     @override

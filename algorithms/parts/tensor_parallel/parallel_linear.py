@@ -36,11 +36,11 @@ def vocab_parallel_embedding(module: nn.Embedding, group: TensorGroup, tokens: t
     rows = len(module.weight)
     padding = module.padding_idx
     first = -(-module.num_embeddings // group.size) * group.rank
-    own = tokens - first
-    elsewhere = (own < 0) | (own >= rows)
+    local_tokens = tokens - first
+    elsewhere = (local_tokens < 0) | (local_tokens >= rows)
     padding = padding - first if padding is not None and 0 <= padding - first < rows else None
-    found = embedding(own.masked_fill(elsewhere, 0), module.weight, padding)
-    found = group.leave(found.masked_fill(elsewhere[..., None], 0))
+    vectors = embedding(local_tokens.masked_fill(elsewhere, 0), module.weight, padding)
+    vectors = group.leave(vectors.masked_fill(elsewhere[..., None], 0))
     if type(module).forward is nn.Embedding.forward:
-        return found
-    return found * module.get_buffer("embed_scale").to(module.weight.dtype)  # Gemma scales its embeddings
+        return vectors
+    return vectors * module.get_buffer("embed_scale").to(module.weight.dtype)  # Gemma scales its embeddings

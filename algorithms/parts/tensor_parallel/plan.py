@@ -103,8 +103,8 @@ def fused_ratios(problem: Layered, style: str) -> tuple[int, ...]:
 
 def find_placement(model: nn.Module, plan: Mapping[str, str], parameter: str) -> Placement:
     """Return how a parameter of the model is placed, by its name."""
-    name, _, own = parameter.rpartition(".")
-    return module_placement(plan.get(name, SEQUENCE), model.get_submodule(name), own)
+    name, _, attribute = parameter.rpartition(".")
+    return module_placement(plan.get(name, SEQUENCE), model.get_submodule(name), attribute)
 
 
 def module_placement(how: str, module: nn.Module, parameter: str) -> Placement:
@@ -118,7 +118,11 @@ def module_placement(how: str, module: nn.Module, parameter: str) -> Placement:
 
 def sequence_parallel_layers(plan: Mapping[str, str]) -> set[str]:
     """Return the layers of the chain whose activations sequence parallelism shards."""
-    return {name.partition(".")[0] for name, how in plan.items() if how == SEQUENCE or (how == ROW and "." not in name)}
+    return {
+        name.partition(".")[0]
+        for name, style in plan.items()
+        if style == SEQUENCE or (style == ROW and "." not in name)
+    }
 
 
 @cached_on_problem
@@ -134,18 +138,20 @@ def sequence_layers(problem: Layered) -> set[str]:
 
 def is_within(name: str, layers: Collection[str]) -> bool:
     """Return whether a module or a parameter is one of these layers, or belongs to one."""
-    return any(each in layers for each in accumulate(name.split("."), "{}.{}".format))
+    return any(prefix in layers for prefix in accumulate(name.split("."), "{}.{}".format))
 
 
 def why_positions_stay_whole(problem: Layered) -> str:
     """Return why sequence parallelism would make the ranks behave differently; "" if it would not."""
     trace = trace_of(problem)
-    found = [(name, f"the buffer {name}") for name in trace.changed_buffers]
+    causes = [(name, f"the buffer {name}") for name in trace.changed_buffers]
     experts = experts_in(shapes_of(problem)) if trace.branches else {}  # a loop over experts may differ between ranks
-    found += [
-        (each[-1], f"the control flow of {each[-1]}") for each in trace.branches if each and each[-1] not in experts
+    causes += [
+        (stack[-1], f"the control flow of {stack[-1]}")
+        for stack in trace.branches
+        if stack and stack[-1] not in experts
     ]
-    return next((what for name, what in found if is_within(name, sequence_layers(problem))), "")
+    return next((cause for name, cause in causes if is_within(name, sequence_layers(problem))), "")
 
 
 def partial_parameters(
@@ -157,7 +163,9 @@ def partial_parameters(
         inside: the sequence-parallel layers.
         every_name: whether to return a tied parameter under each of its names.
     """
-    names = [name for name, each in model.named_parameters(remove_duplicate=not every_name) if each.requires_grad]
+    names = [
+        name for name, parameter in model.named_parameters(remove_duplicate=not every_name) if parameter.requires_grad
+    ]
     names = [name for name in names if is_within(name, inside) or plan.get(name.rpartition(".")[0]) == PARTIAL]
     return [name for name in names if isinstance(find_placement(model, plan, name), Replicate)]
 
@@ -174,9 +182,9 @@ def final_columns(problem: Layered, model: nn.Module, without: Collection[str] =
 def shards_loss(problem: Layered) -> bool:
     """Return whether the loss is computed from the shards of the outputs, which are then not gathered."""
     model = shapes_of(problem)
-    can = problem.has_objective_of_part and not problem.has_own_loss and bool(final_columns(problem, model))
+    takes_shards = problem.has_objective_of_part and not problem.has_own_loss and bool(final_columns(problem, model))
     is_known = type(model) is nn.Sequential or decoder_names(model) is not None
-    return can and is_known and (problem.has_chunked_loss or not problem.loss_terms.is_weighted)
+    return takes_shards and is_known and (problem.has_chunked_loss or not problem.loss_terms.is_weighted)
 
 
 def check_plan(problem: Problem, sequence_parallel: bool, names: SettingNames = ALGORITHM_NAMES) -> Layered:
@@ -262,9 +270,9 @@ def _divisors(problem: Layered, sequence_parallel: bool) -> dict[str, int]:
     sizes = dict(problem.tensor_divisors(sequence_parallel))
     for name, style in plan_of(problem).items():
         module = model.get_submodule(name)
-        where = module_placement(style, module, "weight")
-        if isinstance(where, Shard) and name not in _vocabularies(problem):
-            sizes[f"the features of {name}.weight"] = module.weight.shape[where.dim] // sum(
+        placement = module_placement(style, module, "weight")
+        if isinstance(placement, Shard) and name not in _vocabularies(problem):
+            sizes[f"the features of {name}.weight"] = module.weight.shape[placement.dim] // sum(
                 fused_ratios(problem, style)
             )
     return sizes

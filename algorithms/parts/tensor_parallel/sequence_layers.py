@@ -23,19 +23,19 @@ _SHARD = "shard_of_positions"  # the attribute in which a stand-in holds the rea
 def cut_and_join_(model: nn.Module, inside: Collection[str], group: TensorGroup) -> bool:
     """Shard the sequence before the layers `inside`, and gather it after them. Return True if it ends sharded."""
     decoder = decoder_names(model)
-    before = False
+    is_sharded = False
     for name in decoder.in_order if decoder else dict(model.named_children()):
         layer = model.get_submodule(name)
-        if name in inside and not before and not isinstance(layer, nn.Embedding):
+        if name in inside and not is_sharded and not isinstance(layer, nn.Embedding):
             _change_input_(layer, group.cut_positions)
-        elif before and name not in inside:
+        elif is_sharded and name not in inside:
             _change_input_(layer, group.join_positions)
-        before = name in inside
-        for attention in filter(is_attention, layer.children()) if decoder and before else ():
+        is_sharded = name in inside
+        for attention in filter(is_attention, layer.children()) if decoder and is_sharded else ():
             _change_input_(attention, partial(_stand_in, group.size))
             for child in attention.children():
                 _change_input_(child, _shard)
-    return before
+    return is_sharded
 
 
 def _change_input_(module: nn.Module, change: Callable[[torch.Tensor], torch.Tensor]) -> None:
@@ -45,7 +45,7 @@ def _change_input_(module: nn.Module, change: Callable[[torch.Tensor], torch.Ten
 def _changed(change: Callable, _: nn.Module, args: tuple, kwargs: dict[str, Any]) -> tuple[tuple, dict[str, Any]]:
     if args:
         return (change(args[0]), *args[1:]), kwargs
-    return args, {key: change(each) if key == "hidden_states" else each for key, each in kwargs.items()}
+    return args, {key: change(argument) if key == "hidden_states" else argument for key, argument in kwargs.items()}
 
 
 def _stand_in(ranks: int, shard: torch.Tensor) -> torch.Tensor:
