@@ -58,7 +58,7 @@ class AcrossStages(BoundOptimizer):
         for slot, is_used in zip(self._layout, used, strict=True):
             self._whole[slot.name].grad = slot.view(self._gradient) if is_used else None
         super().step(learning_rate)
-        self._keep_own()
+        self._copy_back_weights()
 
     @override
     def zero_grad(self) -> None:
@@ -67,7 +67,7 @@ class AcrossStages(BoundOptimizer):
 
     @override
     def _changed(self) -> None:
-        self._keep_own()
+        self._copy_back_weights()
         super()._changed()
 
     @override
@@ -86,6 +86,6 @@ class AcrossStages(BoundOptimizer):
                     self._used[index] = 1
         dist.all_reduce(self._message, group=self._stages)
 
-    def _keep_own(self) -> None:
+    def _copy_back_weights(self) -> None:
         for name, parameter in self._own.items():
             parameter.detach().copy_(self._whole[name].detach())

@@ -21,20 +21,20 @@ def skip_equal_blocks_(model: nn.Module) -> dict[str, str]:
         kind = repr((kind_of(block), [parameter.requires_grad for parameter in block.parameters()]))
         earlier = first_of_kind.setdefault(kind, name)
         if earlier == name:
-            block.forward = partial(_keeping, results, name, block.forward)
+            block.forward = partial(_run_and_keep, results, name, block.forward)
         else:
-            block.forward = partial(_kept, results, earlier)
+            block.forward = partial(_reuse_result, results, earlier)
             skipped[name] = earlier
     return skipped
 
 
 def fill_in_(trace: Any, skipped: dict[str, str]) -> None:
     """Add the records of the skipped blocks to a trace."""
-    entries_by_block = {earlier: _within(trace, earlier) for earlier in set(skipped.values())}
+    entries_by_block = {earlier: _select_entries(trace, earlier) for earlier in set(skipped.values())}
     for name, earlier in skipped.items():
         for key, entries in entries_by_block[earlier].items():
             recorded = getattr(trace, key)
-            added = _renamed(entries, earlier, name)
+            added = _replace_prefix(entries, earlier, name)
             if key == "called":
                 position = recorded.index(name)
                 recorded[position : position + 1] = added
@@ -44,29 +44,33 @@ def fill_in_(trace: Any, skipped: dict[str, str]) -> None:
                 recorded.update(added)
 
 
-def _keeping(results: dict[str, Any], name: str, forward: Any, /, *args: Any, **kwargs: Any) -> Any:
+def _run_and_keep(results: dict[str, Any], name: str, forward: Any, /, *args: Any, **kwargs: Any) -> Any:
     results[name] = forward(*args, **kwargs)
     return results[name]
 
 
-def _kept(results: dict[str, Any], name: str, /, *_: Any, **__: Any) -> Any:
+def _reuse_result(results: dict[str, Any], name: str, /, *_: Any, **__: Any) -> Any:
     return results[name]
 
 
-def _within(trace: Any, block: str) -> dict[str, Any]:
+def _select_entries(trace: Any, block: str) -> dict[str, Any]:
     """Return the trace's entries that name this block or something inside it, for each field of the trace."""
     entries = {}
     for field in fields(trace):
         recorded = getattr(trace, field.name)
         if isinstance(recorded, list | set | dict):
-            keys = [key for key in recorded if _renamed(key, block, "") != key]
+            keys = [key for key in recorded if _replace_prefix(key, block, "") != key]
             entries[field.name] = {key: recorded[key] for key in keys} if isinstance(recorded, dict) else keys
     return entries
 
 
-def _renamed(entry: Any, old: str, new: str) -> Any:
+def _replace_prefix(entry: Any, old: str, new: str) -> Any:
     if isinstance(entry, str):
         return new + entry.removeprefix(old) if f"{entry}.".startswith(f"{old}.") else entry
     if isinstance(entry, dict):
-        return {_renamed(key, old, new): _renamed(member, old, new) for key, member in entry.items()}
-    return type(entry)(_renamed(member, old, new) for member in entry) if type(entry) in (list, set, tuple) else entry
+        return {_replace_prefix(key, old, new): _replace_prefix(member, old, new) for key, member in entry.items()}
+    return (
+        type(entry)(_replace_prefix(member, old, new) for member in entry)
+        if type(entry) in (list, set, tuple)
+        else entry
+    )

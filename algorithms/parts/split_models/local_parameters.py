@@ -171,12 +171,12 @@ def observed_part(parameters: Sequence[LocalParameter], worker: Worker) -> Part 
     than the shard.
     """
     if worker.program.evaluates_on_workers:
-        return partial(_pieces_in, parameters)
+        return partial(_split_into_pieces, parameters)
     with worker.clock.paused():
         return flat_indices(parameters) if worker.sees_values else None
 
 
-def _pieces_in(parameters: Sequence[LocalParameter], vector: torch.Tensor) -> dict[str, list[Piece]]:
+def _split_into_pieces(parameters: Sequence[LocalParameter], vector: torch.Tensor) -> dict[str, list[Piece]]:
     shapes = [parameter.take(torch.empty(parameter.shape, device="meta")).shape for parameter in parameters]
     tensors = vector.split([shape.numel() for shape in shapes]) if shapes else ()
     return {

@@ -165,7 +165,8 @@ class _Bucket:
         self._own = slice(rank * length, (rank + 1) * length)
         self.length = size * length
         self.master_layout = [
-            slot._replace(start=self._within(slot.start), stop=self._within(slot.stop)) for slot in self.layout
+            slot._replace(start=self._clamp_to_shard(slot.start), stop=self._clamp_to_shard(slot.stop))
+            for slot in self.layout
         ]
 
     def padded_weights(self) -> list[torch.Tensor]:
@@ -213,5 +214,5 @@ class _Bucket:
         if self.shards is not None:
             dist.all_gather_single(self._weights, weights, self.shards)
 
-    def _within(self, index: int) -> int:
+    def _clamp_to_shard(self, index: int) -> int:
         return min(max(index, self._own.start), self._own.stop) - self._own.start

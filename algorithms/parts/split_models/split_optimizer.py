@@ -113,11 +113,11 @@ class SplitOptimizer:
     def state_dict(self) -> dict[str, Any]:
         """Return this rank's weights by name, and the optimizer state."""
         optimizer = (self._flat_optimizer or self._bound).state_dict()
-        return {"weights": self._named_weights(), "optimizer": optimizer}
+        return {"weights": self._collect_weights(), "optimizer": optimizer}
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Restore the result of `state_dict`."""
-        weights = self._named_weights()
+        weights = self._collect_weights()
         if state["weights"].keys() != weights.keys():
             raise ValueError("this rank had other parameters when the state was saved")
         for name, weight in weights.items():
@@ -189,7 +189,7 @@ class SplitOptimizer:
         for parameter, weight in self.held() if self._gathers else ():
             weight.copy_(parameter.take(self.updated[parameter.name].detach()))
 
-    def _named_weights(self) -> dict[str, torch.Tensor]:
+    def _collect_weights(self) -> dict[str, torch.Tensor]:
         gathered = {f"gathered {name}": parameter for name, parameter in self.updated.items() if self._gathers}
         return {
             parameter.name: weight for parameter, weight in zip(self._parameters, self._weights, strict=True)
@@ -203,13 +203,13 @@ class SplitOptimizer:
     def _clip_(self, gradients: Sequence[torch.Tensor], max_norm: float) -> None:
         merged = gradients if self._flat_gradient is None else [self._flat_gradient]
         total = torch.zeros((), dtype=torch.float64, device=self._worker.device)
-        for gradient, weight in self._terms_of_norm(gradients):
+        for gradient, weight in self._list_norm_terms(gradients):
             total.add_(squared_norm(gradient), alpha=weight)
         for group in self._groups:
             dist.all_reduce(total, group=group)
         clip_(merged, max_norm, total.sqrt())
 
-    def _terms_of_norm(self, gradients: Sequence[torch.Tensor]) -> list[tuple[torch.Tensor, float]]:
+    def _list_norm_terms(self, gradients: Sequence[torch.Tensor]) -> list[tuple[torch.Tensor, float]]:
         """Return (tensor, weight) pairs whose weighted squared norms count each element of the model once."""
         terms = [
             (gradient, 1 / count) for gradient, count in zip(gradients, self._replicas, strict=True) if gradient.numel()

@@ -145,7 +145,7 @@ class _Recorder(DispatchMode):
         super().__init__()
         self.trace = Trace()
         self._model = model
-        self._generators = _python_states()
+        self._generators = _read_python_generators()
         self._gathering = False
         self._stack: Stack = ()
         self._without_autograd: set[str] = set()  # the modules that have run while autograd was off
@@ -181,7 +181,7 @@ class _Recorder(DispatchMode):
         self._gathering = True
         rows = gather(samples)
         self._gathering = False
-        self._generators = _python_states()
+        self._generators = _read_python_generators()
         return rows
 
     def attend(self, mask: torch.Tensor | None) -> None:
@@ -191,7 +191,7 @@ class _Recorder(DispatchMode):
 
     def check_generators(self) -> None:
         before = self._generators
-        self._generators = _python_states()
+        self._generators = _read_python_generators()
         if before != self._generators:
             self.branch()
 
@@ -202,21 +202,21 @@ class _Recorder(DispatchMode):
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         if func is torch.ops.prim.device.default:  # a fake tensor is asked for its device
             return func(*args)
-        state = _torch_state() if torch.Tag.nondeterministic_seeded in func.tags else None
+        state = _read_torch_generators() if torch.Tag.nondeterministic_seeded in func.tags else None
         result = func(*args, **(kwargs or {}))
         inputs = tensors_in((args, kwargs))
         outputs = tensors_in(result)
         if self._gathering or not outputs:
             return result
-        if state is not None and self._stack and state != _torch_state():
+        if state is not None and self._stack and state != _read_torch_generators():
             self.trace.draws.setdefault(self._stack[-1], []).append(outputs[0].shape)
         by_integers = func is torch.ops.aten.index.Tensor and all(index.dtype != torch.bool for index in inputs[1:])
         if torch.Tag.dynamic_output_shape in func.tags and not by_integers:
             self.branch()  # the output's shape depends on values
-        self._follow(inputs, outputs)
+        self._follow_tensors(inputs, outputs)
         return result
 
-    def _follow(self, inputs: list[torch.Tensor], outputs: list[torch.Tensor]) -> None:
+    def _follow_tensors(self, inputs: list[torch.Tensor], outputs: list[torch.Tensor]) -> None:
         for tensor in inputs:
             if id(tensor) in self._names:
                 self.trace.readers.setdefault(self._names[id(tensor)], set()).add(self._stack)
@@ -238,12 +238,12 @@ def _only_builds_masks(module: nn.Module) -> bool:
     return type(module).__module__.startswith("transformers.") and around_blocks and not getattr(module, "layerdrop", 0)
 
 
-def _python_states() -> tuple[Any, ...]:
+def _read_python_generators() -> tuple[Any, ...]:
     numpy: Any = np.random.get_state()
     return random.getstate(), numpy[1].tobytes(), numpy[2:]
 
 
-def _torch_state() -> bytes:
+def _read_torch_generators() -> bytes:
     with _disable_current_modes(), torch._C.DisableTorchFunction():
         states = GeneratorStates.now(torch_only=True)
         return b"".join(state.numpy().tobytes() for state in (states.cpu, states.cuda) if state is not None)

@@ -64,15 +64,15 @@ class Footprint:
         tensors = list(parameters)
         states = [leaf for leaf in tree_leaves(list(state.values())) if isinstance(leaf, torch.Tensor)]
         bytes_of = {
-            "parameter": _nbytes(tensors),
-            "gradient": _nbytes(tensor.grad for tensor in tensors),
-            "optimizer": _nbytes(states),
+            "parameter": _count_bytes(tensors),
+            "gradient": _count_bytes(tensor.grad for tensor in tensors),
+            "optimizer": _count_bytes(states),
         }
         for name, taken_bytes in (bytes_of | {"activation": self._activation_bytes}).items():
             self._worker.measure(f"mem/{name}_bytes", float(taken_bytes))
 
 
-def _nbytes(tensors: Iterable[torch.Tensor | None]) -> int:
+def _count_bytes(tensors: Iterable[torch.Tensor | None]) -> int:
     present = [tensor for tensor in tensors if tensor is not None]
     return sum(
         tensor._indices().nbytes + tensor._values().nbytes if tensor.is_sparse else tensor.nbytes for tensor in present
@@ -89,12 +89,12 @@ class _Allocations(DispatchMode):
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         output = func(*args, **(kwargs or {}))
         if func.namespace == "fsdp":  # FSDP's all-gather buffers are not activations, though they may stay alive
-            self.storages -= set(_storages((args, kwargs, output)))
+            self.storages -= set(_list_storages((args, kwargs, output)))
         elif not (func.is_view or func._schema.is_mutable):
-            self.storages.update(_storages(output))
+            self.storages.update(_list_storages(output))
         return output
 
 
-def _storages(tree: Any) -> list[torch.UntypedStorage]:
+def _list_storages(tree: Any) -> list[torch.UntypedStorage]:
     tensors = [leaf for leaf in tree_leaves(tree) if isinstance(leaf, torch.Tensor)]
     return [tensor.untyped_storage() for tensor in tensors if tensor.layout is torch.strided]

@@ -70,7 +70,7 @@ class _Guard:
         self._is_after_step = False
 
     def before_accumulation(self, index: int, _: torch.Tensor) -> None:
-        if self._checked(index).grad is None:
+        if self._check_parameter(index).grad is None:
             self._bind_again()
         elif self._is_after_step and (model := self._model()) is not None:
             vars(model)[_IN_PLACE] = True
@@ -78,7 +78,7 @@ class _Guard:
         self._unused.discard(index)
 
     def before_step(self, index: int) -> None:
-        parameter = self._checked(index)
+        parameter = self._check_parameter(index)
         may_skip = index in self._unused and not getattr(self._model(), _IN_PLACE, False)
         if may_skip and parameter.grad is not None and is_marked(self._gradients[index]):
             parameter.grad = None
@@ -107,17 +107,17 @@ class _Guard:
         if model is not None:
             vars(model).pop(_IN_PLACE, None)
 
-    def _checked(self, index: int) -> nn.Parameter:
+    def _check_parameter(self, index: int) -> nn.Parameter:
         parameter = self._parameters[index]()
         if parameter.untyped_storage() is not self._storages[index]:
-            raise _replaced(self._layout[index].name, "data", "weights")
+            raise _make_replaced_error(self._layout[index].name, "data", "weights")
         gradient = parameter.grad
         if gradient is not self._gradients[index] and gradient is not None:
-            raise _replaced(self._layout[index].name, "grad", "gradient")
+            raise _make_replaced_error(self._layout[index].name, "grad", "gradient")
         return parameter
 
 
-def _replaced(name: str, attribute: str, vector: str) -> UserError:
+def _make_replaced_error(name: str, attribute: str, vector: str) -> UserError:
     return UserError(
         f"the algorithm has replaced {name}.{attribute}, which cuts it off from the flat {vector} of flatten_: "
         f"write in place, as in parameter.{attribute}.copy_(new)"

@@ -47,24 +47,24 @@ def why_plan_is_wrong(problem: Layered, degree: int) -> str | None:
     The result is None if the dry run does not fit into the memory of a GPU.
     """
     with suppress(torch.OutOfMemoryError):
-        return _tried(problem.without_chunks(), degree)
+        return _try_plan(problem.without_chunks(), degree)
     return None
 
 
-def _tried(problem: Layered, degree: int) -> str:
+def _try_plan(problem: Layered, degree: int) -> str:
     plan = plan_of(problem)
     rank = _OneRank(problem, degree, degree - 1)
     with (
         dry_run_model(problem, needs_values=True) as model,
-        _hooked(problem, _without_draws(problem, model), rank.record, rank.record),
+        _attach_hooks(problem, _switch_off_dropout(problem, model), rank.record, rank.record),
     ):
-        expected = _gradients(problem, model)
+        expected = _compute_gradients(problem, model)
     # A fresh model, since a pass in train mode may change buffers.
     with dry_run_model(problem, needs_values=True) as model:
         resize_heads_(model, plan, degree)
         try:
-            with _hooked(problem, _without_draws(problem, model), rank.shard, rank.unshard):
-                actual = _gradients(problem, model)
+            with _attach_hooks(problem, _switch_off_dropout(problem, model), rank.shard, rank.unshard):
+                actual = _compute_gradients(problem, model)
         except torch.OutOfMemoryError:
             raise
         except (RuntimeError, ValueError, IndexError, AssertionError, UserError) as error:
@@ -88,7 +88,7 @@ def sharded_draws(problem: Layered, degree: int) -> dict[str, set[bool]]:
     first = _OneRank(problem, degree, 0)  # rank 0 has the largest shard of a vocabulary
     with dry_run_model(problem) as model:
         resize_heads_(model, plan_of(problem), degree)
-        with _hooked(problem, model, first.take, lambda name, x: torch.cat([x] * degree, -1)):
+        with _attach_hooks(problem, model, first.take, lambda name, x: torch.cat([x] * degree, -1)):
             draws = record_trace(problem.without_chunks(), model).draws
     unsplit = trace_of(problem).draws
     return {
@@ -128,7 +128,7 @@ class _OneRank:
                 full.register_hook(lambda _: recorded.grad)
             return full
         if full.requires_grad:
-            full.register_hook(lambda gradient: self._completed(name, self.take(name, gradient), recorded.grad))
+            full.register_hook(lambda gradient: self._insert_shard(name, self.take(name, gradient), recorded.grad))
         return self.take(name, full)
 
     def unshard(self, name: str, shard: torch.Tensor) -> torch.Tensor:
@@ -136,14 +136,14 @@ class _OneRank:
         expected = self.take(name, recorded)
         if shard.shape != expected.shape or not _is_close(shard, expected):
             raise UserError(f"{f'the input of {name}' if name else 'its output'} is not a shard of the unsplit one")
-        return self._completed(name, shard, recorded)
+        return self._insert_shard(name, shard, recorded)
 
-    def _completed(self, name: str, shard: torch.Tensor, full: Any) -> torch.Tensor:
+    def _insert_shard(self, name: str, shard: torch.Tensor, full: Any) -> torch.Tensor:
         return full.index_copy(-1, self.take(name, torch.arange(full.shape[-1], device=full.device)), shard)
 
 
 @contextmanager
-def _hooked(problem: Layered, model: nn.Module, shard: Hook, unshard: Hook) -> Iterator[None]:
+def _attach_hooks(problem: Layered, model: nn.Module, shard: Hook, unshard: Hook) -> Iterator[None]:
     """Apply `shard` where activations become sharded, and `unshard` where they become replicated again."""
 
     def after(hook: Hook, name: str, module: nn.Module, inputs: Any, output: torch.Tensor) -> torch.Tensor:
@@ -152,7 +152,7 @@ def _hooked(problem: Layered, model: nn.Module, shard: Hook, unshard: Hook) -> I
     def before(name: str, module: nn.Module, inputs: Any) -> torch.Tensor:
         return unshard(name, inputs[0])
 
-    def at_end(module: nn.Module, inputs: Any, output: Any) -> torch.Tensor:
+    def unshard_output(module: nn.Module, inputs: Any, output: Any) -> torch.Tensor:
         return unshard("", getattr(output, "logits", output))
 
     final = final_columns(problem, model)
@@ -166,25 +166,25 @@ def _hooked(problem: Layered, model: nn.Module, shard: Hook, unshard: Hook) -> I
                 hooks.enter_context(module.register_forward_pre_hook(partial(before, name)))
         if final and ends_sharded:
             hooks.enter_context(
-                (model[-1] if isinstance(model, nn.Sequential) else model).register_forward_hook(at_end)
+                (model[-1] if isinstance(model, nn.Sequential) else model).register_forward_hook(unshard_output)
             )
         yield
 
 
-def _without_draws(problem: Layered, model: nn.Module) -> nn.Module:
+def _switch_off_dropout(problem: Layered, model: nn.Module) -> nn.Module:
     """Put the modules that draw dropout masks into eval mode, since the masks' shapes differ between passes."""
     for name in trace_of(problem).draws:
         model.get_submodule(name).training = False
     return model
 
 
-def _gradients(problem: Layered, model: nn.Module) -> dict[str, torch.Tensor]:
+def _compute_gradients(problem: Layered, model: nn.Module) -> dict[str, torch.Tensor]:
     with forked_generators(0):
         losses = [problem.loss(model, first_samples(problem))]
         gradients = backward_without_memory(model, losses, COMPARED if problem.is_large else sys.maxsize)
     return {name: gradients[name] for name in trainable(model) if name in gradients}
 
 
-def _is_close(found: torch.Tensor, expected: torch.Tensor, floor: Any = 0.0) -> bool:
+def _is_close(actual: torch.Tensor, expected: torch.Tensor, floor: Any = 0.0) -> bool:
     tolerance = max(1e-3, 8 * torch.finfo(expected.dtype).eps)
-    return bool((found - expected).norm() <= tolerance * (expected.norm() + floor))
+    return bool((actual - expected).norm() <= tolerance * (expected.norm() + floor))

@@ -28,14 +28,14 @@ class UnequalShard(DimShard):
     def take_ranges(self, ranges: Sequence[range]) -> list[range]:
         (rest,) = ranges
         taken = list[range]()
-        for size in _sizes(self.length, self.ratios):
+        for size in _divide_length(self.length, self.ratios):
             taken, rest = taken + DimShard(self.group, self.dim, size).take_ranges([rest[:size]]), rest[size:]
         return taken
 
     @override
     def gather(self, shard: torch.Tensor) -> torch.Tensor:
-        parts = shard.split(_sizes(shard.shape[self.dim], self.ratios), self.dim)
-        shards = [DimShard(self.group, self.dim, size) for size in _sizes(self.length, self.ratios)]
+        parts = shard.split(_divide_length(shard.shape[self.dim], self.ratios), self.dim)
+        shards = [DimShard(self.group, self.dim, size) for size in _divide_length(self.length, self.ratios)]
         return torch.cat([matrix.gather(part) for matrix, part in zip(shards, parts, strict=True)], self.dim)
 
 
@@ -52,9 +52,9 @@ def fused_shard(full: torch.Tensor, dim: int, rank: int, size: int, ratios: tupl
     >>> fused_shard(torch.arange(8), 0, rank=1, size=2, ratios=(2, 1, 1))
     tensor([2, 3, 5, 7])
     """
-    matrices = full.split(_sizes(full.shape[dim], ratios), dim)
+    matrices = full.split(_divide_length(full.shape[dim], ratios), dim)
     return torch.cat([shard_along(matrix, dim, rank, size) for matrix in matrices], dim)
 
 
-def _sizes(length: int, ratios: tuple[int, ...]) -> list[int]:
+def _divide_length(length: int, ratios: tuple[int, ...]) -> list[int]:
     return [length // sum(ratios) * ratio for ratio in ratios]

@@ -136,7 +136,7 @@ class LayerSplit:
                 setattr(module, key, local.get(full, full))
                 if full in shards and not full.requires_grad:
                     vars(module).setdefault(SHARDS, {})[key] = shards[full]
-            self._replace_forward_(module, self._plan.get(name, ""), self._group_of(name))
+            self._replace_forward_(module, self._plan.get(name, ""), self._choose_group(name))
         resize_heads_(model, self._plan, self._group.size)
         self._separate_streams_(modules)
         self._cut_and_join_(model)
@@ -167,7 +167,7 @@ class LayerSplit:
             self._forget()
         if self._sharded_loss and not self._problem.has_chunked_loss:
             outputs = getattr(outputs, "logits", outputs)
-            return self._problem.objective_of_part(outputs, targets, self._features(outputs.shape[-1]))
+            return self._problem.objective_of_part(outputs, targets, self._describe_features(outputs.shape[-1]))
         return (self._compiled_objective or self._problem.objective)(outputs, targets)
 
     def compile_objective(self, compiler: Compiler) -> None:
@@ -203,19 +203,19 @@ class LayerSplit:
         is_sharded = is_last if decoder else final_columns(self._problem, self._unsplit, names[layer + 1 :])
         return self._group.cut(output, output.dim() - 1) if is_sharded else output
 
-    def _group_of(self, name: str) -> TensorGroup:
+    def _choose_group(self, name: str) -> TensorGroup:
         return self._group if is_within(name, self.sequence_layers) else self._outside
 
     def _forget(self) -> None:
         self._group.forget()
         self._outside.forget()
 
-    def _features(self, own: int) -> Features:
+    def _describe_features(self, num_local: int) -> Features:
         """Return how the output features are split, given the number that this rank has."""
         rows = getattr(self._unsplit.get_submodule(self._final[0]), "out_features", 0)
-        return Features(self._group, -(-rows // self._group.size) if rows % self._group.size else own)
+        return Features(self._group, -(-rows // self._group.size) if rows % self._group.size else num_local)
 
-    def _shards(self, modules: Mapping[str, nn.Module], noted: Sequence[LocalParameter]) -> dict[Any, DimShard]:
+    def _shards(self, modules: Mapping[str, nn.Module], parameters: Sequence[LocalParameter]) -> dict[Any, DimShard]:
         shards = {}
         for name, module in modules.items():
             for key, full in module.named_parameters(recurse=False):
@@ -224,13 +224,13 @@ class LayerSplit:
                 if isinstance(placement, Shard):
                     ratios = fused_ratios(self._problem, style)
                     shards[full] = shard_of(self._group.group, placement.dim, full.shape[placement.dim], ratios)
-        for parameter in noted:
+        for parameter in parameters:
             parameter.shards += [shards[parameter.tensor]] if parameter.tensor in shards else []
         return shards
 
     def _replace_forward_(self, module: Any, style: str, group: TensorGroup) -> None:
         if style == LATENT:
-            module.register_forward_hook(partial(_entered, group))
+            module.register_forward_hook(partial(_enter_latent, group))
         if style not in (*FUSED, ROW) or style == COLUMN_OF_LATENT or isinstance(module, nn.Identity):
             return
         linear = row_parallel_linear if style == ROW else column_parallel_linear
@@ -255,12 +255,12 @@ class LayerSplit:
             for last in [model[-1]] if isinstance(model, nn.Sequential) else heads:
                 last.register_forward_hook(lambda _, inputs, output: join(output))
         if self._problem.has_chunked_loss and self._final:
-            features = self._features(len(self._unsplit.get_submodule(self._final[0]).weight) // group.size)
-            vars(output_layer(model))[SPLIT] = HeadSplit(self._group_of(self._final[0]).enter, vocabulary=features)
+            features = self._describe_features(len(self._unsplit.get_submodule(self._final[0]).weight) // group.size)
+            vars(output_layer(model))[SPLIT] = HeadSplit(self._choose_group(self._final[0]).enter, vocabulary=features)
         elif self._problem.has_chunked_loss and ends_inside:
             vars(output_layer(model))[SPLIT] = HeadSplit(targets=group.own_positions)
 
 
-def _entered(group: TensorGroup, _: nn.Module, inputs: Any, output: torch.Tensor) -> torch.Tensor:
+def _enter_latent(group: TensorGroup, _: nn.Module, inputs: Any, output: torch.Tensor) -> torch.Tensor:
     """Return the latent vectors of all positions. Every rank's heads use them, so their gradient is summed."""
     return group.enter(output)

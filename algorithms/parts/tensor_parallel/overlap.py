@@ -59,34 +59,34 @@ class OverlappingGroup(TensorGroup):
         if not self.sequence_parallel:
             return super().row(x, weight)
         self.forget()
-        shard = _Row.apply(self._whole_pieces(cast_like_autocast(x)), cast_like_autocast(weight), _InFlight(self))
+        shard = _Row.apply(self._cut_whole(cast_like_autocast(x)), cast_like_autocast(weight), _InFlight(self))
         return shard.view(len(x), -1, *shard.shape[2:])
 
     @override
     def all_positions(self, x: Tensor) -> Tensor:
         shared = _InFlight(self)
-        whole = shared.gather(self._own_pieces(x))
+        whole = shared.gather(self._cut_shard(x))
         _finish(shared.gathers)
         return whole.view(len(x), -1, *x.shape[2:]).detach()
 
     @override
     def own_positions(self, x: Tensor) -> Tensor:
-        return self._whole_pieces(x)[:, self.rank].contiguous().view(len(x), -1, *x.shape[2:]).detach()
+        return self._cut_whole(x)[:, self.rank].contiguous().view(len(x), -1, *x.shape[2:]).detach()
 
     @override
     def scatter(self, x: Tensor) -> Tensor:
         shared = _InFlight(self)
         shard = x.new_empty((len(x), x.shape[1] // self.size, *x.shape[2:]))
-        for part, terms in zip(self._own_pieces(shard), self._whole_pieces(x), strict=True):
+        for part, terms in zip(self._cut_shard(shard), self._cut_whole(x), strict=True):
             shared.scatter(part, terms)
         _finish(shared.sums)
         return shard
 
-    def _own_pieces(self, x: Tensor) -> Tensor:
+    def _cut_shard(self, x: Tensor) -> Tensor:
         """Return this rank's positions in shape (C, P, F)."""
         return x.contiguous().view(gcd(self.pieces, len(x) * x.shape[1]), -1, *x.shape[2:])
 
-    def _whole_pieces(self, x: Tensor) -> Tensor:
+    def _cut_whole(self, x: Tensor) -> Tensor:
         """Return all positions in shape (C, T, P, F)."""
         return x.contiguous().view(gcd(self.pieces, len(x) * x.shape[1] // self.size), self.size, -1, *x.shape[2:])
 
@@ -95,7 +95,7 @@ class OverlappingGroup(TensorGroup):
         shard = cast_like_autocast(x)
         shared = _InFlight(self)
         if self.sequence_parallel:
-            shard = self._own_pieces(shard)
+            shard = self._cut_shard(shard)
         waited = _Wait.apply(shard, shared)
         inside = _Begin.apply(waited, shared)
         run_after(waited, inside, 2)
@@ -130,7 +130,7 @@ class _InFlight:
         """Start a reduce-scatter of shape (T, P, F) into this rank's (P, F)."""
         self.sums.append(dist.reduce_scatter_single(own, terms.flatten(0, 1), group=self.group.group, async_op=True))
 
-    def multiplied(self, whole: Tensor, weight: Tensor, bias: Tensor | None = None) -> Tensor:
+    def multiply(self, whole: Tensor, weight: Tensor, bias: Tensor | None = None) -> Tensor:
         """Apply `linear` to the result of `gather`, to each piece as soon as it has arrived."""
         if len(self.gathers) < 2:
             _finish(self.gathers)
@@ -142,10 +142,10 @@ class _InFlight:
             outputs.append(linear(piece, weight, bias))
         return torch.stack(outputs)
 
-    def regather(self, own: Tensor) -> Tensor:
+    def regather(self, shard: Tensor) -> Tensor:
         """Return the whole input for the backward pass. Its all-gather may still be in flight."""
         if self.regathered is None:
-            self.regathered = self.gather(own) if self.group.sequence_parallel else own
+            self.regathered = self.gather(shard) if self.group.sequence_parallel else shard
         return self.regathered
 
 
@@ -201,7 +201,7 @@ class _Column(torch.autograd.Function):
         ctx.shared = shared
         ctx.save_for_backward(weight, own)
         ctx.set_materialize_grads(False)
-        return shared.multiplied(inside, weight, bias)
+        return shared.multiply(inside, weight, bias)
 
     @staticmethod
     @override
@@ -267,7 +267,7 @@ class _Row(torch.autograd.Function):
         x, weight = ctx.saved_tensors
         shared = ctx.shared
         whole = shared.gather(gradient.contiguous())
-        grad_input = shared.multiplied(whole, weight.T) if ctx.needs_input_grad[0] else None
+        grad_input = shared.multiply(whole, weight.T) if ctx.needs_input_grad[0] else None
         _finish(shared.gathers)
         return grad_input, None if x is None else _outer(whole, x), None
 

@@ -56,11 +56,11 @@ def plan_of(problem: Layered) -> dict[str, str]:
                 f"the tensor_plan has {pattern!r}, which matches no module: use a name of `named_modules()`"
             )
         for name in names:
-            plan |= _resolved(name, modules[name], style)
+            plan |= _resolve_style(name, modules[name], style)
     return plan
 
 
-def _resolved(name: str, module: Any, style: str) -> dict[str, str]:
+def _resolve_style(name: str, module: Any, style: str) -> dict[str, str]:
     if style == PARTIAL:
         return {key: style for key, _ in module.named_modules(prefix=name)}
     if style in (SEQUENCE, LATENT):
@@ -69,7 +69,7 @@ def _resolved(name: str, module: Any, style: str) -> dict[str, str]:
         side = "lora_A" if style == ROW else "lora_B"  # the LoRA factor that has the sharded dimension
         adapters = {f"{name}.{side}.{adapter}": style for adapter in module.lora_A}
         adapters |= {f"{name}.lora_A.{adapter}": PARTIAL for adapter in module.lora_A if style == COLUMN_OF_LATENT}
-        return _resolved(f"{name}.base_layer", module.base_layer, style) | adapters
+        return _resolve_style(f"{name}.base_layer", module.base_layer, style) | adapters
     is_linear = type(module).forward is nn.Linear.forward or is_transposed(module)
     if not ((is_embedding(module) and style == ROW) or is_linear) or "weight" not in module._parameters:
         rule = 'only a plain nn.Linear can be split, and an nn.Embedding by "row"'

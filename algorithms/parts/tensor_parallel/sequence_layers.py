@@ -32,9 +32,9 @@ def cut_and_join_(model: nn.Module, inside: Collection[str], group: TensorGroup)
             _change_input_(layer, group.join_positions)
         is_sharded = name in inside
         for attention in filter(is_attention, layer.children()) if decoder and is_sharded else ():
-            _change_input_(attention, partial(_stand_in, group.size))
+            _change_input_(attention, partial(_make_stand_in, group.size))
             for child in attention.children():
-                _change_input_(child, _shard)
+                _change_input_(child, _unwrap_stand_in)
     return is_sharded
 
 
@@ -48,12 +48,12 @@ def _changed(change: Callable, _: nn.Module, args: tuple, kwargs: dict[str, Any]
     return args, {key: change(argument) if key == "hidden_states" else argument for key, argument in kwargs.items()}
 
 
-def _stand_in(ranks: int, shard: torch.Tensor) -> torch.Tensor:
+def _make_stand_in(ranks: int, shard: torch.Tensor) -> torch.Tensor:
     """Return a stand-in that takes no memory. It is filled with NaN, so that any use of its values shows."""
     whole = shard.new_full((), torch.nan).expand(len(shard), ranks * shard.shape[1], *shard.shape[2:])
     setattr(whole, _SHARD, shard)
     return whole
 
 
-def _shard(given: torch.Tensor) -> torch.Tensor:
-    return getattr(given, _SHARD, given)
+def _unwrap_stand_in(tensor: torch.Tensor) -> torch.Tensor:
+    return getattr(tensor, _SHARD, tensor)
