@@ -72,7 +72,7 @@ class Entry(NamedTuple):
     def of_json(cls, fields: Sequence[Any]) -> Self:
         """Build an entry from its list in index.json."""
         shape, dtype, on_host, chunks = fields
-        return cls(shape, dtype, on_host, [Chunk(*each) for each in chunks])
+        return cls(shape, dtype, on_host, [Chunk(*chunk) for chunk in chunks])
 
 
 def file_name(rank: int, part: int) -> str:
@@ -107,8 +107,8 @@ class Reader:
         self.index = read_json(folder / INDEX)
         self.size_bytes = 0
         with readable(folder / INDEX):
-            listed = self.index.pop("entries")
-            self.entries = {tuple(key): Entry.of_json(entry) for key, *entry in listed}
+            stored_entries = self.index.pop("entries")
+            self.entries = {tuple(key): Entry.of_json(entry) for key, *entry in stored_entries}
 
     def under(self, *prefix: str) -> Iterator[Key]:
         """Yield the keys that begin with a prefix."""
@@ -138,11 +138,11 @@ class Reader:
             LookupError, ValueError: if there is no such tensor, or it has another shape.
         """
         entry = self.entries[key]
-        missing = sum(each.values.numel() for each in shard.pieces)
+        missing = sum(piece.values.numel() for piece in shard.pieces)
         if entry.shape != list(shard.shape):
             raise ValueError(f"{key[-1]} was saved with the shape {entry.shape}, and has {list(shard.shape)}")
         for chunk in entry.chunks:
-            if overlaps := [(each, box) for each in shard.pieces if (box := _overlap(each, chunk)) is not None]:
+            if overlaps := [(piece, box) for piece in shard.pieces if (box := _overlap(piece, chunk)) is not None]:
                 saved = self._tensor(key, chunk)
                 for piece, box in overlaps:
                     piece.values[_within(box, piece.offsets)].copy_(saved[_within(box, chunk.offsets)])
@@ -198,9 +198,12 @@ def _verify(checksum: int | None, chunk: Chunk, key: Key) -> None:
 def _overlap(piece: Piece, chunk: Chunk) -> list[range] | None:
     """Return, for each dimension, the indices that the piece and the chunk share; None if they do not overlap."""
     sides = zip(piece.offsets, piece.values.shape, chunk.offsets, chunk.sizes, strict=True)
-    box = [range(max(one, other), min(one + size, other + other_size)) for one, size, other, other_size in sides]
+    box = [
+        range(max(start, other_start), min(start + size, other_start + other_size))
+        for start, size, other_start, other_size in sides
+    ]
     return box if all(box) else None
 
 
 def _within(box: Sequence[range], offsets: Sequence[int]) -> tuple[slice, ...]:
-    return tuple(slice(each.start - at, each.stop - at) for each, at in zip(box, offsets, strict=True))
+    return tuple(slice(span.start - offset, span.stop - offset) for span, offset in zip(box, offsets, strict=True))

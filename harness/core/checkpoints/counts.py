@@ -44,15 +44,15 @@ class Counts:
     @classmethod
     def of_rank(cls, rank: int, totals: Mapping[str, Any], batches: int, measures: Measures) -> Self:
         """Return what a rank has counted in this execution."""
-        counted = {key: count_pairs([each]) for key, each in measures.items() if isinstance(each, list | Tally)}
-        return cls(totals, [0] * rank + [batches], counted)
+        pairs = {key: count_pairs([measure]) for key, measure in measures.items() if isinstance(measure, list | Tally)}
+        return cls(totals, [0] * rank + [batches], pairs)
 
     @classmethod
     def read(cls, folder: Path) -> "Counts | None":
         """Return the sum of the counts in a checkpoint's folder; None if it has none, as in earlier versions."""
         try:
-            found = [cls(**json.loads(path.read_text("utf-8"))) for path in sorted(folder.glob("counts*.json"))]
-            return sum(found, cls()) if (folder / "counts0.json").exists() else None
+            rank_counts = [cls(**json.loads(path.read_text("utf-8"))) for path in sorted(folder.glob("counts*.json"))]
+            return sum(rank_counts, cls()) if (folder / "counts0.json").exists() else None
         except (OSError, TypeError, ValueError):
             return None
 
@@ -71,7 +71,7 @@ class Counts:
         for key in self.totals.keys() & other.totals.keys():
             totals[key] = (max if key.endswith("_max") else _sum)(self.totals[key], other.totals[key])
         measures = {
-            key: count_pairs(Tally(each.measures.get(key, [])) for each in (self, other))
+            key: count_pairs(Tally(counts.measures.get(key, [])) for counts in (self, other))
             for key in {**self.measures, **other.measures}
         }
         return Counts(totals, _sum(self.batches, other.batches), measures, self.curves + other.curves)
@@ -84,14 +84,16 @@ class Counts:
     def values(self) -> Measures:
         """Return the measures with each (value, count) pair expanded into repeated values."""
         return {
-            key: np.repeat([each[0] for each in own], [each[1] for each in own])
-            for key, own in self.measures.items()
-            if own
+            key: np.repeat([pair[0] for pair in pairs], [pair[1] for pair in pairs])
+            for key, pairs in self.measures.items()
+            if pairs
         }
 
     def new_of(self, measures: Measures) -> Measures:
         """Return a later execution's measures, without the one-time measures that these counts already have."""
-        return {key: each for key, each in measures.items() if not (key.startswith(ONCE) and key in self.measures)}
+        return {
+            key: measure for key, measure in measures.items() if not (key.startswith(ONCE) and key in self.measures)
+        }
 
 
 def _sum(one: Any, other: Any) -> Any:

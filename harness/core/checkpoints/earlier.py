@@ -26,21 +26,21 @@ def load_format_1_(model: nn.Module, checkpoint: Path) -> None:
     Raises:
         UserError: if the checkpoint does not record how a parameter is sharded.
     """
-    count = len(list(checkpoint.glob("rank*.pt")))
+    num_ranks = len(list(checkpoint.glob("rank*.pt")))
     folder = _Folder(checkpoint)
-    ranks = [folder.read(0, rank, CPU)[0] for rank in range(count)]
-    tracked = [each["tracked"] for each in ranks]
+    rank_states = [folder.read(0, rank, CPU)[0] for rank in range(num_ranks)]
+    tracked = [state["tracked"] for state in rank_states]
     layout = layout_of(model)
-    is_decentralised = any("done" in each or "rows" in each or "known" in each for each in tracked)
+    is_decentralised = any("done" in state or "rows" in state or "known" in state for state in tracked)
     changed = [
         copies[0]
-        for each in ranks
-        for copies in list(each["runtime"]["the models' buffers"]["buffers"].values())[:1]
+        for state in rank_states
+        for copies in list(state["runtime"]["the models' buffers"]["buffers"].values())[:1]
         if copies
     ]
-    lowest_first = {name: buffer for each in reversed(changed) for name, buffer in each.items()}
+    lowest_first = {name: buffer for buffers in reversed(changed) for name, buffer in buffers.items()}
     load_buffers_(model, mean_buffers(changed) if is_decentralised else lowest_first)
-    vector = _flat(tracked, layout[-1].stop, count)
+    vector = _flat(tracked, layout[-1].stop, num_ranks)
     for slot, parameter in zip(layout, trainable(model).values(), strict=True):
         values = _joined(tracked, slot.name, slot.shape) if vector is None else slot.view(vector)
         if values is None:
@@ -64,26 +64,30 @@ def _at(state: Any, path: Sequence[str]) -> Any:
 
 def _flat(tracked: Sequence[Mapping[str, Any]], length: int, count: int) -> torch.Tensor | None:
     for path in (*_OF_ONE_RANK, *_OF_EACH_RANK):
-        found = [each for each in (_at(state, path) for state in tracked) if isinstance(each, torch.Tensor)]
-        found = [found[0][0]] if found and found[0].ndim == 2 else found  # of an ensemble, take the first member
-        if found and all(length <= len(each) < length + count for each in found):  # zero1_plain pads its vector
-            return found[0] + torch.stack([each - found[0] for each in found]).mean(0)
+        vectors = [
+            candidate for candidate in (_at(state, path) for state in tracked) if isinstance(candidate, torch.Tensor)
+        ]
+        vectors = (
+            [vectors[0][0]] if vectors and vectors[0].ndim == 2 else vectors
+        )  # of an ensemble, take the first member
+        if vectors and all(length <= len(vector) < length + count for vector in vectors):  # zero1_plain pads its vector
+            return vectors[0] + torch.stack([vector - vectors[0] for vector in vectors]).mean(0)
     return None
 
 
 def _joined(tracked: Sequence[Mapping[str, Any]], name: str, shape: torch.Size) -> torch.Tensor | None:
     """Return a parameter from a rank that has all of it, or joined from FSDP's shards; None if neither works."""
     paths = [(key, *inner, "weights") for key in ("shards", "stages", "stage") for inner in (("_optimizer",), ())]
-    held = [each for state in tracked for path in paths if (each := _at(state, (*path, name))) is not None]
-    if any("common" in state for state in tracked) or not held:
+    pieces = [tensor for state in tracked for path in paths if (tensor := _at(state, (*path, name))) is not None]
+    if any("common" in state for state in tracked) or not pieces:
         return None
-    if held[0].shape == shape:
-        return held[0]
+    if pieces[0].shape == shape:
+        return pieces[0]
     # Only FSDP's shards can be joined. Tensor parallelism, which has a flat optimizer, may have sharded fused matrices
     # in another order.
     is_fsdp = all(isinstance(_at(state, ("shards", "_optimizer", "optimizer")), list | None) for state in tracked)
-    if not is_fsdp or any(each.ndim > 1 and each.shape[1:] != shape[1:] for each in held):
+    if not is_fsdp or any(piece.ndim > 1 and piece.shape[1:] != shape[1:] for piece in pieces):
         return None
-    elements = torch.cat([each.flatten() for each in held])
+    elements = torch.cat([piece.flatten() for piece in pieces])
     copies = elements.view(-1, shape.numel()) if len(elements) % shape.numel() == 0 else None
     return copies[0].view(shape) if copies is not None and bool((copies == copies[0]).all()) else None

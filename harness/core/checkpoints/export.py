@@ -31,8 +31,8 @@ def checkpoint_at(path: Path) -> Path | None:
     if is_run and _has_final_weights(path):
         return None
     folder = CheckpointFolder(path if is_run else path.parent)
-    kept = folder.kept()
-    return folder.of(([each for each in kept if each.is_finite] or kept)[-1].number)
+    checkpoints = folder.kept()
+    return folder.of(([checkpoint for checkpoint in checkpoints if checkpoint.is_finite] or checkpoints)[-1].number)
 
 
 def is_of_format_1(checkpoint: Path) -> bool:
@@ -49,30 +49,30 @@ def export(checkpoint: Path, file: Path) -> None:
     reader = Reader(checkpoint)
     names = reader.index["state_dict"]
     if missing := [name for name in names if (MODEL, name) not in reader.entries] if names else ["a model"]:
-        why = "its algorithm had observed no model, or has sharded that tensor by itself"
-        raise UserError(f"{checkpoint} lacks {missing[0]}, since {why}: resume the run until it has finished")
+        reason = "its algorithm had observed no model, or has sharded that tensor by itself"
+        raise UserError(f"{checkpoint} lacks {missing[0]}, since {reason}: resume the run until it has finished")
 
     def lazy(*key: str) -> torch.Tensor:
-        like = torch.empty(list(reader.entries[key].shape or ()), dtype=reader.dtype(key), device="meta")
-        return LazyTensor(like, CPU, Source(partial(reader.value, key), postpones=False))
+        template = torch.empty(list(reader.entries[key].shape or ()), dtype=reader.dtype(key), device="meta")
+        return LazyTensor(template, CPU, Source(partial(reader.value, key), postpones=False))
 
-    rest = file.with_name(f"{file.stem}.rest{file.suffix}")
-    if others := {key[1]: lazy(*key) for key in reader.under(BUFFERS)}:
-        _write(others, rest)
+    rest_file = file.with_name(f"{file.stem}.rest{file.suffix}")
+    if buffers := {key[1]: lazy(*key) for key in reader.under(BUFFERS)}:
+        _write(buffers, rest_file)
     else:
-        rest.unlink(missing_ok=True)
+        rest_file.unlink(missing_ok=True)
     _write({name: lazy(MODEL, name) for name in names}, file)
 
 
 def _write(tensors: Mapping[str, torch.Tensor], file: Path) -> None:
-    aside = file.with_name(f".{file.name}.{os.getpid()}")
+    temporary = file.with_name(f".{file.name}.{os.getpid()}")
     with writable(file):
         file.parent.mkdir(parents=True, exist_ok=True)
         try:
-            write_one_by_one(tensors, aside)
-            aside.replace(file)
+            write_one_by_one(tensors, temporary)
+            temporary.replace(file)
         finally:
-            aside.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)
 
 
 def _has_final_weights(run: Path) -> bool:

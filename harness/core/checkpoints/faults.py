@@ -52,14 +52,14 @@ class Faults(Component):
         >>> [each.time_s for each in Faults(times_s=[9.0, 2.0]).schedule(0, hosts=[0, 0, 1, 1])]
         [2.0, 9.0]
         """
-        firsts = np.unique(hosts, return_index=True)[1]
+        first_ranks = np.unique(hosts, return_index=True)[1]
         random = np.random.default_rng([seed, _FAULTS])
-        listed = [Fault(float(time_s), int(random.choice(firsts))) for time_s in sorted(self.times_s)]
+        listed = [Fault(float(time_s), int(random.choice(first_ranks))) for time_s in sorted(self.times_s)]
 
         def drawn() -> Iterator[Fault]:
             time_s = 0.0
             while self.mtbf_s is not None:
-                time_s += random.exponential(self.mtbf_s / len(firsts))
-                yield Fault(time_s, int(random.choice(firsts)))
+                time_s += random.exponential(self.mtbf_s / len(first_ranks))
+                yield Fault(time_s, int(random.choice(first_ranks)))
 
         return heapq.merge(listed, drawn())

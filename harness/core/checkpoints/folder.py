@@ -80,13 +80,15 @@ def described(path: Path) -> Checkpoint:
     Raises:
         UserError: if the file cannot be read.
     """
-    found = read_json(path)
+    stored = read_json(path)
     with readable(path):
-        if found["format"] not in (1, FORMAT):
+        if stored["format"] not in (1, FORMAT):
             raise ValueError("a later version of Twinclock wrote it")
-        known = {each.name: found[each.name] for each in fields(Checkpoint) if each.name in found}
-        known |= {key: int(found[key]) for key in ("number", "samples", "updates")}
-        return Checkpoint(**known | {"spent": Spent(**found["spent"]), "unmovable": tuple(found.get("unmovable", ()))})
+        arguments = {declared.name: stored[declared.name] for declared in fields(Checkpoint) if declared.name in stored}
+        arguments |= {key: int(stored[key]) for key in ("number", "samples", "updates")}
+        return Checkpoint(
+            **arguments | {"spent": Spent(**stored["spent"]), "unmovable": tuple(stored.get("unmovable", ()))}
+        )
 
 
 @dataclass(frozen=True)
@@ -121,11 +123,11 @@ class CheckpointFolder:
         """Return the complete checkpoints, oldest first. Older ones without a readable description are skipped."""
         if (latest := self.latest()) is None:
             return []
-        found = [latest]
+        checkpoints = [latest]
         for number in self._numbers():
             with suppress(UserError):
-                found += [described(self.of(number) / DESCRIPTION)] if number < latest.number else []
-        return sorted(found, key=lambda each: each.number)
+                checkpoints += [described(self.of(number) / DESCRIPTION)] if number < latest.number else []
+        return sorted(checkpoints, key=lambda checkpoint: checkpoint.number)
 
     def write(self, number: int, rank: int, state: dict[str, Any]) -> int:
         """Write the rank-local state of one rank, and return its size in bytes."""
@@ -154,8 +156,8 @@ class CheckpointFolder:
             file.write(_text(checkpoint))
         self._name(checkpoint)
         if not checkpoint.is_last:
-            kept = self.kept()
-            self._delete_all_but([*kept[-max(1, keep) :], *[each for each in kept if each.is_finite][-1:]])
+            complete = self.kept()
+            self._delete_all_but([*complete[-max(1, keep) :], *[saved for saved in complete if saved.is_finite][-1:]])
 
     def go_back(self, checkpoint: Checkpoint | None) -> None:
         """Make an earlier checkpoint the latest, and delete the later ones. With None, delete all checkpoints."""
@@ -168,15 +170,15 @@ class CheckpointFolder:
 
     def finish(self, keep: int) -> None:
         """Delete a finished run's checkpoints, except the last `keep` and the one from which it can be extended."""
-        kept = self.kept() if keep else []
-        self._delete_all_but([*kept[-keep:], *[each for each in kept if not each.follows_last_step][-1:]])
-        if not kept:
+        complete = self.kept() if keep else []
+        self._delete_all_but([*complete[-keep:], *[saved for saved in complete if not saved.follows_last_step][-1:]])
+        if not complete:
             self.delete()
 
     def tidy(self) -> None:
         """Delete everything but the complete checkpoints, such as the files of an interrupted save."""
-        kept = [str(each.number) for each in self.kept()]
-        for path in [each for each in self.path.glob("*") if each.name not in (*kept, LATEST)]:
+        folder_names = [str(checkpoint.number) for checkpoint in self.kept()]
+        for path in [path for path in self.path.glob("*") if path.name not in (*folder_names, LATEST)]:
             with suppress(OSError):
                 shutil.rmtree(path) if path.is_dir() else path.unlink()
 
@@ -187,17 +189,17 @@ class CheckpointFolder:
         shutil.rmtree(self.path, ignore_errors=True)
 
     def _name(self, checkpoint: Checkpoint) -> None:
-        with durable(aside := self.path / "next.json") as file:
+        with durable(temporary := self.path / "next.json") as file:
             file.write(_text(checkpoint))
-        with writable(aside):
-            aside.replace(self.path / LATEST)
+        with writable(temporary):
+            temporary.replace(self.path / LATEST)
             sync(self.path)
 
     def _numbers(self) -> Sequence[int]:
-        return [int(each.name) for each in self.path.glob("*") if each.name.isdecimal()]
+        return [int(path.name) for path in self.path.glob("*") if path.name.isdecimal()]
 
     def _delete_all_but(self, kept: Collection[Checkpoint]) -> None:
-        for number in set(self._numbers()) - {each.number for each in kept}:
+        for number in set(self._numbers()) - {checkpoint.number for checkpoint in kept}:
             with suppress(OSError):  # delete the description first, so a half-deleted checkpoint is never complete
                 (self.of(number) / DESCRIPTION).unlink()
             shutil.rmtree(self.of(number), ignore_errors=True)

@@ -27,20 +27,20 @@ class _Call(NamedTuple):
 
 def metadata_of(entries: Mapping[Key, Entry]) -> bytes:
     """Return the bytes of `.metadata` for these entries."""
-    described = []
+    descriptions = []
     paths = []
-    places = []
+    locations = []
     for key, entry in entries.items():
         name = ".".join(key)
         is_group = key[:2] == ("optimizer", "param_groups")  # torch indexes parameter groups by integers
         paths.append((name, (*key[:2], int(key[2]), *key[3:]) if is_group else key))
-        described.append((name, _described(entry)))
+        descriptions.append((name, _described(entry)))
         for chunk in entry.chunks:
             index = _Call("MetadataIndex", (name, None if entry.shape is None else list(chunk.offsets)))
-            place = _Call("_StorageInfo", (file_name(*chunk.file), chunk.start, chunk.length), "filesystem")
-            places.append((index, place))
-    whole = _Call("Metadata", (_Pairs(described), _Pairs(paths), _Pairs(places), None, _VERSION))
-    return b"".join([pickle.PROTO, b"\x02", *_opcodes(whole), pickle.STOP])
+            location = _Call("_StorageInfo", (file_name(*chunk.file), chunk.start, chunk.length), "filesystem")
+            locations.append((index, location))
+    metadata = _Call("Metadata", (_Pairs(descriptions), _Pairs(paths), _Pairs(locations), None, _VERSION))
+    return b"".join([pickle.PROTO, b"\x02", *_opcodes(metadata), pickle.STOP])
 
 
 class _Pairs(NamedTuple):
@@ -52,7 +52,9 @@ class _Pairs(NamedTuple):
 def _described(entry: Entry) -> _Call:
     if entry.shape is None:
         return _Call("BytesStorageMetadata")
-    boxes = [_Call("ChunkStorageMetadata", (torch.Size(each.offsets), torch.Size(each.sizes))) for each in entry.chunks]
+    boxes = [
+        _Call("ChunkStorageMetadata", (torch.Size(chunk.offsets), torch.Size(chunk.sizes))) for chunk in entry.chunks
+    ]
     properties = _Call("TensorProperties", (getattr(torch, str(entry.dtype)),))
     return _Call("TensorStorageMetadata", (properties, torch.Size(entry.shape), boxes))
 
@@ -63,7 +65,7 @@ def _opcodes(value: Any) -> Iterator[bytes]:
         parts = value.arguments
         end = pickle.TUPLE + pickle.REDUCE
     elif isinstance(value, _Pairs):
-        parts = tuple(each for pair in value.items for each in pair)
+        parts = tuple(part for pair in value.items for part in pair)
         end = pickle.DICT
     elif isinstance(value, list):
         parts = tuple(value)
@@ -72,6 +74,6 @@ def _opcodes(value: Any) -> Iterator[bytes]:
         yield pickle.dumps(value, 2)[2:-1]  # strip the PROTO and STOP opcodes
         return
     yield pickle.MARK
-    for each in parts:
-        yield from _opcodes(each)
+    for part in parts:
+        yield from _opcodes(part)
     yield end

@@ -34,32 +34,36 @@ def leave(folder: Path, rank: int, snapshot: Snapshot) -> None:
 
 def collected(folder: Path, num_ranks: int) -> list[Snapshot]:
     """Return the snapshots that the ranks have written. For an ensemble, return only the first member."""
-    found = []
+    snapshots = []
     for path in filter(Path.exists, (note_of(folder, "snapshot", rank) for rank in range(num_ranks))):
         with readable(path):
-            found.append(Snapshot(*torch.load(path, weights_only=True, mmap=True)))
-    return [found[0]._replace(values=found[0].values[0])] if found and found[0].values.ndim == 2 else found
+            snapshots.append(Snapshot(*torch.load(path, weights_only=True, mmap=True)))
+    return (
+        [snapshots[0]._replace(values=snapshots[0].values[0])]
+        if snapshots and snapshots[0].values.ndim == 2
+        else snapshots
+    )
 
 
 def buffers_of(snapshots: Sequence[Snapshot], are_replicas: bool) -> Buffers:
     """Return the mean of the replicas' buffers; for a split model, each from the lowest rank that changed it."""
     if are_replicas:
-        return mean_buffers([each.buffers for each in snapshots])
-    return {name: buffer for each in reversed(snapshots) for name, buffer in each.buffers.items()}
+        return mean_buffers([snapshot.buffers for snapshot in snapshots])
+    return {name: buffer for snapshot in reversed(snapshots) for name, buffer in snapshot.buffers.items()}
 
 
 def parameters_of(snapshots: Sequence[Snapshot], layout: Sequence[Slot]) -> Iterator[tuple[str, torch.Tensor]]:
     """Yield the name and value of each parameter. Each element is averaged over the snapshots that hold it."""
-    runs = [None if each.part is None else _runs(each.part, layout) for each in snapshots]
+    slices_by_snapshot = [None if snapshot.part is None else _runs(snapshot.part, layout) for snapshot in snapshots]
     for number, slot in enumerate(layout):
-        found: list[tuple[slice | torch.Tensor, torch.Tensor]] = []
-        for (values, part, _), own in zip(snapshots, runs, strict=True):
-            if own is None or part is None:
-                found.append((slice(None), values[slot.start : slot.stop]))
+        pieces: list[tuple[slice | torch.Tensor, torch.Tensor]] = []
+        for (values, part, _), slices in zip(snapshots, slices_by_snapshot, strict=True):
+            if slices is None or part is None:
+                pieces.append((slice(None), values[slot.start : slot.stop]))
             else:
-                found += [(part[each] - slot.start, values[each]) for each in own[number]]
-        if found:
-            yield slot.name, _mean(found, slot.stop - slot.start).view(slot.shape)
+                pieces += [(part[span] - slot.start, values[span]) for span in slices[number]]
+        if pieces:
+            yield slot.name, _mean(pieces, slot.stop - slot.start).view(slot.shape)
 
 
 def _mean(found: Sequence[tuple[slice | torch.Tensor, torch.Tensor]], length: int) -> torch.Tensor:
@@ -89,8 +93,8 @@ def _runs(part: torch.Tensor, layout: Sequence[Slot]) -> Mapping[int, list[slice
     """Return the slices of a shard that belong to each parameter, by the parameter's index in `layout`."""
     ends = torch.tensor([slot.stop for slot in layout])
     numbers, counts = torch.bucketize(part, ends, right=True, out_int32=True).unique_consecutive(return_counts=True)
-    runs = defaultdict(list)
+    slices = defaultdict(list)
     start = 0
     for number, count in zip(numbers.tolist(), counts.tolist(), strict=True):
-        runs[number].append(slice(start, start := start + count))
-    return runs
+        slices[number].append(slice(start, start := start + count))
+    return slices

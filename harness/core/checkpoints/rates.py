@@ -25,7 +25,7 @@ def rates_in(state: Any) -> dict[str, float]:
 def rescale_(state: Any, then: Mapping[str, float], now: Mapping[str, float]) -> None:
     """Multiply the learning rates in a saved state by now / then, the initial `rates_in` of the two executions."""
     factors = {path: now[path] / then[path] for path in then.keys() & now.keys() if then[path]}
-    for path, holder, key in list(_places(state, "", False)) if any(each != 1 for each in factors.values()) else ():
+    for path, holder, key in list(_places(state, "", False)) if any(factor != 1 for factor in factors.values()) else ():
         holder[key] = holder[key] * _nearest(path, factors)
     for path, optimizer in _optimizers(state, ""):
         for number, group in enumerate(optimizer["param_groups"]):
@@ -45,8 +45,8 @@ def _nearest(path: str, factors: Mapping[str, float]) -> float:
     """Return the factor for a path. A rate that began at 0, or was added later, uses the nearest path's factor."""
     while path and path not in factors:
         path = path.rpartition("/")[0]
-        if near := sorted(each for each in factors if each.startswith(f"{path}/")):
-            return factors[near[0]]
+        if neighbours := sorted(candidate for candidate in factors if candidate.startswith(f"{path}/")):
+            return factors[neighbours[0]]
     return factors.get(path, 1.0)
 
 

@@ -76,8 +76,8 @@ class ModelSaver:
         buffers = list(self._of_buffers(changed))
         attributes = self._models.attributes_of_first()
         extra = [
-            Item((MODEL, plain_name(f"{path}._extra_state".lstrip("."))), _as_item(each), Kind.CHANGED)
-            for path, each in attributes["extra"].items()
+            Item((MODEL, plain_name(f"{path}._extra_state".lstrip("."))), _as_item(state), Kind.CHANGED)
+            for path, state in attributes["extra"].items()
         ]
         constant = self._constants({item.key for item in buffers})
         if snapshot is not None:
@@ -115,24 +115,26 @@ class ModelSaver:
         entries = {key: entries[key] for key in [(MODEL, name) for name in names] if key in entries} | entries
         groups = self._joined_groups(trainable)
         entries = {_numbered(key, list(groups)): entry for key, entry in entries.items()}
-        lists = [Item((*GROUPS, str(number), "params"), each) for number, each in enumerate(groups.values())]
-        entries |= self._writer.write_more(folder, lists)
+        member_lists = [
+            Item((*GROUPS, str(number), "params"), members) for number, members in enumerate(groups.values())
+        ]
+        entries |= self._writer.write_more(folder, member_lists)
         changers = {name: rank for rank in reversed(range(self._num_ranks)) for name in self.notes[rank]["changed"]}
-        more = {
+        index_fields = {
             "state_dict": list(names),
             "trainable": trainable,
             "ranks_with_buffers": sorted({0, *changers.values()}),
         }
-        finish(folder, entries, more)
+        finish(folder, entries, index_fields)
 
     def _weights(self, named: NamedState) -> Iterator[Item]:
-        weights = {plain_name(name): each for name, each in named.weights().items()}
+        weights = {plain_name(name): shard for name, shard in named.weights().items()}
         if not self._point.moves_weights:
-            yield from (Item((MODEL, name), each) for name, each in weights.items())
+            yield from (Item((MODEL, name), shard) for name, shard in weights.items())
             return
-        yield from (Item((TRAINING, name), each) for name, each in weights.items())
+        yield from (Item((TRAINING, name), shard) for name, shard in weights.items())
         with torch.no_grad(), self._point.entered():
-            copies = [Item((MODEL, name), _copied(each)) for name, each in weights.items()]
+            copies = [Item((MODEL, name), _copied(shard)) for name, shard in weights.items()]
         yield from copies
 
     def _constants(self, changed: Collection[Key]) -> list[Item]:
@@ -140,14 +142,14 @@ class ModelSaver:
         contents = self._models.contents
         if contents is None or (contents.seed != self._seed and self._rank > 0):
             return []
-        found = {
+        shards = {
             (MODEL, name): Shard(shape, pieces) for name, shape, pieces in contents.untrained(self._models.elsewhere)
         }
-        return [Item(key, each, Kind.CONSTANT) for key, each in found.items() if key not in changed]
+        return [Item(key, shard, Kind.CONSTANT) for key, shard in shards.items() if key not in changed]
 
     def _of_buffers(self, buffers: Buffers) -> Iterator[Item]:
         names = {} if self._models.contents is None else self._models.contents.names
-        for name, buffer in ((plain_name(name), each) for name, each in buffers.items() if is_dense(each)):
+        for name, buffer in ((plain_name(name), tensor) for name, tensor in buffers.items() if is_dense(tensor)):
             if names.get(name, name) == name:  # otherwise the buffer is tied to another one
                 yield Item((MODEL if name in names else BUFFERS, name), Shard.whole(buffer), Kind.CHANGED)
 
@@ -166,7 +168,7 @@ class ModelSaver:
     def _joined_groups(self, trainable: Sequence[str]) -> dict[str, list[str]]:
         """Return the parameters of each group over all ranks, in the order of the model."""
         members: dict[str, set[str]] = {}
-        for group, names in (each for note in self.notes for each in note["groups"].items()):
+        for group, names in (pair for note in self.notes for pair in note["groups"].items()):
             members.setdefault(group, set()).update(map(plain_name, names))
         return {group: [name for name in trainable if name in members[group]] for group in sorted(members)}
 
@@ -196,7 +198,7 @@ def _as_item(value: Any) -> Any:
 
 
 def _copied(shard: Shard) -> Shard:
-    return Shard(shard.shape, [each._replace(values=each.values.to("cpu", copy=True)) for each in shard.pieces])
+    return Shard(shard.shape, [piece._replace(values=piece.values.to("cpu", copy=True)) for piece in shard.pieces])
 
 
 def _numbered(key: Key, groups: Sequence[str]) -> Key:

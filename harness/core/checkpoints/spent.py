@@ -33,8 +33,8 @@ class Spent:
 
     def plus(self, **seconds: float) -> Self:
         """Return a copy with these seconds added to the named parts."""
-        more: dict[str, Any] = {part: getattr(self, part) + amount for part, amount in seconds.items()}
-        return replace(self, **more)
+        increased: dict[str, Any] = {part: getattr(self, part) + amount for part, amount in seconds.items()}
+        return replace(self, **increased)
 
     def until(self, time_s: float, part: str) -> Self:
         """Return a copy whose total is `time_s`, with the missing seconds added to one part.

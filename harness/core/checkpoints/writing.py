@@ -56,19 +56,19 @@ class Writer:
 
     def offer(self, folder: Path, items: Iterable[Item], more: Mapping[str, Any]) -> None:
         """Send rank 0 the list of pieces that this rank could write, together with the entries of `more`."""
-        self._offered = [(item, *each) for item in items for each in _parts(item.value)]
+        self._offered = [(item, *part_and_shape) for item in items for part_and_shape in _parts(item.value)]
         offers = [(_label(item, part, shape), item.kind, _size(part, shape)) for item, part, shape in self._offered]
         write_json(note_of(folder, "offer", self._rank), {"offers": offers, **more})
 
     def write(self, folder: Path, further: Iterable[Item] = ()) -> int:
         """Write the pieces assigned to this rank, then `further` one at a time. Return the bytes written."""
-        own = [self._offered[number] for number in read_json(note_of(folder, "task", self._rank))]
-        constant = [each for each in own if each[0].kind == Kind.CONSTANT]
+        assigned = [self._offered[number] for number in read_json(note_of(folder, "task", self._rank))]
+        constant = [offer for offer in assigned if offer[0].kind == Kind.CONSTANT]
         self._offered = []
-        changing = [each for each in own if each[0].kind != Kind.CONSTANT]
+        changing = [offer for offer in assigned if offer[0].kind != Kind.CONSTANT]
         written = self._file(folder, 0, changing, further)
         size = sum(entry.chunks[0].length for _, entry in written)
-        labels = [_label(*each) for each in constant]
+        labels = [_label(*offer) for offer in constant]
         path = folder / file_name(self._rank, 1)
         if constant and not self._is_linked(labels, path):
             self._constant = labels, path, self._file(folder, 1, constant, ())
@@ -83,11 +83,13 @@ class Writer:
         return dict(self._file(folder, 2, [], items)) if items else {}
 
     def _file(self, folder: Path, part: int, parts: list[Any], further: Iterable[Item]) -> list[tuple[Key, Entry]]:
-        numbers = self._rank, part
-        with durable(folder / file_name(*numbers)) as file:
-            written = [(item.key, append(file, numbers, *rest)) for item, *rest in parts]
+        file_id = self._rank, part
+        with durable(folder / file_name(*file_id)) as file:
+            written = [(item.key, append(file, file_id, *rest)) for item, *rest in parts]
             return written + [
-                (item.key, append(file, numbers, *each)) for item in further for each in _parts(item.value)
+                (item.key, append(file, file_id, *part_and_shape))
+                for item in further
+                for part_and_shape in _parts(item.value)
             ]
 
     def _is_linked(self, labels: list[str], path: Path) -> bool:
@@ -129,7 +131,9 @@ def joined_entries(folder: Path, num_ranks: int) -> dict[Key, Entry]:
             entry = Entry.of_json(fields)
             entries.setdefault(tuple(key), entry._replace(chunks=[])).chunks.extend(entry.chunks)
     return {
-        key: each for key, each in entries.items() if sum(prod(c.sizes) for c in each.chunks) == prod(each.shape or ())
+        key: entry
+        for key, entry in entries.items()
+        if sum(prod(chunk.sizes) for chunk in entry.chunks) == prod(entry.shape or ())
     }
 
 

@@ -111,11 +111,11 @@ def write(path: Path, interleavings: Sequence[Interleaving]) -> None:
     """Write the decisions of all ranks to a file."""
     with path.open("w", encoding="utf-8") as file:
         file.write("[")
-        for rank, each in enumerate(interleavings):
+        for rank, interleaving in enumerate(interleavings):
             file.write(", {" if rank else "{")
-            for place, kind in enumerate(_KINDS):
-                file.write(f'{", " if place else ""}"{kind}": [')
-                file.writelines(_text(kind, getattr(each, kind)))
+            for index, kind in enumerate(_KINDS):
+                file.write(f'{", " if index else ""}"{kind}": [')
+                file.writelines(_text(kind, getattr(interleaving, kind)))
                 file.write("]")
             file.write("}")
         file.write("]\n")
@@ -129,9 +129,9 @@ def read(path: Path) -> list[Interleaving]:
     """
     try:
         ranks = json.loads(path.read_text(encoding="utf-8"))
-        if any(set(each) != set(_KINDS) for each in ranks):
+        if any(set(decisions) != set(_KINDS) for decisions in ranks):
             raise UserError(f"replay={path.parent}: its {path.name} was written by an older version: run it again")
-        return [Interleaving(*(_array(kind, each[kind]) for kind in _KINDS)) for each in ranks]
+        return [Interleaving(*(_array(kind, decisions[kind]) for kind in _KINDS)) for decisions in ranks]
     except (OSError, ValueError, TypeError) as error:
         if isinstance(error, UserError):
             raise
@@ -139,7 +139,7 @@ def read(path: Path) -> list[Interleaving]:
         raise UserError(f"replay={path.parent}: {rule} (no readable {path.name} there)") from error
 
 
-_KINDS = tuple(each.name for each in fields(Interleaving) if not each.kw_only)
+_KINDS = tuple(declared.name for declared in fields(Interleaving) if not declared.kw_only)
 _PAIRED = ("counts",)  # these decisions are written as pairs [samples, updates]
 
 

@@ -178,6 +178,6 @@ def within_epochs(positions: Iterator[tuple[int, int]], rows: int, epochs: int) 
 
 def _own_part(rows: int, nodes: Sequence[int], node: int | None, rank: int) -> tuple[int, int]:
     """Return the range of rows that this worker copies. The workers of a node divide the rows evenly."""
-    sharers = [other for other, at in enumerate(nodes) if node in (None, at)]
+    sharers = [other for other, other_node in enumerate(nodes) if node in (None, other_node)]
     index = sharers.index(rank)
     return rows * index // len(sharers), rows * (index + 1) // len(sharers)

@@ -16,10 +16,10 @@ _thread = threading.local()
 
 def check_later(check: Callable[..., None], *numbers: float | torch.Tensor) -> None:
     """Call `check` with these scalars as Python numbers: now if none is on a GPU, else once they reach the host."""
-    if not any(isinstance(each, torch.Tensor) and each.is_cuda for each in numbers):
-        check(*(each.tolist() if isinstance(each, torch.Tensor) else each for each in numbers))
+    if not any(isinstance(number, torch.Tensor) and number.is_cuda for number in numbers):
+        check(*(number.tolist() if isinstance(number, torch.Tensor) else number for number in numbers))
         return
-    copies = [_on_host(each) for each in numbers]
+    copies = [_on_host(number) for number in numbers]
     arrived = torch.cuda.Event()
     arrived.record()
     vars(_thread).setdefault("waiting", deque()).append((arrived, check, copies))

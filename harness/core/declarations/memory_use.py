@@ -95,16 +95,18 @@ class MemoryUse:
 
     def advice(self, savings: Sequence[Saving]) -> str:
         """Return a sentence with the settings that save enough memory, or else with those that help."""
-        enough = [each for each in savings if each.least_bytes >= self.missing_bytes]
-        unsure = [each for each in savings if each.least_bytes < self.missing_bytes <= each.most_bytes]
-        few = [each for each in savings if NEGLIGIBLE * self.missing_bytes < each.most_bytes < self.missing_bytes]
+        enough = [saving for saving in savings if saving.least_bytes >= self.missing_bytes]
+        unsure = [saving for saving in savings if saving.least_bytes < self.missing_bytes <= saving.most_bytes]
+        too_small = [
+            saving for saving in savings if NEGLIGIBLE * self.missing_bytes < saving.most_bytes < self.missing_bytes
+        ]
         parts = [f"to free enough memory, by estimate, set {_or(enough)}"] if enough else []
         if unsure:
             parts.append(f"it may be enough{'' if enough else ', by estimate,'} to set {_or(unsure)}")
-        together = sum(each.most_bytes for each in few) >= self.missing_bytes
-        alone = "not enough alone" + (" (several together may be)" if together else "")
-        if few and not enough:
-            parts.append(f"it helps, but is {alone}, to set {_or(few)}")
+        may_add_up = sum(saving.most_bytes for saving in too_small) >= self.missing_bytes
+        alone = "not enough alone" + (" (several together may be)" if may_add_up else "")
+        if too_small and not enough:
+            parts.append(f"it helps, but is {alone}, to set {_or(too_small)}")
         return "; ".join([*parts, f"devices of {math.ceil(self.peak_bytes / GIB)} GiB (hardware/compute) would do"])
 
 

@@ -33,6 +33,8 @@ def permute(tensor: torch.Tensor, targets: tuple[int, ...], group: dist.ProcessG
     rank = group.rank()
     if hasattr(group, "permute"):
         return Arrival(received, tensor, group.permute(received, tensor, targets))
-    from_each = [len(tensor) if target == rank else 0 for target in targets]
-    to_each = [len(tensor) if other == targets[rank] else 0 for other in range(len(targets))]
-    return Arrival(received, tensor, dist.all_to_all_single(received, tensor, from_each, to_each, group, async_op=True))
+    receive_sizes = [len(tensor) if target == rank else 0 for target in targets]
+    send_sizes = [len(tensor) if other == targets[rank] else 0 for other in range(len(targets))]
+    return Arrival(
+        received, tensor, dist.all_to_all_single(received, tensor, receive_sizes, send_sizes, group, async_op=True)
+    )

@@ -123,9 +123,9 @@ class Preflight:
         batch = 0
         batches = 1
         for axis in reversed(self.axes):
-            rank, place = divmod(rank, axis.size)
+            rank, coordinate = divmod(rank, axis.size)
             if axis.own_batches:
-                batch, batches = batch + place * batches, batches * axis.size
+                batch, batches = batch + coordinate * batches, batches * axis.size
         return batch, batches
 
     def batches_of_update(self, num_workers: int, synchronous: bool) -> int:

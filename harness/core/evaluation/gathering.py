@@ -55,7 +55,7 @@ class Gathering:
         self.likes = likes
         self._shards = shards
         self._device = device
-        share_bytes = sum(each.nbytes for each in likes.values()) // place.num_workers
+        share_bytes = sum(template.nbytes for template in likes.values()) // place.num_workers
         self._buckets = _buckets_of(likes, min(BUCKET_BYTES, share_bytes // 4))
         self._numbers = {name: number for number, names in enumerate(self._buckets) for name in names}
         self._unused: dict[str, torch.Tensor] = {}  # the parameters of the last bucket that have not been handed out
@@ -92,19 +92,23 @@ class Gathering:
         """Return this worker's shards of the mean of several replicas, on the CPU, and their consensus distance."""
         means = {}
         squares = 0.0
-        for (name, like), held in zip(self.likes.items(), self.summed(list(map(self._held, self.likes))), strict=True):
-            own = self._shards.get(name, ())
-            copies = held / max(1, like.numel())
+        for (name, template), num_held in zip(
+            self.likes.items(), self.summed(list(map(self._held, self.likes))), strict=True
+        ):
+            pieces = self._shards.get(name, ())
+            copies = num_held / max(1, template.numel())
             # Differences from a common tensor are summed, so that the mean of equal replicas is exact, also in 16 bits.
-            common = self._reduced(self._filled([name])[0], ReduceOp.MAX).view(like.shape)
-            shift = torch.zeros_like(common, dtype=torch.promote_types(like.dtype, torch.float32))
-            for piece in own:
+            common = self._reduced(self._filled([name])[0], ReduceOp.MAX).view(template.shape)
+            shift = torch.zeros_like(common, dtype=torch.promote_types(template.dtype, torch.float32))
+            for piece in pieces:
                 piece.of(shift).copy_(piece.values).sub_(piece.of(common))
             mean = self._reduced(shift, ReduceOp.SUM).div_(copies).add_(common)
-            for piece in own:
+            for piece in pieces:
                 distance = (piece.values.to(self._device) - piece.of(mean)).abs().square_()
                 squares += float(distance.sum(dtype=torch.float64)) / copies
-            means[name] = [Piece(each.offsets, each.of(mean).to("cpu", like.dtype, copy=True)) for each in own]
+            means[name] = [
+                Piece(piece.offsets, piece.of(mean).to("cpu", template.dtype, copy=True)) for piece in pieces
+            ]
         return means, self.summed([squares])[0]
 
     def _round(self, wanted: int) -> bool:
@@ -112,10 +116,10 @@ class Gathering:
 
         Keep the requested bucket, and return whether any worker requested one.
         """
-        wishes = torch.zeros(self._place.num_workers, dtype=torch.int64)
+        requests = torch.zeros(self._place.num_workers, dtype=torch.int64)
         self._unused = {}
-        wishes[self._place.rank] = wanted
-        numbers = set(self._reduced(wishes, ReduceOp.SUM).tolist()) - {_DONE}
+        requests[self._place.rank] = wanted
+        numbers = set(self._reduced(requests, ReduceOp.SUM).tolist()) - {_DONE}
         if _STOP in numbers:
             raise Abandoned
         for number in sorted(numbers):
@@ -126,7 +130,7 @@ class Gathering:
         return bool(numbers)
 
     def _held(self, name: str) -> int:
-        return sum(each.values.numel() for each in self._shards.get(name, ()))
+        return sum(piece.values.numel() for piece in self._shards.get(name, ()))
 
     def _filled(self, names: Sequence[str]) -> tuple[torch.Tensor, dict[str, torch.Tensor]]:
         """Return a flat buffer with this worker's pieces of some parameters, -inf elsewhere, and a view for each."""
@@ -149,30 +153,30 @@ class Gathering:
 def from_all_workers(place: Place, tensors: Mapping[str, torch.Tensor]) -> list[dict[str, torch.Tensor]]:
     """All-gather a few small CPU tensors, and return each worker's in the order of ranks."""
     torch.save(dict(tensors), file := io.BytesIO())
-    own = bytearray(file.getbuffer() if tensors else b"")
+    payload = bytearray(file.getbuffer() if tensors else b"")
     lengths = torch.zeros(place.num_workers, dtype=torch.int64)
-    lengths[place.rank] = len(own)
+    lengths[place.rank] = len(payload)
     place.all_reduce_aside(lengths, ReduceOp.SUM)
     joined = torch.zeros(int(lengths.sum()), dtype=torch.uint8)
     parts = joined.split(lengths.tolist())
-    if own:
-        parts[place.rank].copy_(torch.frombuffer(own, dtype=torch.uint8))
+    if payload:
+        parts[place.rank].copy_(torch.frombuffer(payload, dtype=torch.uint8))
     place.all_reduce_aside(joined, ReduceOp.SUM)
-    return [torch.load(io.BytesIO(each.numpy().tobytes()), weights_only=True) if len(each) else {} for each in parts]
+    return [torch.load(io.BytesIO(part.numpy().tobytes()), weights_only=True) if len(part) else {} for part in parts]
 
 
 def _buckets_of(likes: Mapping[str, torch.Tensor], most_bytes: int) -> list[list[str]]:
     """Group consecutive parameters of one dtype into buckets of at most `most_bytes`; a larger one stays alone."""
     buckets = list[list[str]]()
-    taken = 0
+    bucket_bytes = 0
     dtype = None
-    for name, like in likes.items():
-        if like.dtype != dtype or taken + like.nbytes > most_bytes:
+    for name, template in likes.items():
+        if template.dtype != dtype or bucket_bytes + template.nbytes > most_bytes:
             buckets.append([])
-            taken = 0
-            dtype = like.dtype
+            bucket_bytes = 0
+            dtype = template.dtype
         buckets[-1].append(name)
-        taken += like.nbytes
+        bucket_bytes += template.nbytes
     return buckets
 
 

@@ -89,17 +89,17 @@ class WorkerEvaluator:
         """
         gathering = Gathering(self._place, self._likes, shards, self._device, bool if is_last else self._should_stop)
         rank = self._place.rank
-        found = {}
+        metrics = {}
         if rank == 0 or self._problem.shares_evaluation:
-            others = (rank, self._place.num_workers, gathering.summed) if self._problem.shares_evaluation else ()
+            sharing = (rank, self._place.num_workers, gathering.summed) if self._problem.shares_evaluation else ()
             with (
                 self._model(gathering, buffers, is_saved=False) as model,
                 read_for_forward(model),
-                EvaluationShare(self._batch_size, *others).active(),
+                EvaluationShare(self._batch_size, *sharing).active(),
             ):
-                found = self._problem.evaluate(model)
+                metrics = self._problem.evaluate(model)
         gathering.finish()
-        return {key: float(value) for key, value in found.items()}
+        return {key: float(value) for key, value in metrics.items()}
 
     def save(self, shards: Shards, buffers: Buffers, folder: Path) -> None:
         """Let rank 0 write the model into the run's folder, one parameter after the other."""
@@ -115,13 +115,18 @@ class WorkerEvaluator:
 
     @cached_property
     def _likes(self) -> dict[str, torch.Tensor]:
-        return {name: each.detach() for name, each in trainable(self._initial.model).items()}
+        return {name: parameter.detach() for name, parameter in trainable(self._initial.model).items()}
 
     def _as_wide_as(self, shards: Shards) -> dict[str, torch.Tensor]:
         """Return `_likes`, in float32 if the shards are master weights, since 16 bits would lose their updates."""
-        masters = torch.tensor([sum(each.values.dtype == torch.float32 for own in shards.values() for each in own)])
+        masters = torch.tensor(
+            [sum(piece.values.dtype == torch.float32 for pieces in shards.values() for piece in pieces)]
+        )
         self._place.all_reduce_aside(masters, dist.ReduceOp.SUM)
-        return {name: each.float() if masters and each.itemsize == 2 else each for name, each in self._likes.items()}
+        return {
+            name: template.float() if masters and template.itemsize == 2 else template
+            for name, template in self._likes.items()
+        }
 
     @contextmanager
     def _model(self, gathering: Gathering, buffers: Buffers, is_saved: bool) -> Iterator[nn.Module]:
@@ -140,7 +145,7 @@ class WorkerEvaluator:
             model.eval()  # only now, since `eval` of transformers refuses meta tensors
             if is_saved:  # discard changes that `eval` made to weights, such as loralib's merge of adapters
                 make_lazy_(model, device, source, postpones=True)
-            load_buffers_(model, {name: each.to(device) for name, each in buffers.items()})
+            load_buffers_(model, {name: buffer.to(device) for name, buffer in buffers.items()})
             with torch.no_grad(), torch.autocast(device.type, enabled=False), eager(), forked_generators(self._seed):
                 yield model
 

@@ -51,7 +51,11 @@ def check_kind(measures: Measures, key: str, kind: type) -> None:
 
 def copied(measures: Measures) -> Measures:
     """Return a copy of the measures that later measurements do not change."""
-    tallies = {key: Tally(each.pairs, list(each.recent)) for key, each in measures.items() if isinstance(each, Tally)}
+    tallies = {
+        key: Tally(measure.pairs, list(measure.recent))
+        for key, measure in measures.items()
+        if isinstance(measure, Tally)
+    }
     return {key: list(value) if isinstance(value, list) else value for key, value in measures.items()} | tallies
 
 
@@ -63,12 +67,12 @@ def so_far(measures: Sequence[Measures]) -> list[Measures]:
     >>> so_far([{"sync": [1.0], "wait": [2.0]}, {"sync": [3.0]}, {}])
     [{'sync': [1.0]}, {'sync': [3.0]}]
     """
-    measuring = [each for each in measures if any(isinstance(value, list | Tally) for value in each.values())]
+    measuring = [of_rank for of_rank in measures if any(isinstance(value, list | Tally) for value in of_rank.values())]
     common = set.intersection(*map(set, measuring)) if measuring else set()
     return [
-        {key: value for key, value in each.items() if key in common or isinstance(value, Conclusion)}
-        for each in measures
-        if each
+        {key: value for key, value in of_rank.items() if key in common or isinstance(value, Conclusion)}
+        for of_rank in measures
+        if of_rank
     ]
 
 
@@ -89,32 +93,34 @@ def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
     >>> distributions([{"async/staleness": [0, 1]}, {"async/staleness": [3]}])["async/staleness_hist"]
     [1, 1, 0, 1]
     """
-    found: dict[str, Any] = {}
-    concluded = [(key, value) for each in measures for key, value in each.items() if isinstance(value, Conclusion)]
+    summary: dict[str, Any] = {}
+    concluded = [
+        (key, value) for of_rank in measures for key, value in of_rank.items() if isinstance(value, Conclusion)
+    ]
     for key, conclusion in concluded:
-        if key in found:
+        if key in summary:
             raise UserError(f"{key!r} is recorded by worker.conclude on several ranks: use one rank, or worker.measure")
-        found[key] = conclusion.value
-    for key in sorted({key for each in measures for key in each} - set(found)):
-        values, counts = count_values(each[key] for each in measures if key in each)
+        summary[key] = conclusion.value
+    for key in sorted({key for of_rank in measures for key in of_rank} - set(summary)):
+        values, counts = count_values(of_rank[key] for of_rank in measures if key in of_rank)
         if len(values):
             p95 = values[np.searchsorted(100 * np.cumsum(counts), 95 * counts.sum())]
             mean = np.average(values.astype(float), weights=counts)
-            found |= {f"{key}_mean": float(mean), f"{key}_p95": p95.item(), f"{key}_max": values[-1].item()}
+            summary |= {f"{key}_mean": float(mean), f"{key}_p95": p95.item(), f"{key}_max": values[-1].item()}
             if has_histogram(values):
-                found[f"{key}_hist"] = np.bincount(values, counts).astype(np.int64).tolist()
-    for key in list(found):
+                summary[f"{key}_hist"] = np.bincount(values, counts).astype(np.int64).tolist()
+    for key in list(summary):
         if key.startswith(USERS_SUMMARY):
-            found = found.pop(key) | found
-    replicas = [found.pop(key) for key in list(found) if key.startswith(CHECKSUMS)]
-    unequal = [name for each in replicas for name in each if each[name] != replicas[0].get(name)]
+            summary = summary.pop(key) | summary
+    replicas = [summary.pop(key) for key in list(summary) if key.startswith(CHECKSUMS)]
+    unequal = [name for checksums in replicas for name in checksums if checksums[name] != replicas[0].get(name)]
     if unequal:
-        found[UNEQUAL] = list(dict.fromkeys(unequal))
+        summary[UNEQUAL] = list(dict.fromkeys(unequal))
     for prefix, warning in ((LOSS_WARNING, UNWEIGHTED), (DATA_WARNING, OTHER_SAMPLES), (PLAN_WARNING, UNCHECKED_PLAN)):
-        for key in [key for key in found if key.startswith(prefix)]:
-            found.setdefault(warning, found.pop(key))
-    sketches = [sketch for key in list(found) if key.startswith(SKETCHES) for sketch in found.pop(key).items()]
-    return found | _compare_sketches(sketches)
+        for key in [key for key in summary if key.startswith(prefix)]:
+            summary.setdefault(warning, summary.pop(key))
+    sketches = [sketch for key in list(summary) if key.startswith(SKETCHES) for sketch in summary.pop(key).items()]
+    return summary | _compare_sketches(sketches)
 
 
 def _compare_sketches(sketches: list[tuple[str, Hashes]]) -> dict[str, Any]:

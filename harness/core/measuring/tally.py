@@ -40,8 +40,8 @@ def count_values(measures: Iterable[Any]) -> tuple[np.ndarray, np.ndarray]:
     """Return the distinct values of tallies or lists in ascending order, and their counts."""
     values = []
     counts = []
-    for each in measures:
-        tally = Tally(each.pairs, list(each.recent)) if isinstance(each, Tally) else Tally(recent=each)
+    for measure in measures:
+        tally = Tally(measure.pairs, list(measure.recent)) if isinstance(measure, Tally) else Tally(recent=measure)
         if tally.pairs:
             values.append(np.array([value for value, _ in tally.pairs]))
             counts.append(np.array([count for _, count in tally.pairs]))

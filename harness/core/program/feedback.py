@@ -64,9 +64,9 @@ class Feedback:
 
     def add_evaluation(self, samples: int, metrics: Mapping[str, float]) -> None:
         """Record the metrics after this many samples. Evaluations of the same step count once."""
-        for name, known in self.evaluations.items():
-            if name in metrics and samples > (known[-1][0] if known else 0):
-                known.append((samples, metrics[name]))
+        for name, history in self.evaluations.items():
+            if name in metrics and samples > (history[-1][0] if history else 0):
+                history.append((samples, metrics[name]))
         self._judge_progress()
 
     def restore_evaluations(self, saved: Mapping[str, Evaluations]) -> None:
@@ -77,5 +77,5 @@ class Feedback:
 
     def _judge_progress(self) -> None:
         if self._patience is not None:
-            found = self._patience.find_last_progress(self.evaluations[self._patience.metric])
-            self.is_out_of_patience = found is not None
+            last_progress = self._patience.find_last_progress(self.evaluations[self._patience.metric])
+            self.is_out_of_patience = last_progress is not None

@@ -26,12 +26,12 @@ class InFlight:
         """Convert the run's sample counts around a worker's `observe` to counts of the samples in finished chunks."""
         if self.exact is not None:
             return before, after
-        own = self._unfinished.pop(rank, 0)
-        others = sum(list(self._unfinished.values()))
+        own_unfinished = self._unfinished.pop(rank, 0)
+        others_unfinished = sum(list(self._unfinished.values()))
         self._left[rank] = self._left.get(rank, 0) - (after - before)
         if self._left[rank] > 0:
-            self._unfinished[rank] = own + after - before
-        return before - others - own, after - others - self._unfinished.get(rank, 0)
+            self._unfinished[rank] = own_unfinished + after - before
+        return before - others_unfinished - own_unfinished, after - others_unfinished - self._unfinished.get(rank, 0)
 
     def begin(self, rank: int, updates: int) -> None:
         """Record that a worker starts a kernel call with this many updates."""
@@ -48,8 +48,8 @@ class InFlight:
         if self.exact is not None:
             return self.exact
         done = 0.0
-        _, *own = self._last.get(rank, (0.0, 0.0, 0.0))
+        _, *default_speed = self._last.get(rank, (0.0, 0.0, 0.0))
         for other, updates in list(self._running.items()):
-            since_s, update_s, samples = self._last.get(other, (0.0, *own))
+            since_s, update_s, samples = self._last.get(other, (0.0, *default_speed))
             done += samples * min(updates, max(0.0, time_s - since_s) / update_s) if update_s > 0 else 0.0
         return round(done)

@@ -137,8 +137,8 @@ class Program:
         limit = self.round_limit
         if limit is None or self.preflight.rounds is None:
             return max(0, self.budget_samples - samples)
-        of_rounds = math.ceil((limit.rounds - rounds) * self.preflight.rounds.mean_samples)
-        return max(0, min(of_rounds, limit.samples - samples, self.budget_samples))
+        samples_in_rounds = math.ceil((limit.rounds - rounds) * self.preflight.rounds.mean_samples)
+        return max(0, min(samples_in_rounds, limit.samples - samples, self.budget_samples))
 
     def servers(self) -> int:
         """Return the number of ranks beyond the workers: the algorithm's servers, then the data servers."""
@@ -166,9 +166,9 @@ class Program:
     @property
     def pass_size(self) -> int:
         """The number of samples in a micro-batch, or in a batch if there is no gradient accumulation."""
-        known = self.algorithm.known_settings
+        settings = self.algorithm.known_settings
         samples = min(self.algorithm.count_batch_samples(self.problem), self.problem.num_samples)
-        return max(1, -(-samples // (known.accumulate * known.micro_batches)))
+        return max(1, -(-samples // (settings.accumulate * settings.micro_batches)))
 
     def layout(self, num_ranks: int) -> str:
         """Return a description of the parallel layout. A checkpoint with another layout is resharded on loading."""
@@ -177,8 +177,8 @@ class Program:
         axes = "x".join(str(axis.size) for axis in self.preflight.axes)
         parts = [type(self.algorithm).__name__, f"{num_ranks} ranks", axes, self.algorithm.known_settings.balance]
         sizes = {name: getattr(getattr(self.algorithm, "mesh", None), name, 1) for name in ("context", "expert")}
-        further = [f"{name} {size}" for name, size in sizes.items() if size != 1 and num_ranks > 1]
-        return ", ".join(filter(None, [*parts, *stages, *further]))
+        extra_axes = [f"{name} {size}" for name, size in sizes.items() if size != 1 and num_ranks > 1]
+        return ", ".join(filter(None, [*parts, *stages, *extra_axes]))
 
     def name_of(self, rank: int, num_ranks: int, worker: str = "worker") -> str:
         """Return a rank's name for messages: "worker 1", "server 0 (rank 2)", "data server 0 (rank 3)".
@@ -189,8 +189,8 @@ class Program:
         number = rank - self.workers(num_ranks)
         if number < 0:
             return f"{worker} {rank}"
-        beyond = number - self.algorithm.servers()
-        return f"server {number} (rank {rank})" if beyond < 0 else f"data server {beyond} (rank {rank})"
+        data_server = number - self.algorithm.servers()
+        return f"server {number} (rank {rank})" if data_server < 0 else f"data server {data_server} (rank {rank})"
 
     def share(self, place: Place) -> tuple[int, int]:
         """Return the index of this rank's batch in a step (for a server, its rank), and the number of batches."""
