@@ -90,7 +90,7 @@ def append(file: IO[bytes], numbers: tuple[int, int], value: Any, shape: torch.S
     # Saving a view would save its whole base tensor.
     copy = value.values.detach().to(CPU, copy=True, memory_format=torch.contiguous_format)
     torch.save(copy, file)
-    chunk = Chunk(value.offsets, list(copy.shape), numbers, start, file.tell() - start, _checksum(copy))
+    chunk = Chunk(value.offsets, list(copy.shape), numbers, start, file.tell() - start, _compute_checksum(copy))
     return Entry(list(shape), str(copy.dtype).removeprefix("torch."), value.values.is_cpu, [chunk])
 
 
@@ -121,9 +121,9 @@ class Reader:
             whole = torch.empty(*[entry.shape], dtype=self.dtype(key), device=CPU if entry.on_host else device)
             self.fill_(key, Shard.whole(whole))
             return whole
-        with readable(path := self._path(chunk := entry.chunks[0])), path.open("rb") as file:
+        with readable(path := self._locate_file(chunk := entry.chunks[0])), path.open("rb") as file:
             data = _Range(file, chunk).read()
-            _verify(zlib.crc32(data), chunk, key)
+            _verify_checksum(zlib.crc32(data), chunk, key)
             self.size_bytes += chunk.length
             return torch.load(io.BytesIO(data), placed_on(device), weights_only=True)
 
@@ -142,28 +142,28 @@ class Reader:
         if entry.shape != list(shard.shape):
             raise ValueError(f"{key[-1]} was saved with the shape {entry.shape}, and has {list(shard.shape)}")
         for chunk in entry.chunks:
-            if overlaps := [(piece, box) for piece in shard.pieces if (box := _overlap(piece, chunk)) is not None]:
-                saved = self._tensor(key, chunk)
+            if overlaps := [(piece, box) for piece in shard.pieces if (box := _find_overlap(piece, chunk)) is not None]:
+                saved = self._read_tensor(key, chunk)
                 for piece, box in overlaps:
-                    piece.values[_within(box, piece.offsets)].copy_(saved[_within(box, chunk.offsets)])
+                    piece.values[_slice_box(box, piece.offsets)].copy_(saved[_slice_box(box, chunk.offsets)])
                     missing -= prod(map(len, box))
                 del saved
         with readable(self._folder / INDEX):
             if missing:
                 raise ValueError(f"its chunks do not cover all of {'.'.join(key)}")
 
-    def _tensor(self, key: Key, chunk: Chunk) -> torch.Tensor:
-        with readable(path := self._path(chunk)), path.open("rb") as file:
+    def _read_tensor(self, key: Key, chunk: Chunk) -> torch.Tensor:
+        with readable(path := self._locate_file(chunk)), path.open("rb") as file:
             tensor = torch.load(_Range(file, chunk), CPU, weights_only=True)  # type: ignore[arg-type]
             fits = isinstance(tensor, torch.Tensor) and (list(tensor.shape), tensor.dtype) == (
                 chunk.sizes,
                 self.dtype(key),
             )
-            _verify(_checksum(tensor) if fits else None, chunk, key)
+            _verify_checksum(_compute_checksum(tensor) if fits else None, chunk, key)
         self.size_bytes += chunk.length
         return tensor
 
-    def _path(self, chunk: Chunk) -> Path:
+    def _locate_file(self, chunk: Chunk) -> Path:
         with readable(self._folder / INDEX):
             return self._folder / file_name(*chunk.file)
 
@@ -186,16 +186,16 @@ class _Range(io.RawIOBase):
         return self._file.readinto(memoryview(buffer)[: max(0, self._end - self._file.tell())])
 
 
-def _checksum(tensor: torch.Tensor) -> int:
+def _compute_checksum(tensor: torch.Tensor) -> int:
     return zlib.crc32(tensor.reshape(-1).view(torch.uint8).numpy().data) if tensor.numel() else 0
 
 
-def _verify(checksum: int | None, chunk: Chunk, key: Key) -> None:
+def _verify_checksum(checksum: int | None, chunk: Chunk, key: Key) -> None:
     if checksum != chunk.checksum:
         raise ValueError(f"the checksum of {'.'.join(key)} is wrong")
 
 
-def _overlap(piece: Piece, chunk: Chunk) -> list[range] | None:
+def _find_overlap(piece: Piece, chunk: Chunk) -> list[range] | None:
     """Return, for each dimension, the indices that the piece and the chunk share; None if they do not overlap."""
     sides = zip(piece.offsets, piece.values.shape, chunk.offsets, chunk.sizes, strict=True)
     box = [
@@ -205,5 +205,5 @@ def _overlap(piece: Piece, chunk: Chunk) -> list[range] | None:
     return box if all(box) else None
 
 
-def _within(box: Sequence[range], offsets: Sequence[int]) -> tuple[slice, ...]:
+def _slice_box(box: Sequence[range], offsets: Sequence[int]) -> tuple[slice, ...]:
     return tuple(slice(span.start - offset, span.stop - offset) for span, offset in zip(box, offsets, strict=True))

@@ -69,12 +69,12 @@ class Counts:
     def __add__(self, other: "Counts") -> "Counts":
         totals = {**self.totals, **other.totals}
         for key in self.totals.keys() & other.totals.keys():
-            totals[key] = (max if key.endswith("_max") else _sum)(self.totals[key], other.totals[key])
+            totals[key] = (max if key.endswith("_max") else _add_counts)(self.totals[key], other.totals[key])
         measures = {
             key: count_pairs(Tally(counts.measures.get(key, [])) for counts in (self, other))
             for key in {**self.measures, **other.measures}
         }
-        return Counts(totals, _sum(self.batches, other.batches), measures, self.curves + other.curves)
+        return Counts(totals, _add_counts(self.batches, other.batches), measures, self.curves + other.curves)
 
     def in_another_layout(self) -> "Counts":
         """Return the counts without the batches per rank and the one-time measures, which depend on the layout."""
@@ -96,5 +96,5 @@ class Counts:
         }
 
 
-def _sum(one: Any, other: Any) -> Any:
-    return list(map(sum, zip_longest(one, other, fillvalue=0))) if isinstance(one, list) else one + other
+def _add_counts(left: Any, right: Any) -> Any:
+    return list(map(sum, zip_longest(left, right, fillvalue=0))) if isinstance(left, list) else left + right

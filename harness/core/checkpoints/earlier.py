@@ -40,9 +40,9 @@ def load_format_1_(model: nn.Module, checkpoint: Path) -> None:
     ]
     lowest_first = {name: buffer for buffers in reversed(changed) for name, buffer in buffers.items()}
     load_buffers_(model, mean_buffers(changed) if is_decentralised else lowest_first)
-    vector = _flat(tracked, layout[-1].stop, num_ranks)
+    vector = _find_flat_model(tracked, layout[-1].stop, num_ranks)
     for slot, parameter in zip(layout, trainable(model).values(), strict=True):
-        values = _joined(tracked, slot.name, slot.shape) if vector is None else slot.view(vector)
+        values = _join_parameter(tracked, slot.name, slot.shape) if vector is None else slot.view(vector)
         if values is None:
             fix = "resume the run until it has saved again"
             raise UserError(f"{checkpoint} is of an earlier version, and does not tell how {slot.name} is split: {fix}")
@@ -56,36 +56,40 @@ class _Folder(CheckpointFolder):
         return self.run
 
 
-def _at(state: Any, path: Sequence[str]) -> Any:
+def _look_up(state: Any, path: Sequence[str]) -> Any:
     for key in path:
         state = state.get(key) if isinstance(state, Mapping) else None
     return state
 
 
-def _flat(tracked: Sequence[Mapping[str, Any]], length: int, count: int) -> torch.Tensor | None:
+def _find_flat_model(tracked: Sequence[Mapping[str, Any]], length: int, num_ranks: int) -> torch.Tensor | None:
     for path in (*_OF_ONE_RANK, *_OF_EACH_RANK):
         vectors = [
-            candidate for candidate in (_at(state, path) for state in tracked) if isinstance(candidate, torch.Tensor)
+            candidate
+            for candidate in (_look_up(state, path) for state in tracked)
+            if isinstance(candidate, torch.Tensor)
         ]
         vectors = (
             [vectors[0][0]] if vectors and vectors[0].ndim == 2 else vectors
         )  # of an ensemble, take the first member
-        if vectors and all(length <= len(vector) < length + count for vector in vectors):  # zero1_plain pads its vector
+        if vectors and all(
+            length <= len(vector) < length + num_ranks for vector in vectors
+        ):  # zero1_plain pads its vector
             return vectors[0] + torch.stack([vector - vectors[0] for vector in vectors]).mean(0)
     return None
 
 
-def _joined(tracked: Sequence[Mapping[str, Any]], name: str, shape: torch.Size) -> torch.Tensor | None:
+def _join_parameter(tracked: Sequence[Mapping[str, Any]], name: str, shape: torch.Size) -> torch.Tensor | None:
     """Return a parameter from a rank that has all of it, or joined from FSDP's shards; None if neither works."""
     paths = [(key, *inner, "weights") for key in ("shards", "stages", "stage") for inner in (("_optimizer",), ())]
-    pieces = [tensor for state in tracked for path in paths if (tensor := _at(state, (*path, name))) is not None]
+    pieces = [tensor for state in tracked for path in paths if (tensor := _look_up(state, (*path, name))) is not None]
     if any("common" in state for state in tracked) or not pieces:
         return None
     if pieces[0].shape == shape:
         return pieces[0]
     # Only FSDP's shards can be joined. Tensor parallelism, which has a flat optimizer, may have sharded fused matrices
     # in another order.
-    is_fsdp = all(isinstance(_at(state, ("shards", "_optimizer", "optimizer")), list | None) for state in tracked)
+    is_fsdp = all(isinstance(_look_up(state, ("shards", "_optimizer", "optimizer")), list | None) for state in tracked)
     if not is_fsdp or any(piece.ndim > 1 and piece.shape[1:] != shape[1:] for piece in pieces):
         return None
     elements = torch.cat([piece.flatten() for piece in pieces])

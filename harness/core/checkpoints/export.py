@@ -52,19 +52,19 @@ def export(checkpoint: Path, file: Path) -> None:
         reason = "its algorithm had observed no model, or has sharded that tensor by itself"
         raise UserError(f"{checkpoint} lacks {missing[0]}, since {reason}: resume the run until it has finished")
 
-    def lazy(*key: str) -> torch.Tensor:
+    def read_lazily(*key: str) -> torch.Tensor:
         template = torch.empty(list(reader.entries[key].shape or ()), dtype=reader.dtype(key), device="meta")
         return LazyTensor(template, CPU, Source(partial(reader.value, key), postpones=False))
 
     rest_file = file.with_name(f"{file.stem}.rest{file.suffix}")
-    if buffers := {key[1]: lazy(*key) for key in reader.under(BUFFERS)}:
-        _write(buffers, rest_file)
+    if buffers := {key[1]: read_lazily(*key) for key in reader.under(BUFFERS)}:
+        _write_atomically(buffers, rest_file)
     else:
         rest_file.unlink(missing_ok=True)
-    _write({name: lazy(MODEL, name) for name in names}, file)
+    _write_atomically({name: read_lazily(MODEL, name) for name in names}, file)
 
 
-def _write(tensors: Mapping[str, torch.Tensor], file: Path) -> None:
+def _write_atomically(tensors: Mapping[str, torch.Tensor], file: Path) -> None:
     temporary = file.with_name(f".{file.name}.{os.getpid()}")
     with writable(file):
         file.parent.mkdir(parents=True, exist_ok=True)

@@ -131,7 +131,7 @@ class CheckpointFolder:
 
     def write(self, number: int, rank: int, state: dict[str, Any]) -> int:
         """Write the rank-local state of one rank, and return its size in bytes."""
-        path = self._file(number, rank)
+        path = self._locate_rank_file(number, rank)
         with writable(path):
             path.parent.mkdir(exist_ok=True)
         with durable(path) as file:
@@ -140,7 +140,7 @@ class CheckpointFolder:
 
     def read(self, number: int, rank: int, device: torch.device) -> tuple[dict[str, Any], int]:
         """Return the rank-local state of one rank, and its size in bytes. GPU tensors are loaded onto `device`."""
-        with readable(path := self._file(number, rank)):
+        with readable(path := self._locate_rank_file(number, rank)):
             with zipfile.ZipFile(path) as archive:  # torch.load does not verify checksums
                 if damaged := archive.testzip():
                     raise ValueError(f"the checksum of {damaged} is wrong")
@@ -198,13 +198,13 @@ class CheckpointFolder:
     def _numbers(self) -> Sequence[int]:
         return [int(path.name) for path in self.path.glob("*") if path.name.isdecimal()]
 
-    def _delete_all_but(self, kept: Collection[Checkpoint]) -> None:
-        for number in set(self._numbers()) - {checkpoint.number for checkpoint in kept}:
+    def _delete_all_but(self, to_keep: Collection[Checkpoint]) -> None:
+        for number in set(self._numbers()) - {checkpoint.number for checkpoint in to_keep}:
             with suppress(OSError):  # delete the description first, so a half-deleted checkpoint is never complete
                 (self.of(number) / DESCRIPTION).unlink()
             shutil.rmtree(self.of(number), ignore_errors=True)
 
-    def _file(self, number: int, rank: int) -> Path:
+    def _locate_rank_file(self, number: int, rank: int) -> Path:
         return self.of(number) / f"rank{rank}.pt"
 
 

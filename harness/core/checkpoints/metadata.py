@@ -34,13 +34,13 @@ def metadata_of(entries: Mapping[Key, Entry]) -> bytes:
         name = ".".join(key)
         is_group = key[:2] == ("optimizer", "param_groups")  # torch indexes parameter groups by integers
         paths.append((name, (*key[:2], int(key[2]), *key[3:]) if is_group else key))
-        descriptions.append((name, _described(entry)))
+        descriptions.append((name, _describe_entry(entry)))
         for chunk in entry.chunks:
             index = _Call("MetadataIndex", (name, None if entry.shape is None else list(chunk.offsets)))
             location = _Call("_StorageInfo", (file_name(*chunk.file), chunk.start, chunk.length), "filesystem")
             locations.append((index, location))
     metadata = _Call("Metadata", (_Pairs(descriptions), _Pairs(paths), _Pairs(locations), None, _VERSION))
-    return b"".join([pickle.PROTO, b"\x02", *_opcodes(metadata), pickle.STOP])
+    return b"".join([pickle.PROTO, b"\x02", *_generate_opcodes(metadata), pickle.STOP])
 
 
 class _Pairs(NamedTuple):
@@ -49,7 +49,7 @@ class _Pairs(NamedTuple):
     items: list[tuple[Any, Any]]
 
 
-def _described(entry: Entry) -> _Call:
+def _describe_entry(entry: Entry) -> _Call:
     if entry.shape is None:
         return _Call("BytesStorageMetadata")
     boxes = [
@@ -59,7 +59,7 @@ def _described(entry: Entry) -> _Call:
     return _Call("TensorStorageMetadata", (properties, torch.Size(entry.shape), boxes))
 
 
-def _opcodes(value: Any) -> Iterator[bytes]:
+def _generate_opcodes(value: Any) -> Iterator[bytes]:
     if isinstance(value, _Call):
         yield pickle.GLOBAL + f"torch.distributed.checkpoint.{value.module}\n{value.name}\n".encode()
         parts = value.arguments
@@ -75,5 +75,5 @@ def _opcodes(value: Any) -> Iterator[bytes]:
         return
     yield pickle.MARK
     for part in parts:
-        yield from _opcodes(part)
+        yield from _generate_opcodes(part)
     yield end

@@ -54,7 +54,9 @@ def buffers_of(snapshots: Sequence[Snapshot], are_replicas: bool) -> Buffers:
 
 def parameters_of(snapshots: Sequence[Snapshot], layout: Sequence[Slot]) -> Iterator[tuple[str, torch.Tensor]]:
     """Yield the name and value of each parameter. Each element is averaged over the snapshots that hold it."""
-    slices_by_snapshot = [None if snapshot.part is None else _runs(snapshot.part, layout) for snapshot in snapshots]
+    slices_by_snapshot = [
+        None if snapshot.part is None else _slice_by_parameter(snapshot.part, layout) for snapshot in snapshots
+    ]
     for number, slot in enumerate(layout):
         pieces: list[tuple[slice | torch.Tensor, torch.Tensor]] = []
         for (values, part, _), slices in zip(snapshots, slices_by_snapshot, strict=True):
@@ -66,22 +68,22 @@ def parameters_of(snapshots: Sequence[Snapshot], layout: Sequence[Slot]) -> Iter
             yield slot.name, _mean(pieces, slot.stop - slot.start).view(slot.shape)
 
 
-def _mean(found: Sequence[tuple[slice | torch.Tensor, torch.Tensor]], length: int) -> torch.Tensor:
+def _mean(pieces: Sequence[tuple[slice | torch.Tensor, torch.Tensor]], length: int) -> torch.Tensor:
     """Return the elementwise mean. It sums differences from one replica, so the mean of equal replicas is exact."""
-    base = found[0][1].new_full((length,), torch.nan)
+    base = pieces[0][1].new_full((length,), torch.nan)
     shift = torch.zeros(length, dtype=torch.promote_types(base.dtype, torch.float32))
     counts = torch.zeros(length)
-    for indices, values in found:
+    for indices, values in pieces:
         base[indices] = values
-        _release(values)
-    for indices, values in found:
+        _release_pages(values)
+    for indices, values in pieces:
         shift[indices] += values.to(shift.dtype) - base[indices]
         counts[indices] += 1
-        _release(values)
+        _release_pages(values)
     return shift.div_(counts).add_(base).to(base.dtype)
 
 
-def _release(mapped: torch.Tensor) -> None:
+def _release_pages(mapped: torch.Tensor) -> None:
     """Release the memory pages of a memory-mapped tensor. They are read from disk again on the next access."""
     start = mapped.data_ptr() // mmap.PAGESIZE * mmap.PAGESIZE
     if mapped.numel() and mapped.is_contiguous():
@@ -89,7 +91,7 @@ def _release(mapped: torch.Tensor) -> None:
         ctypes.CDLL(None).madvise(ctypes.c_void_p(start), ctypes.c_size_t(length), mmap.MADV_DONTNEED)
 
 
-def _runs(part: torch.Tensor, layout: Sequence[Slot]) -> Mapping[int, list[slice]]:
+def _slice_by_parameter(part: torch.Tensor, layout: Sequence[Slot]) -> Mapping[int, list[slice]]:
     """Return the slices of a shard that belong to each parameter, by the parameter's index in `layout`."""
     ends = torch.tensor([slot.stop for slot in layout])
     numbers, counts = torch.bucketize(part, ends, right=True, out_int32=True).unique_consecutive(return_counts=True)

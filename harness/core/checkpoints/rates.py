@@ -19,18 +19,20 @@ def rates_in(state: Any) -> dict[str, float]:
     >>> rates_in({"param_groups": [{"lr": 0.1, "eps": 1e-8}], "base_lrs": [0.2]})
     {'/param_groups/0/lr': 0.1, '/base_lrs/0': 0.2}
     """
-    return {path: float(holder[key]) for path, holder, key in _places(state, "", False)}
+    return {path: float(holder[key]) for path, holder, key in _find_rates(state, "", False)}
 
 
 def rescale_(state: Any, then: Mapping[str, float], now: Mapping[str, float]) -> None:
     """Multiply the learning rates in a saved state by now / then, the initial `rates_in` of the two executions."""
     factors = {path: now[path] / then[path] for path in then.keys() & now.keys() if then[path]}
-    for path, holder, key in list(_places(state, "", False)) if any(factor != 1 for factor in factors.values()) else ():
-        holder[key] = holder[key] * _nearest(path, factors)
-    for path, optimizer in _optimizers(state, ""):
+    for path, holder, key in (
+        list(_find_rates(state, "", False)) if any(factor != 1 for factor in factors.values()) else ()
+    ):
+        holder[key] = holder[key] * _find_nearest_factor(path, factors)
+    for path, optimizer in _find_optimizers(state, ""):
         for number, group in enumerate(optimizer["param_groups"]):
             for index in group["params"]:
-                factor = _nearest(f"{path}/param_groups/{number}/lr", factors)
+                factor = _find_nearest_factor(f"{path}/param_groups/{number}/lr", factors)
                 rescale_state_(optimizer["state"].get(index, {}), group, factor)
 
 
@@ -41,7 +43,7 @@ def rescale_state_(state: dict[str, Any], group: Mapping[str, Any], factor: floa
             state[key] *= factor
 
 
-def _nearest(path: str, factors: Mapping[str, float]) -> float:
+def _find_nearest_factor(path: str, factors: Mapping[str, float]) -> float:
     """Return the factor for a path. A rate that began at 0, or was added later, uses the nearest path's factor."""
     while path and path not in factors:
         path = path.rpartition("/")[0]
@@ -50,7 +52,7 @@ def _nearest(path: str, factors: Mapping[str, float]) -> float:
     return factors.get(path, 1.0)
 
 
-def _children(state: Any) -> list[tuple[Any, Any]]:
+def _list_children(state: Any) -> list[tuple[Any, Any]]:
     return (
         list(state.items())
         if isinstance(state, Mapping)
@@ -60,19 +62,19 @@ def _children(state: Any) -> list[tuple[Any, Any]]:
     )
 
 
-def _places(state: Any, path: str, is_rate: bool) -> Iterator[tuple[str, Any, Any]]:
-    for key, value in _children(state):
+def _find_rates(state: Any, path: str, is_rate: bool) -> Iterator[tuple[str, Any, Any]]:
+    for key, value in _list_children(state):
         is_number = isinstance(value, float) or getattr(value, "shape", None) == ()
         if is_number and (is_rate or key in _RATES) and not isinstance(state, tuple):
             yield f"{path}/{key}", state, key
         elif isinstance(value, Mapping | list | tuple):
-            yield from _places(value, f"{path}/{key}", key in _RATES)
+            yield from _find_rates(value, f"{path}/{key}", key in _RATES)
 
 
-def _optimizers(state: Any, path: str) -> Iterator[tuple[str, Any]]:
+def _find_optimizers(state: Any, path: str) -> Iterator[tuple[str, Any]]:
     if isinstance(state, Mapping) and {"state", "param_groups"} <= state.keys():
         yield path, state
         return
-    for key, value in _children(state):
+    for key, value in _list_children(state):
         if isinstance(value, Mapping | list | tuple):
-            yield from _optimizers(value, f"{path}/{key}")
+            yield from _find_optimizers(value, f"{path}/{key}")

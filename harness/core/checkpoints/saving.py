@@ -73,13 +73,13 @@ class ModelSaver:
         """
         weights, optimizer = ([], []) if named is None else (list(self._weights(named)), list(named.optimizer_items()))
         changed = self._models.changed_in_first() if snapshot is None else snapshot.buffers
-        buffers = list(self._of_buffers(changed))
+        buffers = list(self._list_buffers(changed))
         attributes = self._models.attributes_of_first()
         extra = [
-            Item((MODEL, plain_name(f"{path}._extra_state".lstrip("."))), _as_item(state), Kind.CHANGED)
+            Item((MODEL, plain_name(f"{path}._extra_state".lstrip("."))), _convert_extra_state(state), Kind.CHANGED)
             for path, state in attributes["extra"].items()
         ]
-        constant = self._constants({item.key for item in buffers})
+        constant = self._list_constants({item.key for item in buffers})
         if snapshot is not None:
             observed.leave(folder, self._rank, snapshot)
         note = {
@@ -97,9 +97,9 @@ class ModelSaver:
     def assign(self, folder: Path) -> None:
         """On rank 0, choose the rank that writes each piece, and prepare to write the observed model."""
         snapshots = observed.collected(folder, self._num_ranks)
-        buffers = list(self._of_buffers(observed.buffers_of(snapshots, self._are_replicas)))
+        buffers = list(self._list_buffers(observed.buffers_of(snapshots, self._are_replicas)))
         self.notes = assign(folder, self._num_ranks, [item.key for item in buffers])
-        self._further = self._observed(snapshots, buffers)
+        self._further = self._list_observed_model(snapshots, buffers)
 
     def write(self, folder: Path) -> int:
         """Write the rank's chunks, and return their size in bytes."""
@@ -113,8 +113,8 @@ class ModelSaver:
         trainable = [] if contents is None else [plain_name(slot.name) for slot in contents.layout]
         entries |= {(MODEL, key): entries[MODEL, first] for key, first in names.items() if (MODEL, first) in entries}
         entries = {key: entries[key] for key in [(MODEL, name) for name in names] if key in entries} | entries
-        groups = self._joined_groups(trainable)
-        entries = {_numbered(key, list(groups)): entry for key, entry in entries.items()}
+        groups = self._join_groups(trainable)
+        entries = {_number_group(key, list(groups)): entry for key, entry in entries.items()}
         member_lists = [
             Item((*GROUPS, str(number), "params"), members) for number, members in enumerate(groups.values())
         ]
@@ -127,17 +127,17 @@ class ModelSaver:
         }
         finish(folder, entries, index_fields)
 
-    def _weights(self, named: NamedState) -> Iterator[Item]:
-        weights = {plain_name(name): shard for name, shard in named.weights().items()}
+    def _weights(self, named_state: NamedState) -> Iterator[Item]:
+        weights = {plain_name(name): shard for name, shard in named_state.weights().items()}
         if not self._point.moves_weights:
             yield from (Item((MODEL, name), shard) for name, shard in weights.items())
             return
         yield from (Item((TRAINING, name), shard) for name, shard in weights.items())
         with torch.no_grad(), self._point.entered():
-            copies = [Item((MODEL, name), _copied(shard)) for name, shard in weights.items()]
+            copies = [Item((MODEL, name), _copy_to_cpu(shard)) for name, shard in weights.items()]
         yield from copies
 
-    def _constants(self, changed: Collection[Key]) -> list[Item]:
+    def _list_constants(self, changed: Collection[Key]) -> list[Item]:
         """Return the frozen parameters and unchanged buffers. Ranks above 0 whose model has another seed have none."""
         contents = self._models.contents
         if contents is None or (contents.seed != self._seed and self._rank > 0):
@@ -147,13 +147,13 @@ class ModelSaver:
         }
         return [Item(key, shard, Kind.CONSTANT) for key, shard in shards.items() if key not in changed]
 
-    def _of_buffers(self, buffers: Buffers) -> Iterator[Item]:
+    def _list_buffers(self, buffers: Buffers) -> Iterator[Item]:
         names = {} if self._models.contents is None else self._models.contents.names
         for name, buffer in ((plain_name(name), tensor) for name, tensor in buffers.items() if is_dense(tensor)):
             if names.get(name, name) == name:  # otherwise the buffer is tied to another one
                 yield Item((MODEL if name in names else BUFFERS, name), Shard.whole(buffer), Kind.CHANGED)
 
-    def _observed(self, snapshots: Sequence[Snapshot], buffers: Sequence[Item]) -> Iterator[Item]:
+    def _list_observed_model(self, snapshots: Sequence[Snapshot], buffers: Sequence[Item]) -> Iterator[Item]:
         if not snapshots or (contents := self._models.contents) is None:
             return
         first = snapshots[0]
@@ -165,7 +165,7 @@ class ModelSaver:
                 yield Item((MODEL, plain_name(name)), Shard.whole(tensor))
         yield from buffers
 
-    def _joined_groups(self, trainable: Sequence[str]) -> dict[str, list[str]]:
+    def _join_groups(self, trainable: Sequence[str]) -> dict[str, list[str]]:
         """Return the parameters of each group over all ranks, in the order of the model."""
         members: dict[str, set[str]] = {}
         for group, names in (pair for note in self.notes for pair in note["groups"].items()):
@@ -180,10 +180,10 @@ def is_finite(state: Any) -> bool:
             return True
         # Try the sum first: it needs no memory, but may overflow.
         return math.isfinite(state.sum()) or bool(state.isfinite().all())
-    return all(map(is_finite, state.values() if isinstance(state, Mapping) else _listed(state)))
+    return all(map(is_finite, state.values() if isinstance(state, Mapping) else _list_elements(state)))
 
 
-def _listed(state: Any) -> Sequence[Any]:
+def _list_elements(state: Any) -> Sequence[Any]:
     return state if isinstance(state, list | tuple) else ()
 
 
@@ -193,13 +193,13 @@ def _is_empty(state: Any) -> bool:
     return state is None
 
 
-def _as_item(value: Any) -> Any:
+def _convert_extra_state(value: Any) -> Any:
     return Shard.whole(value) if is_dense(value) else plain(value, "get_extra_state()")
 
 
-def _copied(shard: Shard) -> Shard:
+def _copy_to_cpu(shard: Shard) -> Shard:
     return Shard(shard.shape, [piece._replace(values=piece.values.to("cpu", copy=True)) for piece in shard.pieces])
 
 
-def _numbered(key: Key, groups: Sequence[str]) -> Key:
+def _number_group(key: Key, groups: Sequence[str]) -> Key:
     return (*GROUPS, str(groups.index(key[2])), *key[3:]) if key[:2] == GROUPS else key

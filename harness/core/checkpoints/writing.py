@@ -56,8 +56,11 @@ class Writer:
 
     def offer(self, folder: Path, items: Iterable[Item], more: Mapping[str, Any]) -> None:
         """Send rank 0 the list of pieces that this rank could write, together with the entries of `more`."""
-        self._offered = [(item, *part_and_shape) for item in items for part_and_shape in _parts(item.value)]
-        offers = [(_label(item, part, shape), item.kind, _size(part, shape)) for item, part, shape in self._offered]
+        self._offered = [(item, *part_and_shape) for item in items for part_and_shape in _split_value(item.value)]
+        offers = [
+            (_label_part(item, part, shape), item.kind, _count_bytes(part, shape))
+            for item, part, shape in self._offered
+        ]
         write_json(note_of(folder, "offer", self._rank), {"offers": offers, **more})
 
     def write(self, folder: Path, further: Iterable[Item] = ()) -> int:
@@ -66,12 +69,12 @@ class Writer:
         constant = [offer for offer in assigned if offer[0].kind == Kind.CONSTANT]
         self._offered = []
         changing = [offer for offer in assigned if offer[0].kind != Kind.CONSTANT]
-        written = self._file(folder, 0, changing, further)
+        written = self._write_file(folder, 0, changing, further)
         size = sum(entry.chunks[0].length for _, entry in written)
-        labels = [_label(*offer) for offer in constant]
+        labels = [_label_part(*offer) for offer in constant]
         path = folder / file_name(self._rank, 1)
-        if constant and not self._is_linked(labels, path):
-            self._constant = labels, path, self._file(folder, 1, constant, ())
+        if constant and not self._try_to_link(labels, path):
+            self._constant = labels, path, self._write_file(folder, 1, constant, ())
             size += sum(entry.chunks[0].length for _, entry in self._constant[2])
         if constant and self._constant is not None:
             self._constant, written = (labels, path, self._constant[2]), written + self._constant[2]
@@ -80,19 +83,21 @@ class Writer:
 
     def write_more(self, folder: Path, items: Sequence[Item]) -> dict[Key, Entry]:
         """Write values that are known only after all ranks have written, and return their entries."""
-        return dict(self._file(folder, 2, [], items)) if items else {}
+        return dict(self._write_file(folder, 2, [], items)) if items else {}
 
-    def _file(self, folder: Path, part: int, parts: list[Any], further: Iterable[Item]) -> list[tuple[Key, Entry]]:
-        file_id = self._rank, part
+    def _write_file(
+        self, folder: Path, file_number: int, offers: list[Any], further: Iterable[Item]
+    ) -> list[tuple[Key, Entry]]:
+        file_id = self._rank, file_number
         with durable(folder / file_name(*file_id)) as file:
-            written = [(item.key, append(file, file_id, *rest)) for item, *rest in parts]
+            written = [(item.key, append(file, file_id, *rest)) for item, *rest in offers]
             return written + [
                 (item.key, append(file, file_id, *part_and_shape))
                 for item in further
-                for part_and_shape in _parts(item.value)
+                for part_and_shape in _split_value(item.value)
             ]
 
-    def _is_linked(self, labels: list[str], path: Path) -> bool:
+    def _try_to_link(self, labels: list[str], path: Path) -> bool:
         if self._constant is not None and self._constant[0] == labels:
             with suppress(OSError):  # some file systems have no hard links
                 os.link(self._constant[1], path)
@@ -147,16 +152,16 @@ def finish(folder: Path, entries: Mapping[Key, Entry], more: Mapping[str, Any]) 
         path.unlink()
 
 
-def _parts(value: Any) -> Iterator[tuple[Any, torch.Size | None]]:
+def _split_value(value: Any) -> Iterator[tuple[Any, torch.Size | None]]:
     if isinstance(value, Shard):
         yield from ((piece, value.shape) for piece in value.pieces)
     else:
         yield value, None
 
 
-def _label(item: Item, part: Any, shape: torch.Size | None) -> str:
+def _label_part(item: Item, part: Any, shape: torch.Size | None) -> str:
     return f"{json.dumps(item.key)}@{'' if shape is None else part.offsets}"
 
 
-def _size(part: Any, shape: torch.Size | None) -> int:
+def _count_bytes(part: Any, shape: torch.Size | None) -> int:
     return 0 if shape is None else part.values.nbytes

@@ -131,7 +131,7 @@ def read(path: Path) -> list[Interleaving]:
         ranks = json.loads(path.read_text(encoding="utf-8"))
         if any(set(decisions) != set(_KINDS) for decisions in ranks):
             raise UserError(f"replay={path.parent}: its {path.name} was written by an older version: run it again")
-        return [Interleaving(*(_array(kind, decisions[kind]) for kind in _KINDS)) for decisions in ranks]
+        return [Interleaving(*(_decode_decisions(kind, decisions[kind]) for kind in _KINDS)) for decisions in ranks]
     except (OSError, ValueError, TypeError) as error:
         if isinstance(error, UserError):
             raise
@@ -151,7 +151,7 @@ def _text(kind: str, values: array) -> Iterator[str]:
         yield (", " if begin else "") + json.dumps(items, allow_nan=False)[1:-1]
 
 
-def _array(kind: str, items: Iterable) -> array:
+def _decode_decisions(kind: str, items: Iterable) -> array:
     values: array = getattr(Interleaving(), kind)
     values.extend(chain.from_iterable(items) if kind in _PAIRED else items)
     return values

@@ -106,7 +106,7 @@ class PermutedRows:
         self._epoch_rows = share.rows
         self._place = place
         self._epoch = -1
-        self._begin, self._end = _own_part(share.rows, place.nodes, share.node, place.rank)
+        self._begin, self._end = _find_rows_to_copy(share.rows, place.nodes, share.node, place.rank)
         self._numbers = self._targets[0].numbered(torch.from_numpy(np.arange(share.rows, dtype=np.int32)))
         self._compile()
 
@@ -176,7 +176,7 @@ def within_epochs(positions: Iterator[tuple[int, int]], rows: int, epochs: int) 
         yield RowRange(passed, 0, 0)
 
 
-def _own_part(rows: int, nodes: Sequence[int], node: int | None, rank: int) -> tuple[int, int]:
+def _find_rows_to_copy(rows: int, nodes: Sequence[int], node: int | None, rank: int) -> tuple[int, int]:
     """Return the range of rows that this worker copies. The workers of a node divide the rows evenly."""
     sharers = [other for other, other_node in enumerate(nodes) if node in (None, other_node)]
     index = sharers.index(rank)

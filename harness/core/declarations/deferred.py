@@ -19,7 +19,7 @@ def check_later(check: Callable[..., None], *numbers: float | torch.Tensor) -> N
     if not any(isinstance(number, torch.Tensor) and number.is_cuda for number in numbers):
         check(*(number.tolist() if isinstance(number, torch.Tensor) else number for number in numbers))
         return
-    copies = [_on_host(number) for number in numbers]
+    copies = [_copy_to_host(number) for number in numbers]
     arrived = torch.cuda.Event()
     arrived.record()
     vars(_thread).setdefault("waiting", deque()).append((arrived, check, copies))
@@ -34,7 +34,7 @@ def make_checks() -> None:
         check(*map(float, copies))
 
 
-def _on_host(number: float | torch.Tensor) -> float | torch.Tensor:
+def _copy_to_host(number: float | torch.Tensor) -> float | torch.Tensor:
     if not isinstance(number, torch.Tensor):
         return number
     return torch.empty((), dtype=number.dtype, pin_memory=True).copy_(number.detach(), non_blocking=True)

@@ -100,15 +100,15 @@ class MemoryUse:
         too_small = [
             saving for saving in savings if NEGLIGIBLE * self.missing_bytes < saving.most_bytes < self.missing_bytes
         ]
-        parts = [f"to free enough memory, by estimate, set {_or(enough)}"] if enough else []
+        parts = [f"to free enough memory, by estimate, set {_join_with_or(enough)}"] if enough else []
         if unsure:
-            parts.append(f"it may be enough{'' if enough else ', by estimate,'} to set {_or(unsure)}")
+            parts.append(f"it may be enough{'' if enough else ', by estimate,'} to set {_join_with_or(unsure)}")
         may_add_up = sum(saving.most_bytes for saving in too_small) >= self.missing_bytes
         alone = "not enough alone" + (" (several together may be)" if may_add_up else "")
         if too_small and not enough:
-            parts.append(f"it helps, but is {alone}, to set {_or(too_small)}")
+            parts.append(f"it helps, but is {alone}, to set {_join_with_or(too_small)}")
         return "; ".join([*parts, f"devices of {math.ceil(self.peak_bytes / GIB)} GiB (hardware/compute) would do"])
 
 
-def _or(savings: Sequence[Saving]) -> str:
+def _join_with_or(savings: Sequence[Saving]) -> str:
     return ", or ".join(map(str, savings))

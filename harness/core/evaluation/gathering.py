@@ -56,7 +56,7 @@ class Gathering:
         self._shards = shards
         self._device = device
         share_bytes = sum(template.nbytes for template in likes.values()) // place.num_workers
-        self._buckets = _buckets_of(likes, min(BUCKET_BYTES, share_bytes // 4))
+        self._buckets = _group_into_buckets(likes, min(BUCKET_BYTES, share_bytes // 4))
         self._numbers = {name: number for number, names in enumerate(self._buckets) for name in names}
         self._unused: dict[str, torch.Tensor] = {}  # the parameters of the last bucket that have not been handed out
         self._should_stop = should_stop
@@ -71,22 +71,22 @@ class Gathering:
         if time.perf_counter() >= self._poll_s:
             self._poll_s = time.perf_counter() + POLL_S
             if self._should_stop():
-                self._round(_STOP)
+                self._run_round(_STOP)
         if self._held(name) == self.likes[name].numel():
-            return self._filled([name])[1][name]
+            return self._fill_buffer([name])[1][name]
         if name not in self._unused:
-            self._round(self._numbers[name])
+            self._run_round(self._numbers[name])
         return self._unused.pop(name)
 
     def finish(self) -> None:
         """Keep serving shards to the other workers, until all of them are done."""
-        while self._round(_DONE):
+        while self._run_round(_DONE):
             pass
 
     def summed(self, values: Sequence[float]) -> list[float]:
         """Return the sums of some numbers over all workers."""
         self.finish()
-        return self._reduced(torch.tensor(values, dtype=torch.float64), ReduceOp.SUM).tolist()
+        return self._all_reduce_(torch.tensor(values, dtype=torch.float64), ReduceOp.SUM).tolist()
 
     def averaged(self) -> tuple[Shards, float]:
         """Return this worker's shards of the mean of several replicas, on the CPU, and their consensus distance."""
@@ -98,11 +98,11 @@ class Gathering:
             pieces = self._shards.get(name, ())
             copies = num_held / max(1, template.numel())
             # Differences from a common tensor are summed, so that the mean of equal replicas is exact, also in 16 bits.
-            common = self._reduced(self._filled([name])[0], ReduceOp.MAX).view(template.shape)
+            common = self._all_reduce_(self._fill_buffer([name])[0], ReduceOp.MAX).view(template.shape)
             shift = torch.zeros_like(common, dtype=torch.promote_types(template.dtype, torch.float32))
             for piece in pieces:
                 piece.of(shift).copy_(piece.values).sub_(piece.of(common))
-            mean = self._reduced(shift, ReduceOp.SUM).div_(copies).add_(common)
+            mean = self._all_reduce_(shift, ReduceOp.SUM).div_(copies).add_(common)
             for piece in pieces:
                 distance = (piece.values.to(self._device) - piece.of(mean)).abs().square_()
                 squares += float(distance.sum(dtype=torch.float64)) / copies
@@ -111,33 +111,33 @@ class Gathering:
             ]
         return means, self.summed([squares])[0]
 
-    def _round(self, wanted: int) -> bool:
+    def _run_round(self, request: int) -> bool:
         """Take part in one round of gathering.
 
         Keep the requested bucket, and return whether any worker requested one.
         """
         requests = torch.zeros(self._place.num_workers, dtype=torch.int64)
         self._unused = {}
-        requests[self._place.rank] = wanted
-        numbers = set(self._reduced(requests, ReduceOp.SUM).tolist()) - {_DONE}
+        requests[self._place.rank] = request
+        numbers = set(self._all_reduce_(requests, ReduceOp.SUM).tolist()) - {_DONE}
         if _STOP in numbers:
             raise Abandoned
         for number in sorted(numbers):
-            flat, views = self._filled(self._buckets[number])
-            self._reduced(flat, ReduceOp.MAX)
-            self._unused = views if number == wanted else self._unused
+            flat, views = self._fill_buffer(self._buckets[number])
+            self._all_reduce_(flat, ReduceOp.MAX)
+            self._unused = views if number == request else self._unused
             del flat, views
         return bool(numbers)
 
     def _held(self, name: str) -> int:
         return sum(piece.values.numel() for piece in self._shards.get(name, ()))
 
-    def _filled(self, names: Sequence[str]) -> tuple[torch.Tensor, dict[str, torch.Tensor]]:
+    def _fill_buffer(self, names: Sequence[str]) -> tuple[torch.Tensor, dict[str, torch.Tensor]]:
         """Return a flat buffer with this worker's pieces of some parameters, -inf elsewhere, and a view for each."""
         sizes = [self.likes[name].numel() for name in names]
         padded = [*(-(-size // ALIGNED) * ALIGNED for size in sizes[:-1]), sizes[-1]]
         flat = torch.empty(sum(padded), dtype=self.likes[names[0]].dtype, device=self._device)
-        _real(flat).fill_(-math.inf)
+        _view_as_real(flat).fill_(-math.inf)
         parts = zip(names, flat.split(padded), sizes, strict=True)
         views = {name: part[:size].view(self.likes[name].shape) for name, part, size in parts}
         for name, view in views.items():
@@ -145,8 +145,8 @@ class Gathering:
                 piece.of(view).copy_(piece.values)
         return flat, views
 
-    def _reduced(self, tensor: torch.Tensor, operation: Any) -> torch.Tensor:
-        self._place.all_reduce_aside(_real(tensor), operation)
+    def _all_reduce_(self, tensor: torch.Tensor, operation: Any) -> torch.Tensor:
+        self._place.all_reduce_aside(_view_as_real(tensor), operation)
         return tensor
 
 
@@ -165,12 +165,12 @@ def from_all_workers(place: Place, tensors: Mapping[str, torch.Tensor]) -> list[
     return [torch.load(io.BytesIO(part.numpy().tobytes()), weights_only=True) if len(part) else {} for part in parts]
 
 
-def _buckets_of(likes: Mapping[str, torch.Tensor], most_bytes: int) -> list[list[str]]:
+def _group_into_buckets(templates: Mapping[str, torch.Tensor], most_bytes: int) -> list[list[str]]:
     """Group consecutive parameters of one dtype into buckets of at most `most_bytes`; a larger one stays alone."""
     buckets = list[list[str]]()
     bucket_bytes = 0
     dtype = None
-    for name, template in likes.items():
+    for name, template in templates.items():
         if template.dtype != dtype or bucket_bytes + template.nbytes > most_bytes:
             buckets.append([])
             bucket_bytes = 0
@@ -180,5 +180,5 @@ def _buckets_of(likes: Mapping[str, torch.Tensor], most_bytes: int) -> list[list
     return buckets
 
 
-def _real(tensor: torch.Tensor) -> torch.Tensor:
+def _view_as_real(tensor: torch.Tensor) -> torch.Tensor:
     return torch.view_as_real(tensor) if tensor.is_complex() else tensor

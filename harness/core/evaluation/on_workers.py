@@ -68,7 +68,7 @@ class WorkerEvaluator:
 
     def averaged(self, shards: Shards) -> tuple[Shards, Metrics]:
         """Return this worker's shards of the mean of all replicas, and the replicas' consensus distance."""
-        means, distance = Gathering(self._place, self._as_wide_as(shards), shards, self._device).averaged()
+        means, distance = Gathering(self._place, self._widen_templates(shards), shards, self._device).averaged()
         return means, {"stat/consensus_distance": distance}
 
     def buffers(self, changed: Buffers, are_averaged: bool) -> Buffers:
@@ -103,7 +103,7 @@ class WorkerEvaluator:
 
     def save(self, shards: Shards, buffers: Buffers, folder: Path) -> None:
         """Let rank 0 write the model into the run's folder, one parameter after the other."""
-        gathering = Gathering(self._place, self._as_wide_as(shards), shards, self._device)
+        gathering = Gathering(self._place, self._widen_templates(shards), shards, self._device)
         if self._place.rank == 0:
             with self._model(gathering, buffers, is_saved=True) as model:
                 add_files(folder, partial(write_models, self._problem, [model], buffers, folder))
@@ -117,7 +117,7 @@ class WorkerEvaluator:
     def _likes(self) -> dict[str, torch.Tensor]:
         return {name: parameter.detach() for name, parameter in trainable(self._initial.model).items()}
 
-    def _as_wide_as(self, shards: Shards) -> dict[str, torch.Tensor]:
+    def _widen_templates(self, shards: Shards) -> dict[str, torch.Tensor]:
         """Return `_likes`, in float32 if the shards are master weights, since 16 bits would lose their updates."""
         masters = torch.tensor(
             [sum(piece.values.dtype == torch.float32 for pieces in shards.values() for piece in pieces)]
@@ -136,7 +136,7 @@ class WorkerEvaluator:
         def read(name: str) -> torch.Tensor:
             return (gathering.whole(name) if name in self._likes else self._initial.initial(name)).to(device)
 
-        with _without_other_ranks():
+        with _hide_other_ranks():
             model = on_meta(self._problem, self._seed, device).model
             replace_parameters_(model, lambda name, _: gathering.likes.get(name))
             # Cache the last read when saving, since a file may store a parameter as several tensors, such as one per
@@ -151,7 +151,7 @@ class WorkerEvaluator:
 
 
 @contextmanager
-def _without_other_ranks() -> Iterator[None]:
+def _hide_other_ranks() -> Iterator[None]:
     """Run a block in which `dist.is_initialized()` is false in this thread, as it is in the main process.
 
     Otherwise torchmetrics, or a loss that gathers its negatives, would wait for ranks that do not evaluate.
