@@ -22,8 +22,10 @@ from harness.errors import WorkerFailed
 
 _LENGTH = struct.Struct("<q")
 _SCALARS = {type(None), bool, int, float, str}
-_SEQUENCES: dict[str, Any] = {each.__name__: each for each in (torch.Size, list, tuple, set, frozenset)}
-_CONSTANTS = {str(each): each for each in vars(torch).values() if isinstance(each, torch.dtype | torch.layout)}
+_SEQUENCES: dict[str, Any] = {kind.__name__: kind for kind in (torch.Size, list, tuple, set, frozenset)}
+_CONSTANTS = {
+    str(constant): constant for constant in vars(torch).values() if isinstance(constant, torch.dtype | torch.layout)
+}
 
 
 class NoData(WorkerFailed):
@@ -68,17 +70,17 @@ class Decoder:
     @cached_property
     def classes(self) -> dict[str, Any]:
         """The accepted classes by name, without the subclasses of errors."""
-        found: dict[str, Any] = {}
+        classes: dict[str, Any] = {}
         hints = list(self._kinds)
         while hints:
             hints += get_args(hint := hints.pop())
-            if isinstance(hint, type) and _name(hint) not in found:
+            if isinstance(hint, type) and _name(hint) not in classes:
                 if is_dataclass(hint) or hasattr(hint, "_fields"):
-                    found[_name(hint)] = hint
+                    classes[_name(hint)] = hint
                     hints += get_type_hints(hint).values()
                 elif issubclass(hint, BaseException) and hint in self._kinds:
-                    found[_name(hint)] = hint
-        return found
+                    classes[_name(hint)] = hint
+        return classes
 
     def decode(self, message: bytes, aside: Callable[[int], torch.Tensor] | None = None) -> Any:
         """Return the value of a message.
@@ -109,8 +111,8 @@ class _Writer:
         if isinstance(value, torch.Tensor):
             return self._tensor(value)
         if is_dataclass(value) and not isinstance(value, type):
-            named = {each.name: self.tree(getattr(value, each.name)) for each in fields(value)}
-            return ["object", _name(type(value)), named]
+            field_trees = {field.name: self.tree(getattr(value, field.name)) for field in fields(value)}
+            return ["object", _name(type(value)), field_trees]
         if isinstance(value, tuple) and hasattr(value, "_fields"):
             return ["object", _name(type(value)), dict(zip(value._fields, self._trees(value), strict=True))]
         if isinstance(value, Mapping):
@@ -122,7 +124,7 @@ class _Writer:
         return self._leaf(value)
 
     def _trees(self, values: Iterable[Any]) -> list[Any]:
-        return [each if type(each) in _SCALARS else self.tree(each) for each in values]
+        return [value if type(value) in _SCALARS else self.tree(value) for value in values]
 
     def _leaf(self, value: Any) -> list[Any]:
         match value:
@@ -140,8 +142,8 @@ class _Writer:
             case Path():
                 return ["path", str(value)]
             case BaseException():
-                plain = {name: each for name, each in vars(value).items() if type(each) in _SCALARS}
-                return ["error", [_name(each) for each in type(value).__mro__], str(value), plain]
+                plain = {name: attribute for name, attribute in vars(value).items() if type(attribute) in _SCALARS}
+                return ["error", [_name(base) for base in type(value).__mro__], str(value), plain]
         raise NoData(f"a {_name(type(value))} cannot be sent to another process: use numbers, texts, lists or tensors")
 
     def _tensor(self, tensor: torch.Tensor) -> list[Any]:
@@ -178,8 +180,8 @@ class _Reader:
             case [str(kind), *items] if kind in _SEQUENCES:
                 return _SEQUENCES[kind](self._values(items))
             case ["dict" | "counter" as kind, keys, values]:
-                found = dict(zip(self._values(keys), self._values(values), strict=True))
-                return Counter(found) if kind == "counter" else found
+                mapping = dict(zip(self._values(keys), self._values(values), strict=True))
+                return Counter(mapping) if kind == "counter" else mapping
             case ["object", name, dict(named)]:
                 return self._object(name, dict(zip(named, self._values(named.values()), strict=True)))
             case ["error", names, str(text), dict(plain)]:
@@ -208,8 +210,8 @@ class _Reader:
             case ["array", code, span]:
                 return array(code, bytes(self._block(span)))
             case ["ndarray" | "number" as kind, str(dtype), shape, span]:  # `frombuffer` refuses arrays of objects
-                found = np.frombuffer(bytearray(self._block(span)), dtype).reshape(shape)
-                return found if kind == "ndarray" else found[()]
+                numbers = np.frombuffer(bytearray(self._block(span)), dtype).reshape(shape)
+                return numbers if kind == "ndarray" else numbers[()]
             case ["constant", name]:
                 return _constant(name)
             case ["range", start, stop, step]:
@@ -219,7 +221,7 @@ class _Reader:
         raise ValueError("unknown kind")
 
     def _values(self, trees: Iterable[Any]) -> list[Any]:
-        return [each if type(each) in _SCALARS else self.value(each) for each in trees]
+        return [tree if type(tree) in _SCALARS else self.value(tree) for tree in trees]
 
     def _block(self, span: list[int]) -> memoryview:
         start, stop = span
@@ -230,25 +232,25 @@ class _Reader:
     def _object(self, name: str, values: dict[str, Any]) -> Any:
         if (kind := self._classes.get(name)) is None or issubclass(kind, BaseException):
             raise NoData(f"the class {name!r:.100} is not allowed in a message")
-        if list(values) != ([each.name for each in fields(kind)] if is_dataclass(kind) else list(kind._fields)):
+        if list(values) != ([declared.name for declared in fields(kind)] if is_dataclass(kind) else list(kind._fields)):
             raise NoData(f"{name} has other fields here")
         if issubclass(kind, tuple):
             return tuple.__new__(kind, values.values())
-        made = object.__new__(kind)
+        instance = object.__new__(kind)
         for field, value in values.items():
-            object.__setattr__(made, field, value)
-        return made
+            object.__setattr__(instance, field, value)
+        return instance
 
     def _error(self, names: list[str], text: str, plain: dict[str, Any]) -> BaseException:
         """Rebuild an error as its own class, or as the nearest base class that is allowed."""
-        kinds = [each for each in self._classes.values() if issubclass(each, BaseException)]
+        kinds = [allowed for allowed in self._classes.values() if issubclass(allowed, BaseException)]
         for kind in kinds:
             kinds += kind.__subclasses__()
-        known = {_name(kind): kind for kind in kinds}
-        for kind in (known[name] for name in names if name in known):
+        by_name = {_name(kind): kind for kind in kinds}
+        for kind in (by_name[name] for name in names if name in by_name):
             with suppress(TypeError):  # the class may derive from a built-in error with another memory layout
                 error = Exception.__new__(kind, text)
-                vars(error).update({name: each for name, each in plain.items() if not hasattr(kind, name)})
+                vars(error).update({name: attribute for name, attribute in plain.items() if not hasattr(kind, name)})
                 return error
         raise NoData(f"the error {names[0]!r:.100} is not allowed in a message")
 

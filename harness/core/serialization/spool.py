@@ -102,7 +102,9 @@ def spooled(observation: Observation, folder: Path | None) -> Observation:
     def moved(tensor: torch.Tensor) -> torch.Tensor:
         return TensorFile.of(tensor, folder).open() if _is_plain(tensor, MAPPED_BYTES) else tensor
 
-    buffers = {seed: {name: moved(each) for name, each in own.items()} for seed, own in observation.buffers.items()}
+    buffers = {
+        seed: {name: moved(buffer) for name, buffer in of_seed.items()} for seed, of_seed in observation.buffers.items()
+    }
     return replace(observation, parameters=moved(observation.parameters), buffers=buffers)
 
 

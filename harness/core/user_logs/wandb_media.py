@@ -72,7 +72,7 @@ class FolderRun(wandb.Run):
         if isinstance(value, dict):
             return {name: self._prepare(name, inner) for name, inner in value.items()}
         if isinstance(value, list | tuple):
-            return [self._prepare(key, each) for each in value]
+            return [self._prepare(key, inner) for inner in value]
         if isinstance(value, CustomChart):
             value = value.table
         elif wandb.util.is_pandas_data_frame(value):

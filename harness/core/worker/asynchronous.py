@@ -66,11 +66,11 @@ class Asynchronous:
         A replayed run enters these blocks in the order of the recorded one. Only one background activity may take
         turns.
         """
-        mine = int(self._synchronization.in_background())
+        caller = int(self._synchronization.in_background())
         waits = True
         while waits:
             with self._synchronization.lock(turn_of(self._place.rank)):
-                if self._turns.foreseen() in (None, mine):
-                    self._turns.decide(mine)
+                if self._turns.foreseen() in (None, caller):
+                    self._turns.decide(caller)
                     waits = False
                     yield

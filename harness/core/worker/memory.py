@@ -41,8 +41,8 @@ class SharedMemory:
         """
         call = f"worker.memory.shared({name!r})"
         require(name not in self._shared, call, "must be given each name once", name)
-        there = node is None or 0 <= node < self.num_nodes
-        require(there, call, f"must be given a node from 0 to {self.num_nodes - 1}, or None", node)
+        has_node = node is None or 0 <= node < self.num_nodes
+        require(has_node, call, f"must be given a node from 0 to {self.num_nodes - 1}, or None", node)
         self._shared.add(name)
         return self._place.shared(name, tensor, node)
 

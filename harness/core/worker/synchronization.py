@@ -36,12 +36,12 @@ class Synchronization:
     @contextmanager
     def lock(self, name: str) -> Iterator[None]:
         """Hold the lock with this name."""
-        held: set[str] = self._own.__dict__.setdefault("locks", set())
-        if name in held:
+        held_locks: set[str] = self._own.__dict__.setdefault("locks", set())
+        if name in held_locks:
             raise UserError(f"worker.lock({name!r}) is held by its caller already: leave it before taking it again")
         with self._place.lock(name):
-            held.add(name)
+            held_locks.add(name)
             try:
                 yield
             finally:
-                held.remove(name)
+                held_locks.remove(name)

@@ -227,9 +227,9 @@ class _SumsByRun:
     def _release(self) -> dict[int, Sums]:
         """Return the sums that were held back. A value that a background activity adds later is sent at once."""
         with self._lock:
-            held = self._held or {}
+            held_back = self._held or {}
             self._held = None
-        return held
+        return held_back
 
     def _stamp_next_step(self) -> int:
         """Return a sample count in the row of the run's next step."""

@@ -84,12 +84,14 @@ class EvaluatingObserver(Observer):
             if place.rank == 0:
                 stamp = replace(stamp, sent_bytes=self.sent.read_bytes(None))
             probe = None if probe is None else self._if_needed(probe)
-            numbers = [(each, is_probe) for each, is_probe in ((probe, True), (milestone, False)) if each is not None]
-            if numbers or is_last:
+            due_points = [
+                (number, is_probe) for number, is_probe in ((probe, True), (milestone, False)) if number is not None
+            ]
+            if due_points or is_last:
                 self._make_room()
-                stamp = self._evaluated(stamp, bool(numbers), is_last)
+                stamp = self._evaluated(stamp, bool(due_points), is_last)
                 self._make_room()
-            for number, is_probe in numbers if place.rank == 0 else ():
+            for number, is_probe in due_points if place.rank == 0 else ():
                 place.report(replace(stamp, milestone=number, is_probe=is_probe))
             if milestone is not None:
                 self._reported = self.samples
@@ -100,8 +102,8 @@ class EvaluatingObserver(Observer):
         names = self._program.steering_metrics
         if not names:
             return
-        own = [metrics.get(name, math.nan) if self._place.rank == 0 else 0.0 for name in names]
-        values = torch.tensor(own, dtype=torch.float64)
+        contribution = [metrics.get(name, math.nan) if self._place.rank == 0 else 0.0 for name in names]
+        values = torch.tensor(contribution, dtype=torch.float64)
         self._place.all_reduce_aside(values, ReduceOp.SUM)
         self.feedback.add_evaluation(self.samples, dict(zip(names, values.tolist(), strict=True)))
 

@@ -102,12 +102,12 @@ class ModelWatch:
         """Compare the workers' paths without messages: the last to end checks that the weighted hashes sum to 0."""
         if self._weight is None:
             return
-        own = self._weight * (self._path % _HASHES) * _WORKERS + 1
-        hashes, ended = divmod(self._place.add("paths", own) + own, _WORKERS)
-        if hashes and ended == self._program.workers(self._place.num_workers):
-            what = "workers have used different modules or parameters in a step, which no dry run showed"
+        increment = self._weight * (self._path % _HASHES) * _WORKERS + 1
+        hashes, num_ended = divmod(self._place.add("paths", increment) + increment, _WORKERS)
+        if hashes and num_ended == self._program.workers(self._place.num_workers):
+            cause = "workers have used different modules or parameters in a step, which no dry run showed"
             raise UserError(
-                f"{what}, and FSDP has mixed up their shards: use one path on all ranks, or use algorithm=ddp"
+                f"{cause}, and FSDP has mixed up their shards: use one path on all ranks, or use algorithm=ddp"
             )
 
     def _checked(self, batches: Iterator[Batch]) -> Iterator[Batch]:
@@ -135,16 +135,16 @@ class ModelWatch:
     def _check_split_again(self) -> None:
         """Repeat the checks of a split model, with the counters and the buffers that training has changed."""
         program = self._program
-        counted: Counters = {}
+        changed_counters: Counters = {}
         with guard_optional_check():
-            counted = dict(counters(self._modules.items()).items() - self._counters.items())
+            changed_counters = dict(counters(self._modules.items()).items() - self._counters.items())
         self._modules = {}
         buffers = [name for copies in changed_buffers().values() for name in copies]
         workers = program.workers(self._place.num_workers)
         epochs = program.budget_samples / program.problem.num_samples
-        program.algorithm.check_again(program.problem, workers, epochs, buffers, counted)
+        program.algorithm.check_again(program.problem, workers, epochs, buffers, changed_counters)
         if any(axis.name == "tensor" and axis.size > 1 for axis in program.preflight.axes):
-            self._warn_about_tensor_plan(counted)
+            self._warn_about_tensor_plan(changed_counters)
 
     def _warn_about_tensor_plan(self, counted: Counters) -> None:
         """Warn if the model counts its steps, since it may then take a path in train mode that no check has seen."""

@@ -43,14 +43,16 @@ def values_and_part(
         return _joined(model), part
     tensors = _tensors(model)
     if not algorithm.splits_model:
-        if any(_local(each).numel() < each.numel() for each in tensors):
+        if any(_local(tensor).numel() < tensor.numel() for tensor in tensors):
             fix = f"set `splits_model: ClassVar[bool] = True` in {type(algorithm).__name__}"
             raise UserError(f"worker.observe was given a sharded model, and the algorithm does not declare it: {fix}")
         return _joined(model), None
-    whole = sum(shape.numel() for shape in program.problem.traits.shapes.values())
-    if (given := sum(each.numel() for each in tensors)) < whole:
+    num_trainable = sum(shape.numel() for shape in program.problem.traits.shapes.values())
+    if (num_given := sum(tensor.numel() for tensor in tensors)) < num_trainable:
         fix = "pass their indices in the flat model as `part`, or observe a model under fully_shard"
-        raise UserError(f"worker.observe was given {given:,} of the model's {whole:,} trainable elements: {fix}")
+        raise UserError(
+            f"worker.observe was given {num_given:,} of the model's {num_trainable:,} trainable elements: {fix}"
+        )
     return _joined(model), _indices(tensors) if any(map(_is_dtensor, tensors)) else None
 
 
@@ -65,21 +67,21 @@ def _tensors(model: nn.Module | torch.Tensor) -> list[torch.Tensor]:
 
 def _joined(model: nn.Module | torch.Tensor) -> torch.Tensor:
     if any(map(_is_dtensor, tensors := _tensors(model))):
-        return torch.cat([_local(each).detach().reshape(-1) for each in tensors])
+        return torch.cat([_local(tensor).detach().reshape(-1) for tensor in tensors])
     return flat_parameters(model) if isinstance(model, nn.Module) else model
 
 
 def _indices(tensors: list[Any]) -> torch.Tensor:
     """Return the flat-model indices of this worker's elements. A plain tensor counts as replicated."""
-    found = []
+    local_indices = []
     start = 0
-    for each in tensors:
-        indices = torch.arange(start, start := start + each.numel()).view(each.shape)
-        if _is_dtensor(each):
+    for tensor in tensors:
+        indices = torch.arange(start, start := start + tensor.numel()).view(tensor.shape)
+        if _is_dtensor(tensor):
             shard = sys.modules[_DTENSORS].distribute_tensor
-            indices = shard(indices, each.device_mesh, each.placements, src_data_rank=None).to_local()
-        found.append(indices.reshape(-1).cpu())
-    return torch.cat(found)
+            indices = shard(indices, tensor.device_mesh, tensor.placements, src_data_rank=None).to_local()
+        local_indices.append(indices.reshape(-1).cpu())
+    return torch.cat(local_indices)
 
 
 def _local(tensor: Any) -> torch.Tensor:

@@ -42,8 +42,8 @@ def chunk_size(budget: int, num_workers: int, first_milestone: int) -> int:
     >>> chunk_size(1_000, 1, 500), chunk_size(100_000, 2, 50_000), chunk_size(10_000_000, 2, 1_000_000)
     (125, 4096, 16384)
     """
-    equal = budget // num_workers
-    return max(1, min(max(CHUNK, min(MAX_CHUNK, equal // 32)), equal // 8, first_milestone))
+    worker_samples = budget // num_workers
+    return max(1, min(max(CHUNK, min(MAX_CHUNK, worker_samples // 32)), worker_samples // 8, first_milestone))
 
 
 class EpochSpan(NamedTuple):

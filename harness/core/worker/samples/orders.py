@@ -37,14 +37,14 @@ class Orders:
         The order covers `epochs` epochs, or else the most samples that the worker can need.
         """
         if epochs is None:
-            length, usual = self._estimate_lengths(share)
+            length, likely_length = self._estimate_lengths(share)
         else:
-            length = usual = epochs * share.rows
+            length = likely_length = epochs * share.rows
         draw = partial(self._draw_rows, share, placed)
         block = self._choose_block(share, length)
         place = self._place
         # Real workers get their clock only after they are built.
-        return Order(draw, share.rows, length, usual, block, place.device, lambda: place.clock.paused())
+        return Order(draw, share.rows, length, likely_length, block, place.device, lambda: place.clock.paused())
 
     def _estimate_lengths(self, share: Share) -> tuple[int, int]:
         """Return the most positions that the worker can need, and how many it is likely to need.
@@ -54,9 +54,9 @@ class Orders:
         program = self._program
         num_workers = self._shares.num_workers
         # The budget is rounded up to a multiple of the number of workers.
-        equal = -(-program.budget_samples // num_workers) * share.workers + num_workers
-        most = equal if program.algorithm.synchronous else share.budget + num_workers
-        likely = most if share.workers > 1 else equal
+        equal_part = -(-program.budget_samples // num_workers) * share.workers + num_workers
+        most = equal_part if program.algorithm.synchronous else share.budget + num_workers
+        likely = most if share.workers > 1 else equal_part
         if program.ending is not None:
             likely = min(likely, LIKELY)
         return most, likely

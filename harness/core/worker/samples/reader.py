@@ -82,11 +82,11 @@ class _Prefetcher:
 
     def request(self, batches: list[tuple[int, int]], last: _Batch) -> None:
         """Request the same slices of these batches as were read of the last batch, and cancel other requests."""
-        alike = [position for position, size in batches if size == len(last.samples)]
-        wanted = [part._replace(first=position + part.first) for position in alike for part in last.read]
-        for part in self._requested.keys() - wanted:
+        positions = [position for position, size in batches if size == len(last.samples)]
+        upcoming = [part._replace(first=position + part.first) for position in positions for part in last.read]
+        for part in self._requested.keys() - upcoming:
             self._requested.pop(part).cancel()
-        for part in wanted:
+        for part in upcoming:
             if part not in self._requested:
                 indices = self._find_indices(part.first, part.size)
                 self._requested[part] = self._loaders.request(indices, self._find_stream(part))
@@ -147,12 +147,12 @@ class Reader:
 
     def rows(self, problem: Problem, samples: torch.Tensor) -> tuple[torch.Tensor, ...] | None:
         """Return the rows of some samples on their device; None if `samples` is not a slice of a recent batch."""
-        found = self._find(samples) if problem is self._problem else None
-        if found is None:
+        location = self._find(samples) if problem is self._problem else None
+        if location is None:
             return None
-        batch, first = found
+        batch, first = location
         size = samples.numel()
-        part = Part(first, size, sum(each[:2] == (first, size) for each in batch.read))
+        part = Part(first, size, sum(earlier[:2] == (first, size) for earlier in batch.read))
         if batch.position is not None:
             batch.read.append(part)
             part = part._replace(first=batch.position + first)
@@ -204,5 +204,5 @@ class Reader:
         if not self._may_augment or self._indices.seed_by == "rank":
             return None
         order = self._indices.key_of_order
-        further = (part.repetition, *order) if part.repetition or order else ()
-        return RandomStream(self._seed, ROWS, part.first, *further)
+        extra_keys = (part.repetition, *order) if part.repetition or order else ()
+        return RandomStream(self._seed, ROWS, part.first, *extra_keys)

@@ -27,9 +27,9 @@ def open_share(place: Place, program: Program) -> StreamShare:
     else:
         parts = [Part(stream.source, division, index, loader) for loader in range(max(1, division.loaders))]
     batch_size = max(1, program.algorithm.batch_size)
-    kept = stream.window_samples // division.shares
+    window_samples = stream.window_samples // division.shares
     saves = program.attempt.folder is not None
-    share = StreamShare(parts, stream.field, division, index, batch_size, kept, saves, stream.length)
+    share = StreamShare(parts, stream.field, division, index, batch_size, window_samples, saves, stream.length)
     stream.shares[place.rank] = share
     return share
 

@@ -76,8 +76,8 @@ class Checkpointer:
         place = self._place
         start = self._attempt.start
         if not self._folder.path.is_dir():
-            shared = "checkpoints need a runs_dir on a file system that all hosts share"
-            raise UserError(f"rank {place.rank} has no folder {self._folder.path}: {shared}")
+            rule = "checkpoints need a runs_dir on a file system that all hosts share"
+            raise UserError(f"rank {place.rank} has no folder {self._folder.path}: {rule}")
         epochs = 0.0
         if start is not None:
             if place.rank == 0:
@@ -127,15 +127,15 @@ class Checkpointer:
         self._place.barrier(self._num_ranks)
 
     def _commit(self, begin_s: float, samples: int, updates: int, is_last: bool, follows_last_step: bool) -> None:
-        described = self._tracked.finish(self._number)
+        description = self._tracked.finish(self._number)
         now_s = self._place.clock.now()
         before = self._attempt.before(getattr(self._place.clock, "start_s", None))
         self._save_s += now_s - begin_s
         spent = before.plus(restart_s=self._load_s, save_s=self._save_s).until(before.total_s + now_s, "productive_s")
-        described |= {"is_last": is_last, "follows_last_step": follows_last_step}
+        description |= {"is_last": is_last, "follows_last_step": follows_last_step}
         with self._tracked.uncharged():
             self._place.write_rows()
-            self._folder.commit(Checkpoint(self._number, samples, updates, spent, **described), self._settings.keep)
+            self._folder.commit(Checkpoint(self._number, samples, updates, spent, **description), self._settings.keep)
         if not is_last and (self._folder.stop_file.exists() or self._place.add("stops", 0)):
             raise Stopped
         self._save_s += self._place.clock.now() - now_s

@@ -55,8 +55,10 @@ class Counting:
         sent.subtract(self._repeated)
         claims = place.interleaving.num_claims
         measures = earlier.new_of(place.measures)
-        own = Counts.of_rank(place.rank, place.totals() | sent, claims, measures) + Counts(curves=self._list_curves())
-        (own if place.rank else earlier + own).write(folder, place.rank)
+        counts = Counts.of_rank(place.rank, place.totals() | sent, claims, measures) + Counts(
+            curves=self._list_curves()
+        )
+        (counts if place.rank else earlier + counts).write(folder, place.rank)
 
     def _sent(self) -> Counter[str]:
         totals = self._place.totals()

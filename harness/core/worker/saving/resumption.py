@@ -122,8 +122,8 @@ class Resumption:
     def _saved(self) -> dict[str, Any]:
         """The part of the rank's own file that is not restored yet."""
         if self.is_moved and self._start.unmovable:
-            had = f"has {self._start.unmovable[0]} of each rank, and was saved by {self._start.layout}"
-            raise UserError(f"the checkpoint {had}, which {self._layout} cannot take over: resume as it was saved")
+            cause = f"has {self._start.unmovable[0]} of each rank, and was saved by {self._start.layout}"
+            raise UserError(f"the checkpoint {cause}, which {self._layout} cannot take over: resume as it was saved")
         return self._read(0 if self.is_moved else self._place.rank)
 
     @cached_property
@@ -193,8 +193,8 @@ class Resumption:
         except (UserError, torch.OutOfMemoryError):
             raise
         except (LookupError, ValueError, RuntimeError, TypeError) as error:
-            what = f"the checkpoint does not fit {name} of rank {self._place.rank} ({type(error).__name__}: {error})"
-            raise UserError(f"{what}: resume with the code that wrote it, or start a new run") from None
+            cause = f"the checkpoint does not fit {name} of rank {self._place.rank} ({type(error).__name__}: {error})"
+            raise UserError(f"{cause}: resume with the code that wrote it, or start a new run") from None
 
 
 def _derive_seed(state: torch.Tensor, samples: int) -> int:
