@@ -114,16 +114,16 @@ class _Writer:
             field_trees = {field.name: self.tree(getattr(value, field.name)) for field in fields(value)}
             return ["object", _name(type(value)), field_trees]
         if isinstance(value, tuple) and hasattr(value, "_fields"):
-            return ["object", _name(type(value)), dict(zip(value._fields, self._trees(value), strict=True))]
+            return ["object", _name(type(value)), dict(zip(value._fields, self._convert_all(value), strict=True))]
         if isinstance(value, Mapping):
             kind = "counter" if isinstance(value, Counter) else "dict"
-            return [kind, self._trees(value.keys()), self._trees(value.values())]
+            return [kind, self._convert_all(value.keys()), self._convert_all(value.values())]
         for name, sequence in _SEQUENCES.items():
             if isinstance(value, sequence):
-                return [name, *self._trees(value)]
+                return [name, *self._convert_all(value)]
         return self._leaf(value)
 
-    def _trees(self, values: Iterable[Any]) -> list[Any]:
+    def _convert_all(self, values: Iterable[Any]) -> list[Any]:
         return [value if type(value) in _SCALARS else self.tree(value) for value in values]
 
     def _leaf(self, value: Any) -> list[Any]:
@@ -150,9 +150,12 @@ class _Writer:
         if tensor.layout != torch.strided:
             sparse = tensor.detach().to_sparse_coo().coalesce()
             block = tensor.values().shape[1:3] if tensor.layout in (torch.sparse_bsr, torch.sparse_bsc) else None
-            return ["sparse", *self._trees([tensor.layout, block, tensor.shape, sparse.indices(), sparse.values()])]
+            return [
+                "sparse",
+                *self._convert_all([tensor.layout, block, tensor.shape, sparse.indices(), sparse.values()]),
+            ]
         if tensor.is_quantized:
-            return ["quantized", *self._trees([tensor.dequantize(), tensor.dtype, _scales(tensor)])]
+            return ["quantized", *self._convert_all([tensor.dequantize(), tensor.dtype, _read_scales(tensor)])]
         if type(tensor) is not torch.Tensor or not tensor.is_cpu or tensor.requires_grad or tensor.is_conj():
             if tensor.is_meta or type(tensor).__torch_dispatch__ is not torch.Tensor.__torch_dispatch__:
                 raise NoData(f"a {type(tensor).__name__} without values of its own cannot be sent to another process")
@@ -183,14 +186,14 @@ class _Reader:
                 mapping = dict(zip(self._values(keys), self._values(values), strict=True))
                 return Counter(mapping) if kind == "counter" else mapping
             case ["object", name, dict(named)]:
-                return self._object(name, dict(zip(named, self._values(named.values()), strict=True)))
+                return self._rebuild_object(name, dict(zip(named, self._values(named.values()), strict=True)))
             case ["error", names, str(text), dict(plain)]:
                 return self._error(names, text, plain)
             case ["tensor", dtype, shape, span]:
                 content = bytearray(self._block(span))
                 if not content and 0 in shape:
-                    return torch.empty(shape, dtype=_constant(dtype))
-                return torch.frombuffer(content, dtype=_constant(dtype)).view(shape)
+                    return torch.empty(shape, dtype=_look_up_constant(dtype))
+                return torch.frombuffer(content, dtype=_look_up_constant(dtype)).view(shape)
             case ["aside", int(number)] if self._aside is not None:
                 return self._aside(number)
             case ["sparse", *parts]:
@@ -213,7 +216,7 @@ class _Reader:
                 numbers = np.frombuffer(bytearray(self._block(span)), dtype).reshape(shape)
                 return numbers if kind == "ndarray" else numbers[()]
             case ["constant", name]:
-                return _constant(name)
+                return _look_up_constant(name)
             case ["range", start, stop, step]:
                 return range(start, stop, step)
             case ["path", str(path)]:
@@ -229,7 +232,7 @@ class _Reader:
             raise ValueError("cut short")
         return self._blocks[start:stop]
 
-    def _object(self, name: str, values: dict[str, Any]) -> Any:
+    def _rebuild_object(self, name: str, values: dict[str, Any]) -> Any:
         if (kind := self._classes.get(name)) is None or issubclass(kind, BaseException):
             raise NoData(f"the class {name!r:.100} is not allowed in a message")
         if list(values) != ([declared.name for declared in fields(kind)] if is_dataclass(kind) else list(kind._fields)):
@@ -255,11 +258,11 @@ class _Reader:
         raise NoData(f"the error {names[0]!r:.100} is not allowed in a message")
 
 
-def _constant(name: str) -> Any:
+def _look_up_constant(name: str) -> Any:
     return _CONSTANTS[name]
 
 
-def _scales(quantized: torch.Tensor) -> list[Any]:
+def _read_scales(quantized: torch.Tensor) -> list[Any]:
     if quantized.qscheme() == torch.per_tensor_affine:
         return [quantized.q_scale(), quantized.q_zero_point()]
     return [quantized.q_per_channel_scales(), quantized.q_per_channel_zero_points(), quantized.q_per_channel_axis()]

@@ -41,7 +41,7 @@ class Compiler:
         with ExitStack() as undo, ExitStack() as pause:
             # Torch logs a warning for a function that it fails to compile, and runs it eagerly.
             undo.enter_context(torch_private.config.patch(recompile_limit=_MOST_GRAPHS, suppress_errors=True))
-            on_start = handler.register_start_callback(lambda _: pause.enter_context(self._compiling()))
+            on_start = handler.register_start_callback(lambda _: pause.enter_context(self._time_compilation()))
             undo.callback(handler.remove_start_callback, on_start)
             on_end = handler.register_end_callback(lambda _: pause.close())
             undo.callback(handler.remove_end_callback, on_end)
@@ -56,7 +56,7 @@ class Compiler:
         return result
 
     @contextmanager
-    def _compiling(self) -> Iterator[None]:
+    def _time_compilation(self) -> Iterator[None]:
         begin_s = time.perf_counter()
         with self._worker._compile_pauses.compiling():
             yield

@@ -240,7 +240,7 @@ class _SumsByRun:
         return self._stamp
 
 
-def _add_sums_(sums: Sums, more: Sums) -> None:
-    for key, (total, count) in more.items():
+def _add_sums_(sums: Sums, addend: Sums) -> None:
+    for key, (total, count) in addend.items():
         earlier_total, earlier_count = sums.get(key, (0.0, 0))
         sums[key] = earlier_total + total, earlier_count + count

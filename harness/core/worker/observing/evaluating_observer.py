@@ -83,13 +83,13 @@ class EvaluatingObserver(Observer):
         with place.clock.paused(), torch.no_grad(), suppress(Abandoned):
             if place.rank == 0:
                 stamp = replace(stamp, sent_bytes=self.sent.read_bytes(None))
-            probe = None if probe is None else self._if_needed(probe)
+            probe = None if probe is None else self._keep_if_needed(probe)
             due_points = [
                 (number, is_probe) for number, is_probe in ((probe, True), (milestone, False)) if number is not None
             ]
             if due_points or is_last:
                 self._make_room()
-                stamp = self._evaluated(stamp, bool(due_points), is_last)
+                stamp = self._evaluate_and_save(stamp, bool(due_points), is_last)
                 self._make_room()
             for number, is_probe in due_points if place.rank == 0 else ():
                 place.report(replace(stamp, milestone=number, is_probe=is_probe))
@@ -107,7 +107,7 @@ class EvaluatingObserver(Observer):
         self._place.all_reduce_aside(values, ReduceOp.SUM)
         self.feedback.add_evaluation(self.samples, dict(zip(names, values.tolist(), strict=True)))
 
-    def _if_needed(self, probe: int) -> int | None:
+    def _keep_if_needed(self, probe: int) -> int | None:
         """Return the probe, or None if the runner does not need it.
 
         An all-reduce makes the workers agree, since the runner's decision reaches them at different times.
@@ -118,9 +118,9 @@ class EvaluatingObserver(Observer):
             self._probes.pass_until(math.inf)
         return probe if self._probes.samples[probe] >= float(needed_from) else None
 
-    def _evaluated(self, stamp: Observation, needs_metrics: bool, is_last: bool) -> Observation:
+    def _evaluate_and_save(self, stamp: Observation, needs_metrics: bool, is_last: bool) -> Observation:
         with self.point.entered():
-            shards, buffers, spread = self._run_model()
+            shards, buffers, spread = self._collect_run_model()
             if is_last and self._program.weights_folder is not None:
                 self._evaluator.save(shards, buffers, Path(self._program.weights_folder))
             if not needs_metrics:
@@ -140,7 +140,7 @@ class EvaluatingObserver(Observer):
         if self._program.problem.is_large:
             return_freed_memory()
 
-    def _run_model(self) -> tuple[Shards, Buffers, Metrics]:
+    def _collect_run_model(self) -> tuple[Shards, Buffers, Metrics]:
         """Return this worker's shards of the run's model, the buffers, and the consensus distance of any replicas."""
         algorithm = self._program.algorithm
         evaluator = self._evaluator

@@ -53,7 +53,7 @@ class ModelWatch:
 
     def around(self, batches: Iterator[Batch]) -> Iterator[Batch]:
         """Return an iterator over `batches` that checks the model after each batch."""
-        return self._checked(batches) if self.is_on else batches
+        return self._check_after_each(batches) if self.is_on else batches
 
     def expect_one_path(self, is_first: bool, group_size: int) -> None:
         """Declare that all workers of a group must use the same modules in the same order. All workers call this."""
@@ -110,7 +110,7 @@ class ModelWatch:
                 f"{cause}, and FSDP has mixed up their shards: use one path on all ranks, or use algorithm=ddp"
             )
 
-    def _checked(self, batches: Iterator[Batch]) -> Iterator[Batch]:
+    def _check_after_each(self, batches: Iterator[Batch]) -> Iterator[Batch]:
         has_begun = False
         for batch in batches:
             if not has_begun:  # not earlier, since a checkpoint must be loaded first

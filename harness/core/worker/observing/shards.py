@@ -26,7 +26,7 @@ _DTENSORS = "torch.distributed.tensor"  # not imported here: that takes a second
 
 def local_values(model: Observed | None) -> torch.Tensor:
     """Return this worker's parameters of a model as a flat vector. For a module, the vector is a copy."""
-    return _joined(_evaluated(model))
+    return _flatten_local(_resolve_model(model))
 
 
 def values_and_part(
@@ -37,41 +37,41 @@ def values_and_part(
     Raises:
         UserError: for a shard whose indices are unknown, or if the algorithm does not declare `splits_model`.
     """
-    model = _evaluated(model)
+    model = _resolve_model(model)
     algorithm = program.algorithm
     if part is not None:
-        return _joined(model), part
-    tensors = _tensors(model)
+        return _flatten_local(model), part
+    tensors = _list_tensors(model)
     if not algorithm.splits_model:
-        if any(_local(tensor).numel() < tensor.numel() for tensor in tensors):
+        if any(_to_local(tensor).numel() < tensor.numel() for tensor in tensors):
             fix = f"set `splits_model: ClassVar[bool] = True` in {type(algorithm).__name__}"
             raise UserError(f"worker.observe was given a sharded model, and the algorithm does not declare it: {fix}")
-        return _joined(model), None
+        return _flatten_local(model), None
     num_trainable = sum(shape.numel() for shape in program.problem.traits.shapes.values())
     if (num_given := sum(tensor.numel() for tensor in tensors)) < num_trainable:
         fix = "pass their indices in the flat model as `part`, or observe a model under fully_shard"
         raise UserError(
             f"worker.observe was given {num_given:,} of the model's {num_trainable:,} trainable elements: {fix}"
         )
-    return _joined(model), _indices(tensors) if any(map(_is_dtensor, tensors)) else None
+    return _flatten_local(model), _find_flat_indices(tensors) if any(map(_is_dtensor, tensors)) else None
 
 
-def _evaluated(model: Observed | None) -> nn.Module | torch.Tensor:
+def _resolve_model(model: Observed | None) -> nn.Module | torch.Tensor:
     assert model is not None
     return model if isinstance(model, nn.Module | torch.Tensor) else model()
 
 
-def _tensors(model: nn.Module | torch.Tensor) -> list[torch.Tensor]:
+def _list_tensors(model: nn.Module | torch.Tensor) -> list[torch.Tensor]:
     return list(trainable(model).values()) if isinstance(model, nn.Module) else [model]
 
 
-def _joined(model: nn.Module | torch.Tensor) -> torch.Tensor:
-    if any(map(_is_dtensor, tensors := _tensors(model))):
-        return torch.cat([_local(tensor).detach().reshape(-1) for tensor in tensors])
+def _flatten_local(model: nn.Module | torch.Tensor) -> torch.Tensor:
+    if any(map(_is_dtensor, tensors := _list_tensors(model))):
+        return torch.cat([_to_local(tensor).detach().reshape(-1) for tensor in tensors])
     return flat_parameters(model) if isinstance(model, nn.Module) else model
 
 
-def _indices(tensors: list[Any]) -> torch.Tensor:
+def _find_flat_indices(tensors: list[Any]) -> torch.Tensor:
     """Return the flat-model indices of this worker's elements. A plain tensor counts as replicated."""
     local_indices = []
     start = 0
@@ -84,7 +84,7 @@ def _indices(tensors: list[Any]) -> torch.Tensor:
     return torch.cat(local_indices)
 
 
-def _local(tensor: Any) -> torch.Tensor:
+def _to_local(tensor: Any) -> torch.Tensor:
     return tensor.to_local() if _is_dtensor(tensor) else tensor
 
 

@@ -121,7 +121,7 @@ class Reader:
         has_loaders = is_whole and bool(self._settings.num_workers) and not program.why_no_loaders(place.num_workers)
         self._prefetcher: _Prefetcher | None = None
         if is_whole and place.loaders is not None:
-            self._prefetcher = _Prefetcher(place.loaders, self._host_indices, self._stream)
+            self._prefetcher = _Prefetcher(place.loaders, self._find_host_indices, self._stream)
         self._is_hidden = has_loaders and self._prefetcher is None  # simulated loaders are assumed to keep up
         self._on_host = problem.has_rows and (has_loaders or not problem.loss_reads)
         self._may_augment = problem.has_rows and problem.may_augment
@@ -137,7 +137,7 @@ class Reader:
         if self._prefetcher is not None and self._recent:
             ahead = islice(following, self._settings.num_workers * self._settings.prefetch_factor)
             self._prefetcher.request([(position, len(samples)), *ahead], self._recent[0])
-        on_host = None if samples.device.type == "cpu" else self._host_indices(position, len(samples))
+        on_host = None if samples.device.type == "cpu" else self._find_host_indices(position, len(samples))
         self._recent.appendleft(_Batch(samples, on_host, position))
 
     def note_chosen(self, samples: torch.Tensor, on_host: torch.Tensor | None) -> None:
@@ -147,7 +147,7 @@ class Reader:
 
     def rows(self, problem: Problem, samples: torch.Tensor) -> tuple[torch.Tensor, ...] | None:
         """Return the rows of some samples on their device; None if `samples` is not a slice of a recent batch."""
-        location = self._find(samples) if problem is self._problem else None
+        location = self._locate_in_batch(samples) if problem is self._problem else None
         if location is None:
             return None
         batch, first = location
@@ -184,7 +184,7 @@ class Reader:
         if self._prefetcher is not None:
             self._place.measures[AHEAD] = [self._prefetcher.close()]
 
-    def _find(self, samples: Any) -> tuple[_Batch, int] | None:
+    def _locate_in_batch(self, samples: Any) -> tuple[_Batch, int] | None:
         """Return the batch of which `samples` is a view, and the view's offset in it."""
         if self._recent and type(samples) is torch.Tensor and samples.dim() == 1 and samples.is_contiguous():
             if samples is self._recent[0].samples:
@@ -196,7 +196,7 @@ class Reader:
                     return batch, first
         return None
 
-    def _host_indices(self, position: int, size: int) -> torch.Tensor:
+    def _find_host_indices(self, position: int, size: int) -> torch.Tensor:
         return self._indices.order(self._problem.num_samples).on_host.rows(position, position + size)
 
     def _stream(self, part: Part) -> RandomStream | None:

@@ -74,7 +74,7 @@ class Resumption:
         if not self.is_moved:
             self._restore("tracked", name, value, rates)
 
-    def restore_model(self, named: NamedState, earlier: Mapping[str, Any], runtime: Mapping[str, Any]) -> None:
+    def restore_model(self, named_state: NamedState, earlier: Mapping[str, Any], runtime: Mapping[str, Any]) -> None:
         """Restore the model and its optimizer; see `State.track_model`."""
         if self._start.format == 1:
             for name, value in earlier.items():
@@ -83,11 +83,11 @@ class Resumption:
         rest = self._saved["model"]
         reader = self._reader
         contents = runtime[MODELS].contents
-        with self._fitting("the model"):
+        with self._explain_mismatch("the model"):
             unmatched = set(reader.index["trainable"]) ^ {plain_name(slot.name) for slot in contents.layout}
             if unmatched:
                 raise ValueError(f"only one of the two models trains {min(unmatched)}")
-            named.load_(reader, TRAINING if any(reader.under(TRAINING)) else MODEL, rest, self.is_moved)
+            named_state.load_(reader, TRAINING if any(reader.under(TRAINING)) else MODEL, rest, self.is_moved)
         self._file_time.charge(reader.size_bytes)
 
     def restore_runtime(self, runtime: Mapping[str, Any], has_named_model: bool) -> float:
@@ -178,7 +178,7 @@ class Resumption:
         saved_as = name
         if name not in saved and EARLIER_NAMES.get(name) in saved:
             saved_as = EARLIER_NAMES[name]
-        with self._fitting(name):
+        with self._explain_mismatch(name):
             state = saved.pop(saved_as)
             saved_rates = self._saved.get("rates", {}).get(name)
             if saved_rates and rates is not None and saved_rates != rates:
@@ -186,7 +186,7 @@ class Resumption:
             load_(value, state)
 
     @contextmanager
-    def _fitting(self, name: str) -> Iterator[None]:
+    def _explain_mismatch(self, name: str) -> Iterator[None]:
         try:
             with self._file_time.uncharged():
                 yield

@@ -193,7 +193,7 @@ class State:
             return False
         if self._place.add("cuts", 0) > self._cuts:
             return True
-        is_due = self._wants(self._counted_epochs)
+        is_due = self._wants_to_end(self._counted_epochs)
         if is_due:
             self._place.add("cuts", 1)
         return is_due
@@ -278,7 +278,7 @@ class State:
             self._is_at_last_step = self._is_last_step(epochs, step_samples or self._tracked.step_samples)
         if self._awaited_probes is not None:
             self._wait_for_probe(self._awaited_probes)
-        wish = self._has_stepped and (self._wants(lambda: epochs) or self._is_at_last_step)
+        wish = self._has_stepped and (self._wants_to_end(lambda: epochs) or self._is_at_last_step)
         self._has_stepped = True
         is_due = self._vote.decide_next(wish)
         if is_due:
@@ -296,7 +296,7 @@ class State:
         left = self._program.budget_samples - round(epochs * self._program.problem.num_samples)
         return left < step_samples or (left == step_samples and not self._program.algorithm.reshards)
 
-    def _wants(self, count_epochs: Callable[[], float]) -> bool:
+    def _wants_to_end(self, count_epochs: Callable[[], float]) -> bool:
         """Return whether this rank wants the interval to end, for the end of the run or for a checkpoint."""
         if self._limits.is_reached(count_epochs):
             self._place.add("ends", 1)
