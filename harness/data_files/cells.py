@@ -40,8 +40,8 @@ def cleaned(cell: str) -> str:
 
 def texts(values: np.ndarray) -> np.ndarray:
     """Return an array of objects as an array of cleaned strings."""
-    found = [cleaned(str(value)) for value in values.ravel().tolist()]
-    return np.array(found, TEXT).reshape(values.shape)
+    strings = [cleaned(str(value)) for value in values.ravel().tolist()]
+    return np.array(strings, TEXT).reshape(values.shape)
 
 
 def folded(name: str) -> str:
@@ -55,8 +55,8 @@ def folded(name: str) -> str:
 
 def listed(names: Iterable[str]) -> str:
     """Format names for a message. A long list shows only its first and last names."""
-    some = [name for name in names if name]
-    return " ".join(", ".join(some if len(some) <= 20 else [*some[:10], "...", *some[-10:]]).split())
+    nonempty = [name for name in names if name]
+    return " ".join(", ".join(nonempty if len(nonempty) <= 20 else [*nonempty[:10], "...", *nonempty[-10:]]).split())
 
 
 def check_room(path: Path, needed_bytes: int) -> None:
@@ -96,10 +96,10 @@ def numeric_columns(
     Raises:
         UserError: if a column of numbers also has text, or its decimal separator is ambiguous.
     """
-    readings = {name: found for name in names if (found := _readings(table, name, decimal, required))}
-    written = (found for name, found in readings.items() if name not in table.typed)
-    proven = {style for found in written if len(found) == 1 for style in found} or set(usual)
-    return {name: _chosen(table, name, found, proven) for name, found in readings.items()}, proven
+    readings = {name: by_style for name in names if (by_style := _readings(table, name, decimal, required))}
+    written = (by_style for name, by_style in readings.items() if name not in table.typed)
+    proven = {style for by_style in written if len(by_style) == 1 for style in by_style} or set(usual)
+    return {name: _chosen(table, name, by_style, proven) for name, by_style in readings.items()}, proven
 
 
 def _readings(table: "Columns", name: str, decimal: str, required: bool) -> dict[str, np.ndarray]:
@@ -112,13 +112,13 @@ def _readings(table: "Columns", name: str, decimal: str, required: bool) -> dict
         if decimal != "comma" and has_points and not np.isinf(values).any():
             return {"point": values}
     distinct, index = numbered_texts(cells)
-    found = {style: np.array([number(cell, style) for cell in distinct])[index] for style in _MARKS}
-    allowed = {style: values for style, values in found.items() if decimal in ("auto", style)}
+    by_style = {style: np.array([number(cell, style) for cell in distinct])[index] for style in _MARKS}
+    allowed = {style: values for style, values in by_style.items() if decimal in ("auto", style)}
     if fitting := {style: values for style, values in allowed.items() if not np.isinf(values).any()}:
         _check_currency(table, name, distinct)
         return fitting
-    is_text = np.isinf(found["point"]) & np.isinf(found["comma"])
-    is_number = ~is_text & ~np.isnan(found["point"])
+    is_text = np.isinf(by_style["point"]) & np.isinf(by_style["comma"])
+    is_number = ~is_text & ~np.isnan(by_style["point"])
     if not required and (is_text.sum() >= is_number.sum() or _are_codes(name, cells[is_number], cells[is_text])):
         return {}
     row = min(map(np.isinf, allowed.values()), key=np.sum).argmax()
@@ -142,9 +142,9 @@ def _are_codes(name: str, numbers: np.ndarray, others: np.ndarray) -> bool:
 def _check_currency(table: "Columns", name: str, distinct: list[str]) -> None:
     if len(signs := set("$€£¥") & set("".join(distinct))) > 1:
         rows = sorted(np.argmax(np.strings.find(table.cells[name], sign) >= 0) for sign in signs)
-        first, other = table.cells[name][rows[:2]]
+        first, second = table.cells[name][rows[:2]]
         fix = "convert them to one currency, or list the column in problem.ignore"
-        raise UserError(f"{table.place(rows[1])} has {other} in {name}, and an earlier one has {first}: {fix}")
+        raise UserError(f"{table.place(rows[1])} has {second} in {name}, and an earlier one has {first}: {fix}")
 
 
 def numbered_texts(cells: np.ndarray) -> tuple[list[str], np.ndarray]:

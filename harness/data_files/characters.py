@@ -27,26 +27,26 @@ def numbered(parts_of_text: Iterable[str]) -> np.ndarray:
     >>> numbered(["ba", "cb"])
     array([1, 0, 2, 1], dtype=uint8)
     """
-    seen = np.full(_CHARACTERS, -1, np.int32)  # characters are first numbered in order of appearance
+    first_ids = np.full(_CHARACTERS, -1, np.int32)  # characters are first numbered in order of appearance
     parts: list[np.ndarray] = []
-    distinct = 0
+    num_distinct = 0
     for piece in parts_of_text:
         codes = np.frombuffer(piece.encode("utf-32-le", "surrogatepass"), "<u4")
-        new = np.unique(codes[seen[codes] < 0])
-        seen[new] = np.arange(distinct, distinct + len(new))
-        distinct += len(new)
-        parts.append(seen[codes].astype(_type(distinct)))
-    found = np.flatnonzero(seen >= 0)
-    places: np.ndarray = np.empty(distinct, _type(distinct))
-    places[seen[found]] = np.arange(distinct)
-    numbers = np.empty(sum(map(len, parts)), places.dtype)
+        new = np.unique(codes[first_ids[codes] < 0])
+        first_ids[new] = np.arange(num_distinct, num_distinct + len(new))
+        num_distinct += len(new)
+        parts.append(first_ids[codes].astype(_type(num_distinct)))
+    code_points = np.flatnonzero(first_ids >= 0)
+    sorted_ids: np.ndarray = np.empty(num_distinct, _type(num_distinct))
+    sorted_ids[first_ids[code_points]] = np.arange(num_distinct)
+    numbers = np.empty(sum(map(len, parts)), sorted_ids.dtype)
     end = len(numbers)
     while parts:  # pop the parts, so that each is freed as soon as it is copied
         part = parts.pop()
         end -= len(part)
-        numbers[end : end + len(part)] = places[part]
+        numbers[end : end + len(part)] = sorted_ids[part]
     return numbers
 
 
 def _type(distinct: int) -> type:
-    return next(each for each in _TYPES if distinct <= np.iinfo(each).max + 1)
+    return next(dtype for dtype in _TYPES if distinct <= np.iinfo(dtype).max + 1)

@@ -57,19 +57,21 @@ class Columns(NamedTuple):
             UserError: if there is no such column.
         """
         by_folded = {folded(name): name for name in reversed(self.cells)}
-        found = []
-        for each in typed:
-            name = each if each in self.cells else by_folded.get(folded(each))
+        names = []
+        for reference in typed:
+            name = reference if reference in self.cells else by_folded.get(folded(reference))
             count = len(self.header)
-            if name is None and by_position and POSITION.fullmatch(each) and -count <= int(each) < count:
-                name = self.header[int(each)]
+            if name is None and by_position and POSITION.fullmatch(reference) and -count <= int(reference) < count:
+                name = self.header[int(reference)]
             if name not in self.cells and self.has_header:
-                raise UserError(f"{field}={each} is not in the header of {self.path}: use one of {listed(self.cells)}")
+                raise UserError(
+                    f"{field}={reference} is not in the header of {self.path}: use one of {listed(self.cells)}"
+                )
             if name is None:
                 fix = f"give a position from 0 to {count - 1}, or -1 for the last"
-                raise UserError(f"{field}={each} is not a column of {self.path}, which has no header: {fix}")
-            found.append(name)
-        return found
+                raise UserError(f"{field}={reference} is not a column of {self.path}, which has no header: {fix}")
+            names.append(name)
+        return names
 
 
 def read_columns(path: Path, label: str, header: bool | None = None) -> Columns:
@@ -94,19 +96,21 @@ def read_columns(path: Path, label: str, header: bool | None = None) -> Columns:
 
 def _of_csv(path: Path, lines: Iterator[str], start: Start, has_title: bool) -> Columns:
     header = start.cells if start.is_header else list(map(str, range(len(start.cells))))
-    named = _named(path, header)
-    cells, ends = read_cells(path, lines, start, width=max(named.values()) + 1)
+    positions = _named(path, header)
+    cells, ends = read_cells(path, lines, start, width=max(positions.values()) + 1)
     width = cells.shape[1]
-    first = f"line {start.skipped + 1} of {path}"
+    first_line = f"line {start.skipped + 1} of {path}"
     if start.is_header:
         notices = (
-            [] if start.is_plain else [f"{first} is taken as the header: set problem.header=false if it is a sample"]
+            []
+            if start.is_plain
+            else [f"{first_line} is taken as the header: set problem.header=false if it is a sample"]
         )
     else:
         width = np.flatnonzero((cells != "").any(axis=0))[-1] + 1  # rows may end with a separator
         title = "; the lines above it are left out" if has_title else ""
-        notices = [f"{first} is taken as a sample, not as a header, and columns are numbered from 0{title}"]
-    columns = {name: cells[:, i] for name, i in named.items() if i < width}
+        notices = [f"{first_line} is taken as a sample, not as a header, and columns are numbered from 0{title}"]
+    columns = {name: cells[:, i] for name, i in positions.items() if i < width}
     return Columns(path, start.separator, columns, ends, header[:width], start.is_header, notices=notices)
 
 
@@ -118,12 +122,12 @@ def _of_frame(path: Path, frame: "pd.DataFrame", counted: str) -> Columns:
         raise UserError(f"{path} has no rows: export it again")
     header = texts(frame.columns.to_flat_index().to_numpy(object)).tolist()
     columns = {}
-    named = _named(path, header)
+    positions = _named(path, header)
     values = frame.to_numpy(object)
     typed = set()
     is_missing = isna(values)
     values = np.where(is_missing, "", values)
-    for name, i in named.items():
+    for name, i in positions.items():
         if infer_dtype(values[~is_missing[:, i], i]) in ("floating", "integer", "mixed-integer-float", "decimal"):
             typed.add(name)
             whole = [str(value).removesuffix(".0") for value in values[:, i].tolist()]  # 1.0 and 1 are one category
@@ -135,9 +139,9 @@ def _of_frame(path: Path, frame: "pd.DataFrame", counted: str) -> Columns:
 
 def _named(path: Path, header: Sequence[str]) -> dict[str, int]:
     """Return the position of each column that has a name."""
-    named = {name: i for i, name in enumerate(header) if not is_unnamed(name)}
-    for name in (name for name, count in Counter(header).items() if count > 1 and name in named):
+    positions = {name: i for i, name in enumerate(header) if not is_unnamed(name)}
+    for name in (name for name, count in Counter(header).items() if count > 1 and name in positions):
         raise UserError(f"{path} has two columns named {name}: rename one of them")
-    if not named:
+    if not positions:
         raise UserError(f"{path} has no column with a name: write names into its header")
-    return named
+    return positions

@@ -41,19 +41,19 @@ def read_cells(path: Path, lines: Iterator[str], start: Start, width: int) -> tu
         cells = np.strings.strip(values.astype(TEXT)) if text.isascii() else texts(values)
         is_sample = (cells != "").any(axis=1)
         if start.is_header and not _may_repeat(start.cells, cells):
-            again = np.flatnonzero(cells[:, -1] == start.cells[width - 1])  # concatenated files repeat the header
-            is_sample[again] &= (cells[again] != start.cells[:width]).any(axis=1)
+            repeats = np.flatnonzero(cells[:, -1] == start.cells[width - 1])  # concatenated files repeat the header
+            is_sample[repeats] &= (cells[repeats] != start.cells[:width]).any(axis=1)
         chunks.append(cells if is_sample.all() else cells[is_sample])
         ends.append(np.array([end for end, _ in chunk])[is_sample])
         check_room(path, 2 * len(chunks) * chunks[0].nbytes)
     if not sum(map(len, ends)):
         raise UserError(f"{path} has a header and no rows: export it again")
     cells = np.concatenate(chunks)
-    numbers = np.concatenate(ends)
+    line_numbers = np.concatenate(ends)
     totals = (row for row, cell in enumerate(cells[:, 0].tolist()) if cell.lower().rstrip(":") in _TOTALS)
     if next(totals, None) == len(cells) - 1:
-        raise UserError(f"{path} line {numbers[-1]} is a total, not a sample: delete it")
-    return cells, numbers
+        raise UserError(f"{path} line {line_numbers[-1]} is a total, not a sample: delete it")
+    return cells, line_numbers
 
 
 def _may_repeat(header: list[str], cells: np.ndarray) -> bool:

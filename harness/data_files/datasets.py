@@ -62,7 +62,7 @@ def _find_or_fetch(path: str, download: bool, field: str) -> Path:
                 fix = "set problem.download=true to fetch it again"
                 raise UserError(f"{field}={path!r} is cut off in the cache, at {candidate}: {fix}")
     if source and download:
-        names = [each for each in SOURCES if SOURCES[each] == source] if source.is_archive else [name]
+        names = [member for member in SOURCES if SOURCES[member] == source] if source.is_archive else [name]
         fetch_files(source, cache(), names, field)
         return cache() / name
     looked = ", ".join(str(place) for place in places)
@@ -89,20 +89,20 @@ def find_folder(path: str, field: str = "problem.path", download: bool = False) 
         places.insert(-1, _DEBIAN / path)
     if path in _TORCHVISION:
         places += _places(_TORCHVISION[path])[:-1]
-    found = next((place for place in places if place.is_dir()), None)
-    if names and found in (None, cache() / path):  # a download may have ended between two files
-        if found is None and not download:
+    folder = next((place for place in places if place.is_dir()), None)
+    if names and folder in (None, cache() / path):  # a download may have ended between two files
+        if folder is None and not download:
             looked = ", ".join(map(str, places))
             raise UserError(f"{field}={path!r} is at none of {looked}: put it there, or set problem.download=true")
         files = [find(name, download, field) for name in names]
         return files[0].parent
-    if found is None:
+    if folder is None:
         if packed := next((place for place in places if place.is_file()), None):
             raise UserError(f"{field}={path!r} is the file {packed}: unpack it, and name its folder")
         looked = ", ".join(str(place) for place in places)
         where = "" if looked == path else f", looked for at {looked}"
         raise UserError(f"{field}={path!r} is not a folder{where}: put it there, or name another one")
-    return found
+    return folder
 
 
 def _find_source(path: str) -> tuple[str, Source | None]:
@@ -125,8 +125,10 @@ def _places(path: str) -> list[Path]:
     if _is_address(path):
         return [cache() / _name_download(path)]
     folders = [folder for folder in os.environ.get("TWINCLOCK_DATA", "").split(os.pathsep) if folder]
-    given = Path(os.path.expanduser(path))
-    return list(dict.fromkeys([given.absolute(), *(Path(folder) / given for folder in folders), cache() / given]))
+    expanded = Path(os.path.expanduser(path))
+    return list(
+        dict.fromkeys([expanded.absolute(), *(Path(folder) / expanded for folder in folders), cache() / expanded])
+    )
 
 
 def _plain(name: str) -> str:
@@ -138,6 +140,8 @@ def _plain(name: str) -> str:
 def _spellings(place: Path) -> Iterator[Path]:
     """Yield a path as given, then with the other suffixes, each also with accents in composed and decomposed form."""
     plain = _plain(place.name)
-    for each in (place, *(place.with_name(plain + suffix) for suffix in ("", *SUFFIXES))):
-        yield each
-        yield from (Path(unicodedata.normalize(form, str(each))) for form in ("NFC", "NFD") if not str(each).isascii())
+    for spelling in (place, *(place.with_name(plain + suffix) for suffix in ("", *SUFFIXES))):
+        yield spelling
+        yield from (
+            Path(unicodedata.normalize(form, str(spelling))) for form in ("NFC", "NFD") if not str(spelling).isascii()
+        )

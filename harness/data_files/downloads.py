@@ -101,6 +101,6 @@ def _copy_member(archive: IO[bytes], name: str, file: IO[bytes]) -> None:
             shutil.copyfileobj(member, file)
         return
     with tarfile.open(fileobj=archive) as entries:
-        found = entries.extractfile(next(entry for entry in entries if entry.name == name))
-        assert found is not None
-        shutil.copyfileobj(found, file)
+        extracted = entries.extractfile(next(entry for entry in entries if entry.name == name))
+        assert extracted is not None
+        shutil.copyfileobj(extracted, file)

@@ -59,7 +59,7 @@ class _Evidence(NamedTuple):
 
 def tabbed(line: str) -> str:
     """Return a line with one tab in place of each run of blanks outside of quotes."""
-    return re.sub(r'("[^"]*")|[ \t]+', lambda found: found[1] or "\t", line.strip()) + "\n"
+    return re.sub(r'("[^"]*")|[ \t]+', lambda match: match[1] or "\t", line.strip()) + "\n"
 
 
 def is_unnamed(name: str) -> bool:
@@ -85,15 +85,15 @@ def find_start(path: Path, head: Sequence[str], label: str, header: bool | None)
     """
     rows = {separator: _rows(head, separator) for separator in _SEPARATORS}
     table = _likeliest_table(rows)
-    if header is not False and (named := _named_row(rows, label, table)):
-        is_first = not table or named.skipped <= table[0].skipped
-        below = [row for row in rows[named.separator] if row.skipped > named.skipped]
-        is_plain = True if header and is_first else _names_columns(named, below, label, is_first)
-        if is_plain is None and is_first and _is_only_a_name(named, below, label):
+    if header is not False and (label_row := _named_row(rows, label, table)):
+        is_first = not table or label_row.skipped <= table[0].skipped
+        below = [row for row in rows[label_row.separator] if row.skipped > label_row.skipped]
+        is_plain = True if header and is_first else _names_columns(label_row, below, label, is_first)
+        if is_plain is None and is_first and _is_only_a_name(label_row, below, label):
             is_plain = False
         if is_plain is not None:
-            _check_position(path, named, label, header)
-            return named._replace(is_plain=is_plain)
+            _check_position(path, label_row, label, header)
+            return label_row._replace(is_plain=is_plain)
     if not table:
         raise UserError(f"{path} has no header of several columns: separate them by commas, semicolons, tabs or |")
     is_header = _is_header(table[0], table[1:]) if header is None else header
@@ -126,9 +126,11 @@ def _rows(head: Sequence[str], separator: str) -> list[Start]:
 def _likeliest_table(rows: dict[str, list[Start]]) -> list[Start]:
     """Return the rows of the most frequent length, with the separator that gives most such rows and numbers."""
     tables = []
-    for some in filter(None, rows.values()):
-        width = max(Counter(len(row.cells) for row in some).items(), key=lambda each: each[::-1])[0]
-        tables.append(list(dropwhile(lambda row: _filled(row) == 1, (row for row in some if len(row.cells) == width))))
+    for candidates in filter(None, rows.values()):
+        width = max(Counter(len(row.cells) for row in candidates).items(), key=lambda pair: pair[::-1])[0]
+        tables.append(
+            list(dropwhile(lambda row: _filled(row) == 1, (row for row in candidates if len(row.cells) == width)))
+        )
 
     def merit(table: list[Start]) -> tuple[bool, float, int]:
         separator = table[0].separator
@@ -145,33 +147,38 @@ def _likeliest_table(rows: dict[str, list[Start]]) -> list[Start]:
 
 def _named_row(rows: dict[str, list[Start]], label: str, table: list[Start]) -> Start | None:
     """Return the first row that has the label in a cell. Rows split at blanks count only if the table is."""
-    wanted = folded(label)
+    folded_label = folded(label)
     by_line = sorted(
-        (row for each in _SEPARATORS[:-1] for row in rows[each]), key=lambda row: (row.skipped, -_filled(row))
+        (row for separator in _SEPARATORS[:-1] for row in rows[separator]), key=lambda row: (row.skipped, -_filled(row))
     )
-    last = table if table and table[0].separator == BLANKS else []
-    return next((row for row in (*by_line, *last) if _filled(row) > 1 and wanted in map(folded, row.cells)), None)
+    split_at_blanks = table if table and table[0].separator == BLANKS else []
+    return next(
+        (row for row in (*by_line, *split_at_blanks) if _filled(row) > 1 and folded_label in map(folded, row.cells)),
+        None,
+    )
 
 
 def _names_columns(row: Start, below: list[Start], label: str, is_first: bool) -> bool | None:
     """Return True if a row that has the label is a header, False if it probably is, and None if it is a sample."""
-    found = _evidence(row, below)
+    evidence = _evidence(row, below)
     is_number = math.isfinite(_value(label))
     if (
         is_number
         and not is_first
-        and not (_value(label) > len(row.cells) and found.names and _is_series(found.numbers))
+        and not (_value(label) > len(row.cells) and evidence.names and _is_series(evidence.numbers))
     ):
         return None
-    if found.names > (len(found.numbers) if POSITION.fullmatch(label) and int(label) <= len(row.cells) else 0):
+    if evidence.names > (len(evidence.numbers) if POSITION.fullmatch(label) and int(label) <= len(row.cells) else 0):
         return True
-    is_value = is_number or folded(label) in map(folded, found.repeated)
-    if not found.numbers:
-        is_sample = found.repeated >= set(_ends(row.cells)) - {""} or (found.repeated and not is_first)
+    is_value = is_number or folded(label) in map(folded, evidence.repeated)
+    if not evidence.numbers:
+        is_sample = evidence.repeated >= set(_ends(row.cells)) - {""} or (evidence.repeated and not is_first)
         return None if is_sample else not is_value
-    is_series = _is_series(found.numbers) and not any(_is_series(_evidence(each, []).numbers) for each in below[:1])
+    is_series = _is_series(evidence.numbers) and not any(
+        _is_series(_evidence(next_row, []).numbers) for next_row in below[:1]
+    )
     # a series of numbers, such as years or wavelengths, names columns
-    if is_series or 2 * found.outliers > len(found.numbers):
+    if is_series or 2 * evidence.outliers > len(evidence.numbers):
         return not is_value
     return None if is_value or not is_first else False
 
@@ -180,17 +187,17 @@ def _is_only_a_name(row: Start, below: list[Start], label: str) -> bool:
     """Return whether a label is neither a position nor a value that the rows below have too."""
     is_position = POSITION.fullmatch(label) and int(label) <= len(row.cells)
     is_value = math.isfinite(_value(label)) and not label.isdecimal()
-    return not (is_position or is_value or any(folded(label) in map(folded, _ends(each.cells)) for each in below))
+    return not (is_position or is_value or any(folded(label) in map(folded, _ends(other.cells)) for other in below))
 
 
 def _is_header(row: Start, below: list[Start]) -> bool | None:
     """Return whether the first row is a header, without help from the label; None if the rows do not show it."""
-    found = _evidence(row, below)
-    if found.names:
-        return found.names > len(found.numbers) or None
+    evidence = _evidence(row, below)
+    if evidence.names:
+        return evidence.names > len(evidence.numbers) or None
     if row.cells == list(map(str, range(len(row.cells)))):  # pandas' default column names
         return None
-    return False if found.numbers or 2 * len(found.repeated) > len(set(_ends(row.cells))) else None
+    return False if evidence.numbers or 2 * len(evidence.repeated) > len(set(_ends(row.cells))) else None
 
 
 def _check_position(path: Path, row: Start, label: str, header: bool | None) -> None:
@@ -206,22 +213,22 @@ def _check_position(path: Path, row: Start, label: str, header: bool | None) -> 
 
 
 def _evidence(row: Start, below: list[Start]) -> _Evidence:
-    others = (_ends(each.cells[: len(row.cells)]) for each in below if each.cells != row.cells)
+    rows_below = (_ends(other.cells[: len(row.cells)]) for other in below if other.cells != row.cells)
     names = 0
     numbers = []
     outliers = 0
     repeated = set()
-    for cell, *column in islice(zip_longest(_ends(row.cells), *others, fillvalue=""), _COMPARED):
+    for cell, *column in islice(zip_longest(_ends(row.cells), *rows_below, fillvalue=""), _COMPARED):
         values = [value for value in map(_value, column) if not math.isnan(value)]
         low = min(values, default=math.inf)
         high = max(values, default=math.inf)
-        if math.isfinite(own := _value(cell)):
-            numbers.append(own)
-            outliers += len(values) >= 3 and high < math.inf and not 2 * low - high <= own <= 2 * high - low
+        if math.isfinite(cell_value := _value(cell)):
+            numbers.append(cell_value)
+            outliers += len(values) >= 3 and high < math.inf and not 2 * low - high <= cell_value <= 2 * high - low
         elif cell in column:
             repeated |= {cell} - {""}
         else:
-            names += math.isinf(own) and high < math.inf
+            names += math.isinf(cell_value) and high < math.inf
     return _Evidence(names, numbers, outliers, repeated)
 
 

@@ -82,17 +82,17 @@ def files_in(folder: Path, name: str | None = None) -> list[Path]:
     """
     if files := _find_files(folder):
         return files
-    below = {}
+    by_subfolder = {}
     for subfolder in sorted(filter(os.path.isdir, folder.glob("*"))):
         if files := _find_files(subfolder):
-            below[subfolder.name] = files
-    if name in below or (name is None and len(below) == 1):
-        return below[name or next(iter(below))]
+            by_subfolder[subfolder.name] = files
+    if name in by_subfolder or (name is None and len(by_subfolder) == 1):
+        return by_subfolder[name or next(iter(by_subfolder))]
     pickles = folder / "cifar-10-batches-py"
-    if below and not (name == "cifar-10-batches-bin" and pickles.is_dir()):
-        held = f"no complete {name}" if name else "several data sets"
-        paths = " or ".join(str(files[0].parent) for files in below.values())
-        raise UserError(f"{folder} has {held}: set problem.path to the folder that you mean, such as {paths}")
+    if by_subfolder and not (name == "cifar-10-batches-bin" and pickles.is_dir()):
+        contents = f"no complete {name}" if name else "several data sets"
+        paths = " or ".join(str(files[0].parent) for files in by_subfolder.values())
+        raise UserError(f"{folder} has {contents}: set problem.path to the folder that you mean, such as {paths}")
     if (folder / "data_batch_1").is_file() or (pickles.is_dir() and name in (None, "cifar-10-batches-bin")):
         raise UserError(
             f"{folder} has the Python version of CIFAR-10, whose pickles can run arbitrary code: take the binary "

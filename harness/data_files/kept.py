@@ -90,11 +90,11 @@ def _compute_checksum(files: list[Path]) -> bytes:
 
 def _load(entry: Path) -> Arrays:
     """Copy the arrays into memory, since reading rows from a file's pages would change the speed of the run."""
-    names = [file for file in sorted(entry.iterdir()) if file.suffix == ".npy"]
-    if not (entry / _CHECKSUM).is_file() or (entry / _CHECKSUM).read_bytes() != _compute_checksum(names):
+    files = [file for file in sorted(entry.iterdir()) if file.suffix == ".npy"]
+    if not (entry / _CHECKSUM).is_file() or (entry / _CHECKSUM).read_bytes() != _compute_checksum(files):
         shutil.rmtree(entry, ignore_errors=True)
         raise ValueError(f"{entry} is damaged")
-    arrays = {file.stem: np.load(file) for file in names}
+    arrays = {file.stem: np.load(file) for file in files}
     with suppress(OSError):
         os.utime(entry)
     return arrays
@@ -117,8 +117,8 @@ def _save(entry: Path, arrays: Arrays, size: int, most_bytes: int) -> None:
 
 def _make_room(folder: Path, size: int, most_bytes: int) -> None:
     """Delete the least recently used entries until `size` more bytes are within the limit."""
-    entries = sorted((each for each in folder.iterdir()), key=lambda each: each.stat().st_mtime, reverse=True)
-    for each in entries:
-        size += sum(file.stat().st_size for file in each.iterdir())
+    entries = sorted((entry for entry in folder.iterdir()), key=lambda entry: entry.stat().st_mtime, reverse=True)
+    for entry in entries:
+        size += sum(file.stat().st_size for file in entry.iterdir())
         if size > most_bytes:
-            shutil.rmtree(each, ignore_errors=True)
+            shutil.rmtree(entry, ignore_errors=True)

@@ -107,8 +107,8 @@ def read_known_columns(path: str, field: str, patterns: Sequence[str], has_count
             raise UserError(f"line {longer.line} of {field}={path} {sizes}: name every column", field)
     left_out = {*positions, *(position for position, name in enumerate(names) if _has_row_numbers(name))}
     rows = [_order_cells(row, positions, left_out) for row in rows]
-    chosen = [names[position] for position in positions] if names else []
-    return KnownColumns(path, field, separator, rows, comments, chosen, is_named, count)
+    known_names = [names[position] for position in positions] if names else []
+    return KnownColumns(path, field, separator, rows, comments, known_names, is_named, count)
 
 
 def parse_whole_number(cell: str) -> int | None:
@@ -144,10 +144,10 @@ def _drop_empty_columns(rows: list[Row]) -> list[Row]:
         filled.update(position for position, cell in enumerate(row.cells) if cell)
         if len(filled) == width:
             return rows
-    kept = []
+    narrowed = []
     for row in rows:
-        kept.append(row._replace(cells=[cell for position, cell in enumerate(row.cells) if position in filled]))
-    return kept
+        narrowed.append(row._replace(cells=[cell for position, cell in enumerate(row.cells) if position in filled]))
+    return narrowed
 
 
 def _lacks_cell_above_row_numbers(rows: list[Row], width: int) -> bool:
@@ -267,6 +267,6 @@ def _has_row_numbers(name: str) -> bool:
 def _order_cells(row: Row, positions: list[int], left_out: set[int]) -> Row:
     if len(row.cells) == len(positions) and positions == list(range(len(positions))):
         return row
-    known = [row.cells[position] if position < len(row.cells) else "" for position in positions]
-    others = [cell for position, cell in enumerate(row.cells) if cell and position not in left_out]
-    return row._replace(cells=known + others)
+    known_cells = [row.cells[position] if position < len(row.cells) else "" for position in positions]
+    other_cells = [cell for position, cell in enumerate(row.cells) if cell and position not in left_out]
+    return row._replace(cells=known_cells + other_cells)

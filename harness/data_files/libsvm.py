@@ -63,10 +63,10 @@ def signs(sets: Sequence[torch.Tensor], paths: Sequence[object]) -> list[torch.T
         shown = _listed(classes)
         raise UserError(f"{paths[0]} must hold exactly 2 classes, got {len(classes)} ({shown}): take a binary data set")
     for labels, path in zip(sets[1:], paths[1:], strict=True):
-        own = labels.unique()
-        if not torch.isin(own, classes).all():
+        present = labels.unique()
+        if not torch.isin(present, classes).all():
             raise UserError(
-                f"{path} has the classes {_listed(own)}, and {paths[0]} has {_listed(classes)}: give both files the "
+                f"{path} has the classes {_listed(present)}, and {paths[0]} has {_listed(classes)}: give both files the "
                 "same labels"
             )
     return [torch.where(labels == classes[1], 1.0, -1.0).to(labels.dtype) for labels in sets]
@@ -99,11 +99,11 @@ def _parse_text(path: Path) -> Arrays:
         text = np.frombuffer(block.text, np.uint8)
         by_row = (arrays.end(name, len(text) // 2) for name in ("labels", "indptr"))
         by_nonzero = (arrays.end(name, len(text) // 4) for name in ("indices", "values"))
-        new_rows, end, wrong = parse(text, nonzeros, *by_row, *by_nonzero)
-        if wrong >= 0:
-            raise _refusal(path, block, wrong)
-        new = end - nonzeros
-        arrays.fill(block.share, labels=new_rows, indptr=new_rows, indices=new, values=new)
+        new_rows, end, error_at = parse(text, nonzeros, *by_row, *by_nonzero)
+        if error_at >= 0:
+            raise _refusal(path, block, error_at)
+        new_nonzeros = end - nonzeros
+        arrays.fill(block.share, labels=new_rows, indptr=new_rows, indices=new_nonzeros, values=new_nonzeros)
         rows = rows + new_rows
         nonzeros = end
         if rows > MOST:

@@ -72,7 +72,7 @@ def _read_integer_ids(path: Path, form: Layout) -> tuple[Ratings, None, str] | N
     for block in blocks(path):
         text = block.text.decode()
         if form.separator != ",":
-            with_commas += [found[0] for pattern in (_THOUSANDS, _DECIMALS) if (found := pattern.search(text))]
+            with_commas += [match[0] for pattern in (_THOUSANDS, _DECIMALS) if (match := pattern.search(text))]
         lines = text.split("\n")[max(0, form.first_line - block.line) :]
         try:
             table = _numbers([line for line in lines if line.strip(NOTHING)], form)
@@ -89,13 +89,13 @@ def _read_integer_ids(path: Path, form: Layout) -> tuple[Ratings, None, str] | N
 
 def _layout(path: Path, text: str) -> Layout:
     lines = text.split("\n", 100)[:100]
-    found = layout(lines)
-    if found is None:
-        line, first = next(((line, each) for line, each in enumerate(lines, start=1) if each.strip()), (1, ""))
+    form = layout(lines)
+    if form is None:
+        line, first = next(((line, content) for line, content in enumerate(lines, start=1) if content.strip()), (1, ""))
         if not first:
             raise UserError(f"{path} holds no ratings: fetch or convert it again")
         raise not_a_rating(path, line, first, ", or a header like userId,movieId,rating")
-    return found
+    return form
 
 
 def _numbers(lines: list[str], form: Layout) -> np.ndarray:
@@ -129,11 +129,11 @@ def _numbers(lines: list[str], form: Layout) -> np.ndarray:
 
 
 def _check_pairs(path: Path, ratings: Ratings, names: list[list[str]] | None) -> None:
-    items, item = numbered(ratings.items)
-    pairs = numbered(ratings.users)[1] * len(items) + item
+    items, item_indices = numbered(ratings.items)
+    pairs = numbered(ratings.users)[1] * len(items) + item_indices
     distinct, first = np.unique(pairs, return_index=True)
     if len(distinct) < len(pairs):
-        again = np.setdiff1d(np.arange(len(pairs)), first)[0]
-        ids = ratings.users[again], ratings.items[again]
-        user, rated = (names[0][ids[0]], names[1][ids[1]]) if names else ids
-        raise UserError(f"{path} has two ratings of item {rated} by user {user}: keep one of them")
+        repeat = np.setdiff1d(np.arange(len(pairs)), first)[0]
+        ids = ratings.users[repeat], ratings.items[repeat]
+        user, item = (names[0][ids[0]], names[1][ids[1]]) if names else ids
+        raise UserError(f"{path} has two ratings of item {item} by user {user}: keep one of them")

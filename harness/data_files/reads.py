@@ -66,8 +66,8 @@ def environment() -> dict[str, str]:
 
 def report_to_parent() -> None:
     """Make this worker report what it reads, if its parent has asked for that."""
-    if asked := os.environ.pop(_VARIABLE, ""):
-        path, *names = json.loads(asked)
+    if request := os.environ.pop(_VARIABLE, ""):
+        path, *names = json.loads(request)
         packages.update(names)
         _start(path)
 

@@ -45,10 +45,10 @@ def status_stamp(status: os.stat_result) -> str:
 
 def joined(stamps: Iterable[str]) -> str:
     """Combine several stamps into one."""
-    found = hashlib.sha256()
-    for each in stamps:
-        found.update(os.fsencode(each) + b"\0")
-    return found.hexdigest()[:24]
+    digest = hashlib.sha256()
+    for part in stamps:
+        digest.update(os.fsencode(part) + b"\0")
+    return digest.hexdigest()[:24]
 
 
 def file_stamp(path: str) -> str:

@@ -71,17 +71,19 @@ def _with_text_ids(lines: Sequence[str]) -> Layout | None:
 
 def _named(names: Sequence[str]) -> tuple[int, int, int] | None:
     """Return the columns of user, item and rating, found by their names; None if one is missing or ambiguous."""
-    found: dict[str, int] = {}
+    columns: dict[str, int] = {}
     for kind, pattern in reversed(_NAMES):  # in reverse, so that user_rating counts as a rating and not as a user
-        able = [place for place, name in enumerate(names) if pattern.search(name) and place not in found.values()]
+        candidates = [
+            place for place, name in enumerate(names) if pattern.search(name) and place not in columns.values()
+        ]
         if kind == "rating":
-            able = [place for place in able if not _NO_RATING.search(names[place])]
-            able = [place for place in able if not _STATISTIC.match(names[place])] or able
-        exact = [place for place in able if re.fullmatch(f"({pattern.pattern})(s|[-_ ]?id)?", names[place])]
-        if kind == "rating" and len(able) > 1 and not exact:  # ambiguous, such as my_rating and their_rating
+            candidates = [place for place in candidates if not _NO_RATING.search(names[place])]
+            candidates = [place for place in candidates if not _STATISTIC.match(names[place])] or candidates
+        exact = [place for place in candidates if re.fullmatch(f"({pattern.pattern})(s|[-_ ]?id)?", names[place])]
+        if kind == "rating" and len(candidates) > 1 and not exact:  # ambiguous, such as my_rating and their_rating
             return None
-        if able:  # prefer item_id to item, and item to facebook_id or item_name
-            found[kind] = min(exact or able, key=lambda place: not names[place].endswith("id"))
-    if found.get("rating", -1) - found.get("user", 0) == 2:
-        found.setdefault("item", found["user"] + 1)  # the column between user and rating
-    return (found["user"], found["item"], found["rating"]) if len(found) == 3 else None
+        if candidates:  # prefer item_id to item, and item to facebook_id or item_name
+            columns[kind] = min(exact or candidates, key=lambda place: not names[place].endswith("id"))
+    if columns.get("rating", -1) - columns.get("user", 0) == 2:
+        columns.setdefault("item", columns["user"] + 1)  # the column between user and rating
+    return (columns["user"], columns["item"], columns["rating"]) if len(columns) == 3 else None

@@ -26,7 +26,7 @@ def read_text_ids(path: Path, form: Layout) -> tuple[Ratings, list[list[str]], s
     Raises:
         UserError: if a line is not a rating. The message names the first such line.
     """
-    seen: tuple[dict[str, int], ...] = {}, {}
+    numberings: tuple[dict[str, int], ...] = {}, {}
     numbers = (array("q"), array("q"))
     values = array("d")
     with_commas = set()
@@ -34,24 +34,24 @@ def read_text_ids(path: Path, form: Layout) -> tuple[Ratings, list[list[str]], s
         try:
             *ids, rating = _fields(line, form)
             values.append(float(rating.replace(",", ".")))
-            if not math.isfinite(values[-1]) or any(each.lower() in MISSING or _NO_ID.fullmatch(each) for each in ids):
+            if not math.isfinite(values[-1]) or any(name.lower() in MISSING or _NO_ID.fullmatch(name) for name in ids):
                 raise ValueError(line)
         except (ValueError, IndexError, csv.Error) as error:
             raise not_a_rating(path, number, line) from error
-        for each, known, column in zip(ids, seen, numbers, strict=True):
-            column.append(known.setdefault(each, len(known)))
+        for name, numbering, column in zip(ids, numberings, numbers, strict=True):
+            column.append(numbering.setdefault(name, len(numbering)))
         if "," in rating:
             with_commas.add(rating)
-    names = [sorted(known) for known in seen]
-    users, items = (np.argsort([seen[i][name] for name in names[i]])[np.array(numbers[i])] for i in range(2))
+    names = [sorted(numbering) for numbering in numberings]
+    users, items = (np.argsort([numberings[i][name] for name in names[i]])[np.array(numbers[i])] for i in range(2))
     return Ratings(users, items, np.array(values)), names, " ".join(with_commas)
 
 
 def not_a_rating(path: Path, number: int, line: str, instead: str = "") -> UserError:
     """Return the error for a line, with its likely cause."""
     hint = ": a spreadsheet has rounded long ids, export them as text" if re.search(r"\d[Ee]\+\d", line) else ""
-    what = "user, item and rating, the ids whole numbers or text and the rating a number"
-    return UserError(f"{path} line {number}: must be {what}{instead}, got {line[:60]!r}{hint}")
+    expected = "user, item and rating, the ids whole numbers or text and the rating a number"
+    return UserError(f"{path} line {number}: must be {expected}{instead}, got {line[:60]!r}{hint}")
 
 
 def _lines(path: Path, form: Layout) -> Iterator[tuple[int, str]]:
@@ -68,4 +68,4 @@ def _fields(line: str, form: Layout) -> list[str]:
     else:
         cells = line.split(form.separator)
     fields = (cells[column].strip() for column in form.columns)
-    return [each.partition(".")[0] if _WHOLE.fullmatch(each) else each for each in fields]
+    return [field.partition(".")[0] if _WHOLE.fullmatch(field) else field for field in fields]

@@ -34,16 +34,16 @@ def quantity(cell: str) -> tuple[str, str] | None:
     >>> quantity("12 Jan"), quantity("25th"), quantity("17img.jpg"), quantity("12 Main St"), quantity("3 decades")
     (None, None, None, None, ('3', 'decade'))
     """
-    found = _QUANTITY.fullmatch(cell) if len(cell) < 60 else None
-    if not found or _CODE.fullmatch(found["after"] or "") or ("(" in cell) != bool(found["end"]):
+    match = _QUANTITY.fullmatch(cell) if len(cell) < 60 else None
+    if not match or _CODE.fullmatch(match["after"] or "") or ("(" in cell) != bool(match["end"]):
         return None
-    if _NO_UNIT.fullmatch(found["after"] or ""):
+    if _NO_UNIT.fullmatch(match["after"] or ""):
         return None
-    if found["number"].count(".") == 2 and re.search(r"\.\d\d?\.", found["number"]):  # a date or a version
+    if match["number"].count(".") == 2 and re.search(r"\.\d\d?\.", match["number"]):  # a date or a version
         return None
-    number = found["number"].replace(",", "") if _LAKHS.fullmatch(found["number"]) else found["number"]
-    unit = f"{found['before'] or ''} {(found['after'] or '').strip()}".strip()
-    return (found["sign"] + number).replace("(", "-"), unit.removesuffix("s") if len(unit) > 3 else unit
+    number = match["number"].replace(",", "") if _LAKHS.fullmatch(match["number"]) else match["number"]
+    unit = f"{match['before'] or ''} {(match['after'] or '').strip()}".strip()
+    return (match["sign"] + number).replace("(", "-"), unit.removesuffix("s") if len(unit) > 3 else unit
 
 
 def common_unit(cells: np.ndarray) -> str | None:
@@ -51,10 +51,10 @@ def common_unit(cells: np.ndarray) -> str | None:
     units: Counter[str] = Counter()
     for cell, count in Counter(cells.tolist()).items():
         if cell.lower() not in NO_NUMBER:
-            if (found := quantity(cell)) is None:
+            if (parsed := quantity(cell)) is None:
                 return None
-            units[found[1]] += count
-    unit = max(units, key=lambda each: (units[each], each), default=None)
+            units[parsed[1]] += count
+    unit = max(units, key=lambda name: (units[name], name), default=None)
     # Bare numbers cannot mix with a factor such as k: 900 is not 900k.
     others = set() if unit is None or unit.lower().rpartition(" ")[2] in _FACTORS else {""}
     return unit if units.keys() <= {unit, *others} else None
@@ -63,5 +63,5 @@ def common_unit(cells: np.ndarray) -> str | None:
 def without_unit(cells: np.ndarray, unit: str) -> np.ndarray:
     """Strip this unit from the cells. Cells with another unit are unchanged."""
     distinct, index = numbered_texts(cells)
-    bare = [found[0] if (found := quantity(cell)) and found[1] == unit else cell for cell in distinct]
+    bare = [parsed[0] if (parsed := quantity(cell)) and parsed[1] == unit else cell for cell in distinct]
     return np.array(bare, cells.dtype)[index]

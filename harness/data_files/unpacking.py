@@ -50,9 +50,9 @@ def unpacked(file: IO[bytes], allowed: bytes = b"") -> "io.BufferedReader[Any]":
     while True:
         stream: io.BufferedReader[Any] = io.BufferedReader(cast(io.RawIOBase, file))
         head = stream.peek(_TAR.stop)
-        for begin, what in _OTHERS.items():
+        for begin, refusal in _OTHERS.items():
             if head.startswith(begin) and begin != allowed:
-                raise UserError(what)
+                raise UserError(refusal)
         if head[_TAR] == b"ustar":
             raise UserError("is a tar archive: unpack it (tar -xf), and name one of its files")
         packer = next((packer for begin, packer in _PACKERS.items() if head.startswith(begin)), None)
@@ -66,6 +66,6 @@ def _only_member(archive: zipfile.ZipFile) -> IO[bytes]:
     if "[Content_Types].xml" in names or "content.xml" in names:
         raise UserError("is a workbook or document of an office program: save the sheet as CSV")
     if len(names) != 1:
-        held = ", ".join(names[:5]) + (", ..." if len(names) > 5 else "")
-        raise UserError(f"holds {len(names)} files ({held}): unpack it, and name one of them")
+        listing = ", ".join(names[:5]) + (", ..." if len(names) > 5 else "")
+        raise UserError(f"holds {len(names)} files ({listing}): unpack it, and name one of them")
     return archive.open(names[0])

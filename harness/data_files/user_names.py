@@ -58,8 +58,8 @@ def note_doubtful_users(names: Iterable[str]) -> list[str]:
             pairs.append(f"{first!r} and {name!r}")
     notes = []
     if pairs:
-        more = f" ({len(pairs):,} pairs are that similar)" if len(pairs) > 1 else ""
-        notes.append(f"the users {pairs[0]} count as two{more}: spell them the same if they are one")
+        how_many = f" ({len(pairs):,} pairs are that similar)" if len(pairs) > 1 else ""
+        notes.append(f"the users {pairs[0]} count as two{how_many}: spell them the same if they are one")
     rounded = next(filter(_ROUNDED.fullmatch, distinct), None)
     if rounded:
         notes.append(f"a spreadsheet has rounded the user {rounded!r}, which may be several: export long ids as text")
