@@ -96,13 +96,13 @@ def numeric_columns(
     Raises:
         UserError: if a column of numbers also has text, or its decimal separator is ambiguous.
     """
-    readings = {name: by_style for name in names if (by_style := _readings(table, name, decimal, required))}
+    readings = {name: by_style for name in names if (by_style := _parse_in_each_style(table, name, decimal, required))}
     written = (by_style for name, by_style in readings.items() if name not in table.typed)
     proven = {style for by_style in written if len(by_style) == 1 for style in by_style} or set(usual)
-    return {name: _chosen(table, name, by_style, proven) for name, by_style in readings.items()}, proven
+    return {name: _choose_reading(table, name, by_style, proven) for name, by_style in readings.items()}, proven
 
 
-def _readings(table: "Columns", name: str, decimal: str, required: bool) -> dict[str, np.ndarray]:
+def _parse_in_each_style(table: "Columns", name: str, decimal: str, required: bool) -> dict[str, np.ndarray]:
     """Return a column's values in each decimal style that fits all its cells; empty for a column of text."""
     cells = table.cells[name]
     decimal = "point" if name in table.typed else decimal
@@ -127,10 +127,10 @@ def _readings(table: "Columns", name: str, decimal: str, required: bool) -> dict
     raise UserError(f"{table.place(row)} has {cells[row]!r:.40} among the numbers of {name}: {fix}")
 
 
-def _are_codes(name: str, numbers: np.ndarray, others: np.ndarray) -> bool:
+def _are_codes(name: str, numbers: np.ndarray, words: np.ndarray) -> bool:
     """Return whether a column's mix of integers and texts is ids or categories, rather than numbers with mistakes."""
     distinct = set(numbers.tolist())
-    counts = Counter(others.tolist())
+    counts = Counter(words.tolist())
     if not counts or not all(map(str.isdecimal, distinct)):
         return False
     # an id column by its name, or a few categories such as 0, 1, 2, 3+
@@ -154,7 +154,7 @@ def numbered_texts(cells: np.ndarray) -> tuple[list[str], np.ndarray]:
     return list(index), np.array([index[text] for text in texts], np.int64)
 
 
-def _chosen(table: "Columns", name: str, readings: dict[str, np.ndarray], proven: set[str]) -> np.ndarray:
+def _choose_reading(table: "Columns", name: str, readings: dict[str, np.ndarray], proven: set[str]) -> np.ndarray:
     first, *others = readings.values()
     if not others or np.array_equal(first, others[0], equal_nan=True):
         return first

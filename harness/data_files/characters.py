@@ -48,5 +48,5 @@ def numbered(parts_of_text: Iterable[str]) -> np.ndarray:
     return numbers
 
 
-def _type(distinct: int) -> type:
-    return next(dtype for dtype in _TYPES if distinct <= np.iinfo(dtype).max + 1)
+def _type(num_distinct: int) -> type:
+    return next(dtype for dtype in _TYPES if num_distinct <= np.iinfo(dtype).max + 1)

@@ -85,18 +85,20 @@ def read_columns(path: Path, label: str, header: bool | None = None) -> Columns:
         UserError: if the file cannot be read, or a CSV file lacks the label column or has rows of different lengths.
     """
     if (frame := read_parquet(path)) is not None:
-        return _of_frame(path, frame, "row")
+        return _convert_frame(path, frame, "row")
     with closing(read_lines(path)) as lines:
         head = list(islice(lines, HEAD))
         if is_json(path, head):
-            return _of_frame(path, *read_json(path, head, chain(head, lines)))
+            return _convert_frame(path, *read_json(path, head, chain(head, lines)))
         start = find_start(path, head, label, header)
-        return _of_csv(path, chain(head[start.skipped :], lines), start, any(map(str.strip, head[: start.skipped])))
+        return _read_csv_columns(
+            path, chain(head[start.skipped :], lines), start, any(map(str.strip, head[: start.skipped]))
+        )
 
 
-def _of_csv(path: Path, lines: Iterator[str], start: Start, has_title: bool) -> Columns:
+def _read_csv_columns(path: Path, lines: Iterator[str], start: Start, has_title: bool) -> Columns:
     header = start.cells if start.is_header else list(map(str, range(len(start.cells))))
-    positions = _named(path, header)
+    positions = _locate_named_columns(path, header)
     cells, ends = read_cells(path, lines, start, width=max(positions.values()) + 1)
     width = cells.shape[1]
     first_line = f"line {start.skipped + 1} of {path}"
@@ -114,7 +116,7 @@ def _of_csv(path: Path, lines: Iterator[str], start: Start, has_title: bool) -> 
     return Columns(path, start.separator, columns, ends, header[:width], start.is_header, notices=notices)
 
 
-def _of_frame(path: Path, frame: "pd.DataFrame", counted: str) -> Columns:
+def _convert_frame(path: Path, frame: "pd.DataFrame", counted: str) -> Columns:
     from pandas import isna  # noqa: PLC0415 - takes half a second, and workers get the parsed rows
     from pandas.api.types import infer_dtype  # noqa: PLC0415
 
@@ -122,7 +124,7 @@ def _of_frame(path: Path, frame: "pd.DataFrame", counted: str) -> Columns:
         raise UserError(f"{path} has no rows: export it again")
     header = texts(frame.columns.to_flat_index().to_numpy(object)).tolist()
     columns = {}
-    positions = _named(path, header)
+    positions = _locate_named_columns(path, header)
     values = frame.to_numpy(object)
     typed = set()
     is_missing = isna(values)
@@ -137,7 +139,7 @@ def _of_frame(path: Path, frame: "pd.DataFrame", counted: str) -> Columns:
     return Columns(path, ",", columns, frame.index.to_numpy(), header, True, counted, typed)
 
 
-def _named(path: Path, header: Sequence[str]) -> dict[str, int]:
+def _locate_named_columns(path: Path, header: Sequence[str]) -> dict[str, int]:
     """Return the position of each column that has a name."""
     positions = {name: i for i, name in enumerate(header) if not is_unnamed(name)}
     for name in (name for name, count in Counter(header).items() if count > 1 and name in positions):

@@ -29,7 +29,7 @@ def read_cells(path: Path, lines: Iterator[str], start: Start, width: int) -> tu
     import pandas as pd  # noqa: PLC0415 - takes half a second, and workers get the parsed rows
 
     lines, separator = (map(tabbed, lines), "\t") if start.separator == BLANKS else (lines, start.separator)
-    rows = islice(_checked(path, lines, separator, start, width), int(start.is_header), None)
+    rows = islice(_check_rows(path, lines, separator, start, width), int(start.is_header), None)
     options = {"header": None, "usecols": range(width), "dtype": object, "na_filter": False, "low_memory": False}
     options |= {"skipinitialspace": True, "skip_blank_lines": False}
     chunks = []
@@ -61,7 +61,9 @@ def _may_repeat(header: list[str], cells: np.ndarray) -> bool:
     return "".join(header).isdecimal() and "".join(cells.ravel().tolist()).isdecimal()
 
 
-def _checked(path: Path, lines: Iterator[str], separator: str, start: Start, width: int) -> Iterator[tuple[int, str]]:
+def _check_rows(
+    path: Path, lines: Iterator[str], separator: str, start: Start, width: int
+) -> Iterator[tuple[int, str]]:
     """Yield the number of each row's last line, and its text.
 
     This check is needed because pandas would pad short rows, join the rows between two stray quotes, and report no line
@@ -95,8 +97,8 @@ def read_next_row(lines: Iterator[str], separator: str) -> tuple[list[str], list
     """
     taken: list[str] = []
 
-    def trimmed(line: str) -> str:
+    def trim_line(line: str) -> str:
         taken.append(line)
         return re.sub(rf'" +(?=[{separator}]|$)', '"', line) if '" ' in line else line
 
-    return next(csv.reader(map(trimmed, lines), delimiter=separator, skipinitialspace=True, strict=True)), taken
+    return next(csv.reader(map(trim_line, lines), delimiter=separator, skipinitialspace=True, strict=True)), taken

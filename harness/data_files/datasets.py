@@ -53,9 +53,9 @@ def locate(path: str) -> Path:
 
 def _find_or_fetch(path: str, download: bool, field: str) -> Path:
     name, source = _find_source(path)
-    places = _places(path)
+    places = _list_places(path)
     for place in places:
-        for candidate in _spellings(place):
+        for candidate in _list_spellings(place):
             if candidate.is_file() and not is_cut_off(candidate):
                 return candidate
             if candidate.is_file() and not (source and download):
@@ -83,12 +83,12 @@ def find_folder(path: str, field: str = "problem.path", download: bool = False) 
     Raises:
         UserError: if the folder is not found; the message names every place searched.
     """
-    places = _places(path)
+    places = _list_places(path)
     names = [name for name in SOURCES if name.startswith(f"{path}/")]
     if names:
         places.insert(-1, _DEBIAN / path)
     if path in _TORCHVISION:
-        places += _places(_TORCHVISION[path])[:-1]
+        places += _list_places(_TORCHVISION[path])[:-1]
     folder = next((place for place in places if place.is_dir()), None)
     if names and folder in (None, cache() / path):  # a download may have ended between two files
         if folder is None and not download:
@@ -109,7 +109,10 @@ def _find_source(path: str) -> tuple[str, Source | None]:
     """Return the name under which the cache keeps a data set, and where it is downloaded from, if that is known."""
     if _is_address(path):
         return _name_download(path), Source(path)
-    return next(((name, source) for name, source in SOURCES.items() if _plain(name) == _plain(path)), (path, None))
+    return next(
+        ((name, source) for name, source in SOURCES.items() if _strip_suffixes(name) == _strip_suffixes(path)),
+        (path, None),
+    )
 
 
 def _name_download(address: str) -> str:
@@ -121,7 +124,7 @@ def _is_address(path: str) -> bool:
     return urlsplit(path).scheme in ("http", "https")
 
 
-def _places(path: str) -> list[Path]:
+def _list_places(path: str) -> list[Path]:
     if _is_address(path):
         return [cache() / _name_download(path)]
     folders = [folder for folder in os.environ.get("TWINCLOCK_DATA", "").split(os.pathsep) if folder]
@@ -131,15 +134,15 @@ def _places(path: str) -> list[Path]:
     )
 
 
-def _plain(name: str) -> str:
+def _strip_suffixes(name: str) -> str:
     for suffix in SUFFIXES:
         name = name.removesuffix(suffix)
     return name
 
 
-def _spellings(place: Path) -> Iterator[Path]:
+def _list_spellings(place: Path) -> Iterator[Path]:
     """Yield a path as given, then with the other suffixes, each also with accents in composed and decomposed form."""
-    plain = _plain(place.name)
+    plain = _strip_suffixes(place.name)
     for spelling in (place, *(place.with_name(plain + suffix) for suffix in ("", *SUFFIXES))):
         yield spelling
         yield from (

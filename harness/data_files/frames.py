@@ -65,11 +65,11 @@ def read_json(path: Path, head: Sequence[str], lines: Iterable[str]) -> tuple["p
     import pandas as pd  # noqa: PLC0415 - takes half a second, and workers get the parsed rows
 
     is_array = re.match(r"\s*\[\s*\{", "".join(head[:10]))
-    parsed = ((number, _parsed(path, line, number)) for number, line in enumerate(lines, start=1) if line.strip())
+    parsed = ((number, _parse_json(path, line, number)) for number, line in enumerate(lines, start=1) if line.strip())
     counted = "row" if is_array else "line"
     rows = {}
     names = set[str]()
-    for number, row in enumerate(_parsed(path, "".join(lines), 1), start=1) if is_array else parsed:
+    for number, row in enumerate(_parse_json(path, "".join(lines), 1), start=1) if is_array else parsed:
         if not isinstance(row, dict):
             raise UserError(f'{path} {counted} {number} is not a JSON object: write each row as {{"name": value, ...}}')
         rows[number] = row
@@ -82,7 +82,7 @@ def read_json(path: Path, head: Sequence[str], lines: Iterable[str]) -> tuple["p
     return (pd.json_normalize(list(rows.values())) if is_nested else flat).set_axis(list(rows)), counted
 
 
-def _parsed(path: Path, text: str, first_line: int) -> Any:
+def _parse_json(path: Path, text: str, first_line: int) -> Any:
     try:
         return json.loads(text.rstrip())
     except (ValueError, RecursionError) as error:

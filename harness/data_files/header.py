@@ -69,7 +69,7 @@ def is_unnamed(name: str) -> bool:
 
 def find_separator(head: Sequence[str]) -> str:
     """Return the separator of a table with these first lines; a comma if no line has several cells."""
-    table = _likeliest_table({separator: _rows(head, separator) for separator in _SEPARATORS})
+    table = _choose_table({separator: _rows(head, separator) for separator in _SEPARATORS})
     return table[0].separator if table else ","
 
 
@@ -84,11 +84,11 @@ def find_start(path: Path, head: Sequence[str], label: str, header: bool | None)
         UserError: if there is no table, the label is in no header, or the first row may be a header or a sample.
     """
     rows = {separator: _rows(head, separator) for separator in _SEPARATORS}
-    table = _likeliest_table(rows)
-    if header is not False and (label_row := _named_row(rows, label, table)):
+    table = _choose_table(rows)
+    if header is not False and (label_row := _find_label_row(rows, label, table)):
         is_first = not table or label_row.skipped <= table[0].skipped
         below = [row for row in rows[label_row.separator] if row.skipped > label_row.skipped]
-        is_plain = True if header and is_first else _names_columns(label_row, below, label, is_first)
+        is_plain = True if header and is_first else _judge_label_row(label_row, below, label, is_first)
         if is_plain is None and is_first and _is_only_a_name(label_row, below, label):
             is_plain = False
         if is_plain is not None:
@@ -123,18 +123,18 @@ def _rows(head: Sequence[str], separator: str) -> list[Start]:
     return rows
 
 
-def _likeliest_table(rows: dict[str, list[Start]]) -> list[Start]:
+def _choose_table(rows: dict[str, list[Start]]) -> list[Start]:
     """Return the rows of the most frequent length, with the separator that gives most such rows and numbers."""
     tables = []
     for candidates in filter(None, rows.values()):
         width = max(Counter(len(row.cells) for row in candidates).items(), key=lambda pair: pair[::-1])[0]
         tables.append(
-            list(dropwhile(lambda row: _filled(row) == 1, (row for row in candidates if len(row.cells) == width)))
+            list(dropwhile(lambda row: _count_filled(row) == 1, (row for row in candidates if len(row.cells) == width)))
         )
 
-    def merit(table: list[Start]) -> tuple[bool, float, int]:
+    def rate_table(table: list[Start]) -> tuple[bool, float, int]:
         separator = table[0].separator
-        cells = [cell for row in table[-5:] for cell in _ends(row.cells)]
+        cells = [cell for row in table[-5:] for cell in _take_ends(row.cells)]
         numbers: float = sum(len(cell) < 40 and bool(_NUMBER.fullmatch(cell)) for cell in cells)
         if separator == BLANKS:  # splitting at blanks also finds numbers inside texts, so these numbers count little
             has_commas = any("," in cell for cell in cells)  # then splitting at commas gives as many numbers
@@ -142,40 +142,45 @@ def _likeliest_table(rows: dict[str, list[Start]]) -> list[Start]:
         is_regular = len(table) >= 0.8 * max(map(len, tables))
         return is_regular, numbers / len(table[-5:]), -_BY_RARITY.index(separator)
 
-    return max(filter(None, tables), key=merit, default=[])
+    return max(filter(None, tables), key=rate_table, default=[])
 
 
-def _named_row(rows: dict[str, list[Start]], label: str, table: list[Start]) -> Start | None:
+def _find_label_row(rows: dict[str, list[Start]], label: str, table: list[Start]) -> Start | None:
     """Return the first row that has the label in a cell. Rows split at blanks count only if the table is."""
     folded_label = folded(label)
     by_line = sorted(
-        (row for separator in _SEPARATORS[:-1] for row in rows[separator]), key=lambda row: (row.skipped, -_filled(row))
+        (row for separator in _SEPARATORS[:-1] for row in rows[separator]),
+        key=lambda row: (row.skipped, -_count_filled(row)),
     )
     split_at_blanks = table if table and table[0].separator == BLANKS else []
     return next(
-        (row for row in (*by_line, *split_at_blanks) if _filled(row) > 1 and folded_label in map(folded, row.cells)),
+        (
+            row
+            for row in (*by_line, *split_at_blanks)
+            if _count_filled(row) > 1 and folded_label in map(folded, row.cells)
+        ),
         None,
     )
 
 
-def _names_columns(row: Start, below: list[Start], label: str, is_first: bool) -> bool | None:
+def _judge_label_row(row: Start, below: list[Start], label: str, is_first: bool) -> bool | None:
     """Return True if a row that has the label is a header, False if it probably is, and None if it is a sample."""
-    evidence = _evidence(row, below)
-    is_number = math.isfinite(_value(label))
+    evidence = _gather_evidence(row, below)
+    is_number = math.isfinite(_parse_number(label))
     if (
         is_number
         and not is_first
-        and not (_value(label) > len(row.cells) and evidence.names and _is_series(evidence.numbers))
+        and not (_parse_number(label) > len(row.cells) and evidence.names and _is_series(evidence.numbers))
     ):
         return None
     if evidence.names > (len(evidence.numbers) if POSITION.fullmatch(label) and int(label) <= len(row.cells) else 0):
         return True
     is_value = is_number or folded(label) in map(folded, evidence.repeated)
     if not evidence.numbers:
-        is_sample = evidence.repeated >= set(_ends(row.cells)) - {""} or (evidence.repeated and not is_first)
+        is_sample = evidence.repeated >= set(_take_ends(row.cells)) - {""} or (evidence.repeated and not is_first)
         return None if is_sample else not is_value
     is_series = _is_series(evidence.numbers) and not any(
-        _is_series(_evidence(next_row, []).numbers) for next_row in below[:1]
+        _is_series(_gather_evidence(next_row, []).numbers) for next_row in below[:1]
     )
     # a series of numbers, such as years or wavelengths, names columns
     if is_series or 2 * evidence.outliers > len(evidence.numbers):
@@ -186,18 +191,20 @@ def _names_columns(row: Start, below: list[Start], label: str, is_first: bool) -
 def _is_only_a_name(row: Start, below: list[Start], label: str) -> bool:
     """Return whether a label is neither a position nor a value that the rows below have too."""
     is_position = POSITION.fullmatch(label) and int(label) <= len(row.cells)
-    is_value = math.isfinite(_value(label)) and not label.isdecimal()
-    return not (is_position or is_value or any(folded(label) in map(folded, _ends(other.cells)) for other in below))
+    is_value = math.isfinite(_parse_number(label)) and not label.isdecimal()
+    return not (
+        is_position or is_value or any(folded(label) in map(folded, _take_ends(other.cells)) for other in below)
+    )
 
 
 def _is_header(row: Start, below: list[Start]) -> bool | None:
     """Return whether the first row is a header, without help from the label; None if the rows do not show it."""
-    evidence = _evidence(row, below)
+    evidence = _gather_evidence(row, below)
     if evidence.names:
         return evidence.names > len(evidence.numbers) or None
     if row.cells == list(map(str, range(len(row.cells)))):  # pandas' default column names
         return None
-    return False if evidence.numbers or 2 * len(evidence.repeated) > len(set(_ends(row.cells))) else None
+    return False if evidence.numbers or 2 * len(evidence.repeated) > len(set(_take_ends(row.cells))) else None
 
 
 def _check_position(path: Path, row: Start, label: str, header: bool | None) -> None:
@@ -212,17 +219,17 @@ def _check_position(path: Path, row: Start, label: str, header: bool | None) -> 
         )
 
 
-def _evidence(row: Start, below: list[Start]) -> _Evidence:
-    rows_below = (_ends(other.cells[: len(row.cells)]) for other in below if other.cells != row.cells)
+def _gather_evidence(row: Start, below: list[Start]) -> _Evidence:
+    rows_below = (_take_ends(other.cells[: len(row.cells)]) for other in below if other.cells != row.cells)
     names = 0
     numbers = []
     outliers = 0
     repeated = set()
-    for cell, *column in islice(zip_longest(_ends(row.cells), *rows_below, fillvalue=""), _COMPARED):
-        values = [value for value in map(_value, column) if not math.isnan(value)]
+    for cell, *column in islice(zip_longest(_take_ends(row.cells), *rows_below, fillvalue=""), _COMPARED):
+        values = [value for value in map(_parse_number, column) if not math.isnan(value)]
         low = min(values, default=math.inf)
         high = max(values, default=math.inf)
-        if math.isfinite(cell_value := _value(cell)):
+        if math.isfinite(cell_value := _parse_number(cell)):
             numbers.append(cell_value)
             outliers += len(values) >= 3 and high < math.inf and not 2 * low - high <= cell_value <= 2 * high - low
         elif cell in column:
@@ -237,13 +244,13 @@ def _is_series(numbers: list[float]) -> bool:
     return steps == {1} or (len(numbers) > 2 and len(steps) == 1 and steps != {0})
 
 
-def _value(cell: str) -> float:
+def _parse_number(cell: str) -> float:
     return value if math.isfinite(value := number(cell, "point")) else number(cell, "comma")
 
 
-def _ends(cells: list[str]) -> list[str]:
+def _take_ends(cells: list[str]) -> list[str]:
     return cells if len(cells) <= _COMPARED else cells[: _COMPARED // 2] + cells[-_COMPARED // 2 :]
 
 
-def _filled(row: Start) -> int:
+def _count_filled(row: Start) -> int:
     return len(row.cells) - row.cells.count("")

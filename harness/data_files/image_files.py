@@ -108,7 +108,7 @@ def _find_files(folder: Path) -> list[Path]:
     """Return the files of a data set that lie in a folder or in its subfolder `raw`; [] if some are missing."""
     for place in (folder, folder / "raw"):
         for names in (_IDX, _CIFAR):
-            files = [_spelling(place / name) for name in names]
+            files = [_find_spelling(place / name) for name in names]
             if None not in files:
                 return cast(list[Path], files)
     return []
@@ -124,33 +124,33 @@ def read(files: list[Path]) -> tuple[Images, Images]:
         UserError: if a file does not have the format that its name promises.
     """
     if len(files) == len(_CIFAR):
-        parts = [_cifar(file) for file in files]
+        parts = [_read_cifar(file) for file in files]
         train = Images(
             torch.cat([part.images for part in parts[:-1]]), torch.cat([part.classes for part in parts[:-1]])
         )
         return train, parts[-1]
-    train, test = (_idx_pair(*files[begin : begin + 2]) for begin in (0, 2))
+    train, test = (_read_idx_pair(*files[begin : begin + 2]) for begin in (0, 2))
     if train.images.shape[1:] != test.images.shape[1:]:
         raise UserError(f"{files[0]} and {files[2]} have images of different sizes: fetch them again")
     return train, test
 
 
-def _spelling(file: Path) -> Path | None:
+def _find_spelling(file: Path) -> Path | None:
     """Find a file, plain or compressed, even if its name has a period before "idx", as in some copies."""
     names = (file.name, file.name.replace("-idx", ".idx"))
     places = [file.with_name(name + suffix) for name in names for suffix in ("", *SUFFIXES)]
     return next((place for place in places if os.path.isfile(place)), None)  # a folder may be unreadable
 
 
-def _idx_pair(images: Path, classes: Path) -> Images:
-    pixels = _idx(images, 3)
-    labels = _idx(classes, 1)
+def _read_idx_pair(images: Path, classes: Path) -> Images:
+    pixels = _read_idx(images, 3)
+    labels = _read_idx(classes, 1)
     if len(pixels) != len(labels) or not len(labels):
         raise UserError(f"{images} has {len(pixels)} images and {classes} {len(labels)} classes: fetch them again")
     return Images(pixels[:, None], labels.long())
 
 
-def _idx(file: Path, dimensions: int) -> torch.Tensor:
+def _read_idx(file: Path, dimensions: int) -> torch.Tensor:
     """Read the array of an IDX file, which holds two zero bytes, the dtype, the rank, the sizes and the data.
 
     The format is described at https://yann.lecun.com/exdb/mnist.
@@ -166,7 +166,7 @@ def _idx(file: Path, dimensions: int) -> torch.Tensor:
     return torch.from_numpy(values.copy())
 
 
-def _cifar(file: Path) -> Images:
+def _read_cifar(file: Path) -> Images:
     """Read a CIFAR-10 file, whose rows of 3,073 bytes each hold a class and an image."""
     content = np.frombuffer(_content(file), np.uint8)
     row = 1 + int(np.prod(_CIFAR_IMAGE))

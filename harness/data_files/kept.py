@@ -38,13 +38,13 @@ def kept(path: Path, kind: str, parse: Callable[[Path], Arrays]) -> Arrays:
     Args:
         kind: the name of the format, which distinguishes results for the same file.
     """
-    entry = _entry(path, kind)
+    entry = _locate_entry(path, kind)
     with suppress(OSError, ValueError):  # the cache has no entry, or a damaged one
         return _load(entry)
     arrays = parse(path)
     size = sum(array.nbytes for array in arrays.values())
     is_settled = time.time() - path.stat().st_ctime > _SETTLED_S
-    if size >= _LEAST_BYTES and is_settled and _entry(path, kind) == entry:
+    if size >= _LEAST_BYTES and is_settled and _locate_entry(path, kind) == entry:
         with suppress(OSError):  # without disk space or permission, the file is parsed again next time
             _save(entry, arrays, size, _MOST_BYTES)
     return arrays
@@ -67,7 +67,7 @@ def keep_generated(identity: tuple, generate: Callable[[], Arrays]) -> Arrays:
     return arrays
 
 
-def _entry(path: Path, kind: str) -> Path:
+def _locate_entry(path: Path, kind: str) -> Path:
     stat = path.stat()
     identity = path.resolve(), stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns, kind, _FORMAT
     return cache() / "parsed" / _name_entry(identity)

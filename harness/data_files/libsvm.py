@@ -60,19 +60,19 @@ def signs(sets: Sequence[torch.Tensor], paths: Sequence[object]) -> list[torch.T
     """
     classes = sets[0].unique()
     if len(classes) != 2:
-        shown = _listed(classes)
+        shown = _format_classes(classes)
         raise UserError(f"{paths[0]} must hold exactly 2 classes, got {len(classes)} ({shown}): take a binary data set")
     for labels, path in zip(sets[1:], paths[1:], strict=True):
         present = labels.unique()
         if not torch.isin(present, classes).all():
             raise UserError(
-                f"{path} has the classes {_listed(present)}, and {paths[0]} has {_listed(classes)}: give both files the "
+                f"{path} has the classes {_format_classes(present)}, and {paths[0]} has {_format_classes(classes)}: give both files the "
                 "same labels"
             )
     return [torch.where(labels == classes[1], 1.0, -1.0).to(labels.dtype) for labels in sets]
 
 
-def _listed(classes: torch.Tensor) -> str:
+def _format_classes(classes: torch.Tensor) -> str:
     return ", ".join(f"{value:g}" for value in classes[:5].tolist()) + (", ..." if len(classes) > 5 else "")
 
 
@@ -101,7 +101,7 @@ def _parse_text(path: Path) -> Arrays:
         by_nonzero = (arrays.end(name, len(text) // 4) for name in ("indices", "values"))
         new_rows, end, error_at = parse(text, nonzeros, *by_row, *by_nonzero)
         if error_at >= 0:
-            raise _refusal(path, block, error_at)
+            raise _explain_bad_line(path, block, error_at)
         new_nonzeros = end - nonzeros
         arrays.fill(block.share, labels=new_rows, indptr=new_rows, indices=new_nonzeros, values=new_nonzeros)
         rows = rows + new_rows
@@ -113,7 +113,7 @@ def _parse_text(path: Path) -> Arrays:
     return arrays.whole()
 
 
-def _refusal(path: Path, block: Block, at: int) -> UserError:
+def _explain_bad_line(path: Path, block: Block, at: int) -> UserError:
     """Return the error for a line that is not LIBSVM text, with the reason."""
     line = block.line + block.text.count(b"\n", 0, at)
     before = block.text[:at].rpartition(b"\n")[2]

@@ -51,7 +51,7 @@ def read_user_names(path: Path) -> list[str]:
 
 
 def _parse(path: Path) -> Arrays:
-    form = _layout(path, next((block.text.decode() for block in blocks(path)), ""))
+    form = _detect_layout(path, next((block.text.decode() for block in blocks(path)), ""))
     ratings, names, with_commas = _read_integer_ids(path, form) or read_text_ids(path, form)
     if _THOUSANDS.search(with_commas) and not _DECIMALS.search(with_commas):
         raise UserError(f"{path} has numbers such as 1,234, which may be 1234 or 1.234: write them without the comma")
@@ -75,7 +75,7 @@ def _read_integer_ids(path: Path, form: Layout) -> tuple[Ratings, None, str] | N
             with_commas += [match[0] for pattern in (_THOUSANDS, _DECIMALS) if (match := pattern.search(text))]
         lines = text.split("\n")[max(0, form.first_line - block.line) :]
         try:
-            table = _numbers([line for line in lines if line.strip(NOTHING)], form)
+            table = _parse_columns([line for line in lines if line.strip(NOTHING)], form)
         except ValueError:
             return None
         for name in _COLUMNS:
@@ -87,7 +87,7 @@ def _read_integer_ids(path: Path, form: Layout) -> tuple[Ratings, None, str] | N
     return Ratings(**arrays.whole()), None, " ".join(with_commas)
 
 
-def _layout(path: Path, text: str) -> Layout:
+def _detect_layout(path: Path, text: str) -> Layout:
     lines = text.split("\n", 100)[:100]
     form = layout(lines)
     if form is None:
@@ -98,7 +98,7 @@ def _layout(path: Path, text: str) -> Layout:
     return form
 
 
-def _numbers(lines: list[str], form: Layout) -> np.ndarray:
+def _parse_columns(lines: list[str], form: Layout) -> np.ndarray:
     """Return the three columns of some lines.
 
     Raises:

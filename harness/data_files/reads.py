@@ -121,10 +121,10 @@ def _start(path: str) -> None:
     global _log
     is_new, _log = _log < 0, os.open(path, os.O_RDWR | os.O_APPEND)
     if is_new:
-        sys.addaudithook(_hook)
+        sys.addaudithook(_record_event)
 
 
-def _hook(event: str, arguments: tuple) -> None:
+def _record_event(event: str, arguments: tuple) -> None:
     if event not in _KINDS:
         return
     with suppress(OSError, TypeError, ValueError):  # for example, a file descriptor in place of a path

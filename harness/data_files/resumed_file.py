@@ -44,7 +44,7 @@ def complete_file(path: Path, parts: Iterable[Part], most_bytes: int | None = No
 
 
 def _write(file: BinaryIO, progress: Path, parts: Iterable[Part], most_bytes: int | None) -> None:
-    count, size = _recorded(progress, os.fstat(file.fileno()).st_size)
+    count, size = _read_progress(progress, os.fstat(file.fileno()).st_size)
     file.seek(size)
     due_s = time.monotonic() + SAVE_S
     for part in islice(parts, count, None) if size != most_bytes else ():
@@ -54,14 +54,14 @@ def _write(file: BinaryIO, progress: Path, parts: Iterable[Part], most_bytes: in
         if size == most_bytes:
             break
         if time.monotonic() >= due_s:
-            _to_disk(file)
+            _flush_to_disk(file)
             progress.write_text(f"{count} {size}\n", encoding="utf-8")
             due_s = time.monotonic() + SAVE_S
     file.truncate(size)
-    _to_disk(file)
+    _flush_to_disk(file)
 
 
-def _recorded(progress: Path, size: int) -> tuple[int, int]:
+def _read_progress(progress: Path, size: int) -> tuple[int, int]:
     """Return how many parts and bytes of a file of this size are known to be on disk."""
     with suppress(OSError, ValueError):
         text = progress.read_text(encoding="utf-8")
@@ -72,7 +72,7 @@ def _recorded(progress: Path, size: int) -> tuple[int, int]:
     return 0, 0
 
 
-def _to_disk(file: BinaryIO) -> None:
+def _flush_to_disk(file: BinaryIO) -> None:
     file.flush()
     os.fsync(file.fileno())
 

@@ -52,14 +52,14 @@ def layout(lines: Sequence[str]) -> Layout | None:
         for separator in SEPARATORS:
             fields = [field.strip(" \"'").lower() for field in line.split(separator)]
             if len(fields) >= 3 and all(map(_NUMBER.fullmatch, fields[:3])):
-                return _with_text_ids(lines) if has_title else Layout(separator, (0, 1, 2), number)
-            if len(fields) >= 3 and not _NUMBER.fullmatch(fields[2]) and (columns := _named(fields)):
+                return _detect_text_id_layout(lines) if has_title else Layout(separator, (0, 1, 2), number)
+            if len(fields) >= 3 and not _NUMBER.fullmatch(fields[2]) and (columns := _find_named_columns(fields)):
                 return Layout(separator, columns, number + 1)
         has_title = True
-    return _with_text_ids(lines)
+    return _detect_text_id_layout(lines)
 
 
-def _with_text_ids(lines: Sequence[str]) -> Layout | None:
+def _detect_text_id_layout(lines: Sequence[str]) -> Layout | None:
     """Return the layout of a table without a header whose first two lines have a number in the third column."""
     first = [line for line in lines if line.strip()][:2]
     for separator in SEPARATORS if first else ():
@@ -69,7 +69,7 @@ def _with_text_ids(lines: Sequence[str]) -> Layout | None:
     return None
 
 
-def _named(names: Sequence[str]) -> tuple[int, int, int] | None:
+def _find_named_columns(names: Sequence[str]) -> tuple[int, int, int] | None:
     """Return the columns of user, item and rating, found by their names; None if one is missing or ambiguous."""
     columns: dict[str, int] = {}
     for kind, pattern in reversed(_NAMES):  # in reverse, so that user_rating counts as a rating and not as a user

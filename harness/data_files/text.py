@@ -21,13 +21,13 @@ _BLOCK = 1 << 20  # the characters per block, not counting the rest of its last 
 _INVISIBLE = dict.fromkeys(map(ord, "\ufeff\u200b\u200e\u200f\x1a"))
 
 
-def _as_windows_1252(error: UnicodeError) -> tuple[str, int]:
+def _decode_windows_1252(error: UnicodeError) -> tuple[str, int]:
     """Decode bytes that are not UTF-8 as Windows-1252, which Excel writes in western languages."""
     assert isinstance(error, UnicodeDecodeError)
     return error.object[error.start : error.end].decode("cp1252", "backslashreplace"), error.end
 
 
-codecs.register_error("windows-1252", _as_windows_1252)
+codecs.register_error("windows-1252", _decode_windows_1252)
 
 
 class Block(NamedTuple):
@@ -106,7 +106,7 @@ def opened(path: Path, errors: str) -> Iterator[tuple[IO[bytes], io.TextIOWrappe
     try:
         with path.open("rb") as file:
             stream = unpacked(file)
-            yield file, io.TextIOWrapper(stream, _encoding(stream.peek(4)), errors)
+            yield file, io.TextIOWrapper(stream, _detect_encoding(stream.peek(4)), errors)
     except UnicodeDecodeError as error:
         raise UserError(
             f"{path} cannot be read as text in {error.encoding} ({error.reason}): save it as UTF-8, such as by "
@@ -118,7 +118,7 @@ def opened(path: Path, errors: str) -> Iterator[tuple[IO[bytes], io.TextIOWrappe
         raise UserError(f"{path} cannot be read ({error}): fetch or convert it again") from error
 
 
-def _encoding(head: bytes) -> str:
+def _detect_encoding(head: bytes) -> str:
     for mark, encoding in _MARKS.items():
         if head.startswith(mark):
             return encoding

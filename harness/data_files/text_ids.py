@@ -30,7 +30,7 @@ def read_text_ids(path: Path, form: Layout) -> tuple[Ratings, list[list[str]], s
     numbers = (array("q"), array("q"))
     values = array("d")
     with_commas = set()
-    for number, line in _lines(path, form):
+    for number, line in _read_data_lines(path, form):
         try:
             *ids, rating = _fields(line, form)
             values.append(float(rating.replace(",", ".")))
@@ -54,7 +54,7 @@ def not_a_rating(path: Path, number: int, line: str, instead: str = "") -> UserE
     return UserError(f"{path} line {number}: must be {expected}{instead}, got {line[:60]!r}{hint}")
 
 
-def _lines(path: Path, form: Layout) -> Iterator[tuple[int, str]]:
+def _read_data_lines(path: Path, form: Layout) -> Iterator[tuple[int, str]]:
     with opened(path, errors="backslashreplace") as (_, text):  # ids in any encoding stay distinct
         for number, line in enumerate(text, start=1):
             if number >= form.first_line and line.strip(NOTHING + "\n"):

@@ -77,9 +77,9 @@ def open_shard(path: Path, bits: int | None = None) -> Shard:
     except OSError as error:
         raise UserError(f"{path} cannot be read ({error.strerror}): name a readable file") from error
     if np.array(header, "<i4").tobytes().startswith(np.lib.format.MAGIC_PREFIX):
-        return _of_numpy(path)
+        return _open_numpy_shard(path)
     if len(header) < 3 or header[0] not in _FORMATS:
-        raw = np.dtype(_RAW[bits or _bits_of(path, size)])
+        raw = np.dtype(_RAW[bits or _detect_token_bits(path, size)])
         if size % raw.itemsize:
             fix = "fetch or convert it again, or set problem.token_bits"
             raise UserError(f"{path} has {size:,} bytes, and its tokens have {raw.itemsize} each: {fix}")
@@ -93,7 +93,7 @@ def open_shard(path: Path, bits: int | None = None) -> Shard:
     return shard
 
 
-def _bits_of(path: Path, size: int) -> int:
+def _detect_token_bits(path: Path, size: int) -> int:
     """Detect the token size in bits of a file without a header.
 
     Vocabularies have less than 2^20 tokens, so the upper half of a 32-bit id is below 16. It is above 0 only in a large
@@ -110,7 +110,7 @@ def _bits_of(path: Path, size: int) -> int:
     return 32 if halves.reshape(-1, 4)[:, 2:].any() else 64
 
 
-def _of_numpy(path: Path) -> Shard:
+def _open_numpy_shard(path: Path) -> Shard:
     fix = "save one array of integers, with one row after another"
     try:
         array = np.load(path, mmap_mode="r")

@@ -20,7 +20,7 @@ _PACKERS: dict[bytes, Callable[[IO[bytes]], IO[bytes]]] = {
     b"BZh": bz2.BZ2File,
     b"\xfd7zXZ\x00": lzma.LZMAFile,
     b"]\x00\x00": lzma.LZMAFile,
-    b"PK\x03\x04": lambda file: _only_member(zipfile.ZipFile(file)),
+    b"PK\x03\x04": lambda file: _open_only_member(zipfile.ZipFile(file)),
 }
 _OTHERS = {
     b"(\xb5/\xfd": "is packed by zstd: unpack it (zstd -d)",
@@ -61,7 +61,7 @@ def unpacked(file: IO[bytes], allowed: bytes = b"") -> "io.BufferedReader[Any]":
         file = packer(stream)
 
 
-def _only_member(archive: zipfile.ZipFile) -> IO[bytes]:
+def _open_only_member(archive: zipfile.ZipFile) -> IO[bytes]:
     names = [name for name in archive.namelist() if not name.endswith("/") and not name.startswith("__MACOSX/")]
     if "[Content_Types].xml" in names or "content.xml" in names:
         raise UserError("is a workbook or document of an office program: save the sheet as CSV")

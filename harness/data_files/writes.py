@@ -155,13 +155,13 @@ def _find_descriptor(path: str, likely: int | None = None) -> int | None:
     """Return a descriptor by which this process has a file open; None if it has none, or cannot list them."""
     with suppress(OSError):  # the file may be gone, or the process may have run out of descriptors
         status = os.stat(path)
-        if likely is not None and _refers_to(likely, status):
+        if likely is not None and _is_descriptor_for(likely, status):
             return likely
-        return next((descriptor for descriptor in find_open_files() if _refers_to(descriptor, status)), None)
+        return next((descriptor for descriptor in find_open_files() if _is_descriptor_for(descriptor, status)), None)
     return None
 
 
-def _refers_to(descriptor: int, status: os.stat_result) -> bool:
+def _is_descriptor_for(descriptor: int, status: os.stat_result) -> bool:
     try:
         return os.path.samestat(os.fstat(descriptor), status)
     except OSError:
