@@ -15,8 +15,10 @@ def switched(tf32: bool | None, cudnn_benchmark: bool = False) -> Iterator[None]
     that reads the older one.
     """
     backends: Any = torch.backends
-    precisions = {each: each.fp32_precision for each in (backends.cuda.matmul, backends.cudnn.conv, backends.cudnn.rnn)}
-    benchmark = backends.cudnn.benchmark
+    old_precisions = {
+        backend: backend.fp32_precision for backend in (backends.cuda.matmul, backends.cudnn.conv, backends.cudnn.rnn)
+    }
+    old_benchmark = backends.cudnn.benchmark
     if tf32 is not None:
         backends.cuda.matmul.allow_tf32 = backends.cudnn.allow_tf32 = tf32
     if cudnn_benchmark:
@@ -25,9 +27,9 @@ def switched(tf32: bool | None, cudnn_benchmark: bool = False) -> Iterator[None]
         yield
     finally:
         if cudnn_benchmark:
-            backends.cudnn.benchmark = benchmark
+            backends.cudnn.benchmark = old_benchmark
         if tf32 is not None:
-            backends.cuda.matmul.allow_tf32 = precisions[backends.cuda.matmul] == "tf32"
-            backends.cudnn.allow_tf32 = precisions[backends.cudnn.conv] == "tf32"
-            for each, precision in precisions.items():
-                each.fp32_precision = precision
+            backends.cuda.matmul.allow_tf32 = old_precisions[backends.cuda.matmul] == "tf32"
+            backends.cudnn.allow_tf32 = old_precisions[backends.cudnn.conv] == "tf32"
+            for backend, precision in old_precisions.items():
+                backend.fp32_precision = precision

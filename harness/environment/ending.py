@@ -56,7 +56,7 @@ def run_new_exit_handlers() -> Iterator[None]:
 
 def _leave_objects() -> None:
     """Flush the files that are still open, and hide all objects from the garbage collector."""
-    for file in [each for each in gc.get_objects() if type(each) in _FILES]:
+    for file in [tracked for tracked in gc.get_objects() if type(tracked) in _FILES]:
         with suppress(OSError, ValueError):  # the file is closed, or its pipe is broken
             file.flush()
     gc.freeze()

@@ -22,7 +22,9 @@ def scrubbed(text: str) -> str:
     if not _variables:
         return text
     values = sorted(_variables, key=len, reverse=True)
-    patterns = (re.escape(each) if len(each) >= 2 * SHORTEST else rf"(?<!\w){re.escape(each)}(?!\w)" for each in values)
+    patterns = (
+        re.escape(value) if len(value) >= 2 * SHORTEST else rf"(?<!\w){re.escape(value)}(?!\w)" for value in values
+    )
 
     def replaced(found: re.Match[str]) -> str:
         return f"${{oc.env:{_variables[found[0]]}}}" if found[0] in _variables else found[0]
@@ -32,4 +34,4 @@ def scrubbed(text: str) -> str:
 
 def unscrubbed(text: str) -> str:
     """Undo `scrubbed`, using the current values of the environment variables."""
-    return _REFERENCE.sub(lambda found: os.environ.get(found[1], found[0]), text)
+    return _REFERENCE.sub(lambda match: os.environ.get(match[1], match[0]), text)

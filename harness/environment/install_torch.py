@@ -101,9 +101,11 @@ def why_none_fits(driver: Driver, machine: str) -> str:
     """Return why no CUDA build fits, and what would help."""
     newest = Driver((max(FIRST_DRIVER), 0), driver.gpus)
     if fitting_build(newest, machine) is None:
-        lacking = _listed(driver.gpus) or "GPUs"
-        return f"no CUDA build of torch {RELEASE} supports {lacking} on {machine}: build torch from source for it"
-    major = min(each for each in FIRST_DRIVER if fitting_build(Driver((each, 0), driver.gpus), machine))
+        gpu_names = _listed(driver.gpus) or "GPUs"
+        return f"no CUDA build of torch {RELEASE} supports {gpu_names} on {machine}: build torch from source for it"
+    major = min(
+        cuda_major for cuda_major in FIRST_DRIVER if fitting_build(Driver((cuda_major, 0), driver.gpus), machine)
+    )
     return f"no CUDA build of torch {RELEASE} fits {driver}: update the driver to {FIRST_DRIVER[major]} or newer"
 
 
@@ -119,9 +121,9 @@ def choose(driver: Driver | None, machine: str) -> tuple[str, str]:
         supports = f"the build supports compute capabilities {low / 10} to {high // 10}.x, and TORCH= chooses another"
         return build, f"it fits {driver}, which shows no GPU here; {supports}"
     supported = [gpu for gpu in driver.gpus if _supports(build, machine, gpu)]
-    others = _listed([gpu for gpu in driver.gpus if gpu not in supported])
-    lacks = f"; no build also supports {others}, so hide it with CUDA_VISIBLE_DEVICES" if others else ""
-    return build, f"it fits {driver} and {_listed(supported)}{lacks}"
+    unsupported = _listed([gpu for gpu in driver.gpus if gpu not in supported])
+    remark = f"; no build also supports {unsupported}, so hide it with CUDA_VISIBLE_DEVICES" if unsupported else ""
+    return build, f"it fits {driver} and {_listed(supported)}{remark}"
 
 
 def _cuda_major(build: str) -> int:
@@ -132,7 +134,7 @@ def _supports(build: str, machine: str, gpu: Gpu) -> bool:
     """Return whether a build has kernels of a GPU's major compute capability and at most its minor one."""
     kernels = KERNELS[build][machine]
     capability = gpu.capability
-    return capability not in INTEGRATED and any(capability // 10 * 10 <= each <= capability for each in kernels)
+    return capability not in INTEGRATED and any(capability // 10 * 10 <= kernel <= capability for kernel in kernels)
 
 
 def _listed(gpus: Sequence[Gpu]) -> str:
@@ -145,14 +147,14 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument("constraints", type=Path, help="a file with a line torch==VERSION")
     parser.add_argument("--build", default="auto", help="auto, cpu, cuda for PyPI's build, or a name such as cu126")
     parser.add_argument("--index", default=INDEX, help="where to look if pip's sources do not have the build")
-    known = parser.parse_args(arguments)
-    if known.build not in (names := ("auto", "cpu", "cuda", *sorted(KERNELS))):
-        sys.exit(f"error: TORCH must be one of {', '.join(names)}, got {known.build!r}")
-    (pin,) = (line for line in known.constraints.read_text().split() if line.startswith("torch=="))
+    options = parser.parse_args(arguments)
+    if options.build not in (names := ("auto", "cpu", "cuda", *sorted(KERNELS))):
+        sys.exit(f"error: TORCH must be one of {', '.join(names)}, got {options.build!r}")
+    (pin,) = (line for line in options.constraints.read_text().split() if line.startswith("torch=="))
     if sys.platform == "linux":
-        _provide(pin.removeprefix("torch=="), ON_PYPI if known.build == "cuda" else known.build, known.index)
-    elif known.build not in ("auto", "cpu"):  # pip installs PyPI's only build with the other dependencies
-        sys.exit(f"error: TORCH={known.build} needs Linux, since torch has no CUDA build for macOS: leave out TORCH")
+        _provide(pin.removeprefix("torch=="), ON_PYPI if options.build == "cuda" else options.build, options.index)
+    elif options.build not in ("auto", "cpu"):  # pip installs PyPI's only build with the other dependencies
+        sys.exit(f"error: TORCH={options.build} needs Linux, since torch has no CUDA build for macOS: leave out TORCH")
 
 
 def _provide(version: str, asked: str, index: str) -> None:
@@ -175,18 +177,18 @@ def _provide(version: str, asked: str, index: str) -> None:
 
 
 def _installed_build(version: str) -> str | None:
-    installed = dict(each.version.partition("+")[::2] for each in distributions(name="torch"))
+    installed = dict(package.version.partition("+")[::2] for package in distributions(name="torch"))
     return (installed[version] or ON_PYPI) if version in installed else None
 
 
 def _sources(version: str, build: str, index: str) -> list[list[str]]:
     """Return pip's arguments for each place that may have a build, its own sources first."""
     pin = f"torch=={version}+{build}"
-    own = f"torch==={version}" if build == ON_PYPI else pin  # == would also match VERSION+cpu
+    default_pin = f"torch==={version}" if build == ON_PYPI else pin  # == would also match VERSION+cpu
     urls = [f"{index.rstrip('/').removesuffix('/cpu')}/{build}"]
     if index not in (INDEX, *urls):
         urls.append(index)  # a mirror of one build's index may have any name
-    return [[own], *([pin, "--index-url", url, "--retries=1", "--timeout=15"] for url in urls)]
+    return [[default_pin], *([pin, "--index-url", url, "--retries=1", "--timeout=15"] for url in urls)]
 
 
 def _install(*arguments: str) -> bool:

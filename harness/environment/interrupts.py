@@ -30,11 +30,11 @@ def handle_interrupts() -> None:
 def interrupt(number: int, frame: FrameType | None) -> None:
     """Handle a signal by raising `KeyboardInterrupt`, either now or at the end of the import that is under way."""
     _noted.append(number)
-    importing = _find_outermost_import(frame)
-    if importing is None or (number == signal.SIGINT and importing.f_trace is _raise_on_return):
+    import_frame = _find_outermost_import(frame)
+    if import_frame is None or (number == signal.SIGINT and import_frame.f_trace is _raise_on_return):
         raise KeyboardInterrupt
     # Python has no hook for the end of an import, but it tells a frame's trace function when the frame returns.
-    importing.f_trace = _raise_on_return
+    import_frame.f_trace = _raise_on_return
     sys.settrace(lambda *_: None)
     if signal.getitimer(signal.ITIMER_REAL)[0] == 0:
         signal.signal(signal.SIGALRM, signal.default_int_handler)
@@ -44,13 +44,13 @@ def interrupt(number: int, frame: FrameType | None) -> None:
 @contextmanager
 def remember_interrupts() -> Iterator[None]:
     """Raise `KeyboardInterrupt` after a block in which a signal came, even if a bare `except:` has caught the first."""
-    earlier = len(_noted)
+    num_earlier = len(_noted)
     try:
         yield
     except Exception:
-        if len(_noted) == earlier:
+        if len(_noted) == num_earlier:
             raise
-    if len(_noted) > earlier:
+    if len(_noted) > num_earlier:
         raise KeyboardInterrupt
 
 

@@ -45,8 +45,13 @@ def count_usable_cores(rounding: Callable[[float], int] = math.floor) -> int:
 
 def memory_limit() -> int | None:
     """Return the bytes of memory that this process and its group may use; None for no limit."""
-    limits = [most for folder in _groups("memory") for limit, _ in MEMORY for most in _numbers(folder / limit)]
-    return min((most for most in limits if most < UNLIMITED), default=None)
+    limits = [
+        size_bytes
+        for folder in _groups("memory")
+        for limit_file, _ in MEMORY
+        for size_bytes in _numbers(folder / limit_file)
+    ]
+    return min((size_bytes for size_bytes in limits if size_bytes < UNLIMITED), default=None)
 
 
 def free_bytes() -> int:
@@ -74,13 +79,13 @@ def _free() -> Iterator[int]:
         yield psutil.virtual_memory().available + reclaimable_bytes
     soft, _ = resource.getrlimit(resource.RLIMIT_AS)  # ulimit -v
     if soft != resource.RLIM_INFINITY:
-        yield from (soft - 1024 * taken for taken in _numbers(PROC / "self/status", "VmSize:"))
+        yield from (soft - 1024 * size_kib for size_kib in _numbers(PROC / "self/status", "VmSize:"))
     for folder in _groups("memory"):
-        for limit, usage in MEMORY:
-            most = _numbers(folder / limit)
-            used = _numbers(folder / usage)
-            if most and used:
-                yield most[0] - used[0] + _read_cached_bytes(folder / "memory.stat") + reclaimable_bytes
+        for limit_file, usage_file in MEMORY:
+            limit_bytes = _numbers(folder / limit_file)
+            used_bytes = _numbers(folder / usage_file)
+            if limit_bytes and used_bytes:
+                yield limit_bytes[0] - used_bytes[0] + _read_cached_bytes(folder / "memory.stat") + reclaimable_bytes
 
 
 def _read_cached_bytes(stat: Path) -> int:
@@ -101,8 +106,8 @@ def _groups(controller: str) -> Iterator[Path]:
         if controllers and controller not in controllers.split(","):
             continue
         for top in (GROUPS / controllers, GROUPS / controller) if controllers else (GROUPS, GROUPS / "unified"):
-            own = top / path.strip("/")
-            yield from (folder for folder in (own, *own.parents) if folder.is_relative_to(top))
+            group = top / path.strip("/")
+            yield from (folder for folder in (group, *group.parents) if folder.is_relative_to(top))
 
 
 def _numbers(file: Path, name: str = "") -> list[int]:

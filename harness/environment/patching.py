@@ -74,7 +74,7 @@ def patch(owner: Any, name: str, value: object, *, may_be_missing: bool = False)
 
 def list_patches() -> list[str]:
     """Return the dotted names of all that is patched in this process now, oldest first."""
-    return [repr(each) for each in list(_applied)]
+    return [repr(applied) for applied in list(_applied)]
 
 
 def _name_owner(owner: Any) -> str:

@@ -52,10 +52,13 @@ class PoolProcess:
         self.core = core
         self.job: int | None = None
         self.began_s = 0.0
-        self.pipe, theirs = context.Pipe()
-        with theirs, Connection(os.dup(claims)) as claims_file:  # `multiprocessing` can pass a connection's descriptor
-            assigned = None if find_share_of_cpus() else core  # under a quota, other containers would take it too
-            arguments = (function, theirs, assigned, claims_file, dict(os.environ) | environment)
+        self.pipe, child_pipe = context.Pipe()
+        with (
+            child_pipe,
+            Connection(os.dup(claims)) as claims_file,
+        ):  # `multiprocessing` can pass a connection's descriptor
+            assigned_core = None if find_share_of_cpus() else core  # under a quota, other containers would take it too
+            arguments = (function, child_pipe, assigned_core, claims_file, dict(os.environ) | environment)
             self._process = context.Process(target=_serve_jobs, args=arguments)
             try:
                 self._process.start()

@@ -100,12 +100,12 @@ class ProcessPool(Generic[Job, Result]):
 
     def run_unordered(self, jobs: Iterable[Job]) -> Iterator[tuple[Job, Result]]:
         """Yield each job with its result, as soon as it has ended."""
-        left = self._queue_jobs(jobs)
-        while left:
+        pending = self._queue_jobs(jobs)
+        while pending:
             self._receive_answers()
-            while ended := left.keys() & self._answers.keys():
+            while ended := pending.keys() & self._answers.keys():
                 number = min(ended)
-                yield left.pop(number), self._take_result(number)
+                yield pending.pop(number), self._take_result(number)
 
     def stop_jobs(self, timeout_s: float) -> None:
         """Drop the waiting jobs, interrupt the running ones, and wait until these have ended."""

@@ -34,8 +34,8 @@ class Limit(NamedTuple):
             cause: the setting or the place in a file that asks for this number.
         """
         if count > self.most:
-            shown = f"{count:,}" if count < 10**18 else "more than 10^18"
-            raise UserError(f"{cause} asks for {shown} {self.what}, and the limit is {self.most:,}: {fix}")
+            count_text = f"{count:,}" if count < 10**18 else "more than 10^18"
+            raise UserError(f"{cause} asks for {count_text} {self.what}, and the limit is {self.most:,}: {fix}")
 
 
 RANKS = Limit(2**19, "ranks")
@@ -89,7 +89,7 @@ def check_setting(field: str, value: Any) -> None:
     limit = _OF_SETTINGS.get(field.partition(".")[0], {}).get(field.rpartition(".")[2])
     if limit and isinstance(value, int):
         limit.check(value, field)
-    elif limit is RANKS and isinstance(value, list | tuple) and all(isinstance(each, int) for each in value):
+    elif limit is RANKS and isinstance(value, list | tuple) and all(isinstance(factor, int) for factor in value):
         limit.check(math.prod(value), field)
 
 

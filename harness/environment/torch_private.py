@@ -125,7 +125,7 @@ def missing(feature: str) -> list[str]:
         f"{module}.{name.rpartition('|')[2]}"
         for module, names in NEEDS[feature].items()
         for name in names.split()
-        if all(_find(module, each) is _GONE for each in name.split("|"))
+        if all(_find(module, variant) is _GONE for variant in name.split("|"))
     ]
 
 
@@ -144,8 +144,8 @@ def __getattr__(name: str) -> Any:
     for feature, modules in NEEDS.items():
         for module, names in modules.items():
             if name in names.split():
-                found = _find(module, name)
-                return _stand_in(feature, f"{module}.{name}") if found is _GONE else found
+                attribute = _find(module, name)
+                return _stand_in(feature, f"{module}.{name}") if attribute is _GONE else attribute
     raise AttributeError(f"{name} is not listed in {__name__}.NEEDS")
 
 

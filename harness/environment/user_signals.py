@@ -20,22 +20,22 @@ def as_sigterm() -> Iterator[None]:
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    heard = list[int]()
-    outer = signal.getsignal(signal.SIGTERM)
+    received = list[int]()
+    outer_handler = signal.getsignal(signal.SIGTERM)
 
     def handle(number: int, frame: FrameType | None) -> None:
-        heard.append(number)
-        if signal.getsignal(signal.SIGTERM) == outer:
+        received.append(number)
+        if signal.getsignal(signal.SIGTERM) == outer_handler:
             interrupt(number, frame)
         else:
             signal.raise_signal(signal.SIGTERM)
 
-    before = {number: signal.signal(number, handle) for number in USER_SIGNALS}
+    old_handlers = {number: signal.signal(number, handle) for number in USER_SIGNALS}
     try:
         yield
     finally:
-        for number, handler in before.items():
+        for number, handler in old_handlers.items():
             signal.signal(number, handler or signal.SIG_DFL)
-        for number, handler in before.items():
-            if number in heard and callable(handler):
+        for number, handler in old_handlers.items():
+            if number in received and callable(handler):
                 handler(number, None)

@@ -63,9 +63,9 @@ def add_files(folder: Path, write: Callable[[Path], object]) -> None:
     """
     try:
         with TemporaryDirectory(prefix=ASIDE, dir=folder) as name:
-            (usual := Path(name, "usual")).touch()
-            mode = usual.stat().st_mode
-            usual.unlink()
+            (probe := Path(name, "usual")).touch()
+            mode = probe.stat().st_mode
+            probe.unlink()
             write(Path(name))
             for path in filter(Path.is_file, Path(name).rglob("*")):  # safetensors makes its files private
                 with suppress(OSError):  # some file systems have no permissions

@@ -23,12 +23,12 @@ class Allocations(DispatchMode):
 
     def add_tensors(self, values: Any) -> None:
         """Count the tensors in a nested value. A sparse tensor counts as a dense one of its shape."""
-        tensors = (each for each in tree_leaves(values) if isinstance(each, torch.Tensor))
-        self.num_bytes += sum(each.numel() * each.element_size() for each in tensors)
+        tensors = (leaf for leaf in tree_leaves(values) if isinstance(leaf, torch.Tensor))
+        self.num_bytes += sum(tensor.numel() * tensor.element_size() for tensor in tensors)
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         results = func(*args, **kwargs or {})
         returns = func._schema.returns if hasattr(func, "_schema") else ()
-        if not any(each.alias_info for each in returns):
+        if not any(returned.alias_info for returned in returns):
             self.add_tensors(results)
         return results

@@ -20,13 +20,13 @@ def backward_without_memory(model: nn.Module, losses: Iterable[torch.Tensor], ke
     Returns:
         for each parameter that got a gradient, at most `kept` evenly spaced elements of its summed gradient.
     """
-    found: dict[str, torch.Tensor] = {}
+    sampled: dict[str, torch.Tensor] = {}
 
     def take(name: str, parameter: nn.Parameter) -> None:
         if (gradient := parameter.grad) is None:  # a custom autograd function has returned no gradient
             return
-        some = gradient.to_dense().flatten()[:: 1 + parameter.numel() // kept].clone() if kept else torch.empty(0)
-        found[name] = found[name] + some if name in found else some
+        elements = gradient.to_dense().flatten()[:: 1 + parameter.numel() // kept].clone() if kept else torch.empty(0)
+        sampled[name] = sampled[name] + elements if name in sampled else elements
         parameter.grad = None
 
     model.zero_grad()
@@ -35,7 +35,7 @@ def backward_without_memory(model: nn.Module, losses: Iterable[torch.Tensor], ke
             hooks.enter_context(parameter.register_post_accumulate_grad_hook(partial(take, name)))
         for loss in losses:
             loss.backward()
-    return found
+    return sampled
 
 
 class Differentiation(DispatchMode):

@@ -21,7 +21,7 @@ import torch
 from twinclock_imports.users_modules import is_ours
 
 _KINDS = (torch.Generator, np.random.Generator, np.random.RandomState, random.Random)
-_GLOBAL = (torch.default_generator, *(getattr(each.random, "__self__", None) for each in (np.random, random)))
+_GLOBAL = (torch.default_generator, *(getattr(module.random, "__self__", None) for module in (np.random, random)))
 _DATA = (str, bytes, int, float, torch.Tensor, np.ndarray, ModuleType, random.SystemRandom)
 _MAX_OBJECTS, _MAX_ITEMS = 20_000, 200  # bound the search, since a dataset may list millions of samples
 
@@ -49,20 +49,20 @@ def reseed_(generators: Sequence[Any]) -> None:
 
 def _reachable(owner: object) -> list[Any]:
     """Return the generators that a breadth-first search finds, in an order that is the same in every process."""
-    found = []
+    generators = []
     queue = deque([owner])
-    seen = {id(each): each for each in _GLOBAL}
-    while queue and len(seen) < _MAX_OBJECTS:
+    visited = {id(generator): generator for generator in _GLOBAL}
+    while queue and len(visited) < _MAX_OBJECTS:
         value: Any = queue.popleft()
-        if id(value) in seen or issubclass(type(value), _DATA):
+        if id(value) in visited or issubclass(type(value), _DATA):
             continue
-        seen[id(value)] = value
+        visited[id(value)] = value
         if issubclass(type(value), _KINDS):
-            found.append(value)
+            generators.append(value)
         else:
             with suppress(ValueError, ReferenceError):  # an empty cell, or a dead weak reference
                 queue.extend(islice(_referents(value), _MAX_ITEMS))
-    return found
+    return generators
 
 
 def _referents(value: Any) -> Iterable[Any]:

@@ -107,27 +107,31 @@ def find_traits(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
     for name, module in model.named_modules():
         if isinstance(module, _BatchNorm):
             module.register_forward_pre_hook(partial(note_batch_norm, name))
-    has_values = not any(isinstance(each, FakeTensor) for each in parameters.values())
+    has_values = not any(isinstance(parameter, FakeTensor) for parameter in parameters.values())
     generators = GeneratorStates.now()
     buffers = ChangedBuffers(model, frozen_too=has_values)
     writes = ParameterWrites(parameters)
-    gradients = {}
+    placeholders = {}
     for name, parameter in parameters.items():
-        parameter.grad = gradients[name] = _unset_gradient(parameter)
-    frozen = {n: each for n, each in model.named_parameters() if n not in parameters and each.layout == torch.strided}
+        parameter.grad = placeholders[name] = _unset_gradient(parameter)
+    frozen = {
+        name: parameter
+        for name, parameter in model.named_parameters()
+        if name not in parameters and parameter.layout == torch.strided
+    }
     frozen_writes = ParameterWrites(frozen)
     differentiation = Differentiation()
     with torch.enable_grad(), eager(), differentiation, writes, frozen_writes if frozen else nullcontext():
-        value = loss()
-    cleared = tuple(name for name, parameter in parameters.items() if parameter.grad is not gradients.pop(name))
-    declared = _find_declared_tables(model)
-    is_sparse = dict.fromkeys(declared, True)
+        loss_value = loss()
+    cleared = tuple(name for name, parameter in parameters.items() if parameter.grad is not placeholders.pop(name))
+    sparse_tables = _find_declared_tables(model)
+    is_sparse = dict.fromkeys(sparse_tables, True)
     with eager(), _noting_layouts(parameters, is_sparse) as visits:  # checkpointing runs the forward pass again
-        used = backward_without_memory(model, [value])
+        sampled_gradients = backward_without_memory(model, [loss_value])
     changed = {*buffers.copies(), *frozen_writes.written, *frozen_writes.replaced(frozen)}
     return Traits(
         shapes={name: parameter.shape for name, parameter in parameters.items()},
-        unused=tuple(name for name in parameters if name not in used),
+        unused=tuple(name for name in parameters if name not in sampled_gradients),
         rewritten=tuple(name for name, _ in model.named_parameters() if name in changed),
         is_random=generators.have_advanced(),
         batch_norm=next(iter(batch_norms), None),
@@ -136,10 +140,12 @@ def find_traits(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
         cleared=cleared,
         hooked=tuple(name for name, parameter in parameters.items() if _has_hook(parameter)),
         strided=tuple(name for name, parameter in parameters.items() if not parameter.is_contiguous()),
-        sync_batch_norms=tuple(n for n, m in model.named_modules() if isinstance(m, nn.SyncBatchNorm) and m.training),
+        sync_batch_norms=tuple(
+            name for name, module in model.named_modules() if isinstance(module, nn.SyncBatchNorm) and module.training
+        ),
         embeddings=embeddings_of(model),
         sparse=tuple(name for name in parameters if is_sparse.get(name)),
-        densified=tuple(name for name in declared if not is_sparse[name]),
+        densified=tuple(name for name in sparse_tables if not is_sparse[name]),
         differentiates=differentiation.was_seen,
         revisited=tuple(name for name in parameters if visits[name] > 1),
     )
@@ -164,7 +170,9 @@ def _noting_layouts(parameters: Mapping[str, nn.Parameter], is_sparse: dict[str,
 
 def _find_declared_tables(model: nn.Module) -> tuple[str, ...]:
     """Return the names of the trainable weights of embeddings with `sparse=True`."""
-    layers = [each for each in model.modules() if isinstance(each, nn.Embedding | nn.EmbeddingBag) and each.sparse]
+    layers = [
+        module for module in model.modules() if isinstance(module, nn.Embedding | nn.EmbeddingBag) and module.sparse
+    ]
     weights = {layer._parameters.get("weight") for layer in layers}
     return tuple(name for name, parameter in trainable(model).items() if parameter in weights)
 
@@ -180,11 +188,11 @@ def _has_hook(parameter: nn.Parameter) -> bool:
 
 def embeddings_of(model: nn.Module) -> tuple[str, ...]:
     """Return the names of the embeddings' parameters, and of the last linear layer's if it is a vocabulary head."""
-    tables = [each for each in model.modules() if isinstance(each, nn.Embedding | nn.EmbeddingBag)]
-    last = [each for each in model.modules() if isinstance(each, nn.Linear)][-1:]
-    heads = [each for each in last if each.out_features in {table.num_embeddings for table in tables}]
-    own = {parameter for layer in (*tables, *heads) for parameter in layer.parameters()}
-    return tuple(name for name, parameter in trainable(model).items() if parameter in own)
+    tables = [module for module in model.modules() if isinstance(module, nn.Embedding | nn.EmbeddingBag)]
+    last_linear = [module for module in model.modules() if isinstance(module, nn.Linear)][-1:]
+    heads = [layer for layer in last_linear if layer.out_features in {table.num_embeddings for table in tables}]
+    weights = {parameter for layer in (*tables, *heads) for parameter in layer.parameters()}
+    return tuple(name for name, parameter in trainable(model).items() if parameter in weights)
 
 
 def _checked_parameters(model: nn.Module) -> dict[str, nn.Parameter]:
@@ -194,12 +202,12 @@ def _checked_parameters(model: nn.Module) -> dict[str, nn.Parameter]:
     parameters = trainable(model)
     if not parameters:
         raise UserError("the model has no parameter with requires_grad=True: unfreeze those that are to be trained")
-    first = next(iter(parameters))
+    first_name = next(iter(parameters))
     for name, parameter in parameters.items():
         if is_lazy(parameter):
             raise UserError(f"the parameter {name} has no shape yet: call the model once where it is built")
-        if parameter.dtype != parameters[first].dtype:
-            dtypes = f"the parameter {name} is {parameter.dtype}, and {first} is {parameters[first].dtype}"
+        if parameter.dtype != parameters[first_name].dtype:
+            dtypes = f"the parameter {name} is {parameter.dtype}, and {first_name} is {parameters[first_name].dtype}"
             raise UserError(
                 f"{dtypes}: give trainable parameters one dtype; for mixed precision set algorithm.autocast"
             )

@@ -26,20 +26,20 @@ class ParameterWrites(DispatchMode):
 
     def __init__(self, parameters: Mapping[str, nn.Parameter]) -> None:
         super().__init__()
-        self._storages = {name: each.untyped_storage() for name, each in parameters.items()}
+        self._storages = {name: parameter.untyped_storage() for name, parameter in parameters.items()}
         self._names = {id(storage): name for name, storage in self._storages.items()}
         self.written: set[str] = set()
 
     def replaced(self, parameters: Mapping[str, nn.Parameter]) -> tuple[str, ...]:
         """Return the names of the parameters that are new, or whose storage was replaced."""
-        now = {name: each.untyped_storage() for name, each in parameters.items()}
-        return tuple(name for name, storage in now.items() if storage is not self._storages.get(name))
+        storages = {name: parameter.untyped_storage() for name, parameter in parameters.items()}
+        return tuple(name for name, storage in storages.items() if storage is not self._storages.get(name))
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         for position, argument in enumerate(func._schema.arguments if hasattr(func, "_schema") else ()):
             if argument.is_write:
-                for each in tree_leaves(args[position] if position < len(args) else (kwargs or {}).get(argument.name)):
-                    is_dense = isinstance(each, torch.Tensor) and each.layout == torch.strided
-                    if is_dense and (name := self._names.get(id(each.untyped_storage()))):
+                for leaf in tree_leaves(args[position] if position < len(args) else (kwargs or {}).get(argument.name)):
+                    is_dense = isinstance(leaf, torch.Tensor) and leaf.layout == torch.strided
+                    if is_dense and (name := self._names.get(id(leaf.untyped_storage()))):
                         self.written.add(name)
         return func(*args, **(kwargs or {}))

@@ -91,8 +91,8 @@ class Kernel(ABC):
         """Its rows, by the names that the manifest gives to their arrays."""
         data = self.row_data
         data = RowData(self.indptr, {"indices": self.indices}, {}) if data is None else data
-        found = {"indptr": data.indptr, **data.by_nonzero, **data.by_sample}
-        return {f"{self.rows_name}: {name}": array for name, array in found.items()}
+        arrays = {"indptr": data.indptr, **data.by_nonzero, **data.by_sample}
+        return {f"{self.rows_name}: {name}": array for name, array in arrays.items()}
 
     def over(self, data: RowData) -> "Kernel":
         """Return the same updates over other rows with the same coordinates.

@@ -17,8 +17,8 @@ def cache_folder() -> Path:
     """
     if VARIABLE in os.environ:
         return Path(os.environ[VARIABLE])
-    user = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "twinclock", "kernels")
-    for folder in (Path(__file__).parent / "__pycache__", user):
+    user_cache = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "twinclock", "kernels")
+    for folder in (Path(__file__).parent / "__pycache__", user_cache):
         if _can_write(folder):
             return folder
     os.environ[VARIABLE] = temporary = tempfile.mkdtemp(prefix="twinclock-kernels-")

@@ -16,7 +16,7 @@ _EXACT = np.uint64(2**53)  # whole numbers up to here are exact
 _NONE = np.uint64(0)  # no digits were read before
 _MANY = 10_000  # an exponent that is too large whatever the digits are
 _TAB, _LINE_FEED, _SPACE, _HASH, _PLUS, _MINUS, _POINT, _COLON, _E, _SMALL_E, _Q = (
-    ord(each) for each in "\t\n #+-.:Eeq"
+    ord(character) for character in "\t\n #+-.:Eeq"
 )
 
 
@@ -117,24 +117,24 @@ def _number(text, at):
     if is_negative or text[at] == _PLUS:
         at += 1
     digits, end = _digits(text, at, _NONE)
-    count = end - at
+    num_digits = end - at
     exponent = np.int64(0)
     if text[end] == _POINT:
         digits, fraction_end = _digits(text, end + 1, digits)
         exponent = np.int64(end + 1 - fraction_end)
-        count = count - exponent
+        num_digits = num_digits - exponent
         end = fraction_end
-    if count == 0:
+    if num_digits == 0:
         return 0.0, begin
     if text[end] == _SMALL_E or text[end] == _E:
         power_at = end + 2 if text[end + 1] == _PLUS or text[end + 1] == _MINUS else end + 1
-        power, behind = _digits(text, power_at, _NONE)
-        if behind == power_at:
+        power, power_end = _digits(text, power_at, _NONE)
+        if power_end == power_at:
             return 0.0, begin
         size = np.int64(min(power, np.uint64(_MANY)))
         exponent += -size if text[end + 1] == _MINUS else size
-        end = behind
-    if count <= 19 and digits <= _EXACT and -23 < exponent < 23:
+        end = power_end
+    if num_digits <= 19 and digits <= _EXACT and -23 < exponent < 23:
         value = np.float64(digits)
         value = value / _TENS[-exponent] if exponent < 0 else value * _TENS[exponent]
         return -value if is_negative else value, end

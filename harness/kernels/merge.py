@@ -36,11 +36,13 @@ def check_mergeable(*tensors: torch.Tensor) -> None:
         UserError: if they differ in shape or dtype, are not contiguous, or are neither float32 nor float64.
     """
     first = tensors[0]
-    alike = all(each.dtype == first.dtype and each.shape == first.shape for each in tensors)
-    whole = first.dim() == 1 and all(each.is_contiguous() for each in tensors)
+    are_alike = all(tensor.dtype == first.dtype and tensor.shape == first.shape for tensor in tensors)
+    are_flat = first.dim() == 1 and all(tensor.is_contiguous() for tensor in tensors)
     rule = "must be given three contiguous tensors of one shape (parameters,), all float32 or all float64"
-    given = [(tuple(each.shape), each.dtype) for each in tensors]
-    require(alike and whole and first.dtype in (torch.float32, torch.float64), "worker.memory.merge", rule, given)
+    forms = [(tuple(tensor.shape), tensor.dtype) for tensor in tensors]
+    require(
+        are_alike and are_flat and first.dtype in (torch.float32, torch.float64), "worker.memory.merge", rule, forms
+    )
 
 
 @njit(nogil=True, cache=True)

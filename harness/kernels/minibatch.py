@@ -92,11 +92,11 @@ def _define_pass(name: str, run: Callable[..., float], work: Callable[..., float
         loss_code: int,
         l2: float,
     ) -> Tensor:
-        flat_weights = [_view_flat(each) for each in weights]
-        flat_gradients = [_view_flat(each) for each in gradients]
-        arrays = [np.ascontiguousarray(each.numpy()) for each in data]
-        chosen = np.arange(len(arrays[-1])) if samples is None else samples.numpy().astype(np.int64)
-        loss = run(*flat_weights, *flat_gradients, *arrays, chosen, loss_code, l2)
+        flat_weights = [_view_flat(weight) for weight in weights]
+        flat_gradients = [_view_flat(gradient) for gradient in gradients]
+        arrays = [np.ascontiguousarray(tensor.numpy()) for tensor in data]
+        indices = np.arange(len(arrays[-1])) if samples is None else samples.numpy().astype(np.int64)
+        loss = run(*flat_weights, *flat_gradients, *arrays, indices, loss_code, l2)
         return torch.scalar_tensor(loss, dtype=weights[0].dtype)
 
     _LIBRARY.define(f"{name}({_ARGUMENTS}) -> Tensor")

@@ -114,7 +114,7 @@ class Problem(Component, ABC):
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
-        owner = next(each for each in cls.__mro__ if "build_model" in vars(each))
+        owner = next(base for base in cls.__mro__ if "build_model" in vars(base))
         if owner is cls or not issubclass(owner, Problem):  # a method inherited from a problem is wrapped already
             cls.build_model = seeded_and_watched(cls.build_model)  # type: ignore[method-assign]
         if inspect.isfunction(vars(cls).get("loss")) and not is_ours(cls.__module__):
@@ -171,9 +171,9 @@ class Problem(Component, ABC):
     def to(self, device: torch.device) -> Self:
         """Return the problem with the data that `loss` reads on a device. Its models must be on that device too."""
         self.traits, self.loss_terms  # noqa: B018 - found while the data are on the CPU
-        there = self._data_on(device)
+        data_on_device = self._data_on(device)
         moved = copy.copy(self)
-        moved.__dict__.update(there)
+        moved.__dict__.update(data_on_device)
         return moved
 
     def _data_on(self, device: torch.device) -> dict[str, Any]:
@@ -305,13 +305,13 @@ class Problem(Component, ABC):
             return Traits()
         samples = self._pick_first(DRY_RUN_SAMPLES)
         with dry_run_model(self) as model:
-            found = find_traits(model, lambda: self.loss(model, on_dry_run_device(samples)))
-            may_fail = self.runs_user_code and found.batch_norm is None and not self.is_large
+            traits = find_traits(model, lambda: self.loss(model, on_dry_run_device(samples)))
+            may_fail = self.runs_user_code and traits.batch_norm is None and not self.is_large
             fails_on_one = may_fail and not can_take_batch(self, model, samples[:1])
         if fails_on_one:  # the model may only have kept a hidden state of the larger batch
             with dry_run_model(self) as model:
                 fails_on_one = not can_take_batch(self, model, samples[1:])
-        return replace(found, is_random=found.is_random or self.runs_user_code, fails_on_one=fails_on_one)
+        return replace(traits, is_random=traits.is_random or self.runs_user_code, fails_on_one=fails_on_one)
 
     @cached_property
     def loss_terms(self) -> LossTerms:
@@ -483,7 +483,7 @@ class Problem(Component, ABC):
 def _moved(value: Any, device: torch.device) -> Any:
     """Move a tensor, or the tensors in a tuple or dataclass, to a device. Other values are returned unchanged."""
     if isinstance(value, tuple):
-        return tuple(_moved(each, device) for each in value)
+        return tuple(_moved(part, device) for part in value)
     if is_dataclass(value) and not isinstance(value, type):
-        return replace(value, **{each.name: _moved(getattr(value, each.name), device) for each in fields(value)})
+        return replace(value, **{field.name: _moved(getattr(value, field.name), device) for field in fields(value)})
     return value.to(device) if isinstance(value, torch.Tensor) else value

@@ -68,22 +68,24 @@ def find_changed_attributes(problem: Problem) -> ChangedAttributes:
 
 def _train_and_restore(problem: Problem, model: nn.Module, loss: Callable | None) -> ChangedAttributes:
     modules = list_owners(model, "model")
-    of_model = _Attributes(modules, tensors_too=False)
-    of_loss = _Attributes(list_owners(loss, LOSS_PATH), tensors_too=True)
-    with of_model.keep() as initial_model, of_loss.keep() as initial_loss:
+    model_attributes = _Attributes(modules, tensors_too=False)
+    loss_attributes = _Attributes(list_owners(loss, LOSS_PATH), tensors_too=True)
+    with model_attributes.keep() as initial_model, loss_attributes.keep() as initial_loss:
         for number in range(_PASSES + 1):
             if number > 0:
                 problem.loss(model, first_samples(problem))
-            of_model.take_reading()
-            of_loss.take_reading()
-        lost = [attribute for attribute in of_model.list_changed() if _is_lost_on_resume(modules, *attribute)]
+            model_attributes.take_reading()
+            loss_attributes.take_reading()
+        lost = [attribute for attribute in model_attributes.list_changed() if _is_lost_on_resume(modules, *attribute)]
         activations = [attribute for attribute in lost if _has_activation(modules, *attribute)]
         model.eval()
         if isinstance(loss, nn.Module):
             loss.eval()
-        evaluate = partial(_evaluate, problem, model, of_model, of_loss)
-        missed = _find_missed(of_model, initial_model, evaluate) + _find_missed(of_loss, initial_loss, evaluate)
-    changed = of_model.list_changed() + of_loss.list_changed()
+        evaluate = partial(_evaluate, problem, model, model_attributes, loss_attributes)
+        missed = _find_missed(model_attributes, initial_model, evaluate) + _find_missed(
+            loss_attributes, initial_loss, evaluate
+        )
+    changed = model_attributes.list_changed() + loss_attributes.list_changed()
     # A stored activation matters only if a later pass reads it, as that of a stateful LSTM does.
     unsaved = [".".join(attribute) for attribute in lost if attribute in missed or attribute not in activations]
     return ChangedAttributes(tuple(map(".".join, changed)), tuple(map(".".join, missed)), unsaved=tuple(unsaved))
@@ -114,7 +116,7 @@ class _Attributes:
 
     def take_reading(self) -> None:
         """Note each attribute that is a number, and a text that stands for each other one."""
-        elsewhere = set(map(id, self._owners.values()))
+        owner_ids = set(map(id, self._owners.values()))
         reading = {}
         for path, owner in self._owners.items():
             for name, table in locate_attributes(owner, self._tensors_too).items():
@@ -126,7 +128,7 @@ class _Attributes:
                 elif is_ordinary(value) and value.numel() > _HASHED_ELEMENTS:
                     reading[path, name] = str(checksum(value.contiguous()))
                 else:
-                    reading[path, name] = str(take_fingerprint(value, elsewhere))
+                    reading[path, name] = str(take_fingerprint(value, owner_ids))
         self._readings.append(reading)
 
     def list_changed(self) -> list[Attribute]:

@@ -96,10 +96,10 @@ def dry_run_model(problem: "Problem", needs_values: bool = False, seed: int = 0)
 def choose_dry_run_mode(problem: "Problem") -> DryRunMode:
     """Return the cheapest way in which the model completes a pass. If none works, a later dry run raises the error."""
     devices = list(dict.fromkeys(["cpu", problem._run_device]))
-    fake = [DryRunMode(each, is_fake=True) for each in devices]
-    sharing = [DryRunMode(each, shares_activations=True) for each in devices[1:]]
+    fake = [DryRunMode(device, is_fake=True) for device in devices]
+    sharing = [DryRunMode(device, shares_activations=True) for device in devices[1:]]
     *cheap, last = [*fake, *sharing, DryRunMode(devices[-1])] if problem.is_large else map(DryRunMode, devices)
-    return next((way for way in cheap if _passes(problem, way)), last)
+    return next((mode for mode in cheap if _passes(problem, mode)), last)
 
 
 def throw_away_model(problem: "Problem", device: torch.device, seed: int) -> nn.Module:
@@ -129,9 +129,9 @@ def dry_run_on(problem: "Problem", device: torch.device) -> Iterator[None]:
         if device.type != "cpu":
             torch.cuda.init()  # initialise CUDA before its generator is forked
             undo.callback(torch.cuda.empty_cache)  # a worker is going to need the memory
-            there = problem._data_on(device)
-            undo.callback(vars(problem).update, {name: getattr(problem, name) for name in there})
-            vars(problem).update(there)
+            data_on_device = problem._data_on(device)
+            undo.callback(vars(problem).update, {name: getattr(problem, name) for name in data_on_device})
+            vars(problem).update(data_on_device)
         yield
 
 
@@ -169,7 +169,7 @@ def _passes(problem: "Problem", way: DryRunMode) -> bool:
         with _model(problem, way, 0) as model, warnings.catch_warnings(action="ignore"):
             samples = on_dry_run_device(problem._pick_first(DRY_RUN_SAMPLES))
             backward_without_memory(model, [problem.loss(model, samples)])
-            return not any(isinstance(each, FakeTensor) for each in model.buffers())
+            return not any(isinstance(buffer, FakeTensor) for buffer in model.buffers())
     except Exception:  # the user's code may raise anything
         return False
 

@@ -59,8 +59,8 @@ class Layered(Problem):
     @cached_property
     def shares_parameters(self) -> bool:
         """Whether two layers share a parameter."""
-        owned = [id(parameter) for layer in shapes_of(self).children() for parameter in layer.parameters()]
-        return len(set(owned)) < len(owned)
+        parameter_ids = [id(parameter) for layer in shapes_of(self).children() for parameter in layer.parameters()]
+        return len(set(parameter_ids)) < len(parameter_ids)
 
     @abstractmethod
     def objective(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
@@ -84,7 +84,7 @@ class Layered(Problem):
     @property
     def has_objective_of_part(self) -> bool:
         """Whether the problem has a method `objective_of_part`, and no subclass has changed `objective` since."""
-        owner = next(each for each in type(self).__mro__ if {"objective", "objective_of_part"} & vars(each).keys())
+        owner = next(base for base in type(self).__mro__ if {"objective", "objective_of_part"} & vars(base).keys())
         return owner is not Layered and "objective_of_part" in vars(owner)
 
     @property

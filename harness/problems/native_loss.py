@@ -93,7 +93,7 @@ class NativeLoss(Problem):
     def add_gradient_natively(self, model: nn.Module, samples: Samples) -> bool:
         """Do the work of `loss(model, samples).backward()` without autograd if possible, and return whether it was."""
         weights = self._native_weights(model, samples)
-        gradients = [each.grad for each in weights if _takes_gradient_directly(each)]
+        gradients = [weight.grad for weight in weights if _takes_gradient_directly(weight)]
         if not weights or len(gradients) < len(weights):
             return False
         _thread.passes.directly = True
@@ -105,9 +105,9 @@ class NativeLoss(Problem):
         """Add the gradient of a batch's loss to `gradients`, and return the loss."""
         native = self.describe_pass()
         rows = samples.rows if isinstance(samples, Batch) else rows_from_reader(self, samples)
-        chosen = samples if rows is None else None
+        indices = samples if rows is None else None
         with torch.no_grad():
-            return native.operator(weights, gradients, self.data_of_pass(rows), chosen, native.loss_code, native.l2)
+            return native.operator(weights, gradients, self.data_of_pass(rows), indices, native.loss_code, native.l2)
 
     def _native_weights(self, model: nn.Module, samples: Samples) -> list[Tensor]:
         """Return the model's parameters if the native pass applies; else an empty list."""
@@ -120,8 +120,8 @@ class NativeLoss(Problem):
             return []
         weights: list[Any] = list(model._parameters.values())
         dtype = getattr(torch, self.dtype)
-        is_plain = all(_is_plain_parameter(each, dtype) for each in weights)
-        return weights if is_plain and [each.shape for each in weights] == native.shapes else []
+        is_plain = all(_is_plain_parameter(weight, dtype) for weight in weights)
+        return weights if is_plain and [weight.shape for weight in weights] == native.shapes else []
 
 
 class _Pass(torch.autograd.Function):
@@ -129,7 +129,7 @@ class _Pass(torch.autograd.Function):
 
     @staticmethod
     def forward(ctx: Any, run: Callable[..., Tensor], by_torch: Callable[[], Tensor], *weights: Tensor) -> Tensor:
-        gradients = [torch.zeros_like(each) for each in weights]
+        gradients = [torch.zeros_like(weight) for weight in weights]
         loss = run(weights, gradients)
         ctx.save_for_backward(*gradients)
         ctx.by_torch = by_torch
@@ -146,7 +146,7 @@ class _Pass(torch.autograd.Function):
 def _is_plain_batch(samples: Samples) -> bool:
     """Return whether a batch is not empty, and consists of rows or of integer indices on the CPU."""
     if isinstance(samples, Batch):
-        return len(samples) > 0 and all(type(each) is Tensor and each.is_cpu for each in samples.rows)
+        return len(samples) > 0 and all(type(row) is Tensor and row.is_cpu for row in samples.rows)
     if type(samples) is not Tensor or not samples.is_cpu:
         return False
     return samples.dtype in (torch.int32, torch.int64) and samples.dim() == 1 and samples.numel() > 0

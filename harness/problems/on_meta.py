@@ -93,8 +93,8 @@ def examine(problem: "Problem") -> ModelFacts:
                 fresh = examine(problem.starting_from(None))
                 if fresh.total_bytes >= problem._large_bytes and not fresh.why_whole:
                     raise  # the file does not fit the model, and building the whole model would not help
-            why = summarize_error(error)
-        return _facts(problem, None)._replace(why_whole=f"its constructor fails on meta tensors ({why})")
+            reason = summarize_error(error)
+        return _facts(problem, None)._replace(why_whole=f"its constructor fails on meta tensors ({reason})")
 
 
 def _facts(problem: "Problem", recording: Recording | None) -> ModelFacts:
@@ -105,19 +105,23 @@ def _facts(problem: "Problem", recording: Recording | None) -> ModelFacts:
             model = problem.build_model(CPU, 0)
     parameters = list(model.parameters()) if isinstance(model, nn.Module) else []
     sizes = list(map(bytes_of, parameters))
-    trained = sum(bytes_of(each) for each in parameters if each.requires_grad)
-    held = [bytes_of(each) for each in parameters if not (recording and recording.view_of(each))]
-    facts = ModelFacts(sum(sizes), trained, max(sizes, default=0))
+    trained_bytes = sum(bytes_of(parameter) for parameter in parameters if parameter.requires_grad)
+    unrecorded_sizes = [
+        bytes_of(parameter) for parameter in parameters if not (recording and recording.view_of(parameter))
+    ]
+    facts = ModelFacts(sum(sizes), trained_bytes, max(sizes, default=0))
     is_large = facts.total_bytes >= problem._large_bytes
-    is_held = is_large and 4 * sum(size for size in held if size >= hollow_from(problem)) > facts.total_bytes
+    is_unrecorded = (
+        is_large and 4 * sum(size for size in unrecorded_sizes if size >= hollow_from(problem)) > facts.total_bytes
+    )
     shared = facts._replace(key=secrets.token_hex(16) if is_large and can_be_shared(model) else "")
-    alive = list(map(weakref.ref, parameters))
+    references = list(map(weakref.ref, parameters))
     del model, parameters
     for generation in (1, 2):  # the model is young, and a search of all objects takes a second
-        if any(reference() is not None for reference in alive):
+        if any(reference() is not None for reference in references):
             gc.collect(generation)
-    if any(each() is not None for each in alive):
+    if any(reference() is not None for reference in references):
         return shared._replace(why_whole="other objects keep its parameters", is_reused=True)
-    if is_held and problem._model_copies.shared:
+    if is_unrecorded and problem._model_copies.shared:
         return shared._replace(why_whole="other objects keep its parameters")
-    return shared._replace(why_whole="its constructor makes its weights outside of torch") if is_held else facts
+    return shared._replace(why_whole="its constructor makes its weights outside of torch") if is_unrecorded else facts

@@ -57,9 +57,9 @@ def whole_layout(problem: Problem) -> list[Slot]:
 def tied_names(problem: Problem) -> list[str]:
     """Return the alias names of trainable parameters that several modules share."""
     model = model_to_look_at(problem)
-    named = model.named_parameters(remove_duplicate=False)
+    with_aliases = model.named_parameters(remove_duplicate=False)
     first = dict(model.named_parameters())
-    return [name for name, parameter in named if parameter.requires_grad and name not in first]
+    return [name for name, parameter in with_aliases if parameter.requires_grad and name not in first]
 
 
 def model_to_look_at(problem: Problem) -> nn.Module:
@@ -93,14 +93,16 @@ def outlines(problem: "Layered", samples: int, autocast: str | None = None) -> l
     Args:
         autocast: the dtype of `torch.autocast`; None without it.
     """
-    known = {} if autocast else problem.outlines
+    by_batch_size = {} if autocast else problem.outlines
     opened = problem.opened_layers
-    if samples not in known:
+    if samples not in by_batch_size:
         if problem.is_fake and not autocast:
-            known[samples] = _on_meta(problem, samples, opened)
+            by_batch_size[samples] = _on_meta(problem, samples, opened)
         else:
-            known[samples] = [_extrapolated(*pair, samples) for pair in _of_two_and_three(problem, autocast, opened)]
-    return known[samples]
+            by_batch_size[samples] = [
+                _extrapolated(*pair, samples) for pair in _of_two_and_three(problem, autocast, opened)
+            ]
+    return by_batch_size[samples]
 
 
 @cached_on_problem
@@ -120,7 +122,7 @@ def _of_two_and_three(
         inputs = problem.gather(first_samples(problem, 4))[0][:3]  # a collate_fn may need pairs
         precision = torch.autocast(inputs.device.type, getattr(torch, autocast)) if autocast else nullcontext()
         with precision, torch.set_grad_enabled(problem.traits.differentiates):
-            two, three = (_traced(model, each, problem.is_large, opened) for each in (inputs[:2].clone(), inputs))
+            two, three = (_traced(model, batch, problem.is_large, opened) for batch in (inputs[:2].clone(), inputs))
             return list(zip(two, three, strict=True))
 
 
@@ -134,8 +136,8 @@ def kind_of(layer: nn.Module) -> list[Any]:
     return [
         (
             type(module),
-            [each.shape for each in module.parameters(recurse=False)],
-            {key: each for key, each in vars(module).items() if _is_setting(each) and key != "layer_idx"},
+            [parameter.shape for parameter in module.parameters(recurse=False)],
+            {key: value for key, value in vars(module).items() if _is_setting(value) and key != "layer_idx"},
         )
         for module in layer.modules()
     ]
@@ -150,17 +152,19 @@ def _keeps_shape(inputs: Outline, outputs: Outline) -> bool:
 
 
 def _traced(model: nn.Module, inputs: Any, skips_equal: bool, opened: frozenset[str]) -> list[Outline]:
-    found: list[Outline] = []
+    layer_outlines: list[Outline] = []
     before = None
     for layer in chain_of(model, inputs.shape[1:], opened):
         kind, before = before, kind_of(layer) if skips_equal and isinstance(inputs, torch.Tensor) else None
-        if before is not None and kind == before and len(found) > 1 and _keeps_shape(*found[-2:]):
-            found.append(found[-1])  # an equal layer with an equal input has the same outline
+        if before is not None and kind == before and len(layer_outlines) > 1 and _keeps_shape(*layer_outlines[-2:]):
+            layer_outlines.append(layer_outlines[-1])  # an equal layer with an equal input has the same outline
             continue
         version = getattr(inputs, "_version", 0)
         with FlopCounterMode(display=False) as counter:
             outputs = layer(inputs)
         shape, dtype = (outputs.shape, outputs.dtype) if isinstance(outputs, torch.Tensor) else (torch.Size(), None)
-        found.append(Outline(shape, dtype, float(counter.get_total_flops()), getattr(inputs, "_version", 0) != version))
+        layer_outlines.append(
+            Outline(shape, dtype, float(counter.get_total_flops()), getattr(inputs, "_version", 0) != version)
+        )
         inputs = outputs
-    return found
+    return layer_outlines

@@ -36,13 +36,15 @@ def examine_copies(problem: "Problem") -> ModelFacts:
 
 def _do_copies_differ(problem: "Problem") -> bool:
     """Return whether a copy gets other gradients than the original, although those of the original repeat."""
-    of_copy = _compute_gradients(problem)
+    copy_gradients = _compute_gradients(problem)
     with lend_originals():
-        of_original = _compute_gradients(problem)
-    if not of_original or _are_equal(of_copy, of_original):
+        original_gradients = _compute_gradients(problem)
+    if not original_gradients or _are_equal(copy_gradients, original_gradients):
         return False
     with lend_originals():
-        return of_copy.keys() != of_original.keys() or _are_equal(_compute_gradients(problem), of_original)
+        return copy_gradients.keys() != original_gradients.keys() or _are_equal(
+            _compute_gradients(problem), original_gradients
+        )
 
 
 def _compute_gradients(problem: "Problem") -> Gradients:

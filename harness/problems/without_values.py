@@ -24,7 +24,9 @@ from harness.state.batch_objects import refuse_objects
 
 def without_values(problem: Problem) -> Problem:
     """Return the problem with a model of fake tensors. Its batches have the shapes of its first sample."""
-    return _class_without_values(type(problem))(**{each.name: getattr(problem, each.name) for each in fields(problem)})
+    return _class_without_values(type(problem))(
+        **{field.name: getattr(problem, field.name) for field in fields(problem)}
+    )
 
 
 def make_rebuilder(problem: Problem) -> Callable[[], Problem]:

@@ -147,8 +147,8 @@ class _Summary(_Items):
 
     def __setitem__(self, key: str, value: Any) -> None:
         self._get_items()[key] = value
-        for joined, inner in flatten_values({key: value}).items():
-            self._find_receiver().set_summary(joined, inner)
+        for flat_key, flat_value in flatten_values({key: value}).items():
+            self._find_receiver().set_summary(flat_key, flat_value)
 
 
 class _Config(_Items):

@@ -66,14 +66,16 @@ def candidates(rows: Rows, samples: int, labelled: Labelled | None, guess: bool)
     for row, values in reversed(list(enumerate(rows))):  # targets come last
         if values.layout != torch.strided or values.is_complex() or values.shape[:1] != (samples,):
             continue
-        of_classes = not values.is_floating_point() and values.dtype != torch.bool
+        has_classes = not values.is_floating_point() and values.dtype != torch.bool
         rules = []
-        if labelled and of_classes:
+        if labelled and has_classes:
             rules += [Rule(row, "other", labelled.ignored, weights=weights)]
-        if guess and of_classes:
-            common = int(values.flatten().mode().values) if values.numel() else 0
-            known = [value for value in dict.fromkeys((*_PADDING, common)) if value >= 0 or values.dtype.is_signed]
-            rules += [Rule(row, "other", value, weights=weights) for value in known]
+        if guess and has_classes:
+            most_common = int(values.flatten().mode().values) if values.numel() else 0
+            paddings = [
+                value for value in dict.fromkeys((*_PADDING, most_common)) if value >= 0 or values.dtype.is_signed
+            ]
+            rules += [Rule(row, "other", value, weights=weights) for value in paddings]
             rules += [Rule(row, "at_least", weights=weights)]
         if guess:
             rules += [Rule(row, "sum"), Rule(row, "number"), Rule(row, "other"), Rule(row, "at_least")]
@@ -86,15 +88,15 @@ def candidates(rows: Rows, samples: int, labelled: Labelled | None, guess: bool)
 
 def fitting(rules: Sequence[Rule], seen: Sequence[tuple[Rows, float]]) -> list[Rule]:
     """Return the rules that reproduce the denominators of some batches, each with its scale; scale 1 comes first."""
-    found = []
-    for rule in (replace(each, scale=1.0) for each in rules):
+    fitted = []
+    for rule in (replace(candidate, scale=1.0) for candidate in rules):
         pairs = [(rule.of(rows), count) for rows, count in seen]
         counted, count = max(pairs)
         scale = count / counted if counted > 0 and count > 0 else 1.0
         scale = round(scale) if agree(round(scale), scale) and round(scale) else scale
         if all(agree(scale * counted, count) for counted, count in pairs):
-            found.append(replace(rule, scale=scale))
-    return sorted(found, key=lambda rule: (rule.scale != 1, rule.scale != 1 and rule.columns is not None))
+            fitted.append(replace(rule, scale=scale))
+    return sorted(fitted, key=lambda rule: (rule.scale != 1, rule.scale != 1 and rule.columns is not None))
 
 
 def agree(count: float, other: float, dtype: torch.dtype = torch.float32) -> bool:

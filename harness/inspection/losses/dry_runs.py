@@ -94,7 +94,7 @@ class Pass:
     @property
     def found(self) -> dict[Site, Reduction]:
         """The reductions that have a gradient."""
-        return {site: each for site, each in self.watcher.found.items() if each.node is not None}
+        return {site: reduction for site, reduction in self.watcher.found.items() if reduction.node is not None}
 
 
 class DryRuns:
@@ -112,9 +112,9 @@ class DryRuns:
         for module in model.modules():
             if isinstance(module, _BatchNorm):
                 module.eval()
-        first = next(iter(self._parameters.values()))
-        dtype = first.dtype
-        self.device = first.device
+        parameter = next(iter(self._parameters.values()))
+        dtype = parameter.dtype
+        self.device = parameter.device
         self.takes_rows = problem.has_rows
         self._noise: float | None = 0.1  # the constant that replaces random floats; None for true noise
         # Allows for rounding in losses.
@@ -122,11 +122,11 @@ class DryRuns:
 
     def batches(self, samples: Sequence[int]) -> list[Read]:
         """Return the two halves of a batch, and the batch, all with the same augmentation."""
-        before = GeneratorStates.now()
+        generators = GeneratorStates.now()
         whole = self.batch(samples)
         middle = len(samples) // 2
         halves = slice(middle), slice(middle, None)
-        if whole.rows and before.have_advanced() and all(row.shape[:1] == (len(samples),) for row in whole.rows):
+        if whole.rows and generators.have_advanced() and all(row.shape[:1] == (len(samples),) for row in whole.rows):
             return [*(Read(whole.indices[half], tuple(row[half] for row in whole.rows)) for half in halves), whole]
         return [*(self.batch(samples[half]) for half in halves), whole]
 
@@ -170,36 +170,43 @@ class DryRuns:
     def gradient(self, *losses: Tensor) -> list[Tensor]:
         """Return a sample of the elements of each parameter's gradient, for the sum of these losses."""
         with _WithoutNoise(self._noise):  # activation checkpointing runs the forward pass again
-            found = backward_without_memory(self._model, [each for each in losses if each.requires_grad], COMPARED)
-        return [found[name] if name in found else each.new_zeros(1) for name, each in self._parameters.items()]
+            sampled = backward_without_memory(self._model, [loss for loss in losses if loss.requires_grad], COMPARED)
+        return [
+            sampled[name] if name in sampled else parameter.new_zeros(1) for name, parameter in self._parameters.items()
+        ]
 
     def in_halves(self, halves: Sequence[Read], terms: LossTerms) -> tuple[list[Pass], list[Tensor]]:
         """Return the passes of the halves of a batch, and the gradient that they give with the factors of `terms`."""
         passes = [self.forward(half, terms.in_model) for half in halves]
-        totals = {site: sum(each.found[site].count for each in passes if site in each.found) for site in terms.counted}
-        for each in passes if terms.is_weighted else ():
-            terms.weigh_(each.found, 0.5, totals, 0.5)
-        return passes, self.gradient(*(each.loss * (1.0 if terms.is_sum else 0.5) for each in passes))
+        totals = {
+            site: sum(half_pass.found[site].count for half_pass in passes if site in half_pass.found)
+            for site in terms.counted
+        }
+        for half_pass in passes if terms.is_weighted else ():
+            terms.weigh_(half_pass.found, 0.5, totals, 0.5)
+        return passes, self.gradient(*(half_pass.loss * (1.0 if terms.is_sum else 0.5) for half_pass in passes))
 
     def injected(self, batch: Read) -> set[Site]:
         """Return the reductions that get a gradient even from a zeroed loss, as injected auxiliary losses do."""
-        done = self.forward(batch, in_model=True)
+        forward_pass = self.forward(batch, in_model=True)
         sites = set[Site]()
 
         def note(site: Site) -> Any:
             return lambda grads: sites.update(
-                [site] if any(bool(each.any()) for each in tree_leaves(grads) if each) else []
+                [site] if any(bool(grad.any()) for grad in tree_leaves(grads) if grad) else []
             )
 
-        for site, reduction in done.found.items():
+        for site, reduction in forward_pass.found.items():
             reduction.node.register_prehook(note(site))
-        self.gradient(done.loss * 0)
+        self.gradient(forward_pass.loss * 0)
         return sites
 
     def difference(self, found: Sequence[Tensor], expected: Sequence[Tensor]) -> float:
         """Return the relative error of a gradient against the expected one; 0 if they differ only by rounding."""
-        norms = torch.stack([each.norm().double() for each in expected])
-        errors = torch.stack([(one - other).norm().double() for one, other in zip(found, expected, strict=True)])
+        norms = torch.stack([gradient.norm().double() for gradient in expected])
+        errors = torch.stack(
+            [(actual - wanted).norm().double() for actual, wanted in zip(found, expected, strict=True)]
+        )
         if not norms.isfinite().all() or (errors <= self.tolerance * (norms + 0.03 * norms.max())).all():
             return 0.0
         return float((errors.norm() / norms.norm()).nan_to_num(1.0, 1.0))

@@ -66,25 +66,29 @@ class _DryRun:
     def result(self) -> LossTerms:
         """Return the first hypothesis about the terms that reproduces the batch's gradient, or else the nearest."""
         terms = self._terms(self._seen)
-        least = 1.0
+        least_difference = 1.0
         if not self._has_values:
             return replace(next(self._readings(terms)), is_untested=True)
-        for reading in self._readings(terms):
-            if not (difference := self._difference(reading)):
-                return reading
-            least = min(least, difference)
-        again = self._passes.gradient(self._passes.forward(self._batches[2]).loss)
-        if self._passes.difference(again, self._expected):  # the loss has noise or state of its own
-            first, second, whole = (abs(float(each.loss.detach())) for each in self._seen)
+        for hypothesis in self._readings(terms):
+            if not (difference := self._difference(hypothesis)):
+                return hypothesis
+            least_difference = min(least_difference, difference)
+        repeated = self._passes.gradient(self._passes.forward(self._batches[2]).loss)
+        if self._passes.difference(repeated, self._expected):  # the loss has noise or state of its own
+            first, second, whole = (abs(float(forward_pass.loss.detach())) for forward_pass in self._seen)
             is_sum = whole > 0.75 * (first + second)
             has_sums = _has_free_sums(terms)
             is_weighted = bool(terms.counted) or is_sum
             is_sum &= not (terms.counted or has_sums)
             return replace(terms, is_weighted=is_weighted, is_sum=is_sum, is_untested=True)
-        of_torch = {site for each in self._seen for site, reduction in each.found.items() if reduction.is_loss}
-        means = {site: term for site, term in terms.terms.items() if term.kind == "mean" and site in of_torch}
+        torch_loss_sites = {
+            site for forward_pass in self._seen for site, reduction in forward_pass.found.items() if reduction.is_loss
+        }
+        means = {site: term for site, term in terms.terms.items() if term.kind == "mean" and site in torch_loss_sites}
         nearest = replace(terms, terms=means, is_weighted=any(term.is_counted for term in means.values()))
-        nearest = replace(nearest, difference=self._difference(nearest) or least, needs_pairs=self._needs_pairs())
+        nearest = replace(
+            nearest, difference=self._difference(nearest) or least_difference, needs_pairs=self._needs_pairs()
+        )
         return replace(nearest, communicates=self._passes.communicates(self._batches[2]))
 
     def find_unweighted(self, terms: LossTerms) -> frozenset[Size] | None:
@@ -92,7 +96,8 @@ class _DryRun:
         if terms.difference or terms.is_sum or (_has_free_sums(terms) and not terms.is_weighted):
             return None
         return collect_sizes(
-            (find_reductions(seen.loss, terms.list_weighted_nodes(seen.found)), seen.samples) for seen in self._seen
+            (find_reductions(forward_pass.loss, terms.list_weighted_nodes(forward_pass.found)), forward_pass.samples)
+            for forward_pass in self._seen
         )
 
     def mixes_means_and_sums(self, terms: LossTerms) -> bool:
@@ -100,11 +105,13 @@ class _DryRun:
         kinds = {term.kind for term in terms.terms.values()}
         if "sum" not in kinds or len(kinds) == 1 or not (terms.is_weighted or terms.is_untested):
             return False
-        seen = self._passes.forward(self._batches[2], in_model=True) if terms.in_model else self._seen[2]
-        kind_of_node = {reduction.node: reduction.kind for site, reduction in seen.found.items() if site in terms.terms}
+        whole = self._passes.forward(self._batches[2], in_model=True) if terms.in_model else self._seen[2]
+        kind_of_node = {
+            reduction.node: reduction.kind for site, reduction in whole.found.items() if site in terms.terms
+        }
         outermost = set()
         visited = set()
-        nodes = [seen.loss.grad_fn]
+        nodes = [whole.loss.grad_fn]
         while nodes:
             node = nodes.pop()
             if node in kind_of_node:
@@ -116,7 +123,11 @@ class _DryRun:
 
     def _readings(self, terms: LossTerms) -> Iterator[LossTerms]:
         """Yield candidates for the loss's terms, likeliest first. A term may be too small to detect at first."""
-        branches = any(each.code in seen.watcher.branching for seen in self._seen for each in seen.found.values())
+        branches = any(
+            reduction.code in forward_pass.watcher.branching
+            for forward_pass in self._seen
+            for reduction in forward_pass.found.values()
+        )
         is_plain = not (terms.counted or branches or _has_free_sums(terms))
         if self._has_values and self._has_sum_in_model():
             yield self._read_inside_model()
@@ -144,8 +155,8 @@ class _DryRun:
         return replace(inside, terms=marked, is_weighted=True, in_model=True)
 
     def _difference(self, terms: LossTerms) -> float:
-        found = self._passes.in_halves(self._batches[:2], terms)[1] if terms.is_weighted else self._by_samples
-        return self._passes.difference(found, self._expected)
+        gradient = self._passes.in_halves(self._batches[:2], terms)[1] if terms.is_weighted else self._by_samples
+        return self._passes.difference(gradient, self._expected)
 
     def _needs_pairs(self) -> bool:
         try:
@@ -161,7 +172,7 @@ class _DryRun:
         in_halves = seen[0].found | seen[1].found
         loops = frozenset(site[:3] for site in seen[2].found if site not in in_halves and site.number + site.turn)
         for site, reduction in seen[2].found.items():
-            counts = [each.found[site].count if site in each.found else 0.0 for each in seen]
+            counts = [forward_pass.found[site].count if site in forward_pass.found else 0.0 for forward_pass in seen]
             if site[:3] in loops:  # a loop over the samples, or over chunks of them
                 terms |= {site: Term("sum")} if reduction.kind == "sum" else {}
             elif counts[2] == 0 or not all(agree(count, counts[2]) for count in counts):
@@ -172,16 +183,21 @@ class _DryRun:
                         torch.equal(labels.flatten(), row.flatten()) for row in seen[2].rows or () if _like(row, labels)
                     )
                     may_ignore |= not (self._inspected.are_all and is_a_row)
-        sites = frozenset(site for each in seen for site in each.watcher.found)
+        sites = frozenset(site for forward_pass in seen for site in forward_pass.watcher.found)
         return LossTerms(terms, sites=sites, loops=loops, may_ignore=may_ignore, labelled=self._labelled)
 
     def _term(self, site: Site, reduction: Reduction, seen: list[Pass]) -> Term:
         if reduction.kind == "sum":
             return Term("sum")
-        selects = any(reduction.code in each.watcher.selecting for each in seen)
-        selects |= reduction.kind == "divisor" and any(reduction.code in each.watcher.branching for each in seen)
-        per_sample = [(each.found[site].count if site in each.found else 0.0) / each.samples for each in seen]
-        is_counted = selects or reduction.reads_values or not all(agree(each, per_sample[2]) for each in per_sample)
+        selects = any(reduction.code in forward_pass.watcher.selecting for forward_pass in seen)
+        selects |= reduction.kind == "divisor" and any(
+            reduction.code in forward_pass.watcher.branching for forward_pass in seen
+        )
+        per_sample = [
+            (forward_pass.found[site].count if site in forward_pass.found else 0.0) / forward_pass.samples
+            for forward_pass in seen
+        ]
+        is_counted = selects or reduction.reads_values or not all(agree(count, per_sample[2]) for count in per_sample)
         is_counted |= per_sample[2] == 0 or (self._problem.counting != "auto" and reduction.labelled is not None)
         is_counted |= reduction.labelled is not None and reduction.count != reduction.labelled.labels.numel()
         if seen[2].rows is None or not (is_counted or reduction.labelled):
@@ -204,21 +220,24 @@ class _DryRun:
 
     def _told_apart(self, site: Site, rules: Sequence[Rule], seen: list[Pass], sample: int | None) -> list[Rule]:
         """Narrow down the rules that fit the passes so far, by further passes on samples where the rules disagree."""
-        passes = list(seen)
+        all_passes = list(seen)
         for _ in range(_ROUNDS):
             if sample is not None:
                 batch = self._passes.batch([sample, self._samples[2 if sample == self._samples[1] else 1]])
-                passes.append(self._passes.forward(batch, seen[0].watcher.in_model))
-                self._passes.gradient(passes[-1].loss)  # the backward pass frees the activations
-            known = [(each.rows or (), each.found[site].count if site in each.found else 0.0) for each in passes]
-            if not (rules := fitting(rules, known)):
+                all_passes.append(self._passes.forward(batch, seen[0].watcher.in_model))
+                self._passes.gradient(all_passes[-1].loss)  # the backward pass frees the activations
+            observed = [
+                (forward_pass.rows or (), forward_pass.found[site].count if site in forward_pass.found else 0.0)
+                for forward_pass in all_passes
+            ]
+            if not (rules := fitting(rules, observed)):
                 break
             counts = torch.stack([self._inspected.of_each(rule.of_samples) for rule in rules])
-            is_unscaled = not any(count for _, count in known)
-            telling = counts.amax(0) - (0 if is_unscaled else counts.amin(0)) > 2e-3 + 1e-5 * counts.amax(0)
-            if not telling.any():
+            is_unscaled = not any(count for _, count in observed)
+            disagree = counts.amax(0) - (0 if is_unscaled else counts.amin(0)) > 2e-3 + 1e-5 * counts.amax(0)
+            if not disagree.any():
                 break
-            sample = self._inspected.indices[int(telling.nonzero()[0])]
+            sample = self._inspected.indices[int(disagree.nonzero()[0])]
         return list(rules)
 
 
@@ -229,7 +248,7 @@ def _find_unwatched(seen: Pass) -> list[Reduced]:
 
 
 def _shows_something(gradient: Sequence[torch.Tensor]) -> bool:
-    return any(each.any() for each in gradient) and all(each.isfinite().all() for each in gradient)
+    return any(part.any() for part in gradient) and all(part.isfinite().all() for part in gradient)
 
 
 def _has_free_sums(terms: LossTerms) -> bool:

@@ -173,8 +173,8 @@ def _is_penalty(reduced: Reduced) -> bool:
     """Return whether the loss has other terms, with which a reduction has nothing but parameters in common."""
     if all(len(_list_sources(node)) == 1 for node in reduced.path):
         return False
-    rest = _collect_nodes(reduced.path[0], without=reduced.node)
-    shared = _collect_nodes(reduced.node) & rest
+    other_nodes = _collect_nodes(reduced.path[0], without=reduced.node)
+    shared = _collect_nodes(reduced.node) & other_nodes
     return all(isinstance(getattr(node, "variable", None), nn.Parameter) for node in shared)
 
 
@@ -193,8 +193,8 @@ def _list_sources(node: Any) -> list[Any]:
 
 
 def _describe(reduced: Reduced, samples: int) -> str:
-    what = f"the loss of {samples} samples had a {reduced.kind} over a tensor of shape {list(reduced.shape)}"
+    observation = f"the loss of {samples} samples had a {reduced.kind} over a tensor of shape {list(reduced.shape)}"
     effect = "which no dry run showed, so it probably got the wrong weight among workers and micro-batches"
     if reduced.kind == "sum":
-        return f"{what}, {effect}: compute that term in every batch, without an `if`"
-    return f"{what}, {effect}: write it as (errors * mask).sum() / mask.sum(), without an `if`"
+        return f"{observation}, {effect}: compute that term in every batch, without an `if`"
+    return f"{observation}, {effect}: write it as (errors * mask).sum() / mask.sum(), without an `if`"

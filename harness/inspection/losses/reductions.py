@@ -57,8 +57,10 @@ class Labelled(NamedTuple):
     def denominator_on_device(self) -> Tensor:
         """Return the denominator as a float64 scalar on the device, without synchronizing."""
         counted = self.labels != self.ignored
-        each = counted if self.weights is None else self.weights.double()[self.labels.long() * counted] * counted
-        return each.sum(dtype=torch.float64)
+        contributions = (
+            counted if self.weights is None else self.weights.double()[self.labels.long() * counted] * counted
+        )
+        return contributions.sum(dtype=torch.float64)
 
 
 @dataclass
@@ -162,24 +164,24 @@ class Reductions(TorchFunctionMode):
     def _loss(self, func: Callable, bound: inspect.BoundArguments) -> Tensor:
         bound.apply_defaults()
         name = func.__name__
-        given = bound.arguments
+        arguments = bound.arguments
         labelled = None
-        if name in CLASS_LOSSES and not given["target"].is_floating_point():
-            ignored = -100 if given["ignore_index"] is None else given["ignore_index"]
-            scores = None if "linear_weight" in given else given["input"]
-            self.labelled.append(labelled := Labelled(scores, given["target"], ignored, given["weight"]))
-        if given.get("reduce") is False or given["reduction"] == "none":
+        if name in CLASS_LOSSES and not arguments["target"].is_floating_point():
+            ignored = -100 if arguments["ignore_index"] is None else arguments["ignore_index"]
+            scores = None if "linear_weight" in arguments else arguments["input"]
+            self.labelled.append(labelled := Labelled(scores, arguments["target"], ignored, arguments["weight"]))
+        if arguments.get("reduce") is False or arguments["reduction"] == "none":
             return func(*bound.args, **bound.kwargs)
-        kind: Kind = "sum" if given["reduction"] == "sum" or given.get("size_average") is False else "mean"
-        is_weighted = name in ("mse_loss", "l1_loss") and given["weight"] is not None and kind == "mean"
+        kind: Kind = "sum" if arguments["reduction"] == "sum" or arguments.get("size_average") is False else "mean"
+        is_weighted = name in ("mse_loss", "l1_loss") and arguments["weight"] is not None and kind == "mean"
         if labelled and kind == "mean" and self._leaves_on_gpu and labelled.labels.is_cuda:
             return self._mean_on_gpu(func, bound, labelled)
         if labelled and kind == "mean":
             count = labelled.denominator()
         else:
-            count = float(given["weight"].detach().double().sum()) if is_weighted else _size(name, given)
+            count = float(arguments["weight"].detach().double().sum()) if is_weighted else _size(name, arguments)
         if count == 0:  # the mean of an empty tensor is nan
-            given["reduction"] = "sum"
+            arguments["reduction"] = "sum"
         reads_values = is_weighted or bool(labelled and labelled.weights is not None and kind == "mean")
         value = func(*bound.args, **bound.kwargs)
         return self._note(self._sites.of_call(name), kind, count, count or 1, value, True, reads_values, labelled)
@@ -224,7 +226,7 @@ class Reductions(TorchFunctionMode):
         return self._note(site, "divisor", count, used, value, False, is_scalar)
 
     def _is_clamped(self, value: Any) -> bool:
-        return any(each is value for each in self._clamped)
+        return any(clamped is value for clamped in self._clamped)
 
     def _note(self, site: Site, kind: Kind, count: Any, used: Any, value: Tensor, *more: Any) -> Tensor:
         code = caller().f_code
@@ -248,10 +250,10 @@ def outside_of_loss(function: Callable, /, *args: Any, **kwargs: Any) -> Any:
 
 def _size(name: str, given: Mapping[str, Any]) -> int:
     """Return a number that is proportional to the denominator of one of torch's losses."""
-    first = next(iter(given.values()))
+    inputs = next(iter(given.values()))
     if name == "ctc_loss":
-        return first.shape[1] if first.dim() == 3 else 1
-    return len(first) if given["reduction"] == "batchmean" and first.dim() else first.numel()
+        return inputs.shape[1] if inputs.dim() == 3 else 1
+    return len(inputs) if given["reduction"] == "batchmean" and inputs.dim() else inputs.numel()
 
 
 def _is_mask(index: Any) -> bool:

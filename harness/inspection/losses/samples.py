@@ -29,15 +29,15 @@ class InspectedSamples:
         order = problem.samples_to_inspect().int()
         if len(order) % 2 and len(order) > _AT_ONCE:  # a `collate_fn` may need pairs
             order = torch.cat([order, order[:1]])
-        size = 0
-        before = GeneratorStates.now()
+        size_bytes = 0
+        generators = GeneratorStates.now()
         self._read: list[tuple[int, Rows]] = []
         for indices in order.split(_AT_ONCE) if problem.has_rows else ():
-            self._read.append((len(indices), rows := [each.cpu() for each in problem.gather(indices.to(device))]))
-            if (size := size + sum(map(_count_bytes, rows))) > INSPECTED_BYTES:
+            self._read.append((len(indices), rows := [row.cpu() for row in problem.gather(indices.to(device))]))
+            if (size_bytes := size_bytes + sum(map(_count_bytes, rows))) > INSPECTED_BYTES:
                 break
         self.indices: list[int] = order[: sum(count for count, _ in self._read) or None].tolist()
-        is_fixed = bool(self._read) and problem.training_stream is None and not before.have_advanced()
+        is_fixed = bool(self._read) and problem.training_stream is None and not generators.have_advanced()
         self.are_all = is_fixed and len(set(self.indices)) == problem.num_samples
 
     def of_each(self, count: Callable[[Rows], Tensor]) -> Tensor:
@@ -55,32 +55,34 @@ class InspectedSamples:
         So both halves of that batch have labels, and their label counts differ if those of any samples do.
         """
         if self._read:
-            lacking = self._summed(_lacks)
-            worst = int(lacking.argmax())
-            ranked = lacking.argsort(stable=True).tolist()
+            missing_scores = self._summed(_lacks)
+            worst = int(missing_scores.argmax())
+            ranked = missing_scores.argsort(stable=True).tolist()
             ranked.remove(worst)
-            good = [position for position in ranked if lacking[position] < lacking[worst]] or ranked
+            better = [position for position in ranked if missing_scores[position] < missing_scores[worst]] or ranked
             # The largest label may be `ignore_index`.
             largest = int(self._summed(lambda targets: targets.double().nan_to_num()).argmax())
-            others = [*self._of_other_tasks(good[:1]), *([largest] if largest in good else []), *ranked]
-            chosen = list(dict.fromkeys(self.indices[position] for position in (worst, *good[:1], *others)))
-            yield (chosen * 4)[:4]
+            others = [*self._of_other_tasks(better[:1]), *([largest] if largest in better else []), *ranked]
+            samples = list(dict.fromkeys(self.indices[position] for position in (worst, *better[:1], *others)))
+            yield (samples * 4)[:4]
         for first in range(0, len(self.indices), 4):
             yield (self.indices[first : first + 4] + self.indices[:4] * 4)[:4]
 
     def _of_other_tasks(self, chosen: list[int]) -> Iterator[int]:
         """Yield samples that have labels for tasks (target columns) that the chosen samples lack."""
-        narrow = [[_lacks(each) < 1 for each in _targets(*read) if each.shape[1] <= TASKS] for read in self._read]
-        if not narrow[0] or len({tuple(each.shape[1] for each in parts) for parts in narrow}) > 1:
+        narrow = [
+            [_lacks(targets) < 1 for targets in _targets(*read) if targets.shape[1] <= TASKS] for read in self._read
+        ]
+        if not narrow[0] or len({tuple(targets.shape[1] for targets in parts) for parts in narrow}) > 1:
             return
-        has = torch.cat([torch.cat(parts, 1) for parts in narrow])  # (samples, columns)
-        while (new := (has & ~has[chosen].any(0)).sum(1)).any():
-            chosen = [*chosen, int(new.argmax())]
+        has_label = torch.cat([torch.cat(parts, 1) for parts in narrow])  # (samples, columns)
+        while (num_new_tasks := (has_label & ~has_label[chosen].any(0)).sum(1)).any():
+            chosen = [*chosen, int(num_new_tasks.argmax())]
             yield chosen[-1]
 
     def _summed(self, count: Callable[[Tensor], Tensor]) -> Tensor:
-        sums = [[torch.zeros(read[0]), *(count(each).sum(1) for each in _targets(*read))] for read in self._read]
-        return torch.cat([torch.stack([each.double() for each in parts]).sum(0) for parts in sums])
+        sums = [[torch.zeros(read[0]), *(count(targets).sum(1) for targets in _targets(*read))] for read in self._read]
+        return torch.cat([torch.stack([part.double() for part in parts]).sum(0) for parts in sums])
 
 
 def _count_bytes(row: Any) -> int:
@@ -90,8 +92,8 @@ def _count_bytes(row: Any) -> int:
 
 def _targets(samples: int, rows: Rows) -> list[Tensor]:
     """Return a batch's targets, each of shape (samples, elements): all its tensors but the first of several."""
-    plain = [each for each in rows[len(rows) > 1 :] if each.layout == torch.strided and not each.is_complex()]
-    return [each[..., None].flatten(1) for each in plain if each.shape[:1] == (samples,)]
+    plain = [row for row in rows[len(rows) > 1 :] if row.layout == torch.strided and not row.is_complex()]
+    return [row[..., None].flatten(1) for row in plain if row.shape[:1] == (samples,)]
 
 
 def _lacks(targets: Tensor) -> Tensor:

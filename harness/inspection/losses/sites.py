@@ -46,8 +46,8 @@ class Sites:
         frame = caller()
         turn = 0
         if (branch := self._last_if.get(code := frame.f_code)) is not None:
-            is_over = any(branch in loop and frame.f_lasti not in loop for loop in _loops(code))
-            turn = 0 if is_over else self._calls[code, branch] - 1
+            has_left_loop = any(branch in loop and frame.f_lasti not in loop for loop in _loops(code))
+            turn = 0 if has_left_loop else self._calls[code, branch] - 1
         place = code.co_filename, frame.f_lineno, function, turn
         self._calls[place] += 1
         return Site(*place, self._calls[place] - 1)
@@ -64,8 +64,8 @@ def caller() -> Any:
 @cache
 def _loops(code: CodeType) -> list[range]:
     """Return the range of bytecode offsets of each loop in a function. A loop ends with a backward jump."""
-    back = [each for each in dis.get_instructions(code) if "JUMP_BACKWARD" in each.opname]
+    jumps = [instruction for instruction in dis.get_instructions(code) if "JUMP_BACKWARD" in instruction.opname]
     return [
-        range(start, max(each.offset for each in back if each.argval == start) + 1)
-        for start in {each.argval for each in back}
+        range(start, max(jump.offset for jump in jumps if jump.argval == start) + 1)
+        for start in {jump.argval for jump in jumps}
     ]

@@ -102,7 +102,11 @@ class LossTerms:
         if site in self.sites:
             return None
         return next(
-            (own for own, term in reversed(list(self.terms.items())) if term.kind == "sum" and own[:3] == site[:3]),
+            (
+                term_site
+                for term_site, term in reversed(list(self.terms.items()))
+                if term.kind == "sum" and term_site[:3] == site[:3]
+            ),
             None,
         )
 
@@ -132,9 +136,9 @@ class LossTerms:
                 these average their gradients.
         """
         for site, reduction in found.items():
-            if (own := self.site_of(site)) and reduction.node is not None:
-                term = self.terms[own]
-                count_share = _share(reduction.used, totals.get(own, 0.0))
+            if (term_site := self.site_of(site)) and reduction.node is not None:
+                term = self.terms[term_site]
+                count_share = _share(reduction.used, totals.get(term_site, 0.0))
                 factor = term.factor(share, count_share) * (multiplier if term.is_injected else 1)
                 if isinstance(factor, torch.Tensor) or factor != 1:
                     reduction.node.register_prehook(partial(_scaled, factor))
@@ -148,4 +152,4 @@ def _share(used: Any, total: Any) -> Any:
 def _scaled(
     factor: float | torch.Tensor, gradients: tuple[torch.Tensor | None, ...]
 ) -> tuple[torch.Tensor | None, ...]:
-    return tuple(each if each is None else (each * factor).to(each.dtype) for each in gradients)
+    return tuple(gradient if gradient is None else (gradient * factor).to(gradient.dtype) for gradient in gradients)

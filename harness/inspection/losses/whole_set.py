@@ -37,17 +37,17 @@ def whole_loss(
     """
     batches = list[Part]()
     losses = list[float]()
-    found = list[dict[Site, Reduction]]()
+    by_batch = list[dict[Site, Reduction]]()
     for batch in parts:
         watcher = Reductions(terms.in_model)
         with watcher.watching() if terms.sites or seen else nullcontext():
             losses.append(float(loss_of(batch)))
         batches.append(batch)
-        found.append(
+        by_batch.append(
             {
-                site: replace(each, labelled=None, node=None)
-                for site, each in watcher.found.items()
-                if _is_term(terms, site, each, watcher)
+                site: replace(reduction, labelled=None, node=None)
+                for site, reduction in watcher.found.items()
+                if _is_term(terms, site, reduction, watcher)
             }
         )
         if seen:
@@ -56,26 +56,26 @@ def whole_loss(
         return math.fsum(losses)
     sizes = list(map(len, batches))
     by_term = defaultdict[Site, list[Reduction]](list)
-    for site, reduction in (item for each in found for item in each.items()):
+    for site, reduction in (item for reductions in by_batch for item in reductions.items()):
         by_term[terms.site_of(site) or site].append(reduction)
-    means = {site: each for site, each in by_term.items() if each[0].kind != "sum"}
-    if means and not any(each.count for reductions in means.values() for each in reductions):
+    means = {site: reductions for site, reductions in by_term.items() if reductions[0].kind != "sum"}
+    if means and not any(reduction.count for reductions in means.values() for reduction in reductions):
         return None
-    is_even = all(_follows(each, sizes) for each in means.values())
+    is_even = all(_follows(reductions, sizes) for reductions in means.values())
     if len(batches) == 1 or terms.is_mixed or (is_even and not (terms.is_weighted or terms.difference)):
         return _mean(losses, sizes)
     pooled = {site: _pooled(reductions) for site, reductions in by_term.items()}
     for site, reductions in by_term.items():
-        if reductions[0].kind != "divisor" and [float(each.value) for each in reductions] == losses:
+        if reductions[0].kind != "divisor" and [float(reduction.value) for reduction in reductions] == losses:
             return pooled[site]
 
     def pooled_at(site: Site) -> float | None:  # a sum's term already includes its further chunks
         return pooled.get(site, 0.0 if terms.site_of(site) else None)
 
-    needed = {site for site, reductions in by_term.items() if any(each.count for each in reductions)}
-    complete = [number for number, each in enumerate(found) if needed <= each.keys()]
+    needed = {site for site, reductions in by_term.items() if any(reduction.count for reduction in reductions)}
+    complete = [number for number, reductions in enumerate(by_batch) if needed <= reductions.keys()]
     if not complete:  # every batch has skipped some term for lack of labels
-        return _term_by_term(batches, loss_of, terms, found, pooled)
+        return _term_by_term(batches, loss_of, terms, by_batch, pooled)
     for number in complete:
         with Reductions(terms.in_model, pooled_at).watching():
             losses[number] = float(loss_of(batches[number]))
@@ -99,10 +99,12 @@ def _term_by_term(
         with Reductions(terms.in_model, value_at).watching():
             return float(loss_of(batches[number]))
 
-    rest = [loss_with(number, None) for number in range(len(batches))]
-    first = {site: next(number for number, each in enumerate(found) if site in each) for site in pooled}
-    added = [loss_with(number, site) - rest[number] for site, number in first.items()]
-    return _mean(rest, list(map(len, batches))) + math.fsum(added)
+    bare_losses = [loss_with(number, None) for number in range(len(batches))]
+    first_batches = {
+        site: next(number for number, reductions in enumerate(found) if site in reductions) for site in pooled
+    }
+    contributions = [loss_with(number, site) - bare_losses[number] for site, number in first_batches.items()]
+    return _mean(bare_losses, list(map(len, batches))) + math.fsum(contributions)
 
 
 def _is_term(terms: LossTerms, site: Site, reduction: Reduction, watcher: Reductions) -> bool:
@@ -113,17 +115,19 @@ def _is_term(terms: LossTerms, site: Site, reduction: Reduction, watcher: Reduct
 
 def _follows(reductions: Sequence[Reduction], sizes: Sequence[int]) -> bool:
     """Return whether every batch has this reduction, with a count in proportion to its samples."""
-    shares = [each.count / size for each, size in zip(reductions, sizes, strict=False)]
+    shares = [reduction.count / size for reduction, size in zip(reductions, sizes, strict=False)]
     return len(reductions) == len(sizes) and all(agree(share, shares[0]) for share in shares)
 
 
 def _pooled(reductions: Sequence[Reduction]) -> float:
     """Return the value of a mean or a sum over all batches together, or the total of a divisor."""
     kind = reductions[0].kind
-    total = math.fsum(each.count for each in reductions)
+    total = math.fsum(reduction.count for reduction in reductions)
     if kind == "divisor":
         return total
-    return math.fsum(float(each.value) * (each.used / (total or 1) if kind == "mean" else 1) for each in reductions)
+    return math.fsum(
+        float(reduction.value) * (reduction.used / (total or 1) if kind == "mean" else 1) for reduction in reductions
+    )
 
 
 def _mean(values: Sequence[float], weights: Sequence[float]) -> float:

@@ -135,9 +135,9 @@ class LeastSquares(NativeLoss):
     def _objective(self, weights: torch.Tensor) -> float:
         """Return the objective at weights of shape (features,), or at the mean of several, shape (models, features)."""
         matrix, labels = self._exact
-        each = torch.atleast_2d(weights)
-        squares = (matrix @ each.mean(0) - labels).square().mean()
-        return float(0.5 * squares + 0.5 * self.l2 * each.square().sum(1).mean())
+        models = torch.atleast_2d(weights)
+        squares = (matrix @ models.mean(0) - labels).square().mean()
+        return float(0.5 * squares + 0.5 * self.l2 * models.square().sum(1).mean())
 
     @cached_property
     def _exact(self) -> tuple[torch.Tensor, torch.Tensor]:

@@ -44,7 +44,7 @@ def compute_margins(sets: Sequence[SparseRows], models: Sequence[torch.Tensor]) 
     def fill_share(thread: int) -> None:
         sums = table.new_empty(_SUMS, count_lanes(dtype))
         for rows, out in zip(sets, margins, strict=True):
-            arrays = (each.numpy() for each in (rows.indptr, rows.indices, rows.values, table, sums, out))
+            arrays = (tensor.numpy() for tensor in (rows.indptr, rows.indices, rows.values, table, sums, out))
             _fill_margins(len(rows) * thread // threads, len(rows) * (thread + 1) // threads, *arrays)
 
     with ThreadPoolExecutor(threads) as pool:  # the workers pause during an evaluation, so their cores are free

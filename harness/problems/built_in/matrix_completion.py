@@ -148,10 +148,10 @@ class MatrixCompletion(NativeLoss):
     @cached_property
     def _ids_of_users(self) -> tuple[list[str], list[str]]:
         """The file's id for each row of L, and the ids of all its users."""
-        known = ratings.read(self._file)
+        all_ratings = ratings.read(self._file)
         names = ratings.read_user_names(self._file)
-        ids = {user: format_user(names[user] if names else user) for user in np.unique(known.users).tolist()}
-        train, _ = self._split(known)
+        ids = {user: format_user(names[user] if names else user) for user in np.unique(all_ratings.users).tolist()}
+        train, _ = self._split(all_ratings)
         return [ids[user] for user in np.unique(train.users).tolist()], list(ids.values())
 
     @cached_property
@@ -196,13 +196,13 @@ class MatrixCompletion(NativeLoss):
 
     def torch_loss(self, model: nn.Module, samples: Samples) -> torch.Tensor:
         """Return half the mean squared error over the batch, plus its part of the regulariser."""
-        rows, values, *shares = self.rows_of(samples)
+        rows, values, *rarities = self.rows_of(samples)
         left, right = model(rows[:, 0], rows[:, 1] - self.num_users)  # (batch, rank) each
         errors = (left * right).sum(1) - values  # (batch,)
         mean = 0.5 * errors.square().mean()
-        if not shares:
+        if not rarities:
             return mean
-        return mean + 0.5 * self.l2 * (shares[0] * torch.stack([left, right], 1).square().sum(2)).sum(1).mean()
+        return mean + 0.5 * self.l2 * (rarities[0] * torch.stack([left, right], 1).square().sum(2)).sum(1).mean()
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the objective, and for held-out ratings half the mean squared error and its root."""
@@ -211,12 +211,12 @@ class MatrixCompletion(NativeLoss):
     @torch.no_grad()
     @override
     def evaluate_ensemble(self, models: Sequence[nn.Module]) -> dict[str, float]:
-        each = [torch.cat([part.detach().cpu().reshape(-1) for part in model.parameters()]) for model in models]
+        flat_models = [torch.cat([part.detach().cpu().reshape(-1) for part in model.parameters()]) for model in models]
         train, test = self._sets[2:]
-        penalty = 0.5 * self.l2 * fmean(float(weights.double().square().sum()) for weights in each)
-        metrics = {"train/loss": 0.5 * self._mean_square(each, *train) + penalty}
+        penalty = 0.5 * self.l2 * fmean(float(weights.double().square().sum()) for weights in flat_models)
+        metrics = {"train/loss": 0.5 * self._mean_square(flat_models, *train) + penalty}
         if len(test[1]):
-            square = self._mean_square(each, *test)
+            square = self._mean_square(flat_models, *test)
             metrics |= {"eval/loss": 0.5 * square, "eval/rmse": square**0.5}
         return metrics
 
@@ -251,15 +251,15 @@ class MatrixCompletion(NativeLoss):
     def _sets(self) -> _Sets:
         """The numbers of users and items, then the training and held-out ratings, each as rows of [L; R] and values."""
         if self.path is not None:
-            known, self._file_notes[:] = ratings.read_with_notes(self._file)
-            return self._divide_ratings(known)
+            all_ratings, self._file_notes[:] = ratings.read_with_notes(self._file)
+            return self._divide_ratings(all_ratings)
 
         def generate() -> Arrays:
             num_users, num_items, train, test = self._divide_ratings(self._generate())
             parts = {"rows": train[0], "values": train[1], "test_rows": test[0], "test_values": test[1]}
             return {"counts": np.array([num_users, num_items])} | {name: part.numpy() for name, part in parts.items()}
 
-        synthetic = [getattr(self, each.name) for each in fields(self) if each.name.startswith("synthetic_")]
+        synthetic = [getattr(self, field.name) for field in fields(self) if field.name.startswith("synthetic_")]
         data = load_or_generate(("ratings", self.dtype, self.seed, self.test_fraction, *synthetic), generate)
         num_users, num_items = data["counts"].tolist()
         return num_users, num_items, (data["rows"], data["values"]), (data["test_rows"], data["test_values"])
@@ -273,14 +273,14 @@ class MatrixCompletion(NativeLoss):
         return len(users), len(items), train_set, test_set
 
     def _split(self, known: Ratings) -> tuple[Ratings, Ratings]:
-        held_out = round(self.test_fraction * len(known))
-        if held_out == len(known):
+        num_held_out = round(self.test_fraction * len(known))
+        if num_held_out == len(known):
             raise UserError(
                 f"problem.test_fraction={self.test_fraction} leaves nothing of {len(known)} ratings: lower it"
             )
-        chosen = np.zeros(len(known), bool)
-        chosen[np.random.default_rng(self.seed).permutation(len(known))[:held_out]] = True
-        return known[~chosen], known[chosen]
+        is_held_out = np.zeros(len(known), bool)
+        is_held_out[np.random.default_rng(self.seed).permutation(len(known))[:num_held_out]] = True
+        return known[~is_held_out], known[is_held_out]
 
     def _numbered(
         self, part: Ratings, users: np.ndarray, items: np.ndarray, mean: float

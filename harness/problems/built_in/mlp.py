@@ -80,7 +80,7 @@ class MLP(Layered):
         # The indices of the linear layers, which have ReLUs between them.
         linear = range(0, 2 * len(self.hidden_sizes) + 1, 2)
         pairs = zip(linear[::2], linear[1::2], strict=False)
-        return {str(layer): how for pair in pairs for layer, how in zip(pair, ("column", "row"), strict=True)}
+        return {str(layer): style for pair in pairs for layer, style in zip(pair, ("column", "row"), strict=True)}
 
     @override
     def tensor_divisors(self, sequence_parallel: bool) -> Mapping[str, int]:
@@ -121,7 +121,9 @@ class DigitsMLP(MLP):
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the cross entropy on both sets, and the fraction of test images classified correctly."""
-        train, test = (zip(*(part.split(AT_ONCE) for part in each), strict=True) for each in (self.train, self.test))
+        train, test = (
+            zip(*(part.split(AT_ONCE) for part in dataset), strict=True) for dataset in (self.train, self.test)
+        )
         train_loss, _ = measure(model, train)
         test_loss, test_accuracy = measure(model, test)
         return {"train/loss": train_loss, "eval/loss": test_loss, "eval/accuracy": test_accuracy}
@@ -135,4 +137,4 @@ class DigitsMLP(MLP):
         """Training and test set."""
         sets = digits(self.test_fraction, self.seed)
         dtype = getattr(torch, self.dtype)
-        return tuple((each.images.flatten(1).to(dtype) / _WHITE, each.classes) for each in sets)
+        return tuple((dataset.images.flatten(1).to(dtype) / _WHITE, dataset.classes) for dataset in sets)

@@ -65,7 +65,7 @@ class MNIST1D(Layered):
     @cached_property
     def train(self) -> tuple[torch.Tensor, torch.Tensor]:
         """The signals, shape (samples, 1, 40), and their labels, of which `label_noise` are random."""
-        signals, classes = (each[: self.samples] for each in self._all)
+        signals, classes = (tensor[: self.samples] for tensor in self._all)
         random = np.random.default_rng(self.seed)
         is_noisy = random.random(self.samples) < self.label_noise
         return signals, torch.from_numpy(np.where(is_noisy, random.integers(CLASSES, size=self.samples), classes))
@@ -86,7 +86,7 @@ class MNIST1D(Layered):
 
     @override
     def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
-        return tuple(each.index_select(0, samples) for each in self.train)
+        return tuple(tensor.index_select(0, samples) for tensor in self.train)
 
     @override
     def objective(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
@@ -103,10 +103,10 @@ class MNIST1D(Layered):
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the cross entropy of the first samples of both sets, and the accuracy on those of the test set."""
-        train = (each[: self.evaluated_samples] for each in self.train)
-        test = (each[self.samples :][: count_tested_samples(self, self.evaluated_samples)] for each in self._all)
-        train_loss, _ = measure(model, zip(*(each.split(_EVALUATED_AT_ONCE) for each in train), strict=True))
-        test_loss, accuracy = measure(model, zip(*(each.split(_EVALUATED_AT_ONCE) for each in test), strict=True))
+        train = (tensor[: self.evaluated_samples] for tensor in self.train)
+        test = (tensor[self.samples :][: count_tested_samples(self, self.evaluated_samples)] for tensor in self._all)
+        train_loss, _ = measure(model, zip(*(tensor.split(_EVALUATED_AT_ONCE) for tensor in train), strict=True))
+        test_loss, accuracy = measure(model, zip(*(tensor.split(_EVALUATED_AT_ONCE) for tensor in test), strict=True))
         return {"train/loss": train_loss, "eval/loss": test_loss, "eval/accuracy": accuracy}
 
     @override

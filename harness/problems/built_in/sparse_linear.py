@@ -184,8 +184,8 @@ class SparseLinear(NativeLoss):
     @torch.no_grad()
     @override
     def evaluate_ensemble(self, models: Sequence[nn.Module]) -> dict[str, float]:
-        each = [next(model.parameters()).detach().cpu().view(-1) for model in models]
-        return self._compute_metrics(each, [self._margins(rows, each) for rows, _ in self._sets])
+        flat_models = [next(model.parameters()).detach().cpu().view(-1) for model in models]
+        return self._compute_metrics(flat_models, [self._margins(rows, flat_models) for rows, _ in self._sets])
 
     @property
     @override
@@ -196,8 +196,8 @@ class SparseLinear(NativeLoss):
 
     @override
     def begin_evaluations(self, models: Sequence[torch.Tensor]) -> list[Callable[[], dict[str, float]]]:
-        of_sets = compute_margins([rows for rows, _ in self._sets], models)
-        by_model = zip(models, *of_sets, strict=True)
+        set_margins = compute_margins([rows for rows, _ in self._sets], models)
+        by_model = zip(models, *set_margins, strict=True)
         return [partial(self._compute_metrics, [weights], margins) for weights, *margins in by_model]
 
     def _compute_metrics(self, each: Sequence[torch.Tensor], of_sets: Sequence[torch.Tensor]) -> dict[str, float]:
@@ -238,8 +238,8 @@ class SparseLinear(NativeLoss):
 
     @cached_property
     def _paths(self) -> list[Path]:
-        given = [("problem.path", self.path), ("problem.test_path", self.test_path)]
-        return [datasets.find(path, self.download, field) for field, path in given if path is not None]
+        settings = [("problem.path", self.path), ("problem.test_path", self.test_path)]
+        return [datasets.find(path, self.download, field) for field, path in settings if path is not None]
 
     def _generate(self) -> tuple[SparseRows, torch.Tensor]:
         settings = (

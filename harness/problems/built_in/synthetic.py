@@ -161,9 +161,9 @@ def _distinct(
         rank = (uniform * num_features).astype(np.int32)
     feature = by_rank[np.minimum(rank, num_features - 1)]  # (samples, draws)
     feature.sort(axis=1)
-    new = np.ones(feature.shape, dtype=bool)
-    new[:, 1:] = feature[:, 1:] != feature[:, :-1]
-    return [np.nonzero(new)[0], feature[new]]
+    is_new = np.ones(feature.shape, dtype=bool)
+    is_new[:, 1:] = feature[:, 1:] != feature[:, :-1]
+    return [np.nonzero(is_new)[0], feature[is_new]]
 
 
 def _labels(random: np.random.Generator, rows: SparseRows, presence: np.ndarray, noise: float) -> torch.Tensor:

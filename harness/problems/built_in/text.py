@@ -79,7 +79,7 @@ class CharacterTransformer(LanguageModel):
         """
         if self.path is None:
             return None
-        speeches = [(each.start(1), each[1]) for each in _SPEAKER.finditer("".join(pieces(self._file)))]
+        speeches = [(heading.start(1), heading[1]) for heading in _SPEAKER.finditer("".join(pieces(self._file)))]
         if not speeches:
             return None
         starts, speakers = zip((0, _PREFACE), *speeches, strict=True)

@@ -231,12 +231,12 @@ class Word2Vec(Problem):
         return sentences_on_topics(tokens, *language)
 
     def _keep_usable_words(self, text: Words) -> Words:
-        kept = drop_rare_words(text, self.min_count)
-        if len(kept.vocabulary) <= 2 * self.negatives:
-            leaves = f"problem.min_count={self.min_count} leaves {len(kept.vocabulary)} different words"
+        usable = drop_rare_words(text, self.min_count)
+        if len(usable.vocabulary) <= 2 * self.negatives:
+            leaves = f"problem.min_count={self.min_count} leaves {len(usable.vocabulary)} different words"
             needs = f"problem.negatives={self.negatives} needs {2 * self.negatives + 1}"
             raise UserError(f"{leaves}, and {needs}: lower one of them, or take a longer text")
-        return kept
+        return usable
 
 
 def _wrap_pairs(data: dict[str, torch.Tensor], vocabulary_size: int) -> ListedPairs | PackedPairs:

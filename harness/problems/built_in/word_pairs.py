@@ -69,13 +69,13 @@ class _Windows(NamedTuple):
 def drop_rare_words(text: Words, min_count: int) -> Words:
     """Return a text without the words that occur less often. Its vocabulary begins with the most frequent word."""
     counts = np.bincount(text.numbers[text.numbers != END], minlength=len(text.vocabulary))
-    kept = np.argsort(-counts, kind="stable")[: np.count_nonzero(counts >= min_count)]
+    frequent = np.argsort(-counts, kind="stable")[: np.count_nonzero(counts >= min_count)]
     rare = END - 1
     places = np.full(len(counts) + 1, rare, np.int32)
-    places[kept] = np.arange(len(kept))
+    places[frequent] = np.arange(len(frequent))
     places[END] = END
     numbers = places[text.numbers]
-    return Words(numbers[numbers != rare], [text.vocabulary[each] for each in kept])
+    return Words(numbers[numbers != rare], [text.vocabulary[number] for number in frequent])
 
 
 def draw_pairs(
